@@ -85,7 +85,8 @@ from_distribution() {
     local as_root=()
     ((EUID == 0)) || as_root=(sudo -n)
     echo "==> installing $2 for $1"
-    "${as_root[@]}" apt-get update -qq && "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$2" \
+    "${as_root[@]}" apt-get update -qq && "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq \
+        --no-install-recommends "$2" \
         || { echo "==> FAILED: $1 is missing and $2 could not be installed" >&2; exit 1; }
 }
 

@@ -182,6 +182,37 @@ services:
     volumes: ["hostile-target:/data", "tls:/tls:ro"]
     networks: [edge]
 
+  # `--profile observability`: Grafana at http://127.0.0.1:3000, with a dashboard and alert rules. Nothing is kept.
+  prometheus:
+    image: prom/prometheus:v3.5.0
+    profiles: [observability]
+    command: [--config.file=/etc/observability/prometheus.yaml, --storage.tsdb.path=/tmp/data, --storage.tsdb.retention.time=1d]
+    # The owner of the volume with the certificate that verifies the controllers.
+    user: "65532:65532"
+    depends_on:
+      pki: {condition: service_completed_successfully}
+    volumes: ["./observability:/etc/observability:ro", "tls:/tls:ro"]
+    tmpfs: [/tmp]
+    ports: ["127.0.0.1:9090:9090"]
+    networks: [edge]
+
+  alertmanager:
+    image: prom/alertmanager:v0.28.1
+    profiles: [observability]
+    volumes: ["./observability/alertmanager.yaml:/etc/alertmanager/alertmanager.yml:ro"]
+    ports: ["127.0.0.1:9093:9093"]
+    networks: [edge]
+
+  grafana:
+    image: grafana/grafana:12.1.0
+    profiles: [observability]
+    environment:
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/provisioning/dashboards/pilothouse.json
+    volumes: ["./observability/grafana:/etc/grafana/provisioning:ro"]
+    ports: ["127.0.0.1:3000:3000"]
+    networks: [edge]
+
 networks:
   # Only for controllers.
   cluster: {internal: true}

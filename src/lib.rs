@@ -38,6 +38,8 @@
 //! - A journal in front of sled makes an append one write and one `fdatasync`. Entries reach sled in the background.
 //! - Which start of a member is the latest is part of its announcement, which it writes at each start from feature level 4 on.
 //! - Index 0 of a list version is rejected at every input instead of by type: the field is a plain number.
+//! - A viewer cannot save a snapshot, although that changes nothing: it contains the hashes of join tokens.
+//! - Traces leave as OTLP/JSON through the HTTP client of the alerts, without the OpenTelemetry SDK: there are few spans.
 //! - Tests that depend on tenths of a second are in a binary of their own, `tests/timing`, so that nothing else runs beside them.
 
 pub use pilothouse_cli as cli;

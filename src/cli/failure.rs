@@ -47,6 +47,12 @@ impl Failure {
         }
     }
 
+    /// The message with its causes, and the hint, which may be empty.
+    #[must_use]
+    pub fn into_texts(self) -> (String, String) {
+        (format!("{:#}", self.error), self.hint.unwrap_or_default())
+    }
+
     pub fn status(&self) -> ExitStatus {
         self.status
     }

@@ -5,11 +5,13 @@ use std::io::IsTerminal;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::failure::Failure;
 use pilothouse_ops::config::LogFormat;
 use pilothouse_ops::library_log_throttle::LibraryLogThrottle;
+use pilothouse_ops::log_filter;
 use pilothouse_ops::log_queue::LogQueue;
 
 pub const FILTER_BYTES_MAX: usize = 1024;
@@ -33,25 +35,21 @@ const VERBOSE_LIBRARIES: [(&str, &str); 7] = [
 /// If the filter is invalid.
 pub fn start(format: LogFormat, filter: &str, colour: bool) -> Result<(), Failure> {
     let queue = LogQueue::stderr()?;
-    let subscriber = tracing_subscriber::fmt()
-        .with_env_filter(parse(filter)?)
+    let (filtered, handle) = reload::Layer::new(parse(filter)?);
+    log_filter::install(filter, move |filter| {
+        handle
+            .reload(parse(filter).map_err(|why| why.into_error().to_string())?)
+            .map_err(|why| why.to_string())
+    });
+    let subscriber = tracing_subscriber::registry().with(filtered).with(LibraryLogThrottle::default());
+    let lines = tracing_subscriber::fmt::layer()
         .with_writer(move || queue.clone())
         // Drop lines that cannot be written. tracing would report the failure to the same closed stderr and panic, so a
         // router that logs to a pipe would end with the reader of the pipe.
         .log_internal_errors(false);
     let started = match format {
-        LogFormat::Text => subscriber
-            .with_ansi(colour && std::io::stderr().is_terminal())
-            .finish()
-            .with(LibraryLogThrottle::default())
-            .try_init(),
-        LogFormat::Json => subscriber
-            .json()
-            .flatten_event(true)
-            .with_ansi(false)
-            .finish()
-            .with(LibraryLogThrottle::default())
-            .try_init(),
+        LogFormat::Text => subscriber.with(lines.with_ansi(colour && std::io::stderr().is_terminal())).try_init(),
+        LogFormat::Json => subscriber.with(lines.json().flatten_event(true).with_ansi(false)).try_init(),
     };
     started.map_err(|why| Failure::new(format!("cannot start the log: {why}")))
 }
@@ -75,7 +73,9 @@ pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
             return Err(bad(format!("{part:?} is not a level")));
         }
     }
-    EnvFilter::try_new(with_libraries_quiet(filter)).map_err(|why| bad(why.to_string()))
+    // Operators name modules as the library does, but the targets of log lines are crates.
+    EnvFilter::try_new(with_libraries_quiet(&filter.replace("pilothouse::", "pilothouse_")))
+        .map_err(|why| bad(why.to_string()))
 }
 
 /// Adds directives for verbose libraries, unless the filter names them or is less verbose anyway.
@@ -111,5 +111,11 @@ mod tests {
         for bad in ["inof", "", "info,debgu", "pilothouse=loud", &"x".repeat(FILTER_BYTES_MAX + 1)] {
             assert!(parse(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_filter_by_module_selects_the_lines_of_that_crate() {
+        let subscriber = tracing_subscriber::registry().with(parse("warn,pilothouse::cli=debug").unwrap());
+        assert!(tracing::subscriber::with_default(subscriber, || tracing::enabled!(tracing::Level::DEBUG)));
     }
 }

@@ -1,5 +1,6 @@
 //! Progress of a command on stderr: one line per step, and on a terminal a live status line below them.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -8,6 +9,9 @@ use super::console::Console;
 
 /// Refresh interval of the live line.
 const TICK: Duration = Duration::from_millis(120);
+
+/// Whether a live line is shown. A terminal has room for one.
+static LIVE: AtomicBool = AtomicBool::new(false);
 
 #[derive(Debug)]
 pub struct Progress {
@@ -19,7 +23,7 @@ impl Progress {
     /// Starts the display. The live line shows `what` and the elapsed time.
     #[must_use]
     pub fn begin(console: Console, what: &str) -> Self {
-        let live = console.err_terminal().then(|| {
+        let live = (console.err_terminal() && !LIVE.swap(true, Ordering::Relaxed)).then(|| {
             let live = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
             live.set_style(
                 ProgressStyle::with_template("{spinner} {elapsed} {msg}")
@@ -40,9 +44,7 @@ impl Progress {
             None => self.console.note(&line),
         }
     }
-}
 
-impl Progress {
     /// Replaces the text of the live line.
     pub fn so_far(&self, message: String) {
         if let Some(live) = &self.live {
@@ -55,6 +57,7 @@ impl Drop for Progress {
     fn drop(&mut self) {
         if let Some(live) = &self.live {
             live.finish_and_clear();
+            LIVE.store(false, Ordering::Relaxed);
         }
     }
 }

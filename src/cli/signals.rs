@@ -1,5 +1,5 @@
 //! Signal handling of daemons: the first SIGINT or SIGTERM starts a shutdown, the second one ends the process at once.
-//! Other signals that end a process by default are logged and ignored.
+//! SIGHUP reloads the log filter. Other signals that end a process by default are logged and ignored.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+use crate::console::Console;
+use crate::exit::ExitStatus;
+use pilothouse_ops::log_filter;
 use pilothouse_ops::log_queue;
 
 /// A process that a signal ended has this exit code plus the signal's number.
@@ -18,12 +21,8 @@ const SAME_WITHIN: Duration = Duration::from_millis(500);
 /// A signal with its name.
 type Named = (fn() -> SignalKind, &'static str);
 /// Signals that daemons log and ignore.
-const IGNORED: [Named; 4] = [
-    (SignalKind::hangup, "SIGHUP"),
-    (SignalKind::user_defined1, "SIGUSR1"),
-    (SignalKind::user_defined2, "SIGUSR2"),
-    (SignalKind::alarm, "SIGALRM"),
-];
+const IGNORED: [Named; 3] =
+    [(SignalKind::user_defined1, "SIGUSR1"), (SignalKind::user_defined2, "SIGUSR2"), (SignalKind::alarm, "SIGALRM")];
 
 /// Installs the handlers. The first signal cancels the token.
 ///
@@ -67,4 +66,39 @@ pub fn stop_requested() -> io::Result<CancellationToken> {
         }
     });
     Ok(stop)
+}
+
+/// At each SIGHUP, puts the log filter into effect that `configured` returns. An invalid configuration changes nothing.
+///
+/// # Errors
+/// If the handler cannot be installed.
+pub fn reload_log_filter(configured: impl Fn() -> Result<String, String> + Send + 'static) -> io::Result<()> {
+    let mut hangup = signal(SignalKind::hangup())?;
+    tokio::spawn(async move {
+        while hangup.recv().await.is_some() {
+            match tokio::task::block_in_place(&configured).and_then(|filter| log_filter::replace(&filter)) {
+                Ok(before) => tracing::info!(before, "reloaded log.level; other settings need a restart"),
+                Err(reason) => tracing::warn!(reason, "cannot reload log.level; the current filter stays"),
+            }
+        }
+    });
+    Ok(())
+}
+
+/// Makes Ctrl-C end a command with this message. It has its own thread, because the command may wait for input.
+///
+/// # Errors
+/// If the handler cannot be installed.
+pub fn explain_interruption(message: &'static str, console: Console) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let mut interrupt = {
+        let _entered = runtime.enter();
+        signal(SignalKind::interrupt())?
+    };
+    let waiting = std::thread::Builder::new().spawn(move || {
+        runtime.block_on(interrupt.recv());
+        console.note(message);
+        std::process::exit(ExitStatus::Failed.code().into());
+    });
+    waiting.map(drop)
 }

@@ -36,7 +36,7 @@ use tokio::time::Instant;
 pub use case::{Case, Dialect};
 pub use identities::Identities;
 pub use liar::lie;
-pub use report::{CaseReport, Outcome, Report};
+pub use report::{CaseReport, Outcome, Report, escaped as xml_escaped};
 
 use self::harness::{Harness, TEXT_CHARS_MAX};
 use self::lists::{CLUSTER, FIRST_EPOCH};

@@ -100,6 +100,7 @@ impl Draft {
             endpoints: endpoints.clone(),
             incarnation: u128::from(*id).to_be_bytes().to_vec(),
             keys: Vec::new(),
+            zone: String::new(),
         };
         ControllerList {
             domain_tag: DOMAIN_TAG.to_owned(),

@@ -100,7 +100,7 @@ impl Report {
 }
 
 /// Escapes text for XML elements and attributes. Characters that XML forbids become question marks.
-fn escaped(text: &str) -> String {
+pub fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         match c {

@@ -1,6 +1,8 @@
 //! The service for operators. Every controller accepts their requests: the leader serves them, and the others forward
 //! them to its admin port. Reads are answered from here if the leader does not respond.
 
+mod routing;
+
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,36 +12,41 @@ use futures::Stream;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Response, Status, async_trait};
+use tonic::{Request, Response, Status, async_trait};
 
+use self::routing::{forwarded_newer, hops, origin};
 use super::audit::{Action, Audit};
 use super::backup::Snapshots;
 use super::cluster_events::ClusterEvents;
 use super::cluster_status::ClusterStatus;
 use super::enrolment::Enroller;
-use super::guard::caller;
-use super::leader::{Leader, Location, Origin, Place, forwarded};
+use super::fleet::{Fleet, RouterPage};
+use super::inspection::Inspector;
+use super::leader::{Leader, Place, forwarded};
 use super::membership::{MembershipChanges, pass_on};
-use super::sessions::{RouterPage, Sessions};
+use super::sessions::Sessions;
 use super::tasks::Tasks;
 use super::upgrade::Upgrade;
-use super::view::View;
-use super::{decisions, trust_resets};
-use pilothouse_domain::access::Caller;
+use super::{decisions, maintenance, trust_resets};
 use pilothouse_domain::ids::{AdminId, ControllerId, RouterId};
-use pilothouse_domain::principal::Role;
 use pilothouse_domain::text::excerpt;
-use pilothouse_proto::admin::admin_server::{Admin, AdminServer};
+use pilothouse_ops::log_filter;
+use pilothouse_proto::admin::admin_server::Admin;
 use pilothouse_proto::admin::{
-    AllowRouterRequest, AllowRouterResponse, BanAdminRequest, BanAdminResponse, ChangeProgress, ChangeRequest,
-    CreateTokenRequest, CreateTokenResponse, EventsRequest, EventsResponse, FinalizeUpgradeRequest,
-    ForgetRouterRequest, ForgetRouterResponse, ListRoutersRequest, ListRoutersResponse, ResetTimeRequest,
-    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, SaveSnapshotRequest, SnapshotPiece, StatusRequest,
+    AllowRouterRequest, AllowRouterResponse, BanAdminRequest, BanAdminResponse, ChangePlan, ChangeProgress,
+    ChangeRequest, CreateTokenRequest, CreateTokenResponse, DiagnoseRouterRequest, DrainRequest, EventsRequest,
+    EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse,
+    ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, ListRoutersRequest, ListRoutersResponse,
+    ListTokensRequest, ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, ResetTimeRequest,
+    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RevokeTokenRequest, RevokeTokenResponse, RouterFilter,
+    RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece, StatusRequest,
     StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
 };
-use pilothouse_rpc::client::{AdminClient, ClientError, HOPS_METADATA, OPERATOR_METADATA, THROUGH_METADATA};
+use pilothouse_proto::router::Diagnosis;
+use pilothouse_rpc::client::AdminClient;
 use pilothouse_rpc::convert::{InvalidRequest, change};
 use pilothouse_rpc::errors::AdminError;
+use pilothouse_rpc::fleet::RouterState;
 use pilothouse_rpc::session::TEXT_CHARS_MAX;
 
 /// Largest request in bytes.
@@ -62,6 +69,8 @@ pub(super) struct AdminService {
     pub(super) leader: Leader,
     pub(super) status: ClusterStatus,
     pub(super) sessions: Sessions,
+    pub(super) fleet: Fleet,
+    pub(super) inspector: Inspector,
     pub(super) events: ClusterEvents,
     pub(super) membership: MembershipChanges,
     pub(super) enroller: Enroller,
@@ -71,32 +80,29 @@ pub(super) struct AdminService {
     pub(super) tasks: Tasks,
 }
 
-/// How often the request was forwarded. A missing or malformed number means that it was not forwarded.
-fn hops<T>(request: &Request<T>) -> u32 {
-    text(request, HOPS_METADATA).and_then(|hops| hops.parse().ok()).unwrap_or(0)
-}
-
-fn text<'r, T>(request: &'r Request<T>, name: &str) -> Option<&'r str> {
-    request.metadata().get(name).and_then(|value| value.to_str().ok())
-}
-
-/// The operator who sent the request. Controllers that forward a request state the operator. Over plain text, every
-/// caller may state one.
-fn origin<T>(request: &Request<T>) -> Origin {
-    let (caller, hops) = (caller(request.extensions()), hops(request));
-    let believed = matches!(caller, Caller::Plain) || matches!(caller.role(), Some(Role::Controller(_)));
-    let said = |name| text(request, name).filter(|_| believed && hops > 0);
-    let operator = said(OPERATOR_METADATA).map_or_else(|| caller.to_string(), |name| excerpt(name, TEXT_CHARS_MAX));
-    Origin { hops, operator, through: said(THROUGH_METADATA).and_then(|id| id.parse().ok()) }
-}
-
 fn page(request: ListRoutersRequest) -> Result<RouterPage, InvalidRequest> {
     let id = |text: String| if text.is_empty() { Ok(None) } else { RouterId::new(text).map(Some) };
     let limit = match usize::try_from(request.limit).unwrap_or(ROUTERS_PER_PAGE_MAX) {
         0 => ROUTERS_PER_PAGE_MAX,
         limit => limit.min(ROUTERS_PER_PAGE_MAX),
     };
-    Ok(RouterPage { after: id(request.after)?, limit, only: id(request.only)? })
+    Ok(RouterPage {
+        after: id(request.after)?,
+        limit,
+        only: id(request.only)?,
+        filter: RouterFilter::default(),
+    })
+}
+
+fn checked(filter: RouterFilter) -> Result<RouterFilter, AdminError> {
+    if filter.state.is_empty() || RouterState::NAMES.contains(&filter.state.as_str()) {
+        return Ok(filter);
+    }
+    Err(invalid("the state", format!("choose one of {}", RouterState::NAMES.join(", "))))
+}
+
+fn invalid(what: &'static str, reason: impl ToString) -> AdminError {
+    AdminError::Invalid { what, reason: reason.to_string() }
 }
 
 fn messages<M: Send + 'static>(messages: mpsc::Receiver<Result<M, AdminError>>) -> Response<Messages<M>> {
@@ -105,60 +111,6 @@ fn messages<M: Send + 'static>(messages: mpsc::Receiver<Result<M, AdminError>>) 
 
 fn about_router(name: &'static str, verb: &str, router: &RouterId) -> Action {
     Action::new(name, format!("router {router}"), format!("{verb} router {router}"))
-}
-
-/// The error of a leader for a request that its build may not know.
-fn forwarded_newer(leader: ControllerId, error: ClientError) -> AdminError {
-    match error {
-        ClientError::Refused { code: Code::Unimplemented, .. } => AdminError::LeaderTooOld { leader },
-        error => forwarded(leader, error),
-    }
-}
-
-impl AdminService {
-    /// The service with its message size limit.
-    pub(super) fn server(self) -> AdminServer<Self> {
-        AdminServer::new(self).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX)
-    }
-
-    /// Serves an operator's decision on the leader, where it is recorded, or forwards it.
-    async fn decide<T, There, Here>(
-        &self,
-        origin: Origin,
-        action: Action,
-        there: impl FnOnce(AdminClient) -> There,
-        here: impl FnOnce(Self) -> Here,
-    ) -> Result<T, Status>
-    where
-        T: Send + 'static,
-        There: Future<Output = Result<T, ClientError>>,
-        Here: Future<Output = Result<T, AdminError>> + Send + 'static,
-    {
-        match self.leader.place_of(&origin).await? {
-            Place::There(leader, client) => Ok(there(*client).await.map_err(|error| forwarded_newer(leader, error))?),
-            Place::Here => Ok(self.audit.run(origin, action, here(self.clone())).await?),
-        }
-    }
-
-    /// A response of the leader to a read; `None` if this controller leads, or has to respond instead.
-    async fn read<T, F: Future<Output = Result<T, ClientError>>>(
-        &self,
-        hops: u32,
-        within: Duration,
-        ask: impl FnOnce(AdminClient) -> F,
-    ) -> Result<Option<T>, AdminError> {
-        match self.leader.place(hops) {
-            Ok(Place::There(leader, client)) => match ask(client.within(within)).await {
-                Ok(answer) => Ok(Some(answer)),
-                Err(error) => {
-                    tracing::debug!(%leader, %error, "could not ask the leader; answering from here");
-                    Ok(None)
-                }
-            },
-            Err(AdminError::NotMember) => Err(AdminError::NotMember),
-            Ok(Place::Here) | Err(_) => Ok(None),
-        }
-    }
 }
 
 #[async_trait]
@@ -181,8 +133,7 @@ impl Admin for AdminService {
 
     async fn change(&self, request: Request<ChangeRequest>) -> Result<Response<Self::ChangeStream>, Status> {
         let (origin, request) = (origin(&request), request.into_inner());
-        let asked = change::from_wire(request.clone())
-            .map_err(|why| AdminError::Invalid { what: "the request", reason: why.to_string() })?;
+        let asked = change::from_wire(request.clone()).map_err(|why| invalid("the request", why))?;
         let (report, progress) = mpsc::channel(PROGRESS_MAX);
         match self.leader.place_of(&origin).await? {
             Place::Here => self.membership.start(asked, request, origin, report)?,
@@ -222,19 +173,8 @@ impl Admin for AdminService {
     ) -> Result<Response<ListRoutersResponse>, Status> {
         let (hops, request) = (hops(&request), request.into_inner());
         let page = page(request.clone())?;
-        let view = || View::of(&self.status.serving);
-        // A deposed leader learns by this which controller leads.
-        let led = if let Location::Here = self.leader.locate() {
-            Some(view().await)
-        } else {
-            None
-        };
         let ask = |mut leader: AdminClient| async move { leader.list_routers(request).await };
-        if let Some(answer) = self.read(hops, SHOW_WITHIN, ask).await? {
-            return Ok(Response::new(answer));
-        }
-        let view = if let Some(view) = led { view } else { view().await };
-        Ok(Response::new(self.sessions.page(page, view.wire).await))
+        self.show(hops, ask, |view| self.fleet.page(page, view)).await
     }
 
     async fn forget_router(
@@ -288,7 +228,10 @@ impl Admin for AdminService {
         request: Request<CreateTokenRequest>,
     ) -> Result<Response<CreateTokenResponse>, Status> {
         let (origin, request) = (origin(&request), request.into_inner());
-        let subject = format!("{} {}", request.role, request.id);
+        let subject = match request.uses {
+            0 => format!("{} {}", request.role, request.id),
+            uses => format!("{uses} routers {}*", request.prefix),
+        };
         let action = Action::new("create_token", &subject, format!("create a join token for {subject}"));
         let asked = request.clone();
         let there = |mut leader: AdminClient| async move { leader.create_token(asked).await };
@@ -338,5 +281,138 @@ impl Admin for AdminService {
             }
         }
         Ok(messages(progress))
+    }
+
+    async fn find_routers(
+        &self,
+        request: Request<FindRoutersRequest>,
+    ) -> Result<Response<ListRoutersResponse>, Status> {
+        let (hops, request) = (hops(&request), request.into_inner());
+        let FindRoutersRequest { filter, after, limit } = request.clone();
+        let page = RouterPage {
+            filter: checked(filter.unwrap_or_default())?,
+            ..page(ListRoutersRequest { after, limit, only: String::new() })?
+        };
+        let ask = |mut leader: AdminClient| async move { leader.find_routers(request).await };
+        self.show(hops, ask, |view| self.fleet.page(page, view)).await
+    }
+
+    async fn summarize_routers(&self, request: Request<RouterFilter>) -> Result<Response<RouterSummary>, Status> {
+        let (hops, filter) = (hops(&request), checked(request.get_ref().clone())?);
+        let ask = |mut leader: AdminClient| async move { leader.summarize_routers(request.into_inner()).await };
+        self.show(hops, ask, |view| self.fleet.summary(filter, view)).await
+    }
+
+    async fn forget_routers(
+        &self,
+        request: Request<ForgetRoutersRequest>,
+    ) -> Result<Response<ForgetRoutersResponse>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let (ids, ban) = (&request.ids, request.ban);
+        if ids.len() > ROUTERS_PER_PAGE_MAX {
+            return Err(invalid("the request", format!("it names more than {ROUTERS_PER_PAGE_MAX} routers")).into());
+        }
+        let routers = ids.iter().map(RouterId::new).collect::<Result<_, _>>().map_err(InvalidRequest::from)?;
+        let (name, verb) = if ban {
+            ("ban_routers", "ban")
+        } else {
+            ("forget_routers", "forget")
+        };
+        let action = Action::new(name, "routers", format!("{verb} {} routers ({})", ids.len(), ids.join(", ")));
+        let there = |mut leader: AdminClient| async move { Ok(leader.forget_routers(request).await?.existed) };
+        let here = move |this: Self| async move { decisions::forget_all(&this.leader, routers, ban).await };
+        Ok(Response::new(ForgetRoutersResponse { existed: self.decide(origin, action, there, here).await? }))
+    }
+
+    async fn diagnose_router(&self, request: Request<DiagnoseRouterRequest>) -> Result<Response<Diagnosis>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let (controller, router) = (request.controller, RouterId::new(&request.id).map_err(InvalidRequest::from)?);
+        let there = |mut member: AdminClient| async move { member.diagnose_router(request).await };
+        self.at(controller, &origin, there, self.inspector.diagnose(&router)).await
+    }
+
+    async fn plan_change(&self, request: Request<ChangeRequest>) -> Result<Response<ChangePlan>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let asked = change::from_wire(request.clone()).map_err(|why| invalid("the request", why))?;
+        Ok(Response::new(match self.leader.place_of(&origin).await? {
+            Place::Here => self.membership.plan(asked, request.accept_stranded_routers).await?,
+            Place::There(leader, mut client) => {
+                client.plan_change(request).await.map_err(|error| forwarded_newer(leader, error))?
+            }
+        }))
+    }
+
+    async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<ChangePlan>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let (id, this) = (change::controller(request.controller)?, self.clone());
+        let (name, verb) = if request.lift {
+            ("undrain_controller", "undrain")
+        } else {
+            ("drain_controller", "drain")
+        };
+        let action = Action::new(name, format!("controller {id}"), format!("{verb} controller {id}"));
+        let drain = async move {
+            // Two drains at once would each count on the other's controller.
+            let _turn = this.membership.changing.try_lock().map_err(|_| AdminError::ChangeInProgress)?;
+            maintenance::drain(&this.leader, &this.sessions, id, request).await
+        };
+        Ok(Response::new(match self.leader.place_of(&origin).await? {
+            Place::Here if request.dry_run => drain.await?,
+            Place::Here => self.audit.run(origin, action, drain).await?,
+            Place::There(leader, mut client) => {
+                client.drain(request).await.map_err(|error| forwarded_newer(leader, error))?
+            }
+        }))
+    }
+
+    async fn move_sessions(
+        &self,
+        request: Request<MoveSessionsRequest>,
+    ) -> Result<Response<MoveSessionsResponse>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let (to, count, sessions) = (change::controller(request.to)?, request.sessions, self.sessions.clone());
+        let action = Action::new("move_sessions", "routers", format!("move {count} sessions to controller {to}"));
+        let there = |mut member: AdminClient| async move { member.move_sessions(request).await };
+        let here = async move { maintenance::move_sessions(&sessions, to, count).await };
+        self.at(request.from, &origin, there, self.audit.run(origin.clone(), action, here)).await
+    }
+
+    async fn list_tokens(&self, request: Request<ListTokensRequest>) -> Result<Response<ListTokensResponse>, Status> {
+        let ask = |mut leader: AdminClient| async move { leader.list_tokens(ListTokensRequest {}).await };
+        let here = |view| async { ListTokensResponse { tokens: self.enroller.tokens(), view: Some(view) } };
+        self.show(hops(&request), ask, here).await
+    }
+
+    async fn revoke_token(
+        &self,
+        request: Request<RevokeTokenRequest>,
+    ) -> Result<Response<RevokeTokenResponse>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let id = request.id.parse().map_err(|why| invalid("the token id", why))?;
+        let action = Action::new("revoke_token", format!("token {id}"), format!("revoke token {id}"));
+        let there = |mut leader: AdminClient| async move { leader.revoke_token(request).await };
+        let here = move |this: Self| async move { decisions::revoke_token(&this.leader, id).await };
+        Ok(Response::new(self.decide(origin, action, there, here).await?))
+    }
+
+    async fn inspect(&self, request: Request<InspectRequest>) -> Result<Response<Inspection>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let there = |mut member: AdminClient| async move { member.inspect(request).await };
+        self.at(request.controller, &origin, there, async { Ok(self.inspector.inspect(request).await) })
+            .await
+    }
+
+    async fn set_log_filter(
+        &self,
+        request: Request<SetLogFilterRequest>,
+    ) -> Result<Response<SetLogFilterResponse>, Status> {
+        let (origin, SetLogFilterRequest { controller, filter }) = (origin(&request), request.get_ref().clone());
+        let action =
+            Action::new("set_log_filter", "log", format!("set the log filter to {}", excerpt(&filter, TEXT_CHARS_MAX)));
+        let there = |mut member: AdminClient| async move { member.set_log_filter(request.into_inner()).await };
+        let here = async move {
+            Ok(SetLogFilterResponse { before: log_filter::replace(&filter).map_err(|why| invalid("the filter", why))? })
+        };
+        self.at(controller, &origin, there, self.audit.run(origin.clone(), action, here)).await
     }
 }

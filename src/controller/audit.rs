@@ -51,6 +51,7 @@ impl Action {
                 Request::Promote(id) => about("promote_controller", id, "promote"),
                 Request::Demote(id) => about("demote_controller", id, "demote"),
                 Request::Remove(id) => about("remove_controller", id, "remove"),
+                Request::SetZone(id, _) => about("set_zone", id, "change the zone of"),
                 Request::Readdress { id, .. } => about("readdress_controller", id, "change the addresses of"),
             },
         }

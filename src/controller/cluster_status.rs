@@ -13,9 +13,12 @@ use super::view::View;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::{Membership, next_id};
 use pilothouse_domain::state::{AppliedMembership, ClusterState, LogPosition};
+use pilothouse_ops::events::since_1970;
 use pilothouse_proto::admin;
 use pilothouse_proto::relay::SessionsResponse;
+use pilothouse_proto::router::{Conditions, ReportedEvent};
 use pilothouse_raft::{Node, Status};
+use pilothouse_rpc::convert::events;
 use pilothouse_rpc::convert::status::{self, MemberHealth, MemberState};
 use pilothouse_rpc::view::Respondent;
 
@@ -56,7 +59,9 @@ impl ClusterStatus {
         let health = |id| (id, self.health_of(id, (&view, began), &raft, &answers, &kept_out));
         let healths: BTreeMap<_, _> = membership.members().map(|member| health(member.id)).collect();
         // Without a leader nothing is written, so no further failure can be tolerated.
-        let up = |id: &ControllerId| healths.get(id).is_some_and(|health| health.state == MemberState::Up);
+        let up = |id: &ControllerId| {
+            healths.get(id).is_some_and(|health| health.state == MemberState::Up && !health.drained)
+        };
         let counted: BTreeSet<_> = raft
             .caught_up(LIVE_WITHIN)
             .filter(|id| view.respondent == Respondent::Leader && up(id))
@@ -135,6 +140,7 @@ impl ClusterStatus {
         } else {
             health(raft, id, answers, began)
         };
+        health.drained = self.node().read(|state| state.drained.contains(&id));
         health.transfer = self.node().links().transfers().to(id);
         health.state = match (view.respondent, health.state) {
             _ if kept_out.contains(&id) => MemberState::Down,
@@ -161,7 +167,8 @@ impl ClusterStatus {
             lag_entries: raft.last_log.unwrap_or(0).saturating_sub(applied),
             last_contact: Some(Duration::ZERO),
             sessions: self.sessions.publisher().session_count() as u64,
-            transfer: None,
+            conditions: self.serving.conditions(),
+            ..MemberHealth::default()
         }
     }
 }
@@ -186,6 +193,16 @@ fn health(raft: &Status, id: ControllerId, answers: &Answers, began: Instant) ->
         lag_entries: raft.lag_entries(id).filter(|_| live || answer.is_none()).unwrap_or(behind),
         last_contact: contact.map(|at| at.elapsed()),
         sessions: answer.map_or(0, |answer| answer.count),
-        transfer: None,
+        conditions: answer.map(conditions).unwrap_or_default(),
+        ..MemberHealth::default()
     }
+}
+
+/// The conditions that a member reports, cut to their limits.
+fn conditions(answer: &SessionsResponse) -> Vec<ReportedEvent> {
+    let reported = Conditions { instance: 0, events: answer.conditions.clone() };
+    events::conditions_from_wire(reported, "", since_1970())
+        .into_iter()
+        .filter_map(|record| events::to_admin(record, 0).told)
+        .collect()
 }

@@ -8,15 +8,17 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::{ControllerId, ControllerName};
+use pilothouse_domain::ids::{ControllerId, ControllerName, Zone};
 use pilothouse_domain::timing::{Profile, Timing};
 use pilothouse_ops::config::{AlertsConfig, AlertsFile, InvalidConfig, Log, LogFile};
 use pilothouse_tls::{ControllerTlsFile, TlsConfig};
 
 mod backup;
+mod traces;
 mod validation;
 
 pub use backup::{BACKUP_EVERY_MAX, BACKUP_EVERY_MIN, BACKUPS_MAX, BackupConfig, BackupFile};
+pub use traces::{TracesConfig, TracesFile};
 
 /// Default listen address of each service.
 pub const DEFAULT_LISTEN: [(&str, &str); 4] =
@@ -48,6 +50,10 @@ pub struct ControllerFile {
     pub initial_members: Option<Vec<InitialMemberFile>>,
     /// Whether this controller waits, blank, until `pilothouse cluster add` adds it.
     pub join: Option<bool>,
+    /// Site or region; routers with the same zone prefer this controller.
+    pub zone: Option<String>,
+    /// Host names under which browsers open the dashboard, besides the advertised ones and `localhost`.
+    pub dashboard_hosts: Vec<String>,
     pub listen: ListenFile,
     /// Addresses at which others reach it; absent ones are derived from `listen`.
     pub advertise: AdvertiseFile,
@@ -61,6 +67,7 @@ pub struct ControllerFile {
     pub upgrade: UpgradeFile,
     pub backup: BackupFile,
     pub alerts: AlertsFile,
+    pub traces: TracesFile,
     pub log: LogFile,
 }
 
@@ -110,6 +117,8 @@ pub struct RaftFile {
     /// Longest time without a leader before an election.
     pub election_max_ms: Option<u64>,
     pub snapshot_every_entries: Option<u64>,
+    /// Leadership moves to the healthy voter with the highest priority.
+    pub priority: Option<u32>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,7 +144,11 @@ pub struct ControllerConfig {
     pub finalize_after: Option<Duration>,
     pub drain: Duration,
     pub backup: Option<BackupConfig>,
-    pub alerts: Option<AlertsConfig>,
+    pub alerts: Vec<AlertsConfig>,
+    pub traces: Option<TracesConfig>,
+    pub zone: Option<Zone>,
+    pub priority: u32,
+    pub dashboard_hosts: Vec<String>,
     pub log: Log,
 }
 
@@ -182,6 +195,18 @@ pub struct RaftTimes {
     pub election_min_ms: u64,
     pub election_max_ms: u64,
     pub snapshot_every_entries: u64,
+}
+
+impl ControllerConfig {
+    /// The settings as text. Keys and credentials are only named by their files, but a command may contain a secret.
+    pub(crate) fn without_secrets(&self) -> String {
+        let mut shown = self.clone();
+        let command = shown.backup.as_mut().and_then(|backup| backup.after_save.as_mut());
+        for text in shown.alerts.iter_mut().map(|alerts| &mut alerts.prefix).chain(command) {
+            *text = "(not shown)".to_owned();
+        }
+        format!("{shown:#?}\n")
+    }
 }
 
 impl RaftTimes {

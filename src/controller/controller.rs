@@ -5,25 +5,26 @@
 //!  │         │               ├─ MembershipChanges, Upgrade   operators change the cluster
 //!  │         │               └─ Snapshots
 //!  │      Endorsing ── ListPublisher ── Sessions             routers follow the list
-//!  └─ ClusterStatus, ClusterEvents, Audit                    operators see the cluster
+//!  └─ ClusterStatus, Fleet, ClusterEvents, Inspector, Audit  operators see the cluster
 //! ```
 
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use super::addresses::AddressCheck;
+use prometheus_client::registry::Registry;
+
 use super::admin_service::AdminService;
 use super::audit::Audit;
 use super::backup::{self, Snapshots};
 use super::cluster_events::ClusterEvents;
 use super::cluster_status::ClusterStatus;
-use super::config::BackupConfig;
+use super::config::ControllerConfig;
 use super::endorsing::Endorsing;
 use super::enrolment::Enroller;
 use super::epochs::{self, OtherEpochs};
 use super::event_feed::{EventFeed, SavedEvents};
-use super::findings::{Checks, Patience};
+use super::findings::{Arrivals, Checks, Patience};
+use super::fleet::Fleet;
+use super::inspection::Inspector;
 use super::leader::Leader;
 use super::list_publisher::ListPublisher;
 use super::membership::MembershipChanges;
@@ -37,10 +38,11 @@ use super::routers::{Routers, SessionTimeouts};
 use super::serving::Serving;
 use super::sessions::Sessions;
 use super::tasks::Tasks;
+use super::traces::Traces;
 use super::upgrade::Upgrade;
 use super::upgrade::watching::{Soak, SoakIntervals};
-use super::{bans, duplicate_sessions, following, remote_alerts, removal};
-use pilothouse_domain::ids::ControllerName;
+use super::{bans, duplicate_sessions, following, gauges, placement, remote_alerts, removal};
+use pilothouse_ops::alerts::AlertSource;
 use pilothouse_ops::events::{EventRecord, Events};
 use pilothouse_raft::Node;
 use pilothouse_rpc::list_codec::Codec;
@@ -57,13 +59,12 @@ pub(super) struct Foundation {
     pub(super) security: Security,
     pub(super) authority: EnrolmentAuthority,
     pub(super) codec: Codec,
-    pub(super) name: ControllerName,
-    pub(super) data_dir: PathBuf,
+    pub(super) config: Arc<ControllerConfig>,
+    pub(super) registry: Registry,
+    pub(super) alerts: Vec<AlertSource>,
     /// Events from before the start.
     pub(super) saved: SavedEvents,
-    pub(super) backup: Option<BackupConfig>,
-    /// After this soak time, an upgrade is finalized automatically.
-    pub(super) finalize_after: Option<Duration>,
+
     pub(super) soak_intervals: SoakIntervals,
     pub(super) patience: Patience,
 }
@@ -79,7 +80,9 @@ pub(super) struct Controller {
     pub(super) security: Security,
     pub(super) feed: Arc<EventFeed>,
     pub(super) saver: EventSaver,
-    pub(super) addresses: AddressCheck,
+    pub(super) inspector: Inspector,
+    pub(super) config: Arc<ControllerConfig>,
+    traces: Traces,
     audit: Audit,
     sessions: Sessions,
     registrar: Registrar,
@@ -94,21 +97,25 @@ pub(super) struct Controller {
 impl Controller {
     /// Creates the services, and starts their tasks, which run until the foundation's tasks are stopped.
     pub(super) fn start(foundation: Foundation) -> Self {
-        let Foundation { node, events, metrics, tasks, security, authority, codec, data_dir, .. } = foundation;
+        let Foundation {
+            node, events, metrics, tasks, security, authority, codec, config, mut registry, ..
+        } = foundation;
         let publisher = ListPublisher::new(codec, events.clone(), metrics.clone());
         let serving = Serving::new(node.clone(), publisher.clone(), events.clone());
         let leader = Leader::new(serving.clone(), security.clone());
-        let files = Files::of(&data_dir);
+        let files = Files::of(&config.data_dir);
         let SavedEvents { archive, members: reported } = foundation.saved;
-        let feed = Arc::new(EventFeed::new(archive));
+        let feed = Arc::new(EventFeed::new(archive, foundation.alerts));
         let audit = Audit::new(node.clone(), feed.clone(), tasks.clone(), files.audit);
         let (rate_limits, changing) = (Arc::new(RateLimits::default()), Arc::default());
-        let endorsed = (security.store().cloned(), SideFile::endorsed(&data_dir));
+        let endorsed = (security.store().cloned(), SideFile::endorsed(&config.data_dir));
+        let sessions = Sessions { serving: serving.clone(), publisher: publisher.clone(), config: config.clone() };
+        gauges::register(&mut registry, leader.clone(), sessions.clone());
+        let (arrivals, traces) = (Arrivals::default(), Traces::start(&config, &tasks));
         let controller = Self {
             saver: EventSaver { node: node.clone(), own: events.clone(), feed: feed.clone(), file: files.events },
-            addresses: AddressCheck::new(serving.clone(), security.clone()),
-            sessions: Sessions::new(node.clone(), publisher.clone()),
-            registrar: Registrar::start(node.clone(), leader.clone(), metrics.clone(), &tasks),
+            inspector: Inspector::new(sessions.clone(), security.clone(), registry),
+            registrar: Registrar::start(leader.clone(), metrics.clone(), arrivals.clone(), traces.clone(), &tasks),
             endorsing: Arc::new(Endorsing::new(serving.clone(), publisher.clone(), events.clone(), endorsed)),
             enroller: Enroller {
                 leader: leader.clone(),
@@ -127,7 +134,7 @@ impl Controller {
                 metrics: metrics.clone(),
                 audit: audit.clone(),
                 changing: Arc::clone(&changing),
-                soak: Soak::new(foundation.finalize_after),
+                soak: Soak::new(config.finalize_after),
                 intervals: foundation.soak_intervals,
             }),
             node,
@@ -142,15 +149,15 @@ impl Controller {
             audit,
             rate_limits,
             changing,
+            sessions,
+            traces,
+            config,
         };
-        controller.start_tasks(data_dir, reported, foundation.patience);
-        if let Some(backup) = foundation.backup {
-            controller.start_backups(backup, foundation.name);
-        }
+        controller.start_tasks(arrivals, reported, foundation.patience);
         controller
     }
 
-    fn start_tasks(&self, data_dir: PathBuf, reported: Vec<EventRecord>, patience: Patience) {
+    fn start_tasks(&self, arrivals: Arrivals, reported: Vec<EventRecord>, patience: Patience) {
         let Self { node, serving, publisher, leader, events, metrics, tasks, .. } = self;
         let other_epochs = OtherEpochs::default();
         let checks = Checks {
@@ -158,10 +165,11 @@ impl Controller {
             sessions: self.sessions.clone(),
             events: events.clone(),
             metrics: metrics.clone(),
-            addresses: self.addresses.clone(),
+            addresses: self.inspector.addresses.clone(),
             other_epochs: other_epochs.clone(),
             reported,
             patience,
+            arrivals,
         };
         tasks.follow("list publication", self.endorsing.clone().follow());
         tasks.follow("endorsements", self.endorsing.clone().follow_exchange());
@@ -176,14 +184,13 @@ impl Controller {
         tasks.follow("findings", checks.follow());
         tasks.follow("upgrades", self.upgrade.clone().follow());
         tasks.follow("removal", removal::follow(serving.clone()));
-        tasks.follow("addresses", self.addresses.clone().follow());
-        tasks.follow("other epochs", epochs::follow(node.clone(), data_dir, other_epochs));
-    }
-
-    fn start_backups(&self, backup: BackupConfig, name: ControllerName) {
-        let (events, metrics) = (self.events.clone(), self.metrics.clone());
-        self.tasks
-            .follow("backups", backup::follow(self.leader.clone(), backup, name, events, metrics));
+        tasks.follow("addresses", self.inspector.addresses.clone().follow());
+        tasks.follow("other epochs", epochs::follow(node.clone(), self.config.data_dir.clone(), other_epochs));
+        tasks.follow("placement", placement::follow(self.membership_changes(), patience.steady));
+        if let Some(backup) = self.config.backup.clone() {
+            let name = self.config.name.clone();
+            tasks.follow("backups", backup::follow(leader.clone(), backup, name, events.clone(), metrics.clone()));
+        }
     }
 
     pub(super) fn router_service(&self, timeouts: SessionTimeouts) -> RouterService {
@@ -195,25 +202,31 @@ impl Controller {
             rate_limits: self.rate_limits.clone(),
             metrics: self.metrics.clone(),
             tasks: self.tasks.clone(),
+            traces: self.traces.clone(),
             timeouts,
         }))
     }
 
-    pub(super) fn admin_service(&self) -> AdminService {
-        let membership = MembershipChanges {
+    fn membership_changes(&self) -> MembershipChanges {
+        MembershipChanges {
             leader: self.leader.clone(),
-            publisher: self.publisher.clone(),
+            sessions: self.sessions.clone(),
             endorsing: self.endorsing.clone(),
             audit: self.audit.clone(),
             changing: self.changing.clone(),
             tasks: self.tasks.clone(),
-        };
+        }
+    }
+
+    pub(super) fn admin_service(&self) -> AdminService {
         AdminService {
             leader: self.leader.clone(),
             status: ClusterStatus { serving: self.serving.clone(), sessions: self.sessions.clone() },
             sessions: self.sessions.clone(),
             events: self.cluster_events(),
-            membership,
+            membership: self.membership_changes(),
+            fleet: Fleet::new(self.sessions.clone()),
+            inspector: self.inspector.clone(),
             enroller: self.enroller.clone(),
             upgrade: self.upgrade.clone(),
             snapshots: Snapshots::new(self.leader.clone(), self.tasks.clone()),

@@ -1,14 +1,20 @@
 //! Decisions of operators that a leader writes to the log: bans, tokens, a reset of the time, and a handover of its own
 //! leadership.
 
+use futures::{StreamExt, TryStreamExt};
+
 use super::leader::{Leader, unproposed};
 use pilothouse_domain::command::{Change, Outcome};
-use pilothouse_domain::ids::{AdminId, ControllerId, RouterId};
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::{AdminId, ControllerId, RouterId, TokenId};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::token::Token;
 use pilothouse_proto::admin;
 use pilothouse_raft::ChangeError;
 use pilothouse_rpc::errors::AdminError;
+
+/// Deletions of one request that are written at the same time, so that they share syncs.
+const FORGOTTEN_AT_ONCE: usize = 64;
 
 /// Hands leadership to a controller, by default to the voter that has caught up the furthest. Returns the new leader.
 pub(super) async fn transfer(leader: &Leader, to: Option<ControllerId>) -> Result<ControllerId, AdminError> {
@@ -17,6 +23,9 @@ pub(super) async fn transfer(leader: &Leader, to: Option<ControllerId>) -> Resul
     let to = to.or_else(|| leader.successor()).ok_or_else(none_fits)?;
     if Some(to) == leader.node().me().id {
         return Ok(to);
+    }
+    if leader.node().read(|state| state.drained.contains(&to)) {
+        return Err(AdminError::TransferFailed { reason: format!("controller {to} is drained") });
     }
     leader.node().transfer_leadership(to).await.map_err(|why| match why {
         ChangeError::NotLeader { .. } => AdminError::NoLeader,
@@ -28,6 +37,18 @@ pub(super) async fn transfer(leader: &Leader, to: Option<ControllerId>) -> Resul
 /// Deletes a router's registration, and with `ban` also bans it. Returns whether it was registered.
 pub(super) async fn forget(leader: &Leader, router: RouterId, ban: bool) -> Result<bool, AdminError> {
     leader.confirm().await?;
+    forget_confirmed(leader, router, ban).await
+}
+
+/// The same for several routers. Returns how many were registered.
+pub(super) async fn forget_all(leader: &Leader, routers: Vec<RouterId>, ban: bool) -> Result<u64, AdminError> {
+    leader.confirm().await?;
+    let each = futures::stream::iter(routers).map(|router| forget_confirmed(leader, router, ban));
+    let existed: Vec<bool> = each.buffer_unordered(FORGOTTEN_AT_ONCE).try_collect().await?;
+    Ok(existed.into_iter().map(u64::from).sum())
+}
+
+async fn forget_confirmed(leader: &Leader, router: RouterId, ban: bool) -> Result<bool, AdminError> {
     leader.node().read(|state| if ban { state.judge_ban(&router) } else { Ok(()) })?;
     let (known, banned) = leader
         .node()
@@ -70,12 +91,29 @@ async fn decide(leader: &Leader, change: Change) -> Result<bool, AdminError> {
 /// Writes a token, and returns when it expires.
 pub(super) async fn write_token(leader: &Leader, token: Token) -> Result<u64, AdminError> {
     leader.confirm().await?;
+    if token.uses.is_some() {
+        leader.node().read(|state| state.require_level(FeatureLevel::SIX))?;
+    }
     let clock_ms = leader.node().clock_ms();
     leader.node().read(|state| state.judge_token(&token, state.time_ms.max(clock_ms)))?;
     match leader.node().propose(Change::CreateToken(token)).await.map_err(unproposed)? {
         (_, Outcome::TokenCreated(outcome)) => Ok(outcome?),
         (_, outcome) => Err(AdminError::StepFailed { step: "the token".into(), reason: outcome.to_string() }),
     }
+}
+
+/// Deletes a token. Returns whether it existed.
+pub(super) async fn revoke_token(leader: &Leader, id: TokenId) -> Result<admin::RevokeTokenResponse, AdminError> {
+    leader.confirm().await?;
+    leader.node().read(|state| state.require_level(FeatureLevel::SIX))?;
+    let users = || {
+        leader
+            .node()
+            .read(|state| Some(state.tokens.get(&id)?.users().map(ToString::to_string).collect()))
+    };
+    let Some(before) = users() else { return Ok(admin::RevokeTokenResponse::default()) };
+    leader.node().propose(Change::RevokeToken(id)).await.map_err(unproposed)?;
+    Ok(admin::RevokeTokenResponse { existed: true, users: users().unwrap_or(before) })
 }
 
 /// Sets the replicated time back to the members' clocks. Writes nothing if it is not ahead.

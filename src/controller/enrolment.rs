@@ -5,6 +5,7 @@
 //! after a read barrier. Repeating a request is safe, because a redeemed token stays valid for its key. `tls` defines
 //! what a certificate contains.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -181,7 +182,7 @@ impl Enroller {
         }
         let redeemed = redeemed.ok_or(EnrolmentError::NoLeader { waited_s: REDEMPTION_WITHIN.as_secs() })?;
         redeemed.map_err(EnrolmentError::Refused)?;
-        self.until_redeemed(token, key_sha256).await?;
+        self.until_redeemed(token, &router, key_sha256).await?;
         let at = self.certified_from(&router);
         let certificate = issuer
             .sign(&request, &router, at)
@@ -192,10 +193,10 @@ impl Enroller {
 
     /// Waits until this controller has applied that the token belongs to this key. The same entry ends a ban, and sets
     /// the time from which the router's certificates count.
-    async fn until_redeemed(&self, token: TokenId, key: [u8; 32]) -> Result<(), EnrolmentError> {
+    async fn until_redeemed(&self, token: TokenId, router: &RouterId, key: [u8; 32]) -> Result<(), EnrolmentError> {
         let redeemed = || {
             self.node()
-                .read(|state| state.tokens.get(&token).is_some_and(|known| known.used_by == Some(key)))
+                .read(|state| state.tokens.get(&token).is_some_and(|known| known.key_of(router) == Some(&key)))
         };
         let mut status = self.node().status();
         let applied = tokio::time::timeout(FORWARD_WITHIN, status.wait_for(|_| redeemed())).await;
@@ -266,7 +267,9 @@ impl Enroller {
     ) -> Result<admin::CreateTokenResponse, AdminError> {
         let invalid = |what, why: &dyn std::fmt::Display| AdminError::Invalid { what, reason: why.to_string() };
         let role: RoleKind = request.role.parse().map_err(|why| invalid("the role", &why))?;
-        let subject = RouterId::new(request.id).map_err(|why| invalid("the id", &why))?;
+        let uses = NonZeroU32::new(request.uses);
+        let subject = RouterId::new(if uses.is_some() { request.prefix } else { request.id })
+            .map_err(|why| invalid("the id", &why))?;
         let trust = self.authority.trust.as_ref().ok_or(AdminError::NoTrust)?;
         let trust_domain = TrustDomain::new(trust.domain()).map_err(|why| invalid("the trust domain", &why))?;
         let controllers = self.router_endpoints(CONTROLLERS_IN_TOKEN_MAX);
@@ -277,12 +280,38 @@ impl Enroller {
         let secret: [u8; SECRET_BYTES] = rand::random();
         let id = TokenId::from_u128(rand::random::<u128>().max(1));
         let secret_sha256 = Sha256::digest(secret).into();
-        let token = Token { id, secret_sha256, role, subject: subject.clone(), ttl_ms: request.ttl_ms };
+        let token = Token { id, secret_sha256, role, subject: subject.clone(), ttl_ms: request.ttl_ms, uses };
         let expires_ms = decisions::write_token(&self.leader, token).await?;
         let secret = Secret::new(secret);
         let ca_sha256 = trust.ca_sha256();
-        let token = JoinToken { role, router: subject, trust_domain, ca_sha256, controllers, id, secret };
-        Ok(admin::CreateTokenResponse { token: token.to_string(), expires_ms })
+        let token = JoinToken {
+            role,
+            router: subject,
+            is_prefix: uses.is_some(),
+            trust_domain,
+            ca_sha256,
+            controllers,
+            id,
+            secret,
+        };
+        Ok(admin::CreateTokenResponse { token: token.to_string(), expires_ms, token_id: id.to_string() })
+    }
+
+    /// The tokens that have not expired.
+    pub(super) fn tokens(&self) -> Vec<admin::TokenStatus> {
+        let now_ms = self.node().clock_ms();
+        self.node().read(|state| {
+            let valid = state.tokens.iter().filter(|(_, token)| token.expires_ms > state.time_ms.max(now_ms));
+            valid
+                .map(|(id, token)| admin::TokenStatus {
+                    id: id.to_string(),
+                    routers: format!("{}{}", token.subject, if token.shared.is_some() { "*" } else { "" }),
+                    uses: token.uses() as u32,
+                    used: token.users().count() as u32,
+                    expires_ms: token.expires_ms,
+                })
+                .collect()
+        })
     }
 
     /// The router endpoints in the published list: one of each member first, then the others.

@@ -1,7 +1,6 @@
 //! Events that a controller keeps besides its own: those from before its restart, those of its routers, and the audit
 //! trail.
 
-use std::sync::OnceLock;
 use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -10,8 +9,8 @@ use tokio::sync::Notify;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::rate_limit::{Bucket, KeyedLimiter, Rate};
 use pilothouse_domain::timing::millis;
-use pilothouse_ops::alerts::{AlertMetrics, AlertSource, RemoteAlerts, remote_alerts};
-use pilothouse_ops::events::{Archive, EventRecord, Section, Severity, since_1970};
+use pilothouse_ops::alerts::AlertSource;
+use pilothouse_ops::events::{Archive, EventRecord, Section, since_1970};
 use pilothouse_proto::router;
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::events::{conditions_from_wire, reported};
@@ -40,7 +39,8 @@ pub(super) struct EventFeed {
     kept: Mutex<Kept>,
     reported: Notify,
     began: Instant,
-    alerts: OnceLock<AlertSource>,
+    /// One for each Alertmanager.
+    alerts: Vec<AlertSource>,
 }
 
 #[derive(Debug)]
@@ -52,10 +52,10 @@ struct Kept {
 
 impl EventFeed {
     /// Starts with the events that the previous process saved.
-    pub(super) fn new(archive: Archive) -> Self {
+    pub(super) fn new(archive: Archive, alerts: Vec<AlertSource>) -> Self {
         let each = KeyedLimiter::new(REPORTS_PER_ROUTER, ROUTERS_PACED_MAX);
         let kept = Mutex::new(Kept { archive, each, all: Bucket::default() });
-        Self { kept, reported: Notify::new(), began: Instant::now(), alerts: OnceLock::new() }
+        Self { kept, reported: Notify::new(), began: Instant::now(), alerts }
     }
 
     pub(super) fn read<T>(&self, f: impl FnOnce(&Archive) -> T) -> T {
@@ -90,10 +90,8 @@ impl EventFeed {
             return None;
         }
         for event in events {
-            if kept.archive.add(Section::Reported, event.clone())
-                && let Some(alerts) = self.alerts.get()
-            {
-                alerts.report(event);
+            if kept.archive.add(Section::Reported, event.clone()) {
+                self.alerts.iter().for_each(|alerts| alerts.report(event.clone()));
             }
         }
         self.reported.notify_one();
@@ -103,24 +101,14 @@ impl EventFeed {
     /// Sets the active conditions of the router whose session delivered them. Only alerts use them, because their
     /// starts and ends also arrive as events.
     pub(super) fn set_conditions(&self, router: &RouterId, conditions: router::Conditions) {
-        if let Some(alerts) = self.alerts.get() {
+        for alerts in &self.alerts {
             let source = source_of(router);
-            alerts.set_conditions(&source, conditions_from_wire(conditions, &source, since_1970()));
+            alerts.set_conditions(&source, conditions_from_wire(conditions.clone(), &source, since_1970()));
         }
     }
 
-    /// Connects the task that sends alerts. From now on it receives each event that a router reports, as far as it
-    /// keeps up.
-    pub(super) fn connect_alerts(&self, metrics: AlertMetrics, least: Severity) -> RemoteAlerts {
-        let (source, alerts) = remote_alerts(metrics, least);
-        // Set once, when the controller starts.
-        let _ = self.alerts.set(source);
-        alerts
-    }
-
-    /// Feeds the alerts about routers; `None` if this controller sends no alerts.
-    pub(super) fn alert_source(&self) -> Option<&AlertSource> {
-        self.alerts.get()
+    pub(super) fn alert_sources(&self) -> &[AlertSource] {
+        &self.alerts
     }
 }
 
@@ -148,7 +136,7 @@ mod tests {
 
     #[test]
     fn rate_limits_one_router_without_affecting_others() {
-        let event_feed = EventFeed::new(Archive::default());
+        let event_feed = EventFeed::new(Archive::default(), Vec::new());
         let (loud, quiet) = (RouterId::new("loud").unwrap(), RouterId::new("quiet").unwrap());
         assert_eq!(event_feed.take(&loud, router::EventReport::default()), None, "the report is empty");
         let taken = (1..=100)
@@ -162,7 +150,7 @@ mod tests {
 
     #[test]
     fn rate_limits_all_routers_together() {
-        let event_feed = EventFeed::new(Archive::default());
+        let event_feed = EventFeed::new(Archive::default(), Vec::new());
         let router = |number: u32| RouterId::new(format!("edge-{number}")).unwrap();
         let many = 20 * REPORTS_OF_ALL.burst;
         let taken = (0..many).filter(|number| event_feed.take(&router(*number), report(1)).is_some()).count();

@@ -8,16 +8,21 @@ mod clocks;
 mod disk;
 mod health;
 mod leadership;
+mod limits;
 mod links;
 mod members;
 mod publication;
+mod routers;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tokio::time::MissedTickBehavior;
 
+pub use self::disk::ELECTION_PARTS;
 pub(super) use self::leadership::Leaders;
+pub(super) use self::limits::usage;
+pub(super) use self::routers::Arrivals;
 use super::addresses::AddressCheck;
 use super::epochs::OtherEpochs;
 use super::listeners::backlog_shortage;
@@ -39,14 +44,17 @@ pub struct Patience {
     pub member_down: Duration,
     /// A member that lags far behind.
     pub member_behind: Duration,
-    /// How long a member must be healthy before its condition ends.
+    /// How long a member must be healthy before its condition ends, and before its priority counts.
     pub steady: Duration,
+    /// A router without a session: longer than a restart of its host usually takes.
+    pub router_lost: Duration,
 }
 
 impl Default for Patience {
     fn default() -> Self {
-        let [no_leader, member_down, member_behind, steady] = [15, 60, 60, 10].map(Duration::from_secs);
-        Self { no_leader, member_down, member_behind, steady }
+        let [no_leader, member_down, member_behind, steady, router_lost] =
+            [15, 60, 60, 10, 120].map(Duration::from_secs);
+        Self { no_leader, member_down, member_behind, steady, router_lost }
     }
 }
 
@@ -61,6 +69,7 @@ pub(super) struct Checks {
     /// Members that this controller had reported as down or behind before it restarted.
     pub(super) reported: Vec<EventRecord>,
     pub(super) patience: Patience,
+    pub(super) arrivals: Arrivals,
 }
 
 impl Checks {
@@ -70,6 +79,7 @@ impl Checks {
         let mut leadership = leadership::Leadership::default();
         let mut health = health::Health::resuming(&self.reported);
         let (mut publication, mut room) = (publication::Publication::default(), disk::Room::default());
+        let (mut limits, mut fleet) = (limits::Limits::default(), routers::FleetWatch::default());
         let mut again = tokio::time::interval(CHECK_EVERY);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut lasting, mut ahead) = (Lasting::default(), ahead::Ahead::default());
@@ -82,6 +92,14 @@ impl Checks {
             found.extend(health.look(&self.serving, now, &self.patience).await);
             publication.look(node, publisher, &self.events, now).await;
             found.extend(ahead.look(publisher));
+            found.extend(limits.look(&self.sessions));
+            found.extend(fleet.look(&self.sessions, now, self.patience.router_lost).await);
+            if let Some(backup) = self.sessions.config.backup.as_ref().filter(|_| node.me().cluster.is_some()) {
+                found.extend(limits::overdue_backup(self.metrics.backup_age().unwrap_or(now), backup.every));
+            }
+            if let Some(registered) = self.arrivals.take() {
+                self.events.raise(registered);
+            }
             self.metrics.routers_ahead(publisher.ahead().0);
             lasting.replace(found, &self.events);
         }

@@ -1,6 +1,7 @@
 //! Finds the leader, waits for it, and forwards requests to it. Everything that only a leader can decide goes through
 //! here.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use super::peers;
 use super::serving::Serving;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::Refusal;
 use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_raft::{Node, ProposeError, Status};
 use pilothouse_rpc::client::{AdminClient, ClientError};
@@ -190,6 +192,20 @@ impl Leader {
         }
     }
 
+    /// Where a request for one certain controller is served; 0 means this one.
+    pub(super) fn place_at(&self, controller: u64, origin: &Origin) -> Result<Place, AdminError> {
+        let Some(id) = ControllerId::new(controller).filter(|id| Some(*id) != self.node.me().id) else {
+            return Ok(Place::Here);
+        };
+        if origin.hops > 0 {
+            let reason = "its admin address leads to another controller".to_owned();
+            return Err(AdminError::NotAsked { whom: format!("controller {id}"), reason });
+        }
+        // A client of its own, so that the connection to the leader stays.
+        let client = Self { client: Arc::default(), ..self.clone() }.client_for(id, origin);
+        Ok(Place::There(id, Box::new(client.map_err(|_| Refusal::NotAMember { id })?)))
+    }
+
     /// A client for the admin port of a member.
     fn client_of(&self, member: ControllerId, hops: u32) -> Result<AdminClient, AdminError> {
         let endpoints = self.node.read(|state| {
@@ -232,16 +248,23 @@ impl Leader {
         let _ = timeout(FIRST_ANSWERS_WITHIN, status.wait_for(heard)).await;
     }
 
-    /// The live voter that has caught up the furthest, other than this controller.
+    /// The members that are live, caught up and not drained, if this controller leads.
+    pub(super) fn present(&self) -> BTreeSet<ControllerId> {
+        let caught_up: BTreeSet<_> = self.node.status().borrow().caught_up(LIVE_WITHIN).collect();
+        self.node.read(|state| &caught_up - &state.drained)
+    }
+
+    /// The live voter that has caught up the furthest, other than this controller. A drained one comes last.
     pub(super) fn successor(&self) -> Option<ControllerId> {
         let raft = self.node.status().borrow().clone();
         let voters = self
             .node
             .read(|state| state.membership.as_ref().map(|applied| applied.membership.voters()))?;
+        let drained = self.node.read(|state| state.drained.clone());
         let fit = |id: &ControllerId| Some(*id) != raft.id && voters.contains(id);
         raft.live(LIVE_WITHIN)
             .filter(fit)
-            .min_by_key(|id| raft.lag_entries(*id).unwrap_or(u64::MAX))
+            .min_by_key(|id| (drained.contains(id), raft.lag_entries(*id).unwrap_or(u64::MAX)))
     }
 }
 

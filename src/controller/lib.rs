@@ -8,6 +8,9 @@
 //! | [`listeners`], [`accept`], `ports`, `places` | bound ports, their connections, services and limits |
 //! | [`router_service`], `router_session`, [`routers`] | what routers call, and what these calls share |
 //! | `admin_service`, `decisions` | what operators call, and what the leader writes for them |
+//! | `fleet`, `inspection`, `dashboard` | what operators see of routers and of this controller, also in a browser |
+//! | `maintenance`, `placement` | drains a controller; follows priorities and zones |
+//! | [`metrics`], `gauges`, `traces` | what Prometheus and OpenTelemetry receive |
 //! | [`call_limits`], `guard` | which calls a caller may make, and how many |
 //! | `relay`, `peers` | what controllers ask each other outside Raft |
 //! | `endorsing`, [`list_publisher`] | signs applied lists, and publishes them to sessions and watches |
@@ -29,6 +32,7 @@ mod cluster_events;
 mod cluster_status;
 pub mod config;
 mod controller;
+mod dashboard;
 mod decisions;
 mod dialer;
 mod duplicate_sessions;
@@ -37,15 +41,20 @@ pub mod enrolment;
 mod epochs;
 mod event_feed;
 pub mod findings;
+mod fleet;
 mod following;
+mod gauges;
 mod guard;
+mod inspection;
 mod leader;
 pub mod list_publisher;
 pub mod listeners;
+mod maintenance;
 mod membership;
 mod memory;
 pub mod metrics;
 mod peers;
+mod placement;
 mod places;
 mod ports;
 pub mod rate_limits;
@@ -62,6 +71,7 @@ mod sessions;
 mod status_line;
 pub mod stopping;
 pub mod tasks;
+mod traces;
 mod trust_resets;
 pub mod upgrade;
 mod view;
@@ -87,7 +97,7 @@ use self::routers::SessionTimeouts;
 use self::tasks::Tasks;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::Role;
-use pilothouse_ops::alerts::{AlertMetrics, AlertSender, POST_TIMEOUT, Reporter};
+use pilothouse_ops::alerts::{AlertMetrics, AlertSender, AlertSource, POST_TIMEOUT, Reporter};
 use pilothouse_ops::config::AlertsConfig;
 use pilothouse_ops::events::Events;
 use pilothouse_ops::{HttpService, Liveness, ReadySignal, ServiceStatus, log_queue};
@@ -188,6 +198,7 @@ impl Running {
         let following =
             certificate_monitor::follow(security.clone(), events.clone(), certificates, CancellationToken::new());
         tasks.follow("certificates", following);
+        let alerts = send_alerts(config, &node, &events, &tasks, &mut registry);
         let controller = Arc::new(Controller::start(Foundation {
             node: node.clone(),
             events,
@@ -196,17 +207,14 @@ impl Running {
             authority: parts.enrolling.unwrap_or_else(|| EnrolmentAuthority::of(&security)),
             security,
             codec: parts.codec,
-            name: config.name.clone(),
-            data_dir: config.data_dir.clone(),
+            config: Arc::new(config.clone()),
+            registry,
+            alerts,
             saved,
-            backup: config.backup.clone(),
-            finalize_after: config.finalize_after,
             soak_intervals: parts.soak_intervals,
             patience: parts.patience,
         }));
-        if let Some(alerts) = config.alerts.clone() {
-            tasks.follow("alerts", alert_sender(alerts, config, &controller, &mut registry).run());
-        }
+
         let liveness = Liveness::new("Raft or the log");
         let asking = liveness.clone().poll(move || {
             let node = node.clone();
@@ -214,7 +222,7 @@ impl Running {
         });
         tasks.follow("liveness", asking);
         let surface = HttpService {
-            registry: Arc::new(registry),
+            registry: controller.inspector.registry.clone(),
             alive: Some(liveness.check()),
             ..HttpService::default()
         };
@@ -279,29 +287,34 @@ impl Drop for Running {
     }
 }
 
-/// Creates the task that sends the alerts of this controller and of the routers that report to it.
-fn alert_sender(
-    alerts: AlertsConfig,
+/// Starts a task for each Alertmanager. Returns the inputs for the alerts of routers.
+fn send_alerts(
     config: &ControllerConfig,
-    controller: &Controller,
+    node: &Node,
+    events: &Events,
+    tasks: &Tasks,
     registry: &mut Registry,
-) -> AlertSender {
-    let (node, drawing) = (controller.node.clone(), controller.node.clone());
+) -> Vec<AlertSource> {
+    let (node, drawing) = (node.clone(), node.clone());
     let cluster = Arc::new(move || node.me().cluster.map(|(cluster, _)| cluster.to_string()));
     let reporter = Reporter { instance: format!("controller {}", config.name), cluster };
-    let (dial, metrics) = (webhook_tls::alert_dialer(&alerts), AlertMetrics::new(registry));
-    let random = Arc::new(move || drawing.random());
-    let remote = Some(controller.feed.connect_alerts(metrics.clone(), alerts.severity));
-    AlertSender {
-        config: alerts,
-        reporter,
-        events: controller.events.clone(),
-        remote,
-        dial,
-        metrics,
-        random,
-        within: POST_TIMEOUT,
-    }
+    let (metrics, random) = (AlertMetrics::new(registry), Arc::new(move || drawing.random()));
+    let start = |alerts: &AlertsConfig| {
+        let (source, remote) = pilothouse_ops::alerts::remote_alerts(metrics.clone(), alerts.severity);
+        let sender = AlertSender {
+            config: alerts.clone(),
+            reporter: reporter.clone(),
+            events: events.clone(),
+            remote: Some(remote),
+            dial: webhook_tls::alert_dialer(alerts),
+            metrics: metrics.clone(),
+            random: random.clone(),
+            within: POST_TIMEOUT,
+        };
+        tasks.follow("alerts", sender.run());
+        source
+    };
+    config.alerts.iter().map(start).collect()
 }
 
 const fn configured_id(bootstrap: &Bootstrap) -> Option<ControllerId> {

@@ -4,16 +4,23 @@
 //! are sent. Each session watches it through a slot that keeps only the latest list. This module knows neither gRPC nor
 //! the origin of the lists.
 
+mod departures;
+mod history;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
+use pilothouse_domain::negotiation::ProtocolVersion;
 use tokio::sync::watch;
 
+use self::departures::Departures;
+use self::history::{CommittedList, History};
 use super::metrics::Metrics;
 use pilothouse_domain::controller_list::{ControllerList, ListVersion};
+use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 use pilothouse_rpc::errors::NotServing;
@@ -53,6 +60,7 @@ pub struct ListPublisher {
     closing: watch::Sender<Option<Farewell>>,
     occupied: watch::Sender<usize>,
     occupancy: Mutex<Occupancy>,
+    history: Mutex<History>,
 }
 
 #[derive(Debug, Default)]
@@ -63,6 +71,7 @@ struct Occupancy {
     watchers: usize,
     /// Watches per router, for watchers whose router is known.
     watches: BTreeMap<RouterId, usize>,
+    departures: Departures,
 }
 
 impl Occupancy {
@@ -83,6 +92,7 @@ impl ListPublisher {
             closing: watch::Sender::new(None),
             occupied: watch::Sender::new(0),
             occupancy: Mutex::default(),
+            history: Mutex::default(),
         })
     }
 
@@ -122,6 +132,38 @@ impl ListPublisher {
     #[must_use]
     pub fn newest(&self) -> Option<Arc<Publication>> {
         self.published.borrow().clone()
+    }
+
+    /// Notes when a list was applied. It is published later, once it has its signatures.
+    pub(crate) fn committed(&self, list: &ControllerList) {
+        self.history.lock().committed(list);
+    }
+
+    pub(crate) fn acknowledged(&self, version: ListVersion, session_opened: Instant) {
+        if let Some(took) = self.history.lock().acknowledged(version, session_opened) {
+            self.metrics.acknowledged(took);
+        }
+    }
+
+    /// The latest lists since the start, newest first.
+    pub(crate) fn history(&self) -> Vec<CommittedList> {
+        self.history.lock().0.iter().cloned().collect()
+    }
+
+    /// The ended session of the named router, or all of them if `only` is empty, and for how long they are complete.
+    pub(crate) fn departures(&self, only: &str) -> (Vec<Arc<LiveSession>>, Duration) {
+        let departures = &self.lock().departures;
+        let session = |(_, session): &(_, Arc<LiveSession>)| session.clone();
+        let sessions = match RouterId::new(only) {
+            Ok(router) => departures.sessions.get(&router).map(session).into_iter().collect(),
+            Err(_) => departures.sessions.values().map(session).collect(),
+        };
+        (sessions, departures.complete_for())
+    }
+
+    /// The routers that have a watch here.
+    pub(crate) fn watching(&self) -> Vec<String> {
+        self.lock().watches.keys().map(ToString::to_string).collect()
     }
 
     /// Ends every session and accepts no new one.
@@ -165,6 +207,7 @@ impl ListPublisher {
             self.check_room(&occupancy)?;
             let older = occupancy.sessions.insert(router.clone(), session.clone());
             occupancy.leaving += usize::from(older.is_some());
+            occupancy.departures.sessions.remove(&router);
             self.count(&occupancy);
             older
         };
@@ -321,6 +364,15 @@ impl ListPublisher {
     }
 }
 
+/// Asks routers to use another controller, at a pace that it can take. Returns over how long the requests are spread.
+pub(crate) fn send_away(sessions: &[Arc<LiveSession>], to: Option<ControllerId>) -> Duration {
+    let spread = FAREWELL_SPREAD_PER_SESSION.saturating_mul(u32::try_from(sessions.len()).unwrap_or(u32::MAX));
+    for session in sessions {
+        session.end(Farewell::Move { spread, to });
+    }
+    spread
+}
+
 /// The place of one session or watcher. Dropping it frees only this place: a newer session of the same router stays.
 #[derive(Debug)]
 struct Slot {
@@ -345,7 +397,8 @@ impl Drop for Slot {
                 if let Some(Entry::Occupied(mut watches)) = watches {
                     *watches.get_mut() -= 1;
                     if *watches.get() == 0 {
-                        watches.remove();
+                        let ended = LiveSession::new(watches.remove_entry().0, None, "", ProtocolVersion::FLAT, None);
+                        occupancy.departures.add(ended.into(), Instant::now());
                     }
                 }
             }
@@ -353,6 +406,7 @@ impl Drop for Slot {
                 let newest = occupancy.sessions.get(&session.router);
                 if newest.is_some_and(|newest| Arc::ptr_eq(newest, session)) {
                     occupancy.sessions.remove(&session.router);
+                    occupancy.departures.add(session.clone(), Instant::now());
                 } else {
                     occupancy.leaving -= 1;
                 }

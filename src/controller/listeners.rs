@@ -22,7 +22,7 @@ pub const BACKLOG: u32 = 4_096;
 const SOMAXCONN: &str = "/proc/sys/net/core/somaxconn";
 
 /// Whether the system lets fewer connections wait than [`BACKLOG`]; `None` also if it does not report its cap.
-pub(super) fn backlog_shortage() -> Option<Finding> {
+pub fn backlog_shortage() -> Option<Finding> {
     let limit = fs::read_to_string(SOMAXCONN).ok()?.trim().parse().ok()?;
     (limit < BACKLOG).then_some(Finding::BacklogShort { limit })
 }

@@ -1,6 +1,8 @@
 //! Changes of membership, on the leader: reads the state of the cluster, plans the change, runs its steps, and reports
 //! progress. `domain::membership` decides what is allowed; Raft executes the steps.
 
+mod newcomer;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +13,16 @@ use tokio::time::Instant;
 use super::audit::{Action, Audit, outcome};
 use super::endorsing::Endorsing;
 use super::leader::{LIVE_WITHIN, Leader, Origin, forwarded};
-use super::list_publisher::ListPublisher;
+
+use super::maintenance::{check_reach, membership, tolerance};
 use super::peers;
+use super::sessions::Sessions;
 use super::tasks::Tasks;
-use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::membership::{Member, next_id};
 use pilothouse_domain::membership_change::{CAUGHT_UP_LAG_ENTRIES_MAX, Current, Plan, Refusal, Request, Step, plan};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_proto::admin;
-use pilothouse_raft::{ChangeError, Node, PeerError, PeerRecord};
+use pilothouse_raft::{ChangeError, Node};
 use pilothouse_rpc::client;
 use pilothouse_rpc::convert::change::RequestedChange;
 use pilothouse_rpc::errors::AdminError;
@@ -37,11 +39,6 @@ const COUNTS_WITHIN: Duration = Duration::from_secs(1);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// How often the operator is informed that the wait continues.
 const REPORT_EVERY: Duration = Duration::from_secs(2);
-
-/// How to add a controller again that was in a cluster.
-const REJOIN_HINT: &str = "stop it, wipe its data directory, set `join = true` in place of `id` and `initial_members`, \
-                           give it a certificate for the next free id (over TLS; `pilothouse cluster status` shows \
-                           it), and start it again";
 
 type Report = mpsc::Sender<Result<admin::ChangeProgress, AdminError>>;
 
@@ -68,7 +65,7 @@ impl ProgressReporter {
 #[derive(Clone)]
 pub(super) struct MembershipChanges {
     pub(super) leader: Leader,
-    pub(super) publisher: Arc<ListPublisher>,
+    pub(super) sessions: Sessions,
     pub(super) endorsing: Arc<Endorsing>,
     pub(super) audit: Audit,
     /// Held while the membership or the feature level changes.
@@ -91,6 +88,37 @@ impl MembershipChanges {
         Ok(())
     }
 
+    /// The steps of a change, and what it does to the failure tolerance.
+    pub(super) async fn plan(&self, asked: RequestedChange, may_strand: bool) -> Result<admin::ChangePlan, AdminError> {
+        let change = MembershipChange {
+            changes: self,
+            reporter: ProgressReporter(mpsc::channel(1).0),
+            wait: false,
+            may_strand,
+        };
+        let (_, plan) = change.prepare(asked).await?;
+        let (now, present) = (self.leader.node().read(membership), self.leader.present());
+        Ok(admin::ChangePlan {
+            steps: plan.steps.iter().map(describe).collect(),
+            failure_tolerance_before: tolerance(&now, &present),
+            failure_tolerance_after: tolerance(plan.memberships.last().unwrap_or(&now), &present),
+        })
+    }
+
+    /// Makes a change that no operator asked for.
+    pub(super) async fn make(&self, request: Request) -> Result<(), AdminError> {
+        let turn = self.changing.clone().try_lock_owned().map_err(|_| AdminError::ChangeInProgress)?;
+        let change = MembershipChange {
+            changes: self,
+            reporter: ProgressReporter(mpsc::channel(1).0),
+            wait: false,
+            may_strand: false,
+        };
+        let made = change.run_steps(change.plan(&request)?).await;
+        drop(turn);
+        made.map(drop)
+    }
+
     async fn run(
         self,
         turn: OwnedMutexGuard<()>,
@@ -100,7 +128,12 @@ impl MembershipChanges {
         report: Report,
     ) {
         let reporter = ProgressReporter(report);
-        let change = MembershipChange { changes: &self, reporter: reporter.clone(), wait: wire.wait };
+        let change = MembershipChange {
+            changes: &self,
+            reporter: reporter.clone(),
+            wait: wire.wait,
+            may_strand: wire.accept_stranded_routers,
+        };
         let (mut turn, action) = (Some(turn), Action::of(&asked));
         let end = match change.make(asked, &mut turn).await {
             Ok(End::Done(member)) => Ok(change.done(member).await),
@@ -170,6 +203,7 @@ struct MembershipChange<'a> {
     changes: &'a MembershipChanges,
     reporter: ProgressReporter,
     wait: bool,
+    may_strand: bool,
 }
 
 impl MembershipChange<'_> {
@@ -179,28 +213,40 @@ impl MembershipChange<'_> {
 
     /// Releases `turn` as soon as nothing is left to change.
     async fn make(&self, asked: RequestedChange, turn: &mut Option<OwnedMutexGuard<()>>) -> Result<End, AdminError> {
+        let (request, plan) = self.prepare(asked).await?;
+        if let Some(next) = self.run_steps(plan).await? {
+            return Ok(End::HandedOver(next));
+        }
+        let id = subject(&request);
+        if self.wait && matches!(request, Request::Add(_)) {
+            *turn = None;
+            self.reporter.report(format!("controller {id} is a learner now")).await;
+            self.await_caught_up(id).await.map_err(|why| added_but(id, why))?;
+        }
+        Ok(End::Done(id))
+    }
+
+    /// Everything before the first step. It changes nothing.
+    async fn prepare(&self, asked: RequestedChange) -> Result<(Request, Plan), AdminError> {
         self.changes.leader.confirm().await?;
         self.changes.leader.await_first_answers().await;
-        let (request, added) = match asked {
+        let request = match asked {
             RequestedChange::Add { peer } => {
-                let member = self.new_member(&peer).await?;
-                (Request::Add(member.clone()), Some(member.id))
+                self.reporter.report(format!("identifying the controller at {peer}")).await;
+                Request::Add(newcomer::new_member(self.node(), &peer).await?)
             }
-            RequestedChange::Change(request) => (request, None),
+            RequestedChange::Change(request) => request,
         };
         if let (Request::Promote(id), true) = (&request, self.wait) {
             self.await_caught_up(*id).await?;
         }
         let plan = self.plan(&request)?;
-        if let Some(next) = self.run_steps(plan).await? {
-            return Ok(End::HandedOver(next));
+        if let (Request::Remove(id), false) = (&request, self.may_strand) {
+            check_reach(&self.changes.sessions, *id).await?;
+            // That took time, in which a member may have failed.
+            return self.plan(&request).map(|plan| (request, plan));
         }
-        if let (Some(id), true) = (added, self.wait) {
-            *turn = None;
-            self.reporter.report(format!("controller {id} is a learner now")).await;
-            self.await_caught_up(id).await.map_err(|why| added_but(id, why))?;
-        }
-        Ok(End::Done(added.unwrap_or_else(|| subject(&request))))
+        Ok((request, plan))
     }
 
     async fn done(&self, member: ControllerId) -> admin::ChangeProgress {
@@ -216,96 +262,26 @@ impl MembershipChange<'_> {
             let counts = status.wait_for(|raft| raft.caught_up(LIVE_WITHIN).any(|id| id == member));
             let _ = tokio::time::timeout(COUNTS_WITHIN, counts).await;
         }
-        let live: BTreeSet<_> = self.node().status().borrow().caught_up(LIVE_WITHIN).collect();
-        let tolerance = |state: &ClusterState| {
-            state.membership.as_ref().map_or(0, |applied| applied.membership.failure_tolerance(&live))
-        };
+        let now = self.node().read(membership);
         admin::ChangeProgress {
             message: "done".to_owned(),
             done: true,
             member: member.get(),
-            failure_tolerance: u32::try_from(self.node().read(tolerance)).unwrap_or(u32::MAX),
-        }
-    }
-
-    /// The record of the blank controller at an address, with an id that was never used.
-    async fn new_member(&self, peer: &Endpoint) -> Result<Member, AdminError> {
-        let refuse =
-            |reason: String, hint: &str| AdminError::NotAddable { peer: peer.to_string(), reason, hint: hint.into() };
-        self.reporter.report(format!("identifying the controller at {peer}")).await;
-        let absent = |why: PeerError| {
-            refuse(
-                why.to_string(),
-                "start the controller there with `join = true`, and name its peer port (listen.peer)",
-            )
-        };
-        let record = self.node().identify(peer, None).await.map_err(absent)?;
-        let known = self.node().read(|state| {
-            let applied = state.membership.as_ref()?;
-            applied.membership.members().find(|m| m.incarnation == record.incarnation).map(|m| m.id)
-        });
-        if let Some(id) = known {
-            return Err(Refusal::AlreadyMember { id }.into());
-        }
-        let taken = self.taken_before(&record);
-        let taken = taken.map_err(|reason| refuse(reason, REJOIN_HINT))?;
-        if !record.joins {
-            return Err(refuse(
-                "it is not configured to join a cluster".into(),
-                "set join = true in its configuration",
-            ));
-        }
-        let build =
-            record.announcement(record.id.unwrap_or_else(|| self.node().read(|state| next_id(&state.used_ids))));
-        let fits = self.node().read(|state| state.judge_build(&build));
-        fits.map_err(|why| refuse(why.to_string(), &why.hint()))?;
-        self.same_timing(&record)
-            .map_err(|reason| refuse(reason, "give every controller the same [raft] settings"))?;
-        for advertised in &record.peer {
-            let same = self.node().identify(advertised, record.id).await.map_err(|why| {
-                let reason = format!("it advertises {advertised}, where no controller responds ({why})");
-                refuse(reason, "correct advertise.peer")
-            })?;
-            if same.incarnation != record.incarnation {
-                let reason = format!("it advertises {advertised}, where {} listens", same.name);
-                return Err(refuse(reason, "correct advertise.peer"));
-            }
-        }
-        // A certificate is valid for one id, so a controller that has one keeps that id. The plan rejects an id that
-        // was ever used.
-        let id = taken.or(record.id).unwrap_or_else(|| self.node().read(|state| next_id(&state.used_ids)));
-        Ok(record.member(id))
-    }
-
-    /// The id from an earlier attempt to add this controller, which failed after the controller had stored the id
-    /// durably. A controller that has received a log entry was a member, and a former member cannot return.
-    fn taken_before(&self, record: &PeerRecord) -> Result<Option<ControllerId>, String> {
-        let Some((cluster, epoch)) = record.cluster else { return Ok(None) };
-        let unused = |id: &ControllerId| self.node().read(|state| !state.used_ids.contains(id));
-        let ours = self.node().me().cluster == Some((cluster, epoch)) && record.last_log.is_none();
-        match record.id.filter(unused) {
-            Some(id) if ours => Ok(Some(id)),
-            _ => Err(format!("it already belongs to cluster {cluster}")),
-        }
-    }
-
-    /// Rejects a controller whose Raft timing differs from the leader's: a follower with a shorter lease would depose a
-    /// working leader. Older builds do not report their timing.
-    fn same_timing(&self, record: &PeerRecord) -> Result<(), String> {
-        let own = self.node().settings().timing().announced();
-        match record.timing {
-            Some(theirs) if theirs != own => Err(format!("it runs with {theirs}, the leader with {own}")),
-            _ => Ok(()),
+            failure_tolerance: tolerance(&now, &self.changes.leader.present()),
         }
     }
 
     fn plan(&self, request: &Request) -> Result<Plan, AdminError> {
         let raft = self.node().status().borrow().clone();
         let leader = raft.id.filter(|_| raft.leads()).ok_or(AdminError::NoLeader)?;
-        let live: BTreeSet<_> = raft.live(LIVE_WITHIN).collect();
+        let mut live: BTreeSet<_> = raft.live(LIVE_WITHIN).collect();
+        if let Request::Remove(leaving) | Request::Demote(leaving) = request {
+            // A drained member may be stopped at any time, so the remaining voters must not depend on it.
+            self.node().read(|state| live.retain(|id| id == leaving || !state.drained.contains(id)));
+        }
         let lag_entries: BTreeMap<_, _> =
             raft.members.keys().filter_map(|id| Some((*id, raft.lag_entries(*id)?))).collect();
-        let newest = self.changes.publisher.newest();
+        let newest = self.changes.sessions.publisher.newest();
         let judge = |list: &pilothouse_domain::controller_list::ControllerList| {
             list_codec::judge(list, newest.as_deref().map(list_codec::Publication::held))
         };
@@ -427,7 +403,11 @@ fn added_but(id: ControllerId, why: AdminError) -> AdminError {
 fn subject(request: &Request) -> ControllerId {
     match request {
         Request::Add(member) => member.id,
-        Request::Promote(id) | Request::Demote(id) | Request::Remove(id) | Request::Readdress { id, .. } => *id,
+        Request::Promote(id)
+        | Request::Demote(id)
+        | Request::Remove(id)
+        | Request::SetZone(id, _)
+        | Request::Readdress { id, .. } => *id,
     }
 }
 
@@ -438,7 +418,7 @@ fn describe(step: &Step) -> String {
         Step::AddLearner(member) => format!("adding {} as learner {}", member.name, member.id),
         Step::SetVoters(voters) => format!("changing the voters to {}", ids(voters)),
         Step::AwaitApplied(id) => format!("waiting until controller {id} has applied this"),
-        Step::ReplaceMember(member) => format!("changing the addresses of controller {}", member.id),
+        Step::ReplaceMember(member) => format!("changing the record of controller {}", member.id),
         Step::ConfirmAddresses { id, .. } => format!("making sure that controller {id} is at its new addresses"),
         Step::RemoveLearner(id) => format!("removing controller {id}"),
         Step::NotifyRemoved(member) => format!("notifying controller {} of its removal", member.id),

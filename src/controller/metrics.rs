@@ -1,7 +1,7 @@
 //! The metrics of a controller. Their names are stable.
 
 use std::sync::atomic::AtomicU64;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prometheus_client::encoding::{EncodeLabelSet, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
@@ -14,6 +14,8 @@ use pilothouse_domain::command::{Registered, RegistrationRefusal};
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_ops::Latency;
+use pilothouse_ops::events::since_1970;
 use pilothouse_raft::Status;
 
 /// A label whose values are names from the code, never external input.
@@ -71,6 +73,7 @@ pub struct Metrics {
     states_differ: Count,
     snapshots_without_room: Count,
     backed_up: Count,
+    acknowledgements: Latency,
 }
 
 impl Metrics {
@@ -131,10 +134,12 @@ impl Metrics {
         );
         registry.register(
             "pilothouse_backup_time_seconds",
-            "Time of the last complete backup since the start, in seconds since 1970, or 0",
+            "Time of the last complete backup, in seconds since 1970, or 0",
             m.backed_up.clone(),
         );
         registry.register("pilothouse_calls_denied", "Calls rejected as unauthorized", m.calls_denied.clone());
+        m.acknowledgements
+            .register(registry, "pilothouse_list_adoption", "Time from a commit to each acknowledgement");
         m
     }
 
@@ -157,6 +162,15 @@ impl Metrics {
 
     pub(super) fn backed_up(&self, saved: SystemTime) {
         self.backed_up.set(saved.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+    }
+
+    pub(super) fn backup_age(&self) -> Option<Duration> {
+        let saved_s = self.backed_up.get();
+        (saved_s > 0).then(|| since_1970().saturating_sub(Duration::from_secs(saved_s)))
+    }
+
+    pub(super) fn acknowledged(&self, since_commit: Duration) {
+        self.acknowledgements.record(since_commit);
     }
 
     pub(super) fn sessions_and_watchers(&self, sessions: usize, watchers: usize) {

@@ -117,12 +117,13 @@ pub(super) async fn sessions(
     let request = SessionsRequest { count_only, only: only.to_owned(), ..Default::default() };
     ask(node, of, within, |mut client, header| async move {
         let mut pages = client.sessions(SessionsRequest { header: Some(header), ..request }).await?.into_inner();
-        let (mut last, mut sessions) = (SessionsResponse::default(), Vec::new());
+        let mut all = pages.message().await?.unwrap_or_default();
         while let Some(mut page) = pages.message().await? {
-            sessions.append(&mut page.sessions);
-            last = page;
+            all.sessions.append(&mut page.sessions);
+            all.ended.append(&mut page.ended);
+            all.watching.append(&mut page.watching);
         }
-        Ok(SessionsResponse { sessions, ..last })
+        Ok(all)
     })
     .await
 }

@@ -26,6 +26,11 @@ pub(super) struct Places {
     pub(super) probes: usize,
 }
 
+/// Most sessions of this process, if each has its own connection.
+pub(super) fn session_capacity() -> u64 {
+    Places::within(pilothouse_ops::descriptors::limit()).routers.min(SESSIONS_MAX) as u64
+}
+
 impl Places {
     /// The limits for a process that may have this many descriptors.
     pub(super) fn within(descriptors: u64) -> Self {

@@ -5,14 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{Stream, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::ServingStatus;
-use tonic_health::server::HealthReporter;
+use tonic_health::pb::health_server::{Health, HealthServer};
 
 use super::accept::{CONNECTIONS_PER_ROUTER, Connection, Connections, Limits, LocalSocket, Secured};
 use super::admin_service::AdminService;
@@ -22,14 +22,13 @@ use super::listeners::{AdminSocket, Listeners};
 use super::places::Places;
 use super::router_service::STREAMS_PER_CONNECTION_MAX;
 use super::routers::SessionTimeouts;
-use super::serving::Stage;
 use super::tasks::Tasks;
+use super::{dashboard, inspection};
 use pilothouse_domain::access::{self, Bearer, IdentityStatus};
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::http::serve_callers;
 use pilothouse_ops::{HttpService, descriptors};
 use pilothouse_proto::DESCRIPTORS;
-use pilothouse_raft::{Node, RaftRole};
-use pilothouse_rpc::session::LeaderView;
+use pilothouse_raft::Node;
 use pilothouse_tls::ListenerKind;
 
 /// Most connections of one controller to the peer port: several times what streams, votes and requests need, and an
@@ -39,6 +38,8 @@ const PEER_CONNECTIONS_PER_IDENTITY_MAX: usize = 64;
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// A silent connection is pinged after this time, and has as long again to respond.
 const KEEPALIVE: Duration = Duration::from_secs(10);
+/// Name of the port that also speaks HTTP/1.1, for the dashboard.
+const SOCKET: &str = "admin socket";
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
 /// Bytes that a client may send on a stream before they are read: a quarter of the largest message.
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
@@ -93,20 +94,21 @@ impl Ports {
         let mut outside = Vec::new();
         let tasks = &controller.tasks;
         let coming = routers.incoming(router, gate(ListenerKind::Router));
-        outside.push(serve(("router port", tasks), coming, router_routes(controller, timeouts, &stop), &stop));
+        outside.push(serve(("router port", tasks), coming, router_routes(controller, timeouts), &stop));
         // The port and the socket share the limits of this service.
         let service = controller.admin_service();
+        let dashboard = dashboard::routes(controller.admin_service(), controller.config.clone(), stop.clone());
         let coming = admins.incoming(admin, gate(ListenerKind::Admin));
         outside.push(serve(("admin port", tasks), coming, admin_routes(controller, &service), &stop));
         if let Some(socket) = socket.as_mut().and_then(AdminSocket::take) {
             let coming = local.incoming(socket, LocalSocket);
-            outside.push(serve(("admin socket", tasks), coming, admin_routes(controller, &service), &stop));
+            let routes = admin_routes(controller, &service).into_axum_router().merge(dashboard.clone());
+            outside.push(serve((SOCKET, tasks), coming, routes.into(), &stop));
         }
-        let surface = HttpService { checks: checks(controller), ..surface };
+        let surface = HttpService { checks: inspection::checks(&controller.inspector), routes: dashboard, ..surface };
         let coming = probes.incoming(http, gate(ListenerKind::Http));
-        outside.push(
-            tasks.spawn("http port", pilothouse_ops::serve(coming, surface, stop_peers.clone().cancelled_owned())),
-        );
+        let serving = serve_callers(coming, |io| io.caller().clone(), surface, stop_peers.clone().cancelled_owned());
+        outside.push(tasks.spawn("http port", serving));
 
         let routes = Routes::new(controller.relay_service().server()).add_service(controller.node.peer_service());
         let routes = guarded(routes, judge(controller));
@@ -123,10 +125,7 @@ impl Ports {
             }
         });
         let connections = [routers, admins, local, peers, probes];
-        let close =
-            |is_revoked, after| close_the_revoked(controller.node.clone(), connections.clone(), is_revoked, after);
-        tasks.follow("bans", close(|standing| standing.banned || standing.replaced, BANNED_CLOSED_AFTER));
-        tasks.follow("removals", close(|standing| standing.retired, REMOVED_CLOSED_AFTER));
+        follow_revocations(controller, &connections);
         Self { stop, stop_peers, connections, outside, peers: peer_port, _socket: socket }
     }
 
@@ -174,7 +173,7 @@ fn serve<Io: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 ) -> JoinHandle<()> {
     let stop = stop.clone().cancelled_owned();
     tasks.spawn(name, async move {
-        if let Err(error) = server(routes, incoming, stop).await {
+        if let Err(error) = server(routes, incoming, name == SOCKET, stop).await {
             tracing::error!(port = name, %error, "a port ended; restart this controller");
         }
     })
@@ -185,9 +184,11 @@ fn serve<Io: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 async fn server<Io: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     routes: Routes,
     incoming: impl Stream<Item = io::Result<Connection<Io>>>,
+    http1: bool,
     stop: impl Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {
     Server::builder()
+        .accept_http1(http1)
         .concurrency_limit_per_connection(STREAMS_PER_CONNECTION_MAX as usize)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .timeout(ANSWER_WITHIN)
@@ -202,10 +203,18 @@ async fn server<Io: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         .await
 }
 
-fn router_routes(controller: &Arc<Controller>, timeouts: SessionTimeouts, stop: &CancellationToken) -> Routes {
-    let (reporter, health) = tonic_health::server::health_reporter();
-    let report = stop.clone().run_until_cancelled_owned(report_health(controller.clone(), reporter));
-    controller.tasks.spawn("health", report.map(drop));
+fn router_routes(controller: &Arc<Controller>, timeouts: SessionTimeouts) -> Routes {
+    let health = health(
+        controller,
+        &[
+            ("pilothouse.router.v1.RouterControl", |controller| controller.serving.check().is_ok()),
+            ("pilothouse.enrolment.v1.Enrolment", |controller| {
+                controller.serving.check().is_ok()
+                    && controller.enroller.authority.issuer.is_some()
+                    && has_leader(controller)
+            }),
+        ],
+    );
     let routes = Routes::new(controller.router_service(timeouts).server())
         .add_service(controller.enroller.clone().server())
         .add_service(health);
@@ -224,8 +233,8 @@ fn judge(controller: &Controller) -> Judge {
     })
 }
 
-fn admin_routes(controller: &Controller, service: &AdminService) -> Routes {
-    let (_reporter, health) = tonic_health::server::health_reporter();
+fn admin_routes(controller: &Arc<Controller>, service: &AdminService) -> Routes {
+    let health = health(controller, &[("pilothouse.admin.v1.Admin", has_leader)]);
     let routes = Routes::new(service.clone().server()).add_service(health);
     guarded(with_reflection(routes, "pilothouse.admin.v1.Admin"), judge(controller))
 }
@@ -246,16 +255,41 @@ fn with_reflection(routes: Routes, service: &str) -> Routes {
     }
 }
 
-async fn report_health(controller: Arc<Controller>, reporter: HealthReporter) {
-    loop {
-        let status = if controller.serving.check().is_ok() {
-            ServingStatus::Serving
-        } else {
-            ServingStatus::NotServing
-        };
-        reporter.set_service_status("pilothouse.router.v1.RouterControl", status).await;
-        tokio::time::sleep(HEALTH_EVERY).await;
-    }
+/// The name of a gRPC service, and whether it can do its work.
+type ServiceHealth = (&'static str, fn(&Controller) -> bool);
+
+fn has_leader(controller: &Controller) -> bool {
+    !controller.serving.is_removed() && controller.serving.leader().leader.is_some()
+}
+
+/// The health service of one port.
+fn health(controller: &Arc<Controller>, services: &'static [ServiceHealth]) -> HealthServer<impl Health + use<>> {
+    let (reporter, server) = tonic_health::server::health_reporter();
+    let watched = controller.clone();
+    controller.tasks.follow("health", async move {
+        let mut reported = vec![None; services.len()];
+        loop {
+            for ((name, serves), reported) in services.iter().zip(&mut reported) {
+                let status = if serves(&watched) {
+                    ServingStatus::Serving
+                } else {
+                    ServingStatus::NotServing
+                };
+                if reported.replace(status) != Some(status) {
+                    reporter.set_service_status(name, status).await;
+                }
+            }
+            tokio::time::sleep(HEALTH_EVERY).await;
+        }
+    });
+    server
+}
+
+fn follow_revocations(controller: &Controller, connections: &[Connections; 5]) {
+    let Controller { node, tasks, .. } = controller;
+    let close = |is_revoked, after| close_the_revoked(node.clone(), connections.clone(), is_revoked, after);
+    tasks.follow("bans", close(|standing| standing.banned || standing.replaced, BANNED_CLOSED_AFTER));
+    tasks.follow("removals", close(|standing| standing.retired, REMOVED_CLOSED_AFTER));
 }
 
 /// Closes the connections of revoked identities. Their new calls are rejected as soon as the revocation is applied
@@ -292,50 +326,4 @@ async fn close_the_revoked(
             changed => changed.is_ok(),
         };
     }
-}
-
-/// The checks of `/readyz`.
-fn checks(controller: &Arc<Controller>) -> Vec<pilothouse_ops::Check> {
-    let check = |name, run: fn(&Controller) -> Result<(), String>| {
-        let controller = controller.clone();
-        pilothouse_ops::Check::new(name, move || run(&controller))
-    };
-    vec![
-        check("storage", |controller| match controller.node.status().borrow().role {
-            RaftRole::Stopped => Err("Raft has stopped; see the log".into()),
-            _ => Ok(()),
-        }),
-        check("member", |controller| match (controller.serving.is_removed(), controller.node.me().cluster) {
-            (true, _) => Err("this controller was removed from its cluster".into()),
-            (false, None) => Err("this controller belongs to no cluster yet".into()),
-            (false, Some(_)) => Ok(()),
-        }),
-        check("leader", |controller| match controller.serving.leader() {
-            LeaderView { leader: Some(_), .. } => Ok(()),
-            LeaderView { contact_age: Some(age), .. } => Err(format!("no contact to a leader for {} s", age.as_secs())),
-            LeaderView { contact_age: None, .. } => Err("no contact to a leader since the start".into()),
-        }),
-        check("caught-up", |controller| {
-            if controller.serving.stage() > Stage::CatchingUp {
-                Ok(())
-            } else {
-                Err("has not caught up with the cluster since the start".into())
-            }
-        }),
-        check("history", |controller| match controller.node.conflicting_leader() {
-            None => Ok(()),
-            Some(leader) => Err(format!("leader {leader} contradicts what is committed here; see `pilothouse events`")),
-        }),
-        check("list", |controller| {
-            controller.publisher.newest().map(|_| ()).ok_or_else(|| "no list is known yet".into())
-        }),
-        check("addresses", |controller| match controller.addresses.finding() {
-            Some(moved @ Finding::AddressDiffers { .. }) => Err(moved.to_string()),
-            _ => Ok(()),
-        }),
-        check("draining", |controller| match controller.serving.stage() == Stage::Draining {
-            true => Err("this controller is stopping".into()),
-            false => Ok(()),
-        }),
-    ]
 }

@@ -218,6 +218,7 @@ fn member(config: &ControllerConfig, id: ControllerId, known: Option<Member>) ->
         router: addresses("router", router, config.listen.router, scheme, known.map(|known| &known.router))?,
         admin: addresses("admin", admin, config.listen.admin, scheme, known.map(|known| &known.admin))?,
         keys: Vec::new(),
+        zone: None,
     })
 }
 

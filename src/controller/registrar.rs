@@ -13,10 +13,12 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use self::gather::{Gathered, QUEUE_BYTES_MAX, QUEUE_MAX, Waiting};
+use super::findings::Arrivals;
 use super::leader::{Leader, Location};
 use super::metrics::Metrics;
 use super::peers;
 use super::tasks::Tasks;
+use super::traces::{Parent, Traces};
 use pilothouse_domain::command::{Registered, Registration};
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_raft::Node;
@@ -44,6 +46,7 @@ pub(super) struct Registrar {
     to_leader: mpsc::Sender<forward::Waiting>,
     /// Bytes that both queues can still hold.
     room: Arc<Semaphore>,
+    traces: Traces,
 }
 
 /// The outcome of a registration; `None` if no leader has decided.
@@ -51,18 +54,31 @@ type Decision = Option<Result<Registered, RegisterError>>;
 
 impl Registrar {
     /// Starts to batch registrations; ends when the last clone is dropped.
-    pub(super) fn start(node: Node, leader: Leader, metrics: Metrics, tasks: &Tasks) -> Self {
+    pub(super) fn start(leader: Leader, metrics: Metrics, arrivals: Arrivals, traces: Traces, tasks: &Tasks) -> Self {
+        let node = leader.node().clone();
         let (queue, waiting) = mpsc::channel(QUEUE_MAX);
-        tasks.spawn("registrations", gather::run(node.clone(), metrics, waiting));
+        tasks.spawn("registrations", gather::run(node.clone(), metrics, arrivals, waiting));
         let (to_leader, waiting) = mpsc::channel(QUEUE_MAX);
         tasks.spawn("forwarded registrations", forward::run(node.clone(), waiting));
-        Self { node, leader, queue, to_leader, room: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) }
+        Self {
+            node,
+            leader,
+            queue,
+            to_leader,
+            traces,
+            room: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)),
+        }
     }
 
     /// Registers a router that called this controller.
     pub(super) async fn register(&self, registration: Registration) -> Result<(Registered, ClusterId), RegisterError> {
         let (began, cluster, registration) = (Instant::now(), self.cluster()?, Arc::new(registration));
-        let decided = self.leader.decide(REGISTRATION_WITHIN, || self.attempt(&registration, 0)).await;
+        let trace = self.traces.of_registration(&registration, || self.node.me().id);
+        let _span = trace.clone().map(|place| place.begin("register"));
+        let decided = self
+            .leader
+            .decide(REGISTRATION_WITHIN, || self.attempt(&registration, 0, trace.as_ref()))
+            .await;
         Ok((decided.unwrap_or_else(|| Err(RegisterError::NoLeader { waited: began.elapsed() }))?, cluster))
     }
 
@@ -71,10 +87,12 @@ impl Registrar {
     pub(super) async fn register_forwarded(
         &self,
         registration: Registration,
+        by: ControllerId,
         hops: u32,
     ) -> Result<(Registered, ClusterId), RegisterError> {
         let (began, cluster, registration) = (Instant::now(), self.cluster()?, Arc::new(registration));
-        let decided = tokio::time::timeout(FORWARD_WITHIN, self.attempt(&registration, hops))
+        let trace = self.traces.of_registration(&registration, || Some(by));
+        let decided = tokio::time::timeout(FORWARD_WITHIN, self.attempt(&registration, hops, trace.as_ref()))
             .await
             .ok()
             .flatten();
@@ -85,20 +103,21 @@ impl Registrar {
         self.node.me().cluster.map(|(cluster, _)| cluster).ok_or(NotServing::NotMember)
     }
 
-    async fn attempt(&self, registration: &Arc<Registration>, hops: u32) -> Decision {
+    async fn attempt(&self, registration: &Arc<Registration>, hops: u32, trace: Option<&Parent>) -> Decision {
         match self.leader.locate() {
-            Location::Here => self.lead(registration.clone()).await,
+            Location::Here => self.lead(registration.clone(), trace).await,
             Location::At(leader) => self.forward(leader, registration, hops).await,
             Location::Unknown => None,
         }
     }
 
-    async fn lead(&self, registration: Arc<Registration>) -> Decision {
+    async fn lead(&self, registration: Arc<Registration>, trace: Option<&Parent>) -> Decision {
+        let span = trace.map(|parent| parent.child("decide on the leader"));
         let (answer, outcome) = oneshot::channel();
         let bytes = gather::size(&registration);
         let queued = self
             .place(bytes)
-            .and_then(|place| self.queue.try_send(Waiting { registration, answer, bytes, _place: place }).ok());
+            .and_then(|place| self.queue.try_send(Waiting { registration, answer, bytes, span, _place: place }).ok());
         if queued.is_none() {
             return Some(Err(RegisterError::Overloaded { limit: QUEUE_MAX }));
         }

@@ -2,6 +2,7 @@
 //! state hashes, endorsements, trials of a feature level, and notices of removal. Every caller is identified first.
 //! `peers` has the other side.
 
+use std::mem::take;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,7 @@ use pilothouse_proto::relay::{
 };
 use pilothouse_proto::router::RegisterResponse;
 use pilothouse_raft::Node;
-use pilothouse_rpc::convert::{InvalidRequest, registration, status, token, upgrade};
+use pilothouse_rpc::convert::{InvalidRequest, registration, token, upgrade};
 
 /// Sessions in one message: well below its size limit, even with the longest ids and texts.
 const SESSIONS_PER_MESSAGE: usize = 256;
@@ -73,31 +74,20 @@ impl RelayService {
         Ok((self.node().admit(&caller, header(&request))?, request))
     }
 
+    /// Each page also describes this controller.
     fn session_pages(&self, request: &SessionsRequest) -> Vec<SessionsResponse> {
-        let publisher = self.sessions.publisher();
-        // Read from the state, because Raft's status is published a moment later, and a leader reports here what its
-        // barrier guarantees.
-        let applied_index = self.node().read(|state| state.applied.map_or(0, |applied| applied.index));
-        let SessionsRequest { count_only, only, list_index, .. } = request;
-        let holders = (*list_index > 0).then(|| publisher.holders(*list_index));
-        let page = |sessions| SessionsResponse {
-            holders,
-            sessions,
-            applied_index,
-            count: publisher.session_count() as u64,
-            software_version: env!("CARGO_PKG_VERSION").to_owned(),
-            routers_ahead: publisher.ahead().0 as u64,
+        let mut own = self.sessions.own(request.count_only, &request.only);
+        own.holders = (request.list_index > 0).then(|| self.sessions.publisher().holders(request.list_index));
+        let (mut live, mut ended) = (take(&mut own.sessions).into_iter(), take(&mut own.ended).into_iter());
+        let mut watching = take(&mut own.watching).into_iter();
+        let pages = live.len().max(ended.len()).max(watching.len()).div_ceil(SESSIONS_PER_MESSAGE).max(1);
+        let page = |_| SessionsResponse {
+            sessions: live.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
+            ended: ended.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
+            watching: watching.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
+            ..own.clone()
         };
-        if *count_only {
-            return vec![page(Vec::new())];
-        }
-        let sessions = publisher.sessions_of(only);
-        let sessions: Vec<_> = sessions.iter().map(|live| status::live_session(live)).collect();
-        let mut pages: Vec<_> = sessions.chunks(SESSIONS_PER_MESSAGE).map(|chunk| page(chunk.to_vec())).collect();
-        if pages.is_empty() {
-            pages.push(page(Vec::new()));
-        }
-        pages
+        (0..pages).map(page).collect()
     }
 }
 
@@ -106,13 +96,13 @@ impl Relay for RelayService {
     type SessionsStream = Pin<Box<dyn Stream<Item = Result<SessionsResponse, Status>> + Send>>;
 
     async fn register(&self, request: Request<RelayRegister>) -> Result<Response<RegisterResponse>, Status> {
-        let (_, request) = self.admit(request, |request| request.header.as_ref())?;
+        let (by, request) = self.admit(request, |request| request.header.as_ref())?;
         let wire = request
             .request
             .ok_or_else(|| Status::invalid_argument("a relayed registration without content"))?;
         let registration = registration::from_wire(wire)?;
         // Zero hops is invalid: the forwarding controller counts itself.
-        let (registered, cluster) = self.registrar.register_forwarded(registration, request.hops.max(1)).await?;
+        let (registered, cluster) = self.registrar.register_forwarded(registration, by, request.hops.max(1)).await?;
         Ok(Response::new(registration::answer(registered, cluster)))
     }
 
@@ -120,9 +110,9 @@ impl Relay for RelayService {
         &self,
         request: Request<RelayRegisterMany>,
     ) -> Result<Response<RelayRegisterManyResponse>, Status> {
-        let (_, request) = self.admit(request, |request| request.header.as_ref())?;
+        let (by, request) = self.admit(request, |request| request.header.as_ref())?;
         let register = async |wire| {
-            let registered = self.registrar.register_forwarded(registration::from_wire(wire).ok()?, 1).await;
+            let registered = self.registrar.register_forwarded(registration::from_wire(wire).ok()?, by, 1).await;
             registered.ok().map(|(registered, _)| registration::effect(registered))
         };
         if request.requests.len() > FORWARDED_MAX {

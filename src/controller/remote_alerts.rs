@@ -26,7 +26,7 @@ pub(super) async fn follow(node: Node, sessions: Sessions, feed: Arc<EventFeed>)
     again.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for round in 0.. {
         again.tick().await;
-        if let Some(alerts) = feed.alert_source() {
+        for alerts in feed.alert_sources() {
             locate(&node, &sessions, alerts, round).await;
         }
     }

@@ -150,7 +150,7 @@ fn watch_over(to_router: &mpsc::Sender<Result<ListUpdate, Status>>, farewell: Fa
     let why = match farewell {
         Farewell::NotMember => NotServing::NotMember.into(),
         Farewell::Banned => NotServing::Banned.into(),
-        Farewell::Draining { .. } | Farewell::Superseded => NotServing::Draining.into(),
+        Farewell::Draining { .. } | Farewell::Move { .. } | Farewell::Superseded => NotServing::Draining.into(),
     };
     let _ = to_router.try_send(Err(why));
 }

@@ -16,6 +16,7 @@ use self::offers::{AnswerMatch, Offers};
 use super::guard::wrong_identity;
 use super::list_publisher::Subscription;
 use super::routers::{Routers, SessionTimeouts};
+use super::traces::Span;
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::controller_list::Digest;
@@ -30,7 +31,9 @@ use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_proto::router::{Ack, ControllerMessage, EventReport, EventsTaken, ListUpdate, Nack, RouterMessage};
 use pilothouse_rpc::convert::session::{self as convert, Opening, PACED, SessionIntervals};
 use pilothouse_rpc::list_codec::{Encoded, Publication, digest_from_wire, list_version_from_wire};
-use pilothouse_rpc::session::{Farewell, LiveSession, MISSED_HEARTBEATS_MAX, STAYS_AFTER_GOODBYE, TEXT_CHARS_MAX};
+use pilothouse_rpc::session::{
+    Farewell, LiveSession, MISSED_HEARTBEATS_MAX, Requests, STAYS_AFTER_GOODBYE, TEXT_CHARS_MAX,
+};
 use pilothouse_rpc::status::refusal;
 
 /// Messages of a router in one session: a burst of 200, then 20 per second. Routers answer lists and heartbeats, and
@@ -62,7 +65,11 @@ pub(super) async fn run(
     }
     let ending = live.ending();
     let offers = Offers::default();
-    let mut session = Session { service, cluster, live, sender, sent: None, offers, intervals, paced };
+    let first_list = live
+        .boot
+        .and_then(|boot| service.traces.of(&live.router, boot))
+        .map(|top| Box::new(top.child("deliver the list")));
+    let mut session = Session { service, cluster, live, sender, sent: None, offers, intervals, paced, first_list };
     // Either way, the subscription ends here.
     let _ = session.serve(incoming, subscription, ending).await;
 }
@@ -178,6 +185,8 @@ struct Session {
     sender: RouterSender,
     sent: Option<SentOffer>,
     offers: Offers,
+    /// Ends when the router has answered its first offer.
+    first_list: Option<Box<Span>>,
     intervals: SessionIntervals,
     paced: bool,
 }
@@ -206,7 +215,7 @@ impl Session {
                         // Answered now, because to wake this session again for its own heartbeat would take as long as
                         // everything else that it does.
                         if beats && next_beat < Instant::now() + self.intervals.heartbeat / 2 {
-                            self.beat(&subscription).await?;
+                            self.beat(&subscription, false).await?;
                             next_beat = Instant::now() + self.intervals.heartbeat;
                         }
                     }
@@ -222,14 +231,14 @@ impl Session {
                         self.offer(&mut subscription).await?;
                     }
                 }
-                () = live.until_trust_reset() => self.offer_again(&subscription).await?,
+                requests = live.requests() => self.serve_operators(requests, &subscription).await?,
                 () = sleep_until(again.into()), if again > Instant::now() => {}
                 () = sleep_until(next_beat.into()) => {
                     if self.live.silence() > self.intervals.heartbeat * MISSED_HEARTBEATS_MAX {
                         self.sender.send_last(Err(mute())).await;
                         return Err(SessionEnded);
                     }
-                    self.beat(&subscription).await?;
+                    self.beat(&subscription, false).await?;
                     next_beat = Instant::now() + self.intervals.heartbeat;
                 }
                 // This sender cannot be dropped first, because the session holds it.
@@ -274,14 +283,15 @@ impl Session {
         self.send_list(&newest).await
     }
 
-    /// Sends the newest list to a router that rejects it, because an operator wants the router to accept it regardless
-    /// of the lists before.
-    async fn offer_again(&mut self, subscription: &Subscription) -> Result<(), SessionEnded> {
+    async fn serve_operators(&mut self, requests: Requests, subscription: &Subscription) -> Result<(), SessionEnded> {
         let newest = subscription.lists.borrow().clone();
-        match newest {
-            Some(newest) => self.send_list_as(&newest, true).await,
-            None => Ok(()),
+        if let Some(newest) = newest.filter(|_| requests.reset_trust) {
+            self.send_list_as(&newest, true).await?;
         }
+        if requests.diagnose {
+            self.beat(subscription, true).await?;
+        }
+        Ok(())
     }
 
     async fn send_list(&mut self, list: &Publication) -> Result<(), SessionEnded> {
@@ -300,14 +310,14 @@ impl Session {
 
     /// Sends a heartbeat. The interval grows with the number of sessions, also for existing ones, because otherwise the
     /// first thousand would keep the short interval.
-    async fn beat(&mut self, subscription: &Subscription) -> Result<(), SessionEnded> {
+    async fn beat(&mut self, subscription: &Subscription, diagnose: bool) -> Result<(), SessionEnded> {
         if self.paced {
             self.intervals = SessionIntervals::of(self.service.publisher.occupied(), self.service.timeouts.heartbeat);
         }
         let newest = subscription.lists.borrow().clone();
         let digest = newest.as_ref().map(|newest| newest.encoding(self.live.protocol).digest);
         let serving = &self.service.serving;
-        let heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), self.intervals);
+        let heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), self.intervals, diagnose);
         self.sender.send(heartbeat).await
     }
 
@@ -347,6 +357,11 @@ impl Session {
             AnswerMatch::Offer(offered) if unversioned => said.or(Some(offered)),
             _ => said,
         };
+
+        let is_news = |version: &_| self.live.held().is_none_or(|held| held.version < *version);
+        if let Some(version) = version.filter(is_news) {
+            self.service.publisher.acknowledged(version, self.live.opened);
+        }
         self.live.hear(|facts| {
             if let Some(version) = version {
                 facts.held = Some(HeldVersion { cluster, version, digest, rank: Rank::from_wire(ack.rank) });
@@ -391,6 +406,7 @@ impl Session {
     }
 
     fn answered(&mut self, nonce: u64, answer: Answer) {
+        self.first_list = None;
         if let Some(sent) = self.sent.as_mut().filter(|sent| sent.nonce == nonce) {
             sent.answer = answer;
         }
@@ -426,8 +442,8 @@ impl Session {
     }
 
     async fn leave(&self, farewell: Farewell, incoming: &mut Streaming<RouterMessage>) {
-        let draining = matches!(farewell, Farewell::Draining { .. });
-        if let Farewell::Draining { spread } = farewell {
+        let draining = matches!(farewell, Farewell::Draining { .. } | Farewell::Move { .. });
+        if let Farewell::Draining { spread } | Farewell::Move { spread, .. } = farewell {
             let share = f64::from(self.service.serving.node().random()) / f64::from(u32::MAX);
             tokio::time::sleep(spread.mul_f64(share)).await;
         }

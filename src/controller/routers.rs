@@ -12,6 +12,7 @@ use super::rate_limits::RateLimits;
 use super::registrar::Registrar;
 use super::serving::Serving;
 use super::tasks::Tasks;
+use super::traces::Traces;
 use pilothouse_domain::negotiation::ProtocolSupport;
 use pilothouse_domain::rate_limit::RateLimited;
 use pilothouse_domain::state::ClusterState;
@@ -53,6 +54,7 @@ pub(super) struct Routers {
     pub(super) rate_limits: Arc<RateLimits>,
     pub(super) metrics: Metrics,
     pub(super) tasks: Tasks,
+    pub(super) traces: Traces,
     pub(super) timeouts: SessionTimeouts,
 }
 

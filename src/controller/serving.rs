@@ -5,13 +5,16 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use super::event_feed::own_source;
 use super::list_publisher::ListPublisher;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::controller_list::{ListState, ListVersion};
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_ops::events::{Event, Events};
+use pilothouse_proto::router::ReportedEvent;
 use pilothouse_raft::Node;
+use pilothouse_rpc::convert::events;
 use pilothouse_rpc::errors::NotServing;
 use pilothouse_rpc::session::{Farewell, LeaderView};
 
@@ -92,6 +95,9 @@ impl Serving {
         if self.node.conflicting_leader().is_some() {
             return Err(NotServing::NotReady);
         }
+        if self.is_drained() {
+            return Err(NotServing::Draining);
+        }
         let newest = self.publisher.newest();
         let listed = newest.as_ref().filter(|newest| newest.held().list.get(id).is_some());
         if listed.is_some_and(|newest| stage == Stage::CaughtUp || self.is_alone_with(newest.held())) {
@@ -99,6 +105,18 @@ impl Serving {
         } else {
             Err(NotServing::NotReady)
         }
+    }
+
+    /// Whether this controller keeps routers away for maintenance. It does so only while it hears a leader that is not
+    /// drained: otherwise it may be the last controller that routers can reach (P5).
+    pub(super) fn is_drained(&self) -> bool {
+        let is_drained = |id| self.node.read(|state| state.drained.contains(&id));
+        self.node.me().id.is_some_and(is_drained) && self.leader().leader.is_some_and(|leader| !is_drained(leader))
+    }
+
+    /// What is wrong on this controller at the moment.
+    pub(super) fn conditions(&self) -> Vec<ReportedEvent> {
+        events::conditions(&self.events.active_conditions(), self.events.instance(), &own_source(&self.node)).events
     }
 
     /// Whether this controller has restarted, finds no leader, and holds a list that a majority signed. The list may be

@@ -1,151 +1,160 @@
-//! The live sessions of the whole cluster. They are collected from all controllers on request, and never enter the log.
+//! The sessions of the whole cluster. They are collected from all controllers on request, and never enter the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
-use parking_lot::Mutex;
 
+use super::config::ControllerConfig;
 use super::list_publisher::ListPublisher;
 use super::peers;
-use pilothouse_domain::acceptance::HeldVersion;
-use pilothouse_domain::controller_list::Digest;
+use super::places::session_capacity;
+use super::serving::Serving;
 use pilothouse_domain::ids::{ControllerId, RouterId};
-use pilothouse_domain::negotiation::ProtocolVersion;
 use pilothouse_domain::state::ClusterState;
-use pilothouse_proto::admin;
+use pilothouse_domain::timing::millis;
 use pilothouse_proto::relay::{LiveSession, SessionsResponse};
-use pilothouse_raft::Node;
-use pilothouse_rpc::convert::status;
+use pilothouse_rpc::convert::status::live_session;
 
 /// Longest wait for the sessions of one controller; a slower one is listed as unreachable.
 pub(super) const GATHER_WITHIN: Duration = Duration::from_secs(1);
-/// Later pages of a listing reuse the sessions that were collected for the first page, up to this age.
-const CACHED_FOR: Duration = Duration::from_secs(5);
 
-/// Live sessions of the whole cluster.
+/// What the controllers know about the sessions of one router, each with the id of its controller.
+#[derive(Debug, Default)]
+pub(super) struct Seen {
+    pub(super) live: Vec<(u64, LiveSession)>,
+    pub(super) ended: Vec<(u64, LiveSession)>,
+    pub(super) watches: Vec<u64>,
+}
+
+impl Seen {
+    pub(super) const fn is_connected(&self) -> bool {
+        !self.live.is_empty() || !self.watches.is_empty()
+    }
+
+    /// Time since any controller heard the router.
+    pub(super) fn silent_ms(&self) -> Option<u64> {
+        let sessions = self.live.iter().chain(&self.ended).map(|(_, session)| session.last_heard_ms);
+        sessions.chain(self.watches.iter().map(|_| 0)).min()
+    }
+
+    /// The controllers with which the router had a session within this time, according to it or to them.
+    pub(super) fn reached(&self, within: Duration) -> BTreeSet<ControllerId> {
+        let recent = self
+            .live
+            .iter()
+            .chain(&self.ended)
+            .filter(|(_, session)| session.last_heard_ms <= millis(within));
+        let ids = recent.flat_map(|(controller, session)| session.reached_controllers.iter().chain([controller]));
+        ids.chain(&self.watches).copied().filter_map(ControllerId::new).collect()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Gathered {
-    /// By router: the controllers that it is connected to, and what each of them reports.
-    pub sessions: BTreeMap<RouterId, Vec<(u64, LiveSession)>>,
-    pub unreachable: Vec<ControllerId>,
+    pub(super) routers: BTreeMap<RouterId, Seen>,
+    pub(super) unreachable: Vec<ControllerId>,
+    /// For how long each member knows all of its sessions; `None` if it does not say.
+    pub(super) remembers_ms: BTreeMap<ControllerId, Option<u64>>,
 }
 
-/// The sessions that were last collected for a first page.
-type PageCache = Mutex<Option<(Instant, Arc<Gathered>)>>;
-
-/// Selects the routers to return.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct RouterPage {
-    /// The page starts after this router id.
-    pub(super) after: Option<RouterId>,
-    pub(super) limit: usize,
-    /// Returns only this router.
-    pub(super) only: Option<RouterId>,
+impl Gathered {
+    fn add(&mut self, controller: ControllerId, answer: Option<SessionsResponse>) {
+        self.remembers_ms
+            .insert(controller, answer.as_ref().and_then(|answer| answer.remembers_ms));
+        let Some(answer) = answer else { return self.unreachable.push(controller) };
+        for (sessions, live) in [(answer.sessions, true), (answer.ended, false)] {
+            for session in sessions {
+                let Ok(router) = session.router_id.parse() else { continue };
+                let seen = self.routers.entry(router).or_default();
+                (if live { &mut seen.live } else { &mut seen.ended }).push((controller.get(), session));
+            }
+        }
+        for router in answer.watching.iter().filter_map(|id| id.parse().ok()) {
+            self.routers.entry(router).or_default().watches.push(controller.get());
+        }
+    }
 }
 
-/// The sessions of the whole cluster. Clones share the cache.
+/// Asks the members about themselves and their sessions, and answers for this one.
 #[derive(Clone)]
 pub(super) struct Sessions {
-    node: Node,
-    publisher: Arc<ListPublisher>,
-    cache: Arc<PageCache>,
+    pub(super) serving: Serving,
+    pub(super) publisher: Arc<ListPublisher>,
+    pub(super) config: Arc<ControllerConfig>,
 }
 
 impl Sessions {
-    pub(super) fn new(node: Node, publisher: Arc<ListPublisher>) -> Self {
-        Self { node, publisher, cache: Arc::default() }
-    }
-
     pub(super) fn publisher(&self) -> &Arc<ListPublisher> {
         &self.publisher
     }
 
-    /// Asks every other member for its sessions, all at the same time. `None` for those that do not respond.
+    /// The response of this controller. A non-empty `only` selects one router.
+    pub(super) fn own(&self, count_only: bool, only: &str) -> SessionsResponse {
+        let (node, publisher) = (self.serving.node(), &self.publisher);
+        let disk = node.sync_times();
+        let may_lead = self.serving.check().is_ok() && !disk.is_hung() && !disk.disk_full;
+        let own = SessionsResponse {
+            // From the state, because Raft's status is published a moment later, and a leader reports here what its
+            // barrier guarantees.
+            applied_index: node.read(|state| state.applied.map_or(0, |applied| applied.index)),
+            count: publisher.session_count() as u64,
+            software_version: env!("CARGO_PKG_VERSION").to_owned(),
+            routers_ahead: publisher.ahead().0 as u64,
+            capacity: session_capacity(),
+            zone: self.config.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
+            priority: may_lead.then_some(self.config.priority),
+            ..SessionsResponse::default()
+        };
+        if count_only {
+            return SessionsResponse { conditions: self.serving.conditions(), ..own };
+        }
+        // In this order, a session that ends meanwhile is in both lists instead of in none.
+        let sessions = publisher.sessions_of(only).iter().map(|live| live_session(live)).collect();
+        let (ended, complete_for) = publisher.departures(only);
+        SessionsResponse {
+            sessions,
+            ended: ended.iter().map(|ended| live_session(ended)).collect(),
+            watching: if only.is_empty() { publisher.watching() } else { Vec::new() },
+            remembers_ms: Some(millis(complete_for)),
+            ..own
+        }
+    }
+
+    /// Asks every other member, all at the same time. `None` for those that do not respond.
     pub(super) async fn ask_members(
         &self,
         count_only: bool,
         only: &str,
     ) -> Vec<(ControllerId, Option<SessionsResponse>)> {
-        let me = self.node.me().id;
-        let ids: Vec<_> = self.node.read(members).into_iter().filter(|id| Some(*id) != me).collect();
+        let node = self.serving.node();
+        let others = node.read(members).into_iter().filter(|id| Some(*id) != node.me().id);
         join_all(
-            ids.into_iter().map(|id| async move {
-                (id, peers::sessions(&self.node, id, count_only, only, GATHER_WITHIN).await.ok())
-            }),
+            others.map(|id| async move { (id, peers::sessions(node, id, count_only, only, GATHER_WITHIN).await.ok()) }),
         )
         .await
     }
 
-    /// One page of routers, as this controller knows them, with the sessions of the whole cluster.
-    pub(super) async fn page(&self, page: RouterPage, view: admin::View) -> admin::ListRoutersResponse {
-        let gathered = self.gather(&page).await;
-        let current = |held: &HeldVersion| {
-            self.publisher.newest().is_some_and(|newest| {
-                let list = &newest.held().list;
-                // A router of protocol 1 reports the digest of the flat list, the only one that it knows.
-                let ours = [newest.held().digest, newest.encoding(ProtocolVersion::FLAT).digest];
-                let differs = |digest: Digest| ours.iter().all(|one| digest.same_content(one) == Some(false));
-                let same = !held.digest.is_some_and(differs);
-                held.cluster == list.identity().cluster && held.version == list.version() && same
-            })
-        };
-        self.node.read(|state| {
-            let mut ids = matching(state, &gathered, &page);
-            let more = ids.len() > page.limit;
-            ids.truncate(page.limit);
-            let line = |id: &RouterId| {
-                let sessions = gathered.sessions.get(id).map(Vec::as_slice).unwrap_or_default();
-                status::router(id, state.routers.get(id), sessions, current, state.banned.contains(id))
-            };
-            admin::ListRoutersResponse {
-                routers: ids.iter().map(line).collect(),
-                more,
-                unreachable: gathered.unreachable.iter().map(|id| id.get()).collect(),
-                view: Some(view),
-            }
-        })
+    /// The same, with the response of this controller.
+    pub(super) async fn ask_all(
+        &self,
+        count_only: bool,
+        only: &str,
+    ) -> BTreeMap<ControllerId, Option<SessionsResponse>> {
+        let others = self.ask_members(count_only, only).await;
+        others
+            .into_iter()
+            .chain(self.serving.node().me().id.map(|me| (me, Some(self.own(count_only, only)))))
+            .collect()
     }
 
-    async fn gather(&self, page: &RouterPage) -> Arc<Gathered> {
-        let lock = || self.cache.lock();
-        if page.after.is_some()
-            && let Some((at, gathered)) = lock().as_ref()
-            && at.elapsed() < CACHED_FOR
-        {
-            return gathered.clone();
-        }
-        let only = page.only.as_ref().map(RouterId::as_str).unwrap_or_default();
+    pub(super) async fn gather(&self, only: &str) -> Gathered {
         let mut gathered = Gathered::default();
-        for (id, answer) in self.ask_members(false, only).await {
-            match answer {
-                Some(answer) => gathered.add(id, answer.sessions),
-                None => gathered.unreachable.push(id),
-            }
-        }
-        if let Some(me) = self.node.me().id {
-            gathered.add(me, self.publisher.sessions_of(only).iter().map(|live| status::live_session(live)));
+        for (id, answer) in self.ask_all(false, only).await {
+            gathered.add(id, answer);
         }
         gathered
-            .sessions
-            .values_mut()
-            .for_each(|sessions| sessions.sort_by_key(|(controller, _)| *controller));
-        let gathered = Arc::new(gathered);
-        if page.only.is_none() {
-            *lock() = Some((Instant::now(), gathered.clone()));
-        }
-        gathered
-    }
-}
-
-impl Gathered {
-    fn add(&mut self, controller: ControllerId, sessions: impl IntoIterator<Item = LiveSession>) {
-        for session in sessions {
-            // Sessions with an invalid router id are ignored.
-            let Ok(router) = RouterId::new(session.router_id.clone()) else { continue };
-            self.sessions.entry(router).or_default().push((controller.get(), session));
-        }
     }
 }
 
@@ -154,20 +163,4 @@ pub(super) fn members(state: &ClusterState) -> Vec<ControllerId> {
     applied
         .map(|applied| applied.membership.members().map(|member| member.id).collect())
         .unwrap_or_default()
-}
-
-/// The router ids of the page and one more, in order: registered, live and banned ones.
-fn matching(state: &ClusterState, gathered: &Gathered, page: &RouterPage) -> Vec<RouterId> {
-    if let Some(only) = &page.only {
-        let registered = state.routers.contains_key(only) || state.banned.contains(only);
-        let known = registered || gathered.sessions.contains_key(only);
-        return known.then(|| only.clone()).into_iter().collect();
-    }
-    let from = page.after.as_ref().map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
-    let range = (from, std::ops::Bound::Unbounded);
-    let registered = state.routers.after(page.after.as_ref()).map(|(id, _)| id).take(page.limit + 1);
-    let live = gathered.sessions.range::<RouterId, _>(range).map(|(id, _)| id).take(page.limit + 1);
-    let banned = state.banned.range::<RouterId, _>(range).take(page.limit + 1);
-    let all: BTreeSet<_> = registered.chain(live).chain(banned).collect();
-    all.into_iter().take(page.limit + 1).cloned().collect()
 }

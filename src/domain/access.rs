@@ -105,6 +105,8 @@ pub enum Access {
     Member,
     /// Operators, the local socket, and controllers that forward an operator's request.
     Admin,
+    /// The same callers, and viewers: for RPCs that change nothing.
+    Viewer,
 }
 
 /// Every RPC and its access rule.
@@ -134,20 +136,31 @@ pub const TABLE: &[(&str, Access)] = &[
     ("/pilothouse.relay.v1.Relay/Membership", Access::Controller),
     ("/pilothouse.relay.v1.Relay/ResetTrust", Access::Member),
     ("/pilothouse.relay.v1.Relay/RegisterMany", Access::Member),
-    ("/pilothouse.admin.v1.Admin/Status", Access::Admin),
+    ("/pilothouse.admin.v1.Admin/Status", Access::Viewer),
     ("/pilothouse.admin.v1.Admin/Change", Access::Admin),
     ("/pilothouse.admin.v1.Admin/Transfer", Access::Admin),
-    ("/pilothouse.admin.v1.Admin/ListRouters", Access::Admin),
+    ("/pilothouse.admin.v1.Admin/ListRouters", Access::Viewer),
     ("/pilothouse.admin.v1.Admin/ForgetRouter", Access::Admin),
     ("/pilothouse.admin.v1.Admin/AllowRouter", Access::Admin),
     ("/pilothouse.admin.v1.Admin/BanAdmin", Access::Admin),
     ("/pilothouse.admin.v1.Admin/CreateToken", Access::Admin),
-    ("/pilothouse.admin.v1.Admin/Upgrade", Access::Admin),
+    ("/pilothouse.admin.v1.Admin/Upgrade", Access::Viewer),
     ("/pilothouse.admin.v1.Admin/FinalizeUpgrade", Access::Admin),
-    ("/pilothouse.admin.v1.Admin/Events", Access::Admin),
+    ("/pilothouse.admin.v1.Admin/Events", Access::Viewer),
     ("/pilothouse.admin.v1.Admin/ResetTime", Access::Admin),
     ("/pilothouse.admin.v1.Admin/SaveSnapshot", Access::Admin),
     ("/pilothouse.admin.v1.Admin/ResetTrust", Access::Admin),
+    ("/pilothouse.admin.v1.Admin/FindRouters", Access::Viewer),
+    ("/pilothouse.admin.v1.Admin/SummarizeRouters", Access::Viewer),
+    ("/pilothouse.admin.v1.Admin/DiagnoseRouter", Access::Viewer),
+    ("/pilothouse.admin.v1.Admin/ListTokens", Access::Viewer),
+    ("/pilothouse.admin.v1.Admin/Inspect", Access::Viewer),
+    ("/pilothouse.admin.v1.Admin/ForgetRouters", Access::Admin),
+    ("/pilothouse.admin.v1.Admin/PlanChange", Access::Admin),
+    ("/pilothouse.admin.v1.Admin/Drain", Access::Admin),
+    ("/pilothouse.admin.v1.Admin/MoveSessions", Access::Admin),
+    ("/pilothouse.admin.v1.Admin/RevokeToken", Access::Admin),
+    ("/pilothouse.admin.v1.Admin/SetLogFilter", Access::Admin),
     ("/grpc.health.v1.Health/Check", Access::Anyone),
     ("/grpc.health.v1.Health/Watch", Access::Identified),
     ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Access::Identified),
@@ -219,6 +232,7 @@ const fn needed(access: Access) -> &'static str {
         Access::Router => "router",
         Access::Controller | Access::Member => "controller",
         Access::Admin => "admin",
+        Access::Viewer => "admin or viewer",
         Access::Anyone | Access::Identified => "verified",
     }
 }
@@ -242,7 +256,14 @@ pub struct IdentityStatus {
 /// # Errors
 /// Returns [`Denied`] with the reason.
 pub fn judge(path: &str, caller: &Caller, status: IdentityStatus) -> Result<Access, Denied> {
-    let access = access(path).ok_or(Denied::Unknown)?;
+    grant(access(path).ok_or(Denied::Unknown)?, caller, status)
+}
+
+/// Decides whether a caller meets an access rule.
+///
+/// # Errors
+/// Returns [`Denied`] with the reason.
+pub fn grant(access: Access, caller: &Caller, status: IdentityStatus) -> Result<Access, Denied> {
     if status.retired {
         return Err(Denied::Retired);
     }
@@ -254,12 +275,12 @@ pub fn judge(path: &str, caller: &Caller, status: IdentityStatus) -> Result<Acce
     }
     let role = match (access, caller) {
         (Access::Anyone, _) | (_, Caller::Plain) => return Ok(access),
-        (Access::Identified | Access::Admin, Caller::Local(_)) => return Ok(access),
+        (Access::Identified | Access::Admin | Access::Viewer, Caller::Local(_)) => return Ok(access),
         (_, Caller::Anonymous) => return Err(Denied::NoCertificate),
         (_, Caller::Local(_)) => return Err(Denied::WrongRole(access)),
         (_, Caller::Verified(principal, _)) => &principal.role,
     };
-    if status.joining && matches!(access, Access::Member | Access::Admin) {
+    if status.joining && matches!(access, Access::Member | Access::Admin | Access::Viewer) {
         return Err(Denied::NotAMember);
     }
     let allowed = match access {
@@ -267,6 +288,7 @@ pub fn judge(path: &str, caller: &Caller, status: IdentityStatus) -> Result<Acce
         Access::Router => matches!(role, Role::Router(_)),
         Access::Controller | Access::Member => matches!(role, Role::Controller(_)),
         Access::Admin => matches!(role, Role::Admin(_) | Role::Controller(_)),
+        Access::Viewer => !matches!(role, Role::Router(_)),
     };
     if allowed { Ok(access) } else { Err(Denied::WrongRole(access)) }
 }
@@ -328,7 +350,7 @@ mod tests {
         let joining = IdentityStatus { joining: true, ..IdentityStatus::default() };
         for (path, access) in TABLE {
             let expected = match access {
-                Access::Member | Access::Admin => Err(Denied::NotAMember),
+                Access::Member | Access::Admin | Access::Viewer => Err(Denied::NotAMember),
                 Access::Router => Err(Denied::WrongRole(Access::Router)),
                 access => Ok(*access),
             };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::controller_list::ClusterIdentity;
 use super::feature::{Announcement, FeatureLevel, SOFTWARE_VERSION_BYTES_MAX};
-use super::ids::{AdminId, BootId, ControllerId, RouterId};
+use super::ids::{AdminId, BootId, ControllerId, RouterId, TokenId};
 use super::labels::Labels;
 use super::membership::PublicKey;
 use super::negotiation::ProtocolRange;
@@ -73,6 +73,15 @@ pub enum Change {
         /// `true` lifts the ban.
         lift: bool,
     },
+    /// Begins the maintenance of a controller, or ends it.
+    Drain {
+        /// The controller.
+        controller: ControllerId,
+        /// `true` ends the maintenance.
+        lift: bool,
+    },
+    /// Deletes a join token.
+    RevokeToken(TokenId),
 }
 
 impl Change {
@@ -81,6 +90,9 @@ impl Change {
     pub fn level(&self) -> FeatureLevel {
         match self {
             Self::Announce(Announcement { start: Some(_), .. }) => FeatureLevel::FOUR,
+            Self::CreateToken(Token { uses: Some(_), .. }) | Self::Drain { .. } | Self::RevokeToken(_) => {
+                FeatureLevel::SIX
+            }
             Self::Found { .. } | Self::Register(_) | Self::Forget(_) | Self::Announce(_) => FeatureLevel::ONE,
             Self::Ban(_) | Self::Allow(_) | Self::CreateToken(_) | Self::RedeemToken(_) => FeatureLevel::TWO,
             Self::Raise(level) => level.raised_by(),
@@ -322,6 +334,9 @@ impl fmt::Display for Change {
             Self::ResetTime { time_ms } => write!(f, "set the replicated time back to {time_ms}"),
             Self::BanAdmin { admin, lift: false } => write!(f, "ban admin {admin}"),
             Self::BanAdmin { admin, .. } => write!(f, "allow admin {admin}"),
+            Self::Drain { controller, lift: false } => write!(f, "drain controller {controller}"),
+            Self::Drain { controller, .. } => write!(f, "undrain controller {controller}"),
+            Self::RevokeToken(id) => write!(f, "revoke token {id}"),
         }
     }
 }

@@ -31,8 +31,10 @@ impl FeatureLevel {
     pub const FOUR: Self = Self(NonZeroU32::MIN.saturating_add(3));
     /// Controllers sign the lists that they publish. A router that holds a signed list accepts no unsigned one.
     pub const FIVE: Self = Self(NonZeroU32::MIN.saturating_add(4));
+    /// Zones and maintenance of controllers; join tokens for several routers, and their revocation.
+    pub const SIX: Self = Self(NonZeroU32::MIN.saturating_add(5));
     /// The newest level that this build can read.
-    pub const SUPPORTED: Self = Self::FIVE;
+    pub const SUPPORTED: Self = Self::SIX;
 
     /// Returns `None` for 0, which means "absent" on the wire.
     #[must_use]

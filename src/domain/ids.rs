@@ -163,6 +163,11 @@ name!(
     AdminId,
     "admin id"
 );
+name!(
+    /// A site or region whose routers prefer its controllers: `[A-Za-z0-9._-]{1,63}`.
+    Zone,
+    "zone"
+);
 
 macro_rules! random_id {
     ($(#[$doc:meta])* $name:ident, $kind:literal) => {

@@ -45,6 +45,7 @@
 //! | module | the question that it answers |
 //! |---|---|
 //! | [`membership_change`] | Is this membership change safe, and which steps does it take? |
+//! | [`placement`] | Which controller should lead, where should sessions be, and which routers depend on one controller? |
 //! | [`state_change`] | Which effects of a log entry do operators want to know? |
 //! | [`state_digest`] | Do all controllers have the same state? |
 //! | [`upgrade`] | Can the cluster enable newer formats, what prevents it, and which routers does it affect? |
@@ -82,6 +83,7 @@ pub mod labels;
 pub mod membership;
 pub mod membership_change;
 pub mod negotiation;
+pub mod placement;
 pub mod principal;
 pub mod rate_limit;
 pub mod recovery;

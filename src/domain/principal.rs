@@ -1,6 +1,6 @@
-//! The identity in a certificate: `spiffe://<trust domain>/{controller,router,admin}/<id>`.
+//! The identity in a certificate: `spiffe://<trust domain>/{controller,router,admin,viewer}/<id>`.
 //!
-//! This is a SPIFFE id (standard "SPIFFE-ID", section 2) with one of three paths. Certificates are verified elsewhere.
+//! This is a SPIFFE id (standard "SPIFFE-ID", section 2) with one of four paths. Certificates are verified elsewhere.
 
 use std::fmt;
 use std::str::FromStr;
@@ -104,10 +104,23 @@ pub enum Role {
     Router(RouterId),
     /// An operator.
     Admin(AdminId),
+    /// An operator who may only read. Viewers have the issuer, the names and the bans of admins.
+    Viewer(AdminId),
 }
 
 impl Role {
     /// Parses the two path segments of an identity.
+    ///
+    /// # Errors
+    /// Returns [`InvalidPrincipal`] if the role is unknown, or `id` is not valid for it.
+    pub fn parse(role: &str, id: &str) -> Result<Self, InvalidPrincipal> {
+        match role {
+            "viewer" => Ok(Self::Viewer(AdminId::new(id)?)),
+            kind => Self::new(kind.parse()?, id),
+        }
+    }
+
+    /// The owner of this kind with this id.
     ///
     /// # Errors
     /// Returns [`InvalidPrincipal`] if `id` is not valid for this kind.
@@ -125,7 +138,7 @@ impl Role {
         match self {
             Self::Controller(_) => RoleKind::Controller,
             Self::Router(_) => RoleKind::Router,
-            Self::Admin(_) => RoleKind::Admin,
+            Self::Admin(_) | Self::Viewer(_) => RoleKind::Admin,
         }
     }
 }
@@ -147,6 +160,7 @@ impl fmt::Display for Role {
             Self::Controller(id) => write!(f, "controller/{id}"),
             Self::Router(id) => write!(f, "router/{id}"),
             Self::Admin(id) => write!(f, "admin/{id}"),
+            Self::Viewer(id) => write!(f, "viewer/{id}"),
         }
     }
 }
@@ -176,7 +190,7 @@ impl FromStr for Principal {
         else {
             return Err(InvalidPrincipal::Form);
         };
-        Ok(Self { domain: TrustDomain::new(domain)?, role: Role::new(kind.parse()?, id)? })
+        Ok(Self { domain: TrustDomain::new(domain)?, role: Role::parse(kind, id)? })
     }
 }
 
@@ -190,7 +204,7 @@ pub enum InvalidPrincipal {
     #[error("has no trust domain of 1 to {TRUST_DOMAIN_BYTES_MAX} characters a-z 0-9 . _ -")]
     TrustDomain,
     /// The role is unknown.
-    #[error("has a role that is neither controller, router nor admin")]
+    #[error("has a role that is neither controller, router, admin nor viewer")]
     Role,
     /// The id is malformed.
     #[error(transparent)]

@@ -67,6 +67,7 @@ pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<Cluste
     state.identity = Some(ClusterIdentity { cluster: identity.cluster, epoch, recovery: Some(recovery) });
     // The announced builds and starts belong to the previous epoch.
     state.announcements.clear();
+    state.drained.clear();
     state.apply_membership(position, Membership::new(vec![BTreeSet::from([member.id])], [member]));
     if let Some(membership) = &mut state.membership {
         // The previous list belongs to the previous epoch.

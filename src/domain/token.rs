@@ -5,13 +5,15 @@
 //! The text form of tokens and the issuing of certificates are defined elsewhere.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use strum::{EnumString, IntoStaticStr, VariantNames};
 
 use super::ids::{RouterId, TokenId};
 use super::principal::RoleKind;
 
-/// Most tokens that a cluster stores, including used ones that have not expired.
+/// Most tokens that a cluster stores, including used ones that have not expired. A token for several routers counts once
+/// for each of them.
 pub const TOKENS_MAX: usize = 10_000;
 /// Shortest lifetime of a token in milliseconds, which leaves time to copy it to a host.
 pub const TOKEN_TTL_MS_MIN: u64 = 60 * 1000;
@@ -34,6 +36,8 @@ pub struct Token {
     pub subject: RouterId,
     /// Lifetime in milliseconds of applied time.
     pub ttl_ms: u64,
+    /// Makes it a token for this many new routers whose ids begin with `subject`.
+    pub uses: Option<NonZeroU32>,
 }
 
 /// A token as the cluster stores it.
@@ -49,6 +53,17 @@ pub struct TokenRecord {
     pub expires_ms: u64,
     /// Hash of the public key that the token was first used with.
     pub used_by: Option<Sha256>,
+    /// Replaces `used_by` if the token is for several routers. `subject` is then the beginning of their ids.
+    pub shared: Option<SharedUse>,
+}
+
+/// The use of a token for several routers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SharedUse {
+    /// Most routers.
+    pub uses: NonZeroU32,
+    /// Hash of the public key with which each router used the token.
+    pub users: BTreeMap<RouterId, Sha256>,
 }
 
 /// A request for a certificate with a token.
@@ -119,6 +134,14 @@ pub enum TokenRefusal {
     /// A member runs a build that cannot read tokens.
     #[error("a member of the cluster runs a version that does not support tokens")]
     NotAllUpgraded,
+    /// A token for several routers was used as often as it allows.
+    #[error("the token was used as often as it allows")]
+    #[strum(serialize = "token_exhausted")]
+    Exhausted,
+    /// A token for several routers must not give access to the identity of an existing one.
+    #[error("a router with this id exists, and this token is only for new ones")]
+    #[strum(serialize = "token_id_taken")]
+    IdTaken,
 }
 
 impl TokenRefusal {
@@ -161,7 +184,10 @@ impl TokenRefusal {
             Self::Unknown | Self::WrongSecret => {
                 "check that the whole token was copied, or ask an operator for a new one"
             }
-            Self::Expired => "ask an operator for a new one: `pilothouse token create`",
+            Self::IdTaken => {
+                "choose another id, or create a token for this router alone: `pilothouse token create --id`"
+            }
+            Self::Expired | Self::Exhausted => "ask an operator for a new one: `pilothouse token create`",
             Self::Used => {
                 "ask an operator for a new one: `pilothouse token create`; if you did not use it, it was stolen: \
                  ban the router that it was for"
@@ -181,6 +207,29 @@ impl TokenRefusal {
 pub type Tokens = BTreeMap<TokenId, TokenRecord>;
 
 impl TokenRecord {
+    /// Number of routers that may use the token.
+    #[must_use]
+    pub fn uses(&self) -> usize {
+        self.shared.as_ref().map_or(1, |shared| shared.uses.get() as usize)
+    }
+
+    /// The routers that have used it.
+    pub fn users(&self) -> impl Iterator<Item = &RouterId> {
+        self.shared
+            .iter()
+            .flat_map(|shared| shared.users.keys())
+            .chain(self.used_by.map(|_| &self.subject))
+    }
+
+    /// Hash of the key with which this router has used the token.
+    #[must_use]
+    pub fn key_of(&self, router: &RouterId) -> Option<&Sha256> {
+        match &self.shared {
+            Some(shared) => shared.users.get(router),
+            None => self.used_by.as_ref().filter(|_| self.subject == *router),
+        }
+    }
+
     /// Checks whether the token can be redeemed at this time. The secret is checked first, so that the result reveals
     /// nothing without it.
     ///
@@ -193,13 +242,18 @@ impl TokenRecord {
         if self.role != RoleKind::Router {
             return Err(TokenRefusal::WrongRole);
         }
-        if self.subject != redemption.subject {
+        let fits = match self.shared {
+            Some(_) => redemption.subject.as_str().starts_with(self.subject.as_str()),
+            None => redemption.subject == self.subject,
+        };
+        if !fits {
             return Err(TokenRefusal::WrongSubject);
         }
         if self.expires_ms <= now_ms {
             return Err(TokenRefusal::Expired);
         }
-        match &self.used_by {
+        match self.key_of(&redemption.subject) {
+            None if self.users().count() >= self.uses() => Err(TokenRefusal::Exhausted),
             None => Ok(Redeemed::First),
             Some(key) if same(key, &redemption.key_sha256) => Ok(Redeemed::Again),
             Some(_) => Err(TokenRefusal::Used),

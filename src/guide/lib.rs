@@ -4,6 +4,14 @@
 #[doc = include_str!("operations.md")]
 pub mod operations {}
 
+/// Filters, maintenance, zones and tokens for many routers.
+#[doc = include_str!("fleet.md")]
+pub mod fleet {}
+
+/// Checks, dashboard, metrics, logs and traces.
+#[doc = include_str!("monitoring.md")]
+pub mod monitoring {}
+
 /// Settings and health checks.
 #[doc = include_str!("configuration.md")]
 pub mod configuration {}
@@ -49,6 +57,16 @@ pub const PAGES: &[Page] = &[
         topic: "operations",
         about: "Daily commands, snapshots and demos",
         text: include_str!("operations.md"),
+    },
+    Page {
+        topic: "fleet",
+        about: "Filters, maintenance, zones and tokens for many routers",
+        text: include_str!("fleet.md"),
+    },
+    Page {
+        topic: "monitoring",
+        about: "Checks, dashboard, metrics, logs and traces",
+        text: include_str!("monitoring.md"),
     },
     Page {
         topic: "configuration",

@@ -83,6 +83,16 @@ impl Resolver {
         }))
     }
 
+    /// Checks that a name resolves now, without earlier results and without a connection.
+    pub async fn check(&self, name: &str) -> Result<(), String> {
+        let mut progress = self.resolve(name);
+        let ended = progress.wait_for(|progress| progress.outcome.is_some()).await;
+        ended
+            .ok()
+            .and_then(|progress| progress.outcome.clone())
+            .unwrap_or_else(|| Err("the process ends".into()))
+    }
+
     /// Starts a look-up, or joins the one that runs for this name. It continues until its deadline even if the caller
     /// goes away, but does not delay the end of the process.
     pub(super) fn resolve(&self, name: &str) -> watch::Receiver<Progress> {

@@ -7,6 +7,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use pilothouse_domain::ids::Zone;
+
 pub use self::alerts::{AlertsConfig, AlertsFile};
 
 /// The `[log]` table as written.
@@ -111,3 +113,10 @@ impl fmt::Display for InvalidConfig {
 }
 
 impl std::error::Error for InvalidConfig {}
+
+/// Validates the key `zone`.
+pub fn zone(written: Option<String>, problems: &mut Problems) -> Option<Zone> {
+    Zone::new(written?)
+        .map_err(|why| problems.add("zone", "is invalid", why.to_string()))
+        .ok()
+}

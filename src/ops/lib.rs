@@ -10,8 +10,10 @@ pub mod descriptors;
 pub mod events;
 pub mod files;
 pub mod http;
+mod latency;
 pub mod library_log_throttle;
 pub mod liveness;
+pub mod log_filter;
 pub mod log_queue;
 pub mod log_throttle;
 pub mod process;
@@ -20,6 +22,7 @@ pub mod service_manager;
 pub use check::Check;
 #[cfg(feature = "http")]
 pub use http::{HttpService, Incoming, serve};
+pub use latency::Latency;
 pub use liveness::Liveness;
 pub use log_throttle::LogThrottle;
 pub use service_manager::{ReadySignal, ServiceStatus};

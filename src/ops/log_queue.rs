@@ -1,11 +1,14 @@
 //! The queue between the log and stderr. A thread writes the lines, so a reader of stderr that stops does not block the
 //! process. Lines that exceed the queue are dropped and counted.
 
+use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 const WAITING_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Bytes of the newest lines that are kept for `pilothouse debug bundle`.
+const TAIL_BYTES_MAX: usize = 256 * 1024;
 /// Longest wait for the last lines when the process ends.
 const FLUSHED_WITHIN: Duration = Duration::from_secs(1);
 
@@ -26,6 +29,7 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Waiting {
     text: Vec<u8>,
+    tail: VecDeque<u8>,
     /// Whether the thread is writing lines that it took from the queue.
     writing: bool,
     dropped: u64,
@@ -66,6 +70,23 @@ pub fn flush() {
     }
 }
 
+/// The newest lines of the log.
+#[must_use]
+pub fn tail() -> String {
+    let text = |queue: &LogQueue| String::from_utf8_lossy(queue.shared.lock().tail.make_contiguous()).into_owned();
+    LOG.get().map(text).unwrap_or_default()
+}
+
+impl Waiting {
+    fn keep(&mut self, line: &[u8]) {
+        self.tail.extend(line);
+        while self.tail.len() > TAIL_BYTES_MAX {
+            let end = self.tail.iter().position(|byte| *byte == b'\n').map_or(self.tail.len(), |at| at + 1);
+            self.tail.drain(..end);
+        }
+    }
+}
+
 impl Shared {
     fn write_to(&self, mut output: impl Write) {
         let mut waiting = self.lock();
@@ -100,6 +121,7 @@ impl Shared {
 impl Write for LogQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut waiting = self.shared.lock();
+        waiting.keep(line);
         if waiting.text.len() + line.len() <= WAITING_BYTES_MAX {
             waiting.text.extend_from_slice(line);
             self.shared.changed.notify_all();
@@ -159,5 +181,14 @@ mod tests {
         queue.flush_lines();
         let waiting = queue.shared.lock();
         assert!(waiting.text.is_empty() && !waiting.writing && waiting.dropped == 0);
+    }
+
+    #[test]
+    fn the_tail_has_the_newest_whole_lines_within_its_limit() {
+        let mut waiting = Waiting::default();
+        (0..30_000).for_each(|number| waiting.keep(format!("line {number}\n").as_bytes()));
+        let tail = waiting.tail.make_contiguous();
+        assert!(tail.starts_with(b"line ") && tail.ends_with(b"line 29999\n"));
+        assert!((TAIL_BYTES_MAX - 11..=TAIL_BYTES_MAX).contains(&tail.len()));
     }
 }

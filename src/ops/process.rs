@@ -36,7 +36,12 @@ impl Collector for Process {
         cpu.encode(encoder.encode_descriptor("process_cpu_seconds", help, None, cpu.metric_type())?)?;
         let resident_kib = fs::read_to_string("/proc/self/status").ok().and_then(|status| resident_kib(&status));
         let open = fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64);
+        let runtime = tokio::runtime::Handle::try_current().map(|runtime| runtime.metrics());
+        let (tasks, queued) =
+            runtime.map_or((0, 0), |runtime| (runtime.num_alive_tasks(), runtime.global_queue_depth()));
         for (name, help, value) in [
+            ("pilothouse_runtime_tasks", "Async tasks that have not ended", tasks as f64),
+            ("pilothouse_runtime_queued_tasks", "Async tasks in the queue that all threads share", queued as f64),
             ("process_start_time_seconds", "Start time of the process since 1970 in seconds", self.started_s),
             ("process_resident_memory_bytes", "Resident memory in bytes", resident_kib.unwrap_or(0) as f64 * 1_024.0),
             ("process_open_fds", "Open file descriptors", open as f64),

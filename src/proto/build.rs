@@ -1,5 +1,11 @@
 //! Compiles the protocol buffers without protoc: protox parses them in this process.
 
+/// Messages that the HTTP API and `-o json` show with the field names of the protocol.
+const AS_JSON: &str = "admin.v1.StatusResponse admin.v1.View admin.v1.VoterSet admin.v1.MemberStatus admin.v1.Transfer \
+    admin.v1.ListRoutersResponse admin.v1.RouterStatus admin.v1.RouterSummary admin.v1.RouterGroup admin.v1.ChangePlan \
+    admin.v1.TokenStatus admin.v1.Inspection admin.v1.Probe admin.v1.Certificate admin.v1.EventsResponse admin.v1.Event \
+    admin.v1.NotAsked router.v1.ReportedEvent router.v1.Fact router.v1.Diagnosis router.v1.Candidate";
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let sources =
         ["router", "admin", "peer", "relay", "store", "enrolment"].map(|name| format!("../../proto/{name}.proto"));
@@ -9,7 +15,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(&sources, ["../../proto"])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), prost_bytes(&descriptors))?;
-    tonic_prost_build::configure()
+    let serialized = |builder: tonic_prost_build::Builder, name| {
+        builder.message_attribute(format!(".pilothouse.{name}"), "#[derive(serde::Serialize)]")
+    };
+    AS_JSON
+        .split_whitespace()
+        .fold(tonic_prost_build::configure(), serialized)
+        // JSON has the id as text, not as bytes.
+        .field_attribute(".pilothouse.admin.v1.StatusResponse.cluster_id", "#[serde(skip)]")
         .codec_path("crate::codec::Codec")
         // Deterministic encoding: canonical bytes may not depend on a hash map's order.
         .btree_map(".")

@@ -31,6 +31,7 @@
 //! | [`recovery`] | state of a stopped controller, and a data directory for a single survivor |
 //! | [`timekeeping`] | the time in the log, and the members' clocks |
 //! | [`links`], [`snapshot_transfers`] | measured round trips, and snapshots being sent |
+//! | `measurements` | latencies and sizes of the log, for metrics |
 //! | `disk_space` | free disk space of the members |
 //! | [`network`] | the peer protocol |
 
@@ -51,6 +52,7 @@ mod log_sizes;
 pub mod log_store;
 #[cfg(test)]
 mod lost_writes;
+mod measurements;
 pub mod network;
 pub mod node;
 mod node_inner;
@@ -76,6 +78,7 @@ pub use errors::{ChangeError, Fatal, PeerError, ProposeError, StartError};
 pub use identity::Identity;
 pub use level_trial::STATE_HASH_TIMEOUT;
 pub use lifecycle::RAFT_STOP_MS_MAX;
+pub use log_retention::PINNED_BYTES_MAX;
 pub use network::dial::{Dial, Dialing, Io};
 pub use node::Node;
 pub use peer_record::PeerRecord;

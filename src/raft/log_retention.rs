@@ -15,7 +15,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A log with more bytes behind its newest snapshot gets a new one, however few entries these are.
 const SNAPSHOT_EVERY_BYTES: u64 = 256 * 1024 * 1024;
 /// Size up to which the log is kept for slow members. Beyond it, they need another snapshot.
-const PINNED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+pub const PINNED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// The log is kept only for members that responded within this time.
 const LIVE_WITHIN: Duration = Duration::from_secs(5);
 

@@ -21,6 +21,7 @@ use super::state_machine::{AppliedState, StateMachine};
 use super::status::{LeaderContact, Status};
 use super::timekeeping::Timekeeping;
 use super::types::TypeConfig;
+use pilothouse_ops::Latency;
 use pilothouse_storage::Directory;
 
 /// Worker threads of Raft's runtime.
@@ -48,6 +49,7 @@ pub(super) struct NodeInner {
     pub(super) links: Arc<Links>,
     pub(super) clocks: Arc<Timekeeping>,
     pub(super) disk_space: MemberDisks,
+    pub(super) proposal_latency: Latency,
     pub(super) trials: Arc<Semaphore>,
     /// Log and state machine, until Raft starts and takes them.
     pub(super) parts: tokio::sync::Mutex<Option<(LogStore, StateMachine)>>,
@@ -79,6 +81,7 @@ impl NodeInner {
             links: Arc::default(),
             clocks,
             disk_space: MemberDisks::default(),
+            proposal_latency: Latency::default(),
             trials: Arc::new(Semaphore::new(TRIALS_MAX)),
             parts: tokio::sync::Mutex::new(Some((log, machine))),
             raft: OnceLock::new(),

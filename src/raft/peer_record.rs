@@ -66,6 +66,7 @@ impl PeerRecord {
             router: self.router.clone(),
             admin: self.admin.clone(),
             keys: self.keys.clone(),
+            zone: None,
         }
     }
 

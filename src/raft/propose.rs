@@ -31,9 +31,10 @@ impl Node {
             return Err(ProposeError::TooLarge { bytes, limit: ENTRY_BYTES_MAX });
         }
         let deadline = Duration::from_millis(PROPOSE_MS_MAX);
-        tokio::time::timeout(deadline, self.write(&raft, command))
-            .await
-            .unwrap_or(Err(ProposeError::Deadline { deadline }))
+        let began = Instant::now();
+        let written = tokio::time::timeout(deadline, self.write(&raft, command)).await;
+        self.inner.proposal_latency.record(began.elapsed());
+        written.unwrap_or(Err(ProposeError::Deadline { deadline }))
     }
 
     /// Writes a command. A new leader cannot write before a quorum has confirmed its leadership: openraft then rejects

@@ -27,6 +27,7 @@ use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_domain::state_change::{CHANGES_KEPT_MAX, Changed, StateChange, member_changes};
+use pilothouse_ops::Latency;
 use pilothouse_storage::{Directory, IoMode, OnFatal, SnapshotFile, SnapshotFiles};
 
 /// How many registrations a subscriber may lag behind: several full log entries.
@@ -71,6 +72,7 @@ pub struct AppliedState {
     snapshot: RwLock<Option<(Meta, SnapshotFile)>>,
     pub(super) hasher: StateHasher,
     pub(super) skipped_snapshots: AtomicU64,
+    pub(super) latency: Latency,
 }
 
 impl AppliedState {
@@ -204,6 +206,7 @@ impl StateMachine {
             snapshot: RwLock::new(snapshot),
             hasher: StateHasher::default(),
             skipped_snapshots: AtomicU64::new(0),
+            latency: Latency::default(),
         });
         applied.publish();
         Ok(Self {
@@ -315,7 +318,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(entry) = entries.next().await {
             let (entry, responder) = entry?;
             let index = entry.log_id.index;
+            let began = std::time::Instant::now();
             let (outcome, list_may_change) = self.apply_entry(entry);
+            self.applied.latency.record(began.elapsed());
             if list_may_change {
                 self.until_durable(index).await?;
                 self.applied.publish();

@@ -305,6 +305,7 @@ impl AgentRuntime {
         handle.registered(registrar.current()).await;
         let context = Arc::new(Context {
             router: self.config.id.clone(),
+            zone: self.config.zone.clone(),
             connector,
             timing,
             random: random.clone(),

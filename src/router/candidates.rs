@@ -71,6 +71,10 @@ pub struct Circumstances {
     pub aliases: BTreeMap<Endpoint, ControllerId>,
     /// Number of consecutive failures of each endpoint.
     pub failures: BTreeMap<Endpoint, u32>,
+    /// Controllers in the router's own zone.
+    pub near: BTreeSet<ControllerId>,
+    /// The controller to which another one has just asked the router to move.
+    pub suggested: Option<ControllerId>,
 }
 
 /// An endpoint to try.
@@ -104,8 +108,9 @@ impl KnownControllers {
         !self.last_resort && self.retired.contains(&id)
     }
 
-    /// All candidates, best first: by tier, then by consecutive failures, then by the controller's own order of
-    /// preference, then at random. Leaves out controllers that another session uses, and duplicate endpoints.
+    /// All candidates, best first: by tier, then a suggested controller, then by consecutive failures, then the own zone,
+    /// then by the controller's own order of preference, then at random. Leaves out controllers that another session
+    /// uses, and duplicate endpoints.
     pub fn candidates(&self, now: &Circumstances, mut random: impl FnMut() -> u32) -> Vec<Candidate> {
         let mut seen = BTreeSet::new();
         let mut ranked: Vec<_> = self
@@ -113,7 +118,9 @@ impl KnownControllers {
             .filter(|(candidate, _)| !now.uses(candidate) && seen.insert(candidate.endpoint.clone()))
             .map(|(candidate, rank)| {
                 let failures = now.failures.get(&candidate.endpoint).copied().unwrap_or(0);
-                ((candidate.tier, failures, rank, random()), candidate)
+                let suggested = now.suggested.is_some() && candidate.controller == now.suggested;
+                let near = candidate.controller.is_some_and(|id| now.near.contains(&id));
+                ((candidate.tier, !suggested, failures, !near, rank, random()), candidate)
             })
             .collect();
         ranked.sort_by_key(|(order, _)| *order);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::{ClusterId, RouterId};
+use pilothouse_domain::ids::{ClusterId, RouterId, Zone};
 use pilothouse_ops::config::{AlertsConfig, AlertsFile, InvalidConfig, Log, LogFile};
 use pilothouse_tls::{TlsConfig, TlsFile};
 
@@ -43,6 +43,8 @@ pub struct RouterFile {
     pub seeds: Vec<String>,
     /// Id of the cluster whose lists a router without a list accepts. Absent: that of the first list.
     pub cluster: Option<String>,
+    /// The site or region of this router. It prefers controllers with the same zone, but uses any other if it must.
+    pub zone: Option<String>,
     /// Number of controllers to keep a session with: 1 to [`SESSIONS_MAX`].
     pub sessions: Option<usize>,
     /// Raise an alert after this long without a session with any controller, in milliseconds.
@@ -86,6 +88,8 @@ pub struct RouterConfig {
     pub seeds: Vec<Endpoint>,
     /// The cluster whose lists a router without a list accepts; `None`: that of the first list.
     pub cluster: Option<ClusterId>,
+    /// The zone whose controllers the router prefers.
+    pub zone: Option<Zone>,
     /// Number of controllers to keep a session with: 1 to [`SESSIONS_MAX`].
     pub sessions: usize,
     /// Raise an alert after this long without a session with any controller.
@@ -102,8 +106,8 @@ pub struct RouterConfig {
     pub http: Option<HttpListen>,
     /// Certificate files, or plain text.
     pub tls: TlsConfig,
-    /// Where alerts are sent; `None`: nowhere.
-    pub alerts: Option<AlertsConfig>,
+    /// Where alerts are sent; may be empty.
+    pub alerts: Vec<AlertsConfig>,
     /// Log format and level.
     pub log: Log,
 }

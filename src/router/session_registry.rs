@@ -126,6 +126,7 @@ impl SessionRegistry {
             busy_endpoints: inner.entries.values().map(|entry| entry.candidate.endpoint.clone()).collect(),
             aliases: inner.aliases.iter().map(|(endpoint, (id, _))| (endpoint.clone(), *id)).collect(),
             failures: inner.failures.clone(),
+            ..Circumstances::default()
         }
     }
 

@@ -2,8 +2,16 @@
 //!
 //! Controllers forward requests to the leader, so any live member can receive a change.
 
+/// The [`Call`] of one RPC.
+macro_rules! call {
+    ($rpc:ident) => {
+        |mut wire, request| Box::pin(async move { wire.$rpc(request).await })
+    };
+}
+
 mod best;
 mod error;
+mod fleet;
 mod streams;
 
 use std::path::PathBuf;
@@ -146,22 +154,18 @@ impl AdminClient {
     }
 
     pub async fn status(&mut self) -> Result<StatusResponse, ClientError> {
-        self.ask_all(StatusRequest {}, |mut wire, request| Box::pin(async move { wire.status(request).await }))
-            .await
+        self.ask_all(StatusRequest {}, call!(status)).await
     }
 
     /// Starts a membership change. The last progress message contains `done`.
     pub async fn change(&mut self, change: ChangeRequest) -> Result<Progress<ChangeProgress>, ClientError> {
-        let stream = self
-            .ask(change, |mut wire, request| Box::pin(async move { wire.change(request).await }))
-            .await?;
+        let stream = self.ask(change, call!(change)).await?;
         self.progress(stream)
     }
 
     /// Returns the builds of all members, the feature level, and what prevents raising it.
     pub async fn upgrade(&mut self, request: UpgradeRequest) -> Result<UpgradeResponse, ClientError> {
-        self.ask_all(request, |mut wire, request| Box::pin(async move { wire.upgrade(request).await }))
-            .await
+        self.ask_all(request, call!(upgrade)).await
     }
 
     /// Raises the feature level. The last progress message contains `done`.
@@ -169,9 +173,7 @@ impl AdminClient {
         &mut self,
         request: FinalizeUpgradeRequest,
     ) -> Result<Progress<UpgradeProgress>, ClientError> {
-        let stream = self
-            .ask(request, |mut wire, request| Box::pin(async move { wire.finalize_upgrade(request).await }))
-            .await?;
+        let stream = self.ask(request, call!(finalize_upgrade)).await?;
         self.progress(stream)
     }
 
@@ -183,21 +185,16 @@ impl AdminClient {
     /// Transfers the leadership, by default to the voter with the least lag. Returns the new leader.
     pub async fn transfer(&mut self, to: Option<ControllerId>) -> Result<Option<ControllerId>, ClientError> {
         let request = TransferRequest { to: to.map_or(0, ControllerId::get) };
-        let answer = self
-            .ask(request, |mut wire, request| Box::pin(async move { wire.transfer(request).await }))
-            .await?;
+        let answer = self.ask(request, call!(transfer)).await?;
         Ok(ControllerId::new(answer.leader))
     }
 
     /// Returns one page of routers. Later pages come from the same controller as the first one.
     pub async fn list_routers(&mut self, page: ListRoutersRequest) -> Result<ListRoutersResponse, ClientError> {
         if page.after.is_empty() {
-            return self
-                .ask_all(page, |mut wire, request| Box::pin(async move { wire.list_routers(request).await }))
-                .await;
+            return self.ask_all(page, call!(list_routers)).await;
         }
-        self.ask(page, |mut wire, request| Box::pin(async move { wire.list_routers(request).await }))
-            .await
+        self.ask(page, call!(list_routers)).await
     }
 
     /// Deletes a router's registration. Returns whether it was registered.
@@ -213,46 +210,37 @@ impl AdminClient {
     /// Lifts the ban of a router. Returns whether it was banned.
     pub async fn allow(&mut self, router: &RouterId) -> Result<bool, ClientError> {
         let request = AllowRouterRequest { id: router.to_string() };
-        let answer = self
-            .ask(request, |mut wire, request| Box::pin(async move { wire.allow_router(request).await }))
-            .await?;
+        let answer = self.ask(request, call!(allow_router)).await?;
         Ok(answer.existed)
     }
 
     /// Bans an operator, or lifts the ban with `lift`. Returns whether that changed anything.
     pub async fn ban_admin(&mut self, admin: &AdminId, lift: bool) -> Result<bool, ClientError> {
         let request = BanAdminRequest { id: admin.to_string(), lift };
-        let answer = self
-            .ask(request, |mut wire, request| Box::pin(async move { wire.ban_admin(request).await }))
-            .await?;
+        let answer = self.ask(request, call!(ban_admin)).await?;
         Ok(answer.changed)
     }
 
     pub async fn create_token(&mut self, request: CreateTokenRequest) -> Result<CreateTokenResponse, ClientError> {
-        self.ask(request, |mut wire, request| Box::pin(async move { wire.create_token(request).await }))
-            .await
+        self.ask(request, call!(create_token)).await
     }
 
     /// Offers the published list to routers that reject it, and asks them to accept it whatever they held before.
     /// Returns the routers that were asked.
     pub async fn reset_trust(&mut self, ids: Vec<String>) -> Result<ResetTrustResponse, ClientError> {
         let request = ResetTrustRequest { ids };
-        self.ask(request, |mut wire, request| Box::pin(async move { wire.reset_trust(request).await }))
-            .await
+        self.ask(request, call!(reset_trust)).await
     }
 
     /// Sets the replicated time back to the members' clocks.
     pub async fn reset_time(&mut self) -> Result<ResetTimeResponse, ClientError> {
-        self.ask(ResetTimeRequest {}, |mut wire, request| Box::pin(async move { wire.reset_time(request).await }))
-            .await
+        self.ask(ResetTimeRequest {}, call!(reset_time)).await
     }
 
     /// Returns recent events of every controller that responds, and with `follow` also later ones.
     pub async fn events(&mut self, follow: bool) -> Result<EventStream, ClientError> {
         let request = EventsRequest { follow };
-        let stream = self
-            .ask(request, |mut wire, request| Box::pin(async move { wire.events(request).await }))
-            .await?;
+        let stream = self.ask(request, call!(events)).await?;
         let (at, _) = self.channel().await?;
         Ok(EventStream { at, stream })
     }
@@ -260,9 +248,7 @@ impl AdminClient {
     /// Returns the replicated state as the pieces of a snapshot file. Afterwards the client only uses this controller,
     /// because no other one can continue the same download.
     pub async fn snapshot(&mut self, request: SaveSnapshotRequest) -> Result<Progress<SnapshotPiece>, ClientError> {
-        let stream = self
-            .ask(request, |mut wire, request| Box::pin(async move { wire.save_snapshot(request).await }))
-            .await?;
+        let stream = self.ask(request, call!(save_snapshot)).await?;
         let (at, _) = self.channel().await?;
         self.targets = vec![at.clone()];
         Ok(Progress { at, stream })
@@ -270,9 +256,7 @@ impl AdminClient {
 
     async fn forget_and(&mut self, router: &RouterId, ban: bool) -> Result<bool, ClientError> {
         let request = ForgetRouterRequest { id: router.to_string(), ban };
-        let answer = self
-            .ask(request, |mut wire, request| Box::pin(async move { wire.forget_router(request).await }))
-            .await?;
+        let answer = self.ask(request, call!(forget_router)).await?;
         Ok(answer.existed)
     }
 

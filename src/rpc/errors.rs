@@ -19,7 +19,7 @@ pub enum NotServing {
     NotReady,
     #[error("this controller is not a member of a cluster")]
     NotMember,
-    #[error("this controller is stopping")]
+    #[error("this controller is stopping, or in maintenance")]
     Draining,
     #[error("this controller has {limit} sessions, which is its limit")]
     Full { limit: usize },
@@ -156,10 +156,19 @@ pub enum AdminError {
     /// Nothing was proposed.
     #[error("the feature level is not raised to {level}: {}", listed(blockers))]
     UpgradeBlocked { level: FeatureLevel, blockers: Vec<Blocker> },
-    #[error("controller {leader}, which leads, runs a version that knows no upgrades yet")]
+    #[error("controller {leader}, which leads, runs a version that does not know this request")]
     LeaderTooOld { leader: ControllerId },
     #[error("leadership was not handed over: {reason}")]
     TransferFailed { reason: String },
+    #[error("routers that have lately reached no serving controller but {leaving}: {routers}, among them {examples}")]
+    StrandsRouters { leaving: ControllerId, routers: usize, examples: String },
+    #[error(
+        "it is unknown which controllers the routers reach: controller {silent} did not report, or has just started"
+    )]
+    ReachUnknown { silent: ControllerId },
+    /// A request for one certain controller or router got no response.
+    #[error("{whom} could not be asked: {reason}")]
+    NotAsked { whom: String, reason: String },
 }
 
 fn listed(blockers: &[Blocker]) -> String {

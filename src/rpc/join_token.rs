@@ -51,6 +51,8 @@ impl fmt::Debug for Secret {
 pub struct JoinToken {
     pub role: RoleKind,
     pub router: RouterId,
+    /// Whether the token is for several routers, and `router` is only the beginning of their ids.
+    pub is_prefix: bool,
     pub trust_domain: TrustDomain,
     /// SHA-256 fingerprints (of the DER form) of the authorities that sign the controllers' certificates.
     pub ca_sha256: Vec<[u8; 32]>,
@@ -80,7 +82,8 @@ impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let token = wire::JoinToken {
             role: self.role.to_string(),
-            id: self.router.to_string(),
+            // An older build rejects the star, instead of enrolling under the prefix.
+            id: format!("{}{}", self.router, if self.is_prefix { "*" } else { "" }),
             trust_domain: self.trust_domain.to_string(),
             ca_sha256: self.ca_sha256.iter().map(|hash| hash.to_vec()).collect(),
             controllers: self.controllers.iter().map(Endpoint::to_string).collect(),
@@ -127,7 +130,8 @@ fn parse(token: wire::JoinToken) -> Result<JoinToken, InvalidJoinToken> {
     }
     Ok(JoinToken {
         role: token.role.parse().map_err(|_| InvalidJoinToken::Role)?,
-        router: RouterId::new(token.id).map_err(|_| damaged("the router id"))?,
+        is_prefix: token.id.ends_with('*'),
+        router: RouterId::new(token.id.trim_end_matches('*')).map_err(|_| damaged("the router id"))?,
         trust_domain: TrustDomain::new(token.trust_domain).map_err(|_| damaged("the trust domain"))?,
         ca_sha256: token.ca_sha256.into_iter().map(hash).collect::<Result<_, _>>()?,
         controllers: token.controllers.into_iter().map(endpoint).collect::<Result<_, _>>()?,
@@ -149,6 +153,7 @@ mod tests {
             controllers: vec!["https://c1.example:7002".parse().unwrap(), "https://10.0.0.2:7002".parse().unwrap()],
             id: TokenId::from_u128(0x70_ce4),
             secret: Secret::new([0xab; 32]),
+            is_prefix: false,
         }
     }
 

@@ -7,6 +7,7 @@
 //! | [`convert`] | converts all other messages |
 //! | [`errors`], [`status`] | why a controller refuses something, and how gRPC says it |
 //! | [`client`] | the client for operators |
+//! | [`fleet`] | filters and counts routers |
 //! | [`session`] | the state of a router's session |
 //! | [`join_token`] | the text form of a join token |
 //! | [`view`] | how current a response to an operator is |
@@ -14,6 +15,7 @@
 pub mod client;
 pub mod convert;
 pub mod errors;
+pub mod fleet;
 pub mod join_token;
 pub mod list_codec;
 pub mod session;

@@ -9,6 +9,7 @@ use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, RouterId};
 use pilothouse_domain::negotiation::{ProtocolSupport, ProtocolVersion};
 use pilothouse_domain::text::excerpt;
+use pilothouse_proto::router::Diagnosis;
 
 /// Most controllers that a router can report as reachable: as many as a list has.
 pub const REACHED_MAX: usize = pilothouse_domain::controller_list::CONTROLLERS_MAX;
@@ -17,6 +18,8 @@ pub const REACHED_MAX: usize = pilothouse_domain::controller_list::CONTROLLERS_M
 pub const STAYS_AFTER_GOODBYE: Duration = Duration::from_secs(1);
 /// Number of heartbeat intervals without a message after which the session is closed.
 pub const MISSED_HEARTBEATS_MAX: u32 = 20;
+/// Most candidates in the diagnosis of a router.
+pub const DIAGNOSED_CANDIDATES_MAX: usize = 32;
 /// Longest text of a router that is stored, in characters.
 pub const TEXT_CHARS_MAX: usize = 200;
 
@@ -55,9 +58,21 @@ pub struct LiveSession {
     pub software_version: String,
     /// The negotiated protocol version.
     pub protocol: ProtocolVersion,
+    pub opened: Instant,
     facts: Mutex<Facts>,
     ending: watch::Sender<Option<Farewell>>,
-    trust_reset: Notify,
+    requests: Mutex<Requests>,
+    requested: Notify,
+    diagnosis: watch::Sender<Diagnosis>,
+}
+
+/// What operators want from a session.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Requests {
+    /// Offer the list again, and ask the router to accept it whatever it held before.
+    pub reset_trust: bool,
+    /// Ask the router for its diagnosis.
+    pub diagnose: bool,
 }
 
 /// The part of a session's state that changes.
@@ -85,6 +100,11 @@ pub enum Farewell {
     Draining {
         /// Period over which the sessions are closed.
         spread: Duration,
+    },
+    /// The controller keeps running, but an operator wants the session elsewhere.
+    Move {
+        spread: Duration,
+        to: Option<ControllerId>,
     },
     /// The controller was removed from the cluster.
     NotMember,
@@ -114,9 +134,12 @@ impl LiveSession {
             boot,
             software_version,
             protocol,
+            opened: Instant::now(),
             facts: facts.into(),
             ending,
-            trust_reset: Notify::new(),
+            requests: Mutex::default(),
+            requested: Notify::new(),
+            diagnosis: watch::Sender::default(),
         }
     }
 
@@ -156,12 +179,29 @@ impl LiveSession {
 
     /// Offers the list again, and asks the router to accept it whatever it held before.
     pub fn reset_trust(&self) {
-        self.trust_reset.notify_one();
+        self.requests.lock().reset_trust = true;
+        self.requested.notify_one();
     }
 
-    /// Returns when [`LiveSession::reset_trust`] was called.
-    pub async fn until_trust_reset(&self) {
-        self.trust_reset.notified().await;
+    /// Asks the router for its diagnosis. It needs a deadline, because a router may ignore the request.
+    pub async fn diagnose(&self) -> Diagnosis {
+        let mut diagnosis = self.diagnosis.subscribe();
+        self.requests.lock().diagnose = true;
+        self.requested.notify_one();
+        // The sender lives as long as this session.
+        let _ = diagnosis.changed().await;
+        diagnosis.borrow().clone()
+    }
+
+    /// Passes on a diagnosis. One that no operator waits for is dropped.
+    pub fn diagnosed(&self, diagnosis: Diagnosis) {
+        let _ = self.diagnosis.send(diagnosis);
+    }
+
+    /// Waits for requests of operators. Cancel safe.
+    pub async fn requests(&self) -> Requests {
+        self.requested.notified().await;
+        std::mem::take(&mut self.requests.lock())
     }
 
     fn lock(&self) -> MutexGuard<'_, Facts> {

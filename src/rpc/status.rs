@@ -232,75 +232,73 @@ impl From<InvalidRequest> for Status {
     }
 }
 
+const STRANDS: &str =
+    "`pilothouse routers show ID --live` shows why; to continue anyway, add --accept-risk strand-routers";
+const REACH_UNKNOWN: &str = "repeat the command; to continue anyway, add --accept-risk strand-routers";
+
 impl From<AdminError> for Status {
     fn from(error: AdminError) -> Self {
-        let message = error.to_string();
-        match error {
-            AdminError::Refused(why) => refusal(Code::FailedPrecondition, why.code(), message, why.hint()),
-            AdminError::Command(why) => refusal(Code::FailedPrecondition, why.code(), message, why.hint()),
-            AdminError::Token(why) => refusal(Code::FailedPrecondition, why.code(), message, why.hint()),
-            AdminError::NoTrust => refusal(Code::FailedPrecondition, "no_trust", message, NO_TRUST),
-            AdminError::Invalid { .. } => refusal(Code::InvalidArgument, "invalid", message, ""),
-            AdminError::NoLeader => refusal(
-                Code::Unavailable,
+        use Code::{Aborted, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted, Unavailable};
+        let (code, reason, hint): (_, &str, &str) = match &error {
+            AdminError::Refused(why) => (FailedPrecondition, why.code(), why.hint()),
+            AdminError::Command(why) => (FailedPrecondition, why.code(), why.hint()),
+            AdminError::Token(why) => (FailedPrecondition, why.code(), why.hint()),
+            AdminError::NoTrust => (FailedPrecondition, "no_trust", NO_TRUST),
+            AdminError::Invalid { .. } => (InvalidArgument, "invalid", ""),
+            AdminError::NoLeader => (
+                Unavailable,
                 "no_leader",
-                message,
                 "try again in a moment; if this continues, a majority of the voters is down: start them",
             ),
-            AdminError::NotMember => refusal(
-                Code::FailedPrecondition,
+            AdminError::NotMember => (
+                FailedPrecondition,
                 "not_member",
-                message,
                 "ask a member of the cluster; `pilothouse cluster add` on a member adds this controller",
             ),
             AdminError::TooManyHops { .. } => {
-                refusal(Code::Unavailable, "too_many_hops", message, "the leader is changing: try again in a moment")
+                (Unavailable, "too_many_hops", "the leader is changing: try again in a moment")
             }
-            AdminError::LeaderUnreachable { .. } => refusal(
-                Code::Unavailable,
+            AdminError::LeaderUnreachable { .. } => (
+                Unavailable,
                 "leader_unreachable",
-                message,
                 "it is down, or this controller is cut off: look at `pilothouse cluster status`, also on the others, before you \
                  repeat a change",
             ),
-            AdminError::Forwarded(passed) => refusal(passed.code, &passed.reason, message, &passed.hint),
-            AdminError::ChangeInProgress => refusal(
-                Code::FailedPrecondition,
+            AdminError::Forwarded(passed) => (passed.code, &passed.reason, &passed.hint),
+            AdminError::ChangeInProgress => (
+                FailedPrecondition,
                 "change_in_progress",
-                message,
                 "wait until it is complete: `pilothouse cluster status` shows one voter set then",
             ),
-            AdminError::NotAddable { ref hint, .. } => refusal(Code::FailedPrecondition, "not_addable", message, hint),
-            AdminError::StepFailed { .. } => refusal(
-                Code::Aborted,
+            AdminError::NotAddable { hint, .. } => (FailedPrecondition, "not_addable", hint),
+            AdminError::StepFailed { .. } => (
+                Aborted,
                 "step_failed",
-                message,
                 "earlier steps stay in effect: check `pilothouse cluster status`, then repeat the command",
             ),
-            AdminError::CopyGone => refusal(Code::NotFound, "copy_gone", message, "save it again from the beginning"),
-            AdminError::TooManyCopies { .. } => refusal(
-                Code::ResourceExhausted,
-                "too_many_copies",
-                message,
-                "wait for one of them, or ask another controller",
-            ),
-            AdminError::UpgradeBlocked { ref blockers, .. } => {
-                let hint = blockers.first().map_or("see `pilothouse cluster upgrade status`", Blocker::hint);
-                refusal(Code::FailedPrecondition, "upgrade_blocked", message, hint)
+            AdminError::StrandsRouters { .. } => (FailedPrecondition, "strands_routers", STRANDS),
+            AdminError::ReachUnknown { .. } => (FailedPrecondition, "reach_unknown", REACH_UNKNOWN),
+            AdminError::NotAsked { .. } => (Unavailable, "not_asked", "`pilothouse check` shows why"),
+            AdminError::CopyGone => (NotFound, "copy_gone", "save it again from the beginning"),
+            AdminError::TooManyCopies { .. } => {
+                (ResourceExhausted, "too_many_copies", "wait for one of them, or ask another controller")
             }
-            AdminError::LeaderTooOld { .. } => refusal(
-                Code::FailedPrecondition,
+            AdminError::UpgradeBlocked { blockers, .. } => {
+                let hint = blockers.first().map_or("see `pilothouse cluster upgrade status`", Blocker::hint);
+                (FailedPrecondition, "upgrade_blocked", hint)
+            }
+            AdminError::LeaderTooOld { .. } => (
+                FailedPrecondition,
                 "leader_too_old",
-                message,
                 "upgrade it first; until then its version sets the feature level",
             ),
-            AdminError::TransferFailed { .. } => refusal(
-                Code::FailedPrecondition,
+            AdminError::TransferFailed { .. } => (
+                FailedPrecondition,
                 "transfer_failed",
-                message,
                 "see `pilothouse cluster status` for voters that are up and caught up",
             ),
-        }
+        };
+        refusal(code, reason, error.to_string(), hint)
     }
 }
 

@@ -42,7 +42,9 @@ impl Respondent {
 
 /// A response with the state of the cluster.
 pub trait Viewed {
-    fn respondent(&self) -> Respondent;
+    fn respondent(&self) -> Respondent {
+        stated(self.view())
+    }
 
     /// The view as it was stated; `None` from older builds.
     fn view(&self) -> Option<&admin::View>;
@@ -71,10 +73,6 @@ impl Viewed for admin::StatusResponse {
 }
 
 impl Viewed for admin::ListRoutersResponse {
-    fn respondent(&self) -> Respondent {
-        stated(self.view.as_ref())
-    }
-
     fn view(&self) -> Option<&admin::View> {
         self.view.as_ref()
     }
@@ -88,6 +86,18 @@ impl Viewed for admin::UpgradeResponse {
         }
     }
 
+    fn view(&self) -> Option<&admin::View> {
+        self.view.as_ref()
+    }
+}
+
+impl Viewed for admin::RouterSummary {
+    fn view(&self) -> Option<&admin::View> {
+        self.view.as_ref()
+    }
+}
+
+impl Viewed for admin::ListTokensResponse {
     fn view(&self) -> Option<&admin::View> {
         self.view.as_ref()
     }

@@ -2,6 +2,7 @@
 
 use std::fs::{File, TryLockError};
 use std::io::{ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -154,6 +155,11 @@ impl Directory {
         &self.inner.path
     }
 
+    /// Bytes that the files of the log take on the disk, including those of purged entries that sled has not reused yet.
+    pub fn log_file_bytes(&self) -> u64 {
+        allocated_bytes(&self.path().join(LOG_DIRECTORY))
+    }
+
     pub fn marker(&self) -> Marker {
         *self.inner.marker.lock()
     }
@@ -296,4 +302,14 @@ fn in_log(directory: &Path, source: LogError) -> OpenError {
         LogError::DiskFull { free_bytes, needed_bytes } => OpenError::DiskFull { path, free_bytes, needed_bytes },
         source => OpenError::Log { path, source },
     }
+}
+
+fn allocated_bytes(directory: &Path) -> u64 {
+    const BLOCK_BYTES: u64 = 512;
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let sizes = entries.map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => allocated_bytes(&entry.path()),
+        metadata => metadata.map_or(0, |metadata| metadata.blocks() * BLOCK_BYTES),
+    });
+    sizes.sum()
 }

@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::error::engine;
 use super::sync_watch::{SyncTimes, SyncWatch};
 use super::{Log, LogError, OnFatal};
+use pilothouse_ops::Latency;
 
 /// Largest number of waiting requests; beyond that, Raft blocks. Large, so that a leader with a hung disk can still
 /// hand over leadership first.
@@ -148,6 +149,11 @@ impl Flusher {
     /// How long syncs take. Never waits for one.
     pub fn sync_times(&self) -> SyncTimes {
         self.shared.syncer.health.watch.times()
+    }
+
+    /// The durations of all fsyncs since the start.
+    pub fn sync_latency(&self) -> &Latency {
+        &self.shared.syncer.health.watch.latency
     }
 
     /// Requests a sync of everything written so far. `callback` gets the result, and also the error that this returns.

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
+use pilothouse_ops::Latency;
+
 /// How many fsyncs the median covers.
 const RECENT_MAX: usize = 64;
 /// A shorter fsync never counts as hung.
@@ -34,6 +36,7 @@ impl SyncTimes {
 #[derive(Debug, Default)]
 pub(super) struct SyncWatch {
     state: Mutex<State>,
+    pub(super) latency: Latency,
 }
 
 #[derive(Debug, Default)]
@@ -59,6 +62,7 @@ impl SyncWatch {
                 state.recent.pop_front();
             }
             state.recent.push_back(started.elapsed());
+            self.latency.record(started.elapsed());
         }
         result
     }

@@ -170,7 +170,7 @@ impl Mixed {
 
     /// Removes a controller.
     pub(crate) async fn leave(&mut self, place: usize) {
-        self.done(&["cluster", "remove", &(place + 1).to_string()]).await;
+        self.done(&["cluster", "remove", "--yes", &(place + 1).to_string()]).await;
         self.stop_controller(place).await;
         self.all_hold_the_list().await;
     }

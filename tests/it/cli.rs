@@ -166,8 +166,8 @@ fn check_finds_startup_errors_without_changing_anything() {
     let admin = taken.local_addr().unwrap().to_string();
     let bad = pilothouse(&["controller", "check", "--config", &file, "--listen-admin", &admin]);
     assert_eq!(bad.code, 1);
-    let line = bad.out.lines().find(|line| line.starts_with("admin port")).unwrap();
-    assert!(line.contains("bad") && line.contains(&admin), "{}", bad.out);
+    let line = bad.out.lines().find(|line| line.contains("admin port")).unwrap();
+    assert!(line.starts_with("fail") && line.contains(&admin), "{}", bad.out);
     assert!(!data.exists(), "a check creates nothing");
 }
 

@@ -62,9 +62,9 @@ async fn routers_follow_while_a_cluster_grows_and_shrinks() {
     assert_eq!(transfer.json()["leader"], json!(to));
     fleet.settled(4).await;
     let gone = leader + 1;
-    done(&fleet.cli(&["cluster", "demote", &gone.to_string()]).await);
+    done(&fleet.cli(&["cluster", "demote", "--yes", &gone.to_string()]).await);
     assert_eq!(member(&fleet.status().await, gone)["role"], "learner");
-    done(&fleet.cli(&["cluster", "remove", &gone.to_string()]).await);
+    done(&fleet.cli(&["cluster", "remove", "--yes", &gone.to_string()]).await);
     // The removed controller still runs and is asked, and its knowledge of the cluster ends with its removal.
     let status = fleet.settled(3).await;
     assert!(status["members"].as_array().unwrap().iter().all(|member| member["id"] != json!(gone)), "{status}");

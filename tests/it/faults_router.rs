@@ -71,7 +71,7 @@ async fn router_killed_during_adoption_never_loses_its_list() {
         let member = (fleet.leader().await + 1) % 3 + 1;
         let member = if round % 2 == 0 { member } else { learner(&fleet).await };
         let member = member.to_string();
-        let arguments = ["cluster", change, member.as_str()];
+        let arguments = ["cluster", change, "--yes", member.as_str()];
         let (port, mut router) = fleet.routers.remove(0);
         // The kill hits another moment of the change in every round.
         let moment = Duration::from_millis(10 * u64::try_from(round).unwrap());

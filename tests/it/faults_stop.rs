@@ -55,7 +55,8 @@ async fn a_second_signal_ends_a_stop_at_once() {
     unit.process().signal(Signal::SIGTERM);
     // The first stop may be so quick that there is nothing left to interrupt.
     if unit.process().is_running() {
-        unit.process().signal(Signal::SIGTERM);
+        // The kernel would merge two pending signals of the same kind.
+        unit.process().signal(Signal::SIGINT);
     }
     unit.ended(AT_ONCE).await;
     // The controller restarts with all of its data.

@@ -8,6 +8,7 @@ mod cluster_lifecycle;
 mod conformance;
 mod controllers;
 mod demo;
+mod diagnosis;
 mod embedding;
 mod faults_copies;
 mod faults_identity;

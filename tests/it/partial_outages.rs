@@ -37,7 +37,7 @@ async fn hanging_controller_does_not_block_commands() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_controller_does_not_answer_for_the_cluster() {
     let fleet = Fleet::found(3).await;
-    let removed = fleet.cli(&["cluster", "remove", "1"]).await;
+    let removed = fleet.cli(&["cluster", "remove", "--yes", "1"]).await;
     assert!(removed.out.ends_with("stop its process; remove it from endpoints and seeds\n"), "{removed:?}");
     // The removed controller still runs, and its endpoint is tried first.
     let status = fleet.settled(2).await;
@@ -58,7 +58,7 @@ async fn controller_removed_while_down_learns_of_its_removal() {
     let id = (gone + 1).to_string();
     fleet.controllers[gone].1.kill().await;
     fleet.settled(2).await;
-    let removed = fleet.cli(&["cluster", "remove", &id]).await;
+    let removed = fleet.cli(&["cluster", "remove", "--yes", &id]).await;
     assert_eq!(removed.code, 0, "{removed:?}");
     fleet.controllers[gone].1.run();
     fleet.controllers[gone].1.says("this controller was removed from the cluster").await;

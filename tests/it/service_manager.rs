@@ -79,7 +79,11 @@ async fn controller_notifies_its_service_manager_from_start_to_stop() {
         assert!(connect_to(([127, 0, 0, 1], port).into()).await.is_ok(), "port {port} is open when it is ready");
     }
     assert_eq!(http::get(listening.http, "/livez").await.unwrap(), (200, "alive\n".into()));
-    manager.hears("STATUS=leader, list 1.1, 1 voter, 0 sessions").await;
+    // A status is sent once, and this one may have come with READY.
+    let leads = "STATUS=leader, list 1.1, 1 voter, 0 sessions";
+    if !says(&before, leads) {
+        manager.hears(leads).await;
+    }
     for _ in 0..3 {
         manager.hears("WATCHDOG=1").await;
     }

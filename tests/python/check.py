@@ -5,6 +5,7 @@ empty. Over TLS they verify the signatures of each list.
 Usage: check.py BINARY. Run with a Python that has the packages of requirements.txt. Everything listens on loopback.
 """
 
+import contextlib
 import json
 import os
 import pathlib
@@ -46,15 +47,27 @@ def free_ports(count, first=10_000):
     return ports
 
 
+@contextlib.contextmanager
+def running(*command):
+    """A process without output, which is stopped at the end."""
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
 class Cluster:
     """Controllers over plain text."""
 
     scheme = "http"
+    # Scripts that run at the same time use different ranges.
+    first_port = 10_000
     client = {"PILOTHOUSE_INSECURE": "yes"}
 
     def __init__(self, binary, folder):
         self.binary, self.folder = binary, pathlib.Path(folder)
-        ports = free_ports(16)
+        ports = free_ports(16, self.first_port)
         self.ports = [dict(zip(("peer", "router", "admin", "http"), ports[at : at + 4])) for at in range(0, 16, 4)]
         self.running = {}
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("PILOTHOUSE_")}
@@ -200,8 +213,8 @@ def check(cluster, routers):
     add_fourth(cluster)
     for router in routers:
         router.holds([cluster.address(place) for place in (0, 1, 2, 3)])
-    cluster.done("cluster", "demote", str(spare + 1))
-    cluster.done("cluster", "remove", str(spare + 1))
+    cluster.done("cluster", "demote", "--yes", str(spare + 1))
+    cluster.done("cluster", "remove", "--yes", str(spare + 1))
     cluster.kill(spare)
     left = [cluster.address(place) for place in (leader, seed, 3)]
     for router in routers:

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on must stop")]
 #![allow(clippy::print_stdout, reason = "what was measured is shown with --nocapture")]
 
+mod alerts;
 mod endorsed;
 mod floods;
 mod saves;

@@ -1,10 +1,12 @@
-//! Arguments of `cluster …`, `routers …` and `admins …`.
+//! Arguments of `cluster …` and `admins …`.
 
 use clap::{Args, Subcommand};
 
 use super::{Reach, UpgradeCommand};
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::{AdminId, ControllerId, RouterId};
+use pilothouse_domain::ids::{AdminId, ControllerId};
+
+const STRAND_ROUTERS: &str = "strand-routers";
 
 /// `cluster …`
 #[derive(Debug, Subcommand)]
@@ -17,8 +19,8 @@ pub enum ClusterCommand {
     /// this controller's data is: `controller`, `respondent`, `leader_heard_ms`, and `current`, whether a majority
     /// confirmed it), `next_id` (for a new controller; null if unknown), and `members` with `id`, `name`, `role`,
     /// `leader`, `state`, `version`, `applied_index`, `lag_entries`, `last_contact_ms`, `sessions`, `transfer` (the
-    /// snapshot that it is receiving, or null), `peer`, `router`, `admin`.
-    Status(Reach),
+    /// snapshot that it is receiving, or null), `peer`, `router`, `admin`, and if they are set `zone` and `drained`.
+    Status(Status),
     /// Show the addresses of all members, and the next free id
     Members(Reach),
     /// Add a waiting controller (one with join = true) as a learner
@@ -50,10 +52,48 @@ pub enum ClusterCommand {
     Remove {
         /// Id of the controller
         id: ControllerId,
+        /// What routers need.
+        #[command(flatten)]
+        leaving: Leaving,
         /// How to carry out the change.
         #[command(flatten)]
         change: Change,
     },
+    /// Replace a controller: add a waiting one, give it the role of the old one, and remove that
+    Replace {
+        /// Id of the old controller
+        id: ControllerId,
+        /// Peer address of the new controller
+        #[arg(long, value_name = "https://HOST:PORT")]
+        peer: Endpoint,
+        /// What routers need.
+        #[command(flatten)]
+        leaving: Leaving,
+        /// How to carry out the change.
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Move leadership and sessions away from a controller, and count it as absent, also after its restart
+    Drain {
+        /// Id of the controller
+        id: ControllerId,
+        /// Continue although routers have reached no other controller
+        #[arg(long, value_name = "RISK", value_parser = [STRAND_ROUTERS])]
+        accept_risk: Option<String>,
+        /// How to carry out the change.
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Let a drained controller lead and serve routers again
+    Undrain {
+        /// Id of the controller
+        id: ControllerId,
+        /// How to carry out the change.
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Spread the sessions of routers evenly over the controllers of each zone, as after a rolling restart
+    Rebalance(Reach),
     /// Change the addresses of a controller; kinds that are not given stay unchanged
     #[command(alias = "readdress")]
     SetAddress(ClusterSetAddress),
@@ -84,12 +124,43 @@ pub enum TimeCommand {
     Reset(Reach),
 }
 
-/// Flags of commands that change the membership.
+/// `cluster status`
 #[derive(Debug, Args)]
+pub struct Status {
+    /// Ask every member and every given endpoint for its own view; exit code 1 if they disagree
+    #[arg(long)]
+    pub all: bool,
+    /// Show it again every second
+    #[arg(long, short = 'w')]
+    pub watch: bool,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}
+
+/// Flags of commands that remove a controller.
+#[derive(Debug, Args)]
+pub struct Leaving {
+    /// Afterwards, wait until this share of the connected routers holds the new list, as in 95%
+    #[arg(long, value_name = "SHARE", value_parser = super::percent)]
+    pub wait_routers: Option<f64>,
+    /// Continue although routers have reached no other controller
+    #[arg(long, value_name = "RISK", value_parser = [STRAND_ROUTERS])]
+    pub accept_risk: Option<String>,
+}
+
+/// Flags of commands that change the membership.
+#[derive(Debug, Clone, Args)]
 pub struct Change {
     /// Wait until the change is possible (for example until a learner has caught up), and show the progress
     #[arg(long)]
     pub wait: bool,
+    /// Do not ask before a change that lowers the failure tolerance
+    #[arg(long, short = 'y')]
+    pub yes: bool,
+    /// Only check the change, and show its steps and the failure tolerance before and after
+    #[arg(long)]
+    pub dry_run: bool,
     /// How to reach the cluster.
     #[command(flatten)]
     pub reach: Reach,
@@ -113,69 +184,6 @@ pub struct ClusterSetAddress {
     /// How to carry out the change.
     #[command(flatten)]
     pub change: Change,
-}
-
-/// `routers …`
-#[derive(Debug, Subcommand)]
-pub enum RoutersCommand {
-    /// List all routers with their protocol, held list, sessions and last contact
-    List(Reach),
-    /// Show one router
-    Show {
-        /// Id of the router
-        id: RouterId,
-        /// How to reach the cluster.
-        #[command(flatten)]
-        reach: Reach,
-    },
-    /// Delete a decommissioned router from the registry
-    Forget {
-        /// Id of the router
-        id: RouterId,
-        /// The former name of `routers ban`.
-        #[arg(long, hide = true)]
-        ban: bool,
-        /// How to reach the cluster.
-        #[command(flatten)]
-        reach: Reach,
-    },
-    /// Make routers accept the cluster's list that refuse it because they hold a newer one from before a recovery
-    ///
-    /// It affects only routers with `allow_trust_reset = true` in their configuration. On others, run `pilothouse
-    /// router trust`.
-    TrustReset {
-        /// Ids of the routers
-        #[arg(required_unless_present = "selector")]
-        ids: Vec<RouterId>,
-        /// All routers with this label (repeatable; a router must have all given labels)
-        #[arg(long, value_name = "LABEL=VALUE", conflicts_with = "ids", value_parser = label)]
-        selector: Vec<(String, String)>,
-        /// How to reach the cluster.
-        #[command(flatten)]
-        reach: Reach,
-    },
-    /// Refuse a router on all controllers, until its ban is lifted or it enrols anew, and delete it from the registry
-    Ban {
-        /// Id of the router
-        id: RouterId,
-        /// How to reach the cluster.
-        #[command(flatten)]
-        reach: Reach,
-    },
-    /// Lift the ban of a router
-    #[command(alias = "allow")]
-    Unban {
-        /// Id of the router
-        id: RouterId,
-        /// How to reach the cluster.
-        #[command(flatten)]
-        reach: Reach,
-    },
-}
-
-fn label(text: &str) -> Result<(String, String), String> {
-    let (label, value) = text.split_once('=').ok_or("write it as LABEL=VALUE")?;
-    Ok((label.to_owned(), value.to_owned()))
 }
 
 /// `admins …`

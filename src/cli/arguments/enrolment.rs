@@ -8,7 +8,7 @@ use std::str::FromStr;
 use clap::Args;
 
 use super::OutputFlag;
-use pilothouse_domain::ids::{ControllerId, ControllerName};
+use pilothouse_domain::ids::{ControllerId, ControllerName, RouterId};
 use pilothouse_domain::principal::TrustDomain;
 
 /// Default timeout in seconds of each enrolment step. It allows for several controllers that hang one after the other.
@@ -39,6 +39,9 @@ pub struct RouterEnroll {
     /// File with the join token
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
+    /// Id of this router, if the token is for several
+    #[arg(long)]
+    pub id: Option<RouterId>,
     /// Data directory of the router, where it saves its lists
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,

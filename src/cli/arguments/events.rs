@@ -1,8 +1,11 @@
 //! Arguments of `events`.
 
+use std::time::Duration;
+
 use clap::{Args, ValueEnum};
 
 use super::Reach;
+use pilothouse_domain::ids::RouterId;
 use pilothouse_ops::events::Severity;
 
 /// Arguments of `events`.
@@ -17,6 +20,12 @@ pub struct EventsArguments {
     /// Show the audit log instead: changes of membership, tokens, bans, upgrades, transfers and certificates
     #[arg(long)]
     pub audit: bool,
+    /// Only events from or about this router
+    #[arg(long, value_name = "ID")]
+    pub router: Option<RouterId>,
+    /// Only events within this time, as in 15m
+    #[arg(long, value_name = "TIME", value_parser = super::token::duration)]
+    pub since: Option<Duration>,
     /// How to reach the cluster.
     #[command(flatten)]
     pub reach: Reach,

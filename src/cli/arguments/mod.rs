@@ -5,10 +5,12 @@ mod cluster;
 mod config;
 mod conformance;
 mod daemon;
+mod diagnosis;
 mod enrolment;
 mod events;
 mod health;
 mod pki;
+mod routers;
 mod snapshot;
 mod token;
 mod upgrade;
@@ -17,21 +19,23 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 use time::OffsetDateTime;
 
 use crate::demo::DemoArguments;
 use pilothouse_domain::endpoint::Endpoint;
 
 pub use bench::{BenchCommand, BenchLoad, BenchWrites};
-pub use cluster::{AdminsCommand, Change, ClusterCommand, ClusterSetAddress, RoutersCommand, TimeCommand};
+pub use cluster::{AdminsCommand, Change, ClusterCommand, ClusterSetAddress, Leaving, Status, TimeCommand};
 pub use config::{ConfigCommand, ConfigShow, Role};
 pub use conformance::{CaseSelection, ConformanceCommand, LiarConformance, ReportForm, RouterConformance};
 pub use daemon::{CommonFlags, ControllerCommand, ControllerFlags, RouterCommand, RouterFlags};
+pub use diagnosis::{Check, DebugCommand};
 pub use enrolment::{ControllerJoin, Owner, RouterEnroll, RouterPrepare, SecretText};
 pub use events::{EventsArguments, MinSeverity};
 pub use health::Health;
 pub use pki::{PkiCluster, PkiCommand, PkiInit, PkiIssue, PkiRenew, PkiShow};
+pub use routers::{Filter, RoutersCommand, Targets};
 pub use snapshot::{ControllerRecover, ControllerRestore, SnapshotCommand, SnapshotSave};
 pub use token::{TokenCommand, TokenCreate};
 pub use upgrade::{UpgradeCommand, UpgradeFinalize};
@@ -53,6 +57,14 @@ pub struct Arguments {
 /// All commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Show what the daemon of this host is, does and lacks; with endpoints, the same as `cluster status`
+    Status(Status),
+    /// The same as `cluster members`
+    Members(Reach),
+    /// Check the cluster, its routers, or this host before a start; exit code 1 if a check fails
+    ///
+    /// With `-o json`: `result` (ok, warn or fail), and `checks` with `check`, `result`, `finding` and `hint`.
+    Check(Check),
     /// Run or check a controller
     #[command(subcommand)]
     Controller(ControllerCommand),
@@ -70,7 +82,7 @@ pub enum Command {
     Admins(AdminsCommand),
     /// Show the events of all controllers and routers of the cluster
     Events(EventsArguments),
-    /// Create join tokens, which routers exchange for certificates
+    /// Create, list and revoke join tokens, which routers exchange for certificates
     #[command(subcommand)]
     Token(TokenCommand),
     /// Save the state of the cluster to a file, and check such files
@@ -88,6 +100,9 @@ pub enum Command {
     /// else 1 with the reason. The address, and the certificates that verify a controller, are read from the
     /// configuration of the daemon.
     Health(Health),
+    /// Collect data for a bug report, or change the log filter of running controllers
+    #[command(subcommand)]
+    Debug(DebugCommand),
     /// Test how routers react to a misbehaving controller
     #[command(subcommand)]
     Conformance(ConformanceCommand),
@@ -131,12 +146,48 @@ pub enum Output {
     Json,
 }
 
-/// `-o`.
-#[derive(Debug, Clone, Copy, Args)]
+/// `-o` and `--json`.
+#[derive(Debug, Clone, Copy)]
 pub struct OutputFlag {
-    /// Output format
-    #[arg(short = 'o', long = "output", value_enum, default_value_t = Output::Table, value_name = "FORMAT")]
     pub output: Output,
+    /// Whether a table has all its columns.
+    pub wide: bool,
+    /// Only `check` offers this format.
+    pub junit: bool,
+}
+
+impl Args for OutputFlag {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        let output = Arg::new("output")
+            .short('o')
+            .long("output")
+            .value_name("FORMAT")
+            .default_value("table")
+            .value_parser(["table", "wide", "json"])
+            .help("Output format; wide adds columns to the tables of routers and members");
+        let json = Arg::new("json").long("json").action(ArgAction::SetTrue).conflicts_with("output");
+        command.arg(output).arg(json.help("The same as -o json"))
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for OutputFlag {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let is = |format| matches.get_one::<String>("output").is_some_and(|chosen| chosen == format);
+        let output = if is("json") || matches.get_flag("json") {
+            Output::Json
+        } else {
+            Output::Table
+        };
+        Ok(Self { output, wide: is("wide"), junit: is("junit") })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|flag| *self = flag)
+    }
 }
 
 /// How to reach the cluster: addresses, credentials and timeout.
@@ -154,14 +205,14 @@ pub struct Reach {
     /// A file with `endpoints = ["https://HOST:PORT"]` and a table `[tls]`, or the configuration of a controller
     #[arg(long, value_name = "FILE", env = "PILOTHOUSE_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Directory of an admin certificate, as written by `pilothouse pki issue`
+    /// Directory of an admin or viewer certificate, as written by `pilothouse pki issue`
     #[arg(long, value_name = "DIR", conflicts_with = "insecure")]
     pub tls_dir: Option<PathBuf>,
     /// Connect without TLS (http://) to a controller on this host
     #[arg(long, env = "PILOTHOUSE_INSECURE", value_parser = clap::builder::FalseyValueParser::new())]
     pub insecure: bool,
-    /// Give up after this many seconds [default: 15; 60 for a change, longer with --wait]
-    #[arg(long, value_name = "SECONDS", env = "PILOTHOUSE_TIMEOUT")]
+    /// Give up after this many seconds, or a time such as 5m [default: 15; 60 for a change, longer with --wait]
+    #[arg(long, value_name = "SECONDS", env = "PILOTHOUSE_TIMEOUT", value_parser = seconds)]
     pub timeout: Option<NonZeroU32>,
     /// Output format.
     #[command(flatten)]
@@ -178,6 +229,21 @@ impl Reach {
 
 fn endpoint(text: &str) -> Result<Endpoint, String> {
     text.parse().map_err(|why| format!("{why}; write it as in https://127.0.0.1:7003"))
+}
+
+fn percent(text: &str) -> Result<f64, &'static str> {
+    let share = text.strip_suffix('%').and_then(|number| number.parse().ok());
+    share
+        .filter(|share| (0.0..=100.0).contains(share))
+        .ok_or("write a share from 0% to 100%, as in 95%")
+}
+
+fn seconds(text: &str) -> Result<NonZeroU32, String> {
+    let seconds = text.parse().or_else(|_| token::duration(text).map(|time| time.as_secs()))?;
+    u32::try_from(seconds)
+        .ok()
+        .and_then(NonZeroU32::new)
+        .ok_or_else(|| "it is 0, or too long".to_owned())
 }
 
 fn moment(text: &str) -> Result<OffsetDateTime, String> {
@@ -200,7 +266,9 @@ mod tests {
     fn endpoints_may_repeat_or_be_separated_by_commas() {
         let parse = |list: &[&str]| {
             Arguments::try_parse_from([&["pilothouse", "cluster", "status"], list].concat()).map(|arguments| {
-                let Command::Cluster(ClusterCommand::Status(reach)) = arguments.command else { panic!("not status") };
+                let Command::Cluster(ClusterCommand::Status(Status { reach, .. })) = arguments.command else {
+                    panic!("not status")
+                };
                 reach.endpoints.len()
             })
         };

@@ -65,9 +65,9 @@ pub struct PkiIssue {
     /// Directory of the issuers
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// Role in the certificate: controller, router or admin
-    #[arg(value_name = "ROLE")]
-    pub role: RoleKind,
+    /// Role in the certificate: a viewer reads what an admin reads, and changes nothing
+    #[arg(value_name = "ROLE", value_parser = ["controller", "router", "admin", "viewer"])]
+    pub role: String,
     /// Id in the certificate: a number for a controller, otherwise a name
     pub id: String,
     /// Output directory [default: DIR/issued/ROLE-ID]

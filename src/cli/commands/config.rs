@@ -35,7 +35,7 @@ pub(super) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitS
 }
 
 /// Detects the role of a configuration file: the one that knows more of its keys.
-fn detect_role(file: Option<&Path>) -> Result<Role, Failure> {
+pub(super) fn detect_role(file: Option<&Path>) -> Result<Role, Failure> {
     let text = file.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
     let written: Map<String, Value> = toml_edit::de::from_str(&text).unwrap_or_default();
     let known = |defaults: Value| written.keys().filter(|key| defaults.get(key).is_some()).count();

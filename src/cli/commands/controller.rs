@@ -6,20 +6,22 @@ use std::time::Duration;
 use nix::sys::stat::{Mode, umask};
 use tokio_util::sync::CancellationToken;
 
-use super::checks::Findings;
 use super::configured::{Daemon, configured};
 use super::join::join;
+use super::report::report;
 use super::{daemon, recovering};
 use crate::arguments::{ControllerCommand, ControllerFlags};
 use crate::config_layers::Written;
 use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
+use crate::render::checks::Findings;
 use crate::{logging, panics};
 use pilothouse_controller::config::{
     Bootstrap, ControllerConfig, ControllerFile, DEFAULT_LISTEN, Listen, ListenFile, RaftFile, RaftTimes,
 };
 use pilothouse_controller::listeners::Listeners;
+use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
 use pilothouse_domain::timing::Profile;
 use pilothouse_ops::config::{AlertsFile, InvalidConfig, LogFile};
 use pilothouse_ops::events::Severity;
@@ -34,7 +36,10 @@ pub(super) const EXAMPLE: &str = include_str!("../../../tests/data/example-contr
 pub(super) fn dispatch(command: ControllerCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
         ControllerCommand::Run(flags) => return run(&flags, console),
-        ControllerCommand::Check(flags) => return super::wait_for(check(&flags, console)),
+        ControllerCommand::Check(flags) => {
+            let config = configured::<ControllerFile>(flags.config.clone(), flags.values())?;
+            return super::wait_for(async { report(&check(config).await?, None, console) });
+        }
         ControllerCommand::Join(asked) => return join(&asked, console),
         ControllerCommand::Recover(asked) => return super::wait_for(recovering::recover(*asked, console)),
         ControllerCommand::Restore(asked) => return super::wait_for(recovering::restore(*asked, console)),
@@ -54,7 +59,9 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
     let config = configured::<ControllerFile>(flags.config.clone(), flags.values())?;
     let format = config.log.format;
     let filter = config.log.level.clone();
-    daemon::run((format, &filter), &flags.common, console, |ready, stop| async move {
+    let again = flags.clone();
+    let reload = move || Ok(configured::<ControllerFile>(again.config.clone(), again.values())?.log.level);
+    daemon::run((format, &filter), reload, &flags.common, console, |ready, stop| async move {
         let run = async {
             let listeners = Listeners::bind(&config).await?;
             pilothouse_controller::run(config, listeners, ready, stop).await
@@ -75,13 +82,20 @@ async fn still_running_after_panic(panicked: CancellationToken) {
 }
 
 /// Checks everything that a start needs. It changes nothing.
-async fn check(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure> {
+pub(super) async fn check(config: ControllerConfig) -> Result<Findings, Failure> {
     restrict_file_modes();
-    let config = configured::<ControllerFile>(flags.config.clone(), flags.values())?;
     logging::parse(&config.log.level)?;
     let mut findings = Findings::default();
     findings.add("configuration", Ok::<_, String>(format!("{} is configured consistently", config.name)));
-    findings.certificates(&config.tls);
+    let founders = match &config.bootstrap {
+        Bootstrap::Found { members, .. } => members.as_slice(),
+        Bootstrap::Join => &[],
+    };
+    let advertised = [&config.advertise.peer, &config.advertise.router, &config.advertise.admin]
+        .into_iter()
+        .flatten();
+    let named: Vec<_> = advertised.chain(founders.iter().map(|member| &member.peer)).collect();
+    findings.host(&config.tls, &config.data_dir, &named).await;
     let mut runs = None;
     if config.data_dir.exists() {
         let (finding, holder) = directory(&config);
@@ -90,6 +104,9 @@ async fn check(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, 
     } else {
         findings.creatable("data directory", &config.data_dir);
     }
+    findings.space(&config.data_dir, ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES);
+    findings.syncs(&config.data_dir, config.raft.timing());
+    findings.limits();
     let Listen { peer, router, admin, http } = config.listen;
     for (what, address) in [("peer port", peer), ("router port", router), ("admin port", admin), ("http port", http)] {
         findings.port(what, address, runs);
@@ -99,7 +116,7 @@ async fn check(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, 
             .links(config.raft.timing(), members.iter().filter(|member| member.id != *id))
             .await;
     }
-    findings.report(console)
+    Ok(findings)
 }
 
 /// A reminder that systemd may restrict the service more than the user who runs the check: the packaged unit may write
@@ -154,6 +171,7 @@ impl Written for ControllerFile {
             // The profile determines the timeouts.
             raft: RaftFile {
                 profile: Some(Profile::default().as_str().into()),
+                priority: Some(0),
                 snapshot_every_entries: Some(times.snapshot_every_entries),
                 ..RaftFile::default()
             },

@@ -14,9 +14,10 @@ use pilothouse_ops::service_manager::ServiceManager;
 use pilothouse_ops::{ReadySignal, descriptors, log_queue};
 
 /// Runs a daemon until it returns. A signal cancels the token that it receives. It must send the [`ReadySignal`] once
-/// it is ready.
+/// it is ready. `reload` reads the log filter from the configuration again.
 pub(super) fn run<F>(
     (format, filter): (LogFormat, &str),
+    reload: impl Fn() -> Result<String, Failure> + Send + 'static,
     flags: &CommonFlags,
     console: Console,
     daemon: impl FnOnce(ReadySignal, CancellationToken) -> F,
@@ -31,6 +32,7 @@ where
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let outcome = runtime.block_on(async {
         let stop = signals::stop_requested()?;
+        signals::reload_log_filter(move || reload().map_err(|why| why.into_error().to_string()))?;
         // Start this after the signal handlers, because it sends SIGTERM when the parent ends.
         if flags.exit_with_parent {
             parent::exit_with_it()?;

@@ -54,7 +54,15 @@ pub(super) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
     if asked.if_needed && enrolled_before(asked, console)? {
         return Ok(ExitStatus::Done);
     }
-    let token = token(asked)?;
+    let mut token = token(asked)?;
+    match &asked.id {
+        Some(id) => token.router = id.clone(),
+        None if token.is_prefix => {
+            return Err(Failure::usage("this token is for several routers")
+                .hint(format!("name this one with --id; its id must begin with {}", token.router)));
+        }
+        None => {}
+    }
     let principal = principal(&token).map_err(Failure::of)?;
     let places = places(asked)?;
     // Find configuration errors before the token is used up.
@@ -299,6 +307,7 @@ mod tests {
             controllers: ["https://c1.example:7002", "http://c9:1"].map(|text| text.parse().unwrap()).into(),
             id: TokenId::from_u128(1),
             secret: Secret::new([1; 32]),
+            is_prefix: false,
         };
         let more: Vec<Endpoint> = (1..200).map(|n| format!("https://c{n}.example:7002").parse().unwrap()).collect();
         let file = router_file(&token, &places, &more);

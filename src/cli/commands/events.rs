@@ -13,11 +13,15 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render::events::{Event, Events, as_json, event_json, line, merge, table};
 use crate::render::{json, json_line};
+use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::retry::{Backoff, delay};
+use pilothouse_domain::timing::millis;
+use pilothouse_ops::events::since_1970;
 use pilothouse_ops::events::{CLUSTER, Phase};
 use pilothouse_proto::admin::EventsResponse;
 use pilothouse_proto::router::ReportedEvent;
 use pilothouse_rpc::client::{ClientError, EventStream as Stream};
+use pilothouse_rpc::convert::events::concerns;
 
 /// `--follow` fails if no controller provides events again within this time.
 const FOLLOW_AGAIN_MAX: Duration = Duration::from_secs(60);
@@ -34,7 +38,7 @@ pub(super) async fn dispatch(arguments: EventsArguments, console: Console) -> Re
     let responses = within(deadline, all(&mut stream)).await?;
     let mut merged = merge(responses, arguments.severity.into());
     let mut shown = Shown::default();
-    merged.events.retain(|event| event.is_audit() == arguments.audit && shown.is_new(event));
+    merged.events.retain(|event| shown.is_new(event) && is_wanted(event, &arguments));
     console.data(&match arguments.reach.output.output {
         Output::Json => json(&as_json(&merged)),
         Output::Table => table(&merged.events, console.out_colour()),
@@ -46,7 +50,13 @@ pub(super) async fn dispatch(arguments: EventsArguments, console: Console) -> Re
     Ok(ExitStatus::Done)
 }
 
-async fn all(stream: &mut Stream) -> Result<Vec<EventsResponse>, Failure> {
+fn is_wanted(event: &Event, arguments: &EventsArguments) -> bool {
+    let since_ms = arguments.since.map_or(0, |since| millis(since_1970().saturating_sub(since)));
+    event.is_audit() == arguments.audit
+        && concerns(&event.source, &event.told, arguments.router.as_ref().map(RouterId::as_str), since_ms)
+}
+
+pub(super) async fn all(stream: &mut Stream) -> Result<Vec<EventsResponse>, Failure> {
     let mut responses = Vec::new();
     while let Some(more) = stream.next().await? {
         responses.push(more);
@@ -63,7 +73,7 @@ async fn follow(mut stream: Stream, arguments: &EventsArguments, console: Consol
             match stream.next().await {
                 Ok(Some(response)) => {
                     let mut merged = merge(vec![response], arguments.severity.into());
-                    merged.events.retain(|event| event.is_audit() == arguments.audit && shown.is_new(event));
+                    merged.events.retain(|event| shown.is_new(event) && is_wanted(event, arguments));
                     if !print(&merged, arguments, console)? {
                         return Ok(ExitStatus::Done);
                     }

@@ -92,6 +92,16 @@ pub(super) async fn ask(asked: &Health, console: Console) -> Result<ExitStatus, 
     Ok(ExitStatus::Done)
 }
 
+/// A response of the HTTP API of the router with this configuration.
+pub(super) async fn router_api(config: &Path, path: &str) -> Result<serde_json::Value, Failure> {
+    let (status, body) = probe(&configured(Some(config))?, path).await?;
+    let unknown = |_| {
+        Failure::new(format!("the router responded to {path} with status {status}"))
+            .hint("restart it with this version")
+    };
+    serde_json::from_str(&body).map_err(unknown)
+}
+
 async fn probe(place: &Place, path: &str) -> Result<(u16, String), Failure> {
     let stream = place.connect(path).await?;
     let answer = client::get(stream, &place.host(), path).await;

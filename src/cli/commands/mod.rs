@@ -2,28 +2,34 @@
 
 mod admins;
 mod bench;
-mod checks;
+mod check;
 mod cluster;
 mod config;
 mod configured;
 mod conformance;
 mod controller;
 mod daemon;
+mod debug;
 mod enroll;
 mod events;
+mod fleet;
 mod health;
 mod help;
 mod join;
+mod maintenance;
 mod man;
+mod membership;
 mod new_config;
 mod pki;
 mod prepare;
 mod reach;
 mod recovering;
+mod report;
 mod router;
 mod routers;
 mod snapshot;
 mod staleness;
+mod status;
 mod token;
 mod upgrade;
 
@@ -39,6 +45,10 @@ use super::failure::Failure;
 
 pub fn dispatch(command: Command, console: Console) -> Result<ExitStatus, Failure> {
     match command {
+        Command::Status(asked) => wait_for(status::of_host(asked, console)),
+        Command::Members(reach) => wait_for(status::show_members(&reach, console)),
+        Command::Check(asked) => wait_for(check::dispatch(asked, console)),
+        Command::Debug(command) => wait_for(debug::dispatch(command, console)),
         Command::Controller(command) => controller::dispatch(command, console),
         Command::Router(command) => router::dispatch(command, console),
         Command::Cluster(command) => wait_for(cluster::dispatch(command, console)),

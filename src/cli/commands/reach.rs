@@ -9,12 +9,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::arguments::{ADMIN_SOCKET, Reach};
 use crate::config_layers::{Layers, LoadError, Written, load};
+use crate::console::Console;
+use crate::exit::ExitStatus;
 use crate::failure::Failure;
+use crate::progress::Progress;
 use pilothouse_controller::config::ControllerFile;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_ops::config::Problems;
-use pilothouse_rpc::client::AdminClient;
+use pilothouse_rpc::client::{AdminClient, ClientError};
 use pilothouse_tls::{Security, TlsConfig, TlsFile};
 
 /// Default timeout of a request.
@@ -24,6 +27,12 @@ pub(super) const CHANGE_MAX: Duration = Duration::from_secs(60);
 /// Default timeout of a change with `--wait`. A learner may need long to catch up; controllers end the wait if there is
 /// no progress.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+/// A terminal shows that a command waits once it takes longer than this.
+const QUIET_FOR: Duration = Duration::from_secs(1);
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+/// Pause between two requests of `--watch` and `--wait`.
+pub(super) const REPEAT_EVERY: Duration = Duration::from_secs(1);
 
 /// A client configuration for operators.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -65,12 +74,51 @@ pub(super) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
     Ok(AdminClient::connect(&endpoints, socket, security).await?)
 }
 
+/// Connects, and makes requests within the usual deadline.
+pub(super) async fn request<T>(
+    reach: &Reach,
+    ask: impl AsyncFnOnce(AdminClient) -> Result<T, ClientError>,
+) -> Result<T, Failure> {
+    within(reach.deadline_or(ANSWER_MAX), Box::pin(async { Ok(ask(connect(reach).await?).await?) })).await
+}
+
+/// Runs a command once, or with `--watch` until stdout is closed. A failure is then shown, and does not end it.
+pub(super) async fn repeat(
+    watch: bool,
+    console: Console,
+    show: impl AsyncFn() -> Result<ExitStatus, Failure>,
+) -> Result<ExitStatus, Failure> {
+    if !watch {
+        return show().await;
+    }
+    while console.more_data(if console.out_colour() { CLEAR_SCREEN } else { "" })? {
+        if let Err(failure) = show().await {
+            console.note(failure.rendered(str::to_owned).trim_end());
+        }
+        tokio::time::sleep(REPEAT_EVERY).await;
+    }
+    Ok(ExitStatus::Done)
+}
+
+/// The admin endpoints that the operator has named, with flags or in a file.
+pub(super) fn endpoints(reach: &Reach) -> Result<Vec<Endpoint>, Failure> {
+    Ok(find(reach, Path::new(ADMIN_SOCKET))?.endpoints)
+}
+
 /// Fails after the deadline.
 pub(super) async fn within<T>(
     deadline: Duration,
     asking: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    tokio::time::timeout(deadline, asking).await.unwrap_or_else(|_| {
+    let mut asking = std::pin::pin!(tokio::time::timeout(deadline, asking));
+    let outcome = match tokio::time::timeout(QUIET_FOR, &mut asking).await {
+        Ok(outcome) => outcome,
+        Err(_) => {
+            let _progress = Progress::begin(Console::detect(), "waiting for the cluster …");
+            asking.await
+        }
+    };
+    outcome.unwrap_or_else(|_| {
         Err(Failure::new(format!("no result within {} s", deadline.as_secs()))
             .hint("extend the time with --timeout; check `pilothouse cluster status` before you repeat a change"))
     })
@@ -167,7 +215,7 @@ mod tests {
             tls_dir: None,
             insecure: false,
             timeout: None,
-            output: OutputFlag { output: Output::Table },
+            output: OutputFlag { output: Output::Table, wide: false, junit: false },
         }
     }
 

@@ -94,7 +94,7 @@ fn describe(plan: &Plan) -> String {
     )
 }
 
-fn confirm(console: Console) -> Result<(), Failure> {
+pub(super) fn confirm(console: Console) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::usage("this needs a confirmation, but stdin is not a terminal; nothing was changed")
             .hint("confirm with --yes"));

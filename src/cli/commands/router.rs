@@ -1,10 +1,10 @@
 //! `router …`: runs and checks the router agent, and shows its saved lists.
 
-use super::checks::Findings;
 use super::configured::{Daemon, configured};
 use super::daemon;
 use super::enroll::enroll;
 use super::prepare::prepare;
+use super::report::report;
 use super::wait_for;
 use crate::arguments::{Output, RouterCommand, RouterFlags};
 use crate::config_layers::Written;
@@ -12,19 +12,24 @@ use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::logging;
+use crate::render::checks::{Findings, Grade, Line};
 use crate::render::routers::endorsement;
 use crate::render::{counted, held, json};
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::config::{AlertsFile, InvalidConfig, LogFile};
 use pilothouse_ops::events::Severity;
+use pilothouse_ops::files;
 use pilothouse_router::NO_CONTROLLER_AFTER;
 use pilothouse_router::config::{HttpListen, RouterConfig, RouterFile, SESSIONS_DEFAULT};
-use pilothouse_router::list_store::{FileState, FloorPolicy, Inspection, inspect, trust};
+use pilothouse_router::list_store::{FileState, FloorPolicy, Inspection, LOCK, inspect, trust};
 use pilothouse_tls::TlsFile;
 
 /// Variables with which other programs find a proxy. The router connects directly.
 const PROXIES: [&str; 4] = ["ALL_PROXY", "all_proxy", "HTTPS_PROXY", "https_proxy"];
+
+/// Free space that a router should have: many times its largest lists.
+const SPACE_WANTED_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Output of `router example-config`.
 pub(super) const EXAMPLE: &str = include_str!("../../../tests/data/example-router.toml");
@@ -32,7 +37,9 @@ pub(super) const EXAMPLE: &str = include_str!("../../../tests/data/example-route
 pub(super) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
         RouterCommand::Run(flags) => return run(&flags, console),
-        RouterCommand::Check(flags) => return check(&flags, console),
+        RouterCommand::Check(flags) => {
+            return wait_for(async { report(&check(configured_router(&flags)?).await?, None, console) });
+        }
         RouterCommand::Enroll(asked) => return wait_for(enroll(&asked, console)),
         RouterCommand::Prepare(asked) => return prepare(&asked, console),
         RouterCommand::List { flags, output } => {
@@ -63,9 +70,35 @@ fn run(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
     let config = configured_router(flags)?;
     let format = config.log.format;
     let filter = config.log.level.clone();
-    daemon::run((format, &filter), &flags.common, console, |ready, stop| async move {
+    let again = flags.clone();
+    let reload = move || Ok(configured_router(&again)?.log.level);
+    daemon::run((format, &filter), reload, &flags.common, console, |ready, stop| async move {
+        log_checks(config.clone());
         pilothouse_router::run(config, ready, stop).await.map_err(Failure::of)
     })
+}
+
+/// Checks the host beside the start. No result, and no disk or nameserver that hangs, may keep a router from starting.
+fn log_checks(config: RouterConfig) {
+    let runtime = tokio::runtime::Handle::current();
+    let _ = std::thread::Builder::new().name("checks".into()).spawn(move || {
+        for Line { check, result, finding, hint } in runtime.block_on(check_host(&config)).checks {
+            match result {
+                Grade::Ok => tracing::info!("checked {check}: {finding}"),
+                Grade::Warn | Grade::Fail => tracing::warn!(hint, "checked {check}: {finding}"),
+            }
+        }
+    });
+}
+
+async fn check_host(config: &RouterConfig) -> Findings {
+    let mut findings = Findings::default();
+    findings.add("configuration", Ok::<_, String>(format!("{} is configured consistently", config.id)));
+    findings
+        .host(&config.tls, &config.data_dir, &config.seeds.iter().collect::<Vec<_>>())
+        .await;
+    findings.space(&config.data_dir, 0, SPACE_WANTED_BYTES);
+    findings
 }
 
 fn configured_router(flags: &RouterFlags) -> Result<RouterConfig, Failure> {
@@ -73,12 +106,9 @@ fn configured_router(flags: &RouterFlags) -> Result<RouterConfig, Failure> {
 }
 
 /// Checks everything that a start needs. It locks and changes nothing.
-fn check(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
-    let config = configured_router(flags)?;
+pub(super) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
     logging::parse(&config.log.level)?;
-    let mut findings = Findings::default();
-    findings.add("configuration", Ok::<_, String>(format!("{} is configured consistently", config.id)));
-    findings.certificates(&config.tls);
+    let mut findings = check_host(&config).await;
     if config.data_dir.exists() {
         match inspect(&config.data_dir) {
             Ok(inspection) => saved(&inspection, &config, &mut findings),
@@ -88,14 +118,19 @@ fn check(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
         findings.creatable("data directory", &config.data_dir);
     }
     if let Some(HttpListen::Tcp(address)) = config.http {
-        findings.port("http port", address, None);
+        findings.port("http port", address, running_process(&config));
     }
     let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     if let Some(variable) = PROXIES.into_iter().find(is_set) {
         let text = format!("{variable} is ignored: this host must reach the controllers directly");
         findings.add("proxy", Ok::<_, String>(text));
     }
-    findings.report(console)
+    Ok(findings)
+}
+
+/// The process that last locked the data directory.
+fn running_process(config: &RouterConfig) -> Option<u32> {
+    files::lock_holder(&config.data_dir.join(LOCK))?.strip_prefix("process ")?.parse().ok()
 }
 
 /// Reports which saved files are usable, and which list the next start uses.

@@ -2,17 +2,20 @@
 
 use std::time::{Duration, Instant};
 
-use super::reach::{ANSWER_MAX, CHANGE_MAX, connect, within};
+use super::fleet;
+use super::reach::{ANSWER_MAX, CHANGE_MAX, connect, repeat, request, within};
 use super::staleness;
 use crate::arguments::{Output, Reach, RoutersCommand};
 use crate::console::{Console, Tone};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::render::routers::{list, list_json, router_json, show, show_json};
+use crate::render;
+use crate::render::json;
+use crate::render::routers::{list, router_json, show, show_json};
 use crate::render::view::View;
-use crate::render::{json, listed};
 use pilothouse_domain::ids::RouterId;
-use pilothouse_proto::admin::{ListRoutersRequest, ListRoutersResponse, RouterStatus};
+use pilothouse_proto::admin::{DiagnoseRouterRequest, RouterFilter};
+use pilothouse_proto::admin::{ListRoutersRequest, RouterStatus};
 
 /// Time to wait for routers to accept a list. They respond at once, and controllers report that within a second.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(5);
@@ -20,33 +23,28 @@ const LOOK_EVERY: Duration = Duration::from_millis(300);
 
 pub(super) async fn dispatch(command: RoutersCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
-        RoutersCommand::List(reach) => {
-            let found = within(reach.deadline_or(ANSWER_MAX), gather(&reach, None)).await?;
-            staleness::warn(&View::of(&found), console);
-            console.data(&match reach.output.output {
-                Output::Json => json(&list_json(&found)),
-                Output::Table => list(&found.routers, console.out_colour()),
-            })?;
-            if found.routers.is_empty() && reach.output.output == Output::Table {
-                console.note("no router is registered yet");
-            }
-            warn_of_gaps(&found, console);
-            Ok(ExitStatus::Done)
+        RoutersCommand::List { filter, summary, limit, after, watch, reach } => {
+            let (filter, after) = (fleet::wire(filter)?, after.map(String::from).unwrap_or_default());
+            let show = async || match summary {
+                true => {
+                    fleet::print_counts(&fleet::count(&filter, &reach).await?, render::fleet::summary, &reach, console)
+                }
+                false => {
+                    fleet::print(&fleet::find(&reach, &filter, &after, limit.map(u32::from)).await?, &reach, console)
+                }
+            };
+            repeat(watch, console, show).await
         }
-        RoutersCommand::Show { id, reach } => {
-            let found = within(reach.deadline_or(ANSWER_MAX), gather(&reach, Some(&id))).await?;
-            staleness::warn(&View::of(&found), console);
-            let Some(router) = found.routers.first() else { return Err(unknown(&id)) };
-            console.data(&match reach.output.output {
-                Output::Json => json(&show_json(&found, router)),
-                Output::Table => show(router),
-            })?;
-            warn_of_gaps(&found, console);
-            Ok(ExitStatus::Done)
+        RoutersCommand::Convergence { wait, watch, reach } => {
+            repeat(watch, console, async || convergence(wait, &reach, console).await).await
         }
+        RoutersCommand::Show { id, live, reach } => show_one(&id, live, &reach, console).await,
         RoutersCommand::TrustReset { ids, selector, reach } => trust_reset(ids, &selector, &reach, console).await,
-        RoutersCommand::Ban { id, reach } | RoutersCommand::Forget { id, ban: true, reach } => {
-            ban(&id, &reach, console).await
+        RoutersCommand::Ban { targets, reach } | RoutersCommand::Forget { targets, ban: true, reach } => {
+            match &targets.id {
+                Some(id) => ban(id, &reach, console).await,
+                None => fleet::forget(targets, true, &reach, console).await,
+            }
         }
         RoutersCommand::Unban { id, reach } => {
             let asking = async { Ok(connect(&reach).await?.allow(&id).await?) };
@@ -62,7 +60,8 @@ pub(super) async fn dispatch(command: RoutersCommand, console: Console) -> Resul
             })?;
             Ok(ExitStatus::Done)
         }
-        RoutersCommand::Forget { id, ban: false, reach } => {
+        RoutersCommand::Forget { targets, ban: false, reach } => {
+            let Some(id) = targets.id else { return fleet::forget(targets, false, &reach, console).await };
             let asking = async { Ok(connect(&reach).await?.forget(&id).await?) };
             if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
                 return Err(unknown(&id));
@@ -76,6 +75,41 @@ pub(super) async fn dispatch(command: RoutersCommand, console: Console) -> Resul
     }
 }
 
+async fn convergence(wait: Option<f64>, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let summary = match wait {
+        Some(percent) => fleet::converge(percent, reach, console).await?,
+        None => fleet::count(&RouterFilter::default(), reach).await?,
+    };
+    fleet::print_counts(&summary, render::fleet::convergence, reach, console)
+}
+
+async fn show_one(id: &RouterId, live: bool, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let only = ListRoutersRequest { only: id.to_string(), ..Default::default() };
+    let found = request(reach, async |mut client| client.list_routers(only).await).await?;
+    staleness::warn(&View::of(&found), console);
+    staleness::warn_of_gaps(&found.unreachable, console);
+    let router = found.routers.first().ok_or_else(|| unknown(id))?;
+    let diagnosis = match router.controllers.first() {
+        _ if !live => None,
+        None => {
+            return Err(Failure::new(format!("router {id} has no session, so it cannot be asked"))
+                .hint("run `pilothouse status` on its host"));
+        }
+        Some(&controller) => {
+            let asked = DiagnoseRouterRequest { id: id.to_string(), controller };
+            Some(request(reach, async |mut client| client.diagnose_router(asked).await).await?)
+        }
+    };
+    console.data(&match (reach.output.output, diagnosis) {
+        (Output::Json, diagnosis) => json(&show_json(&found, router, diagnosis)),
+        (Output::Table, None) => show(router),
+        (Output::Table, Some(diagnosis)) => {
+            show(router) + "\n" + &render::fleet::diagnosis(&diagnosis, console.out_colour())
+        }
+    })?;
+    Ok(ExitStatus::Done)
+}
+
 /// Asks routers to accept the cluster's list, and waits until they hold it or refuse it.
 async fn trust_reset(
     ids: Vec<RouterId>,
@@ -87,7 +121,7 @@ async fn trust_reset(
         let mut client = connect(reach).await?;
         let mut ids: Vec<_> = ids.iter().map(RouterId::to_string).collect();
         if !selector.is_empty() {
-            ids = gather(reach, None)
+            ids = fleet::find(reach, &RouterFilter::default(), "", None)
                 .await?
                 .routers
                 .into_iter()
@@ -102,7 +136,7 @@ async fn trust_reset(
         let until = Instant::now() + FOLLOWS_WITHIN;
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
-            let routers = gather(reach, None).await?.routers;
+            let routers = fleet::find(reach, &RouterFilter::default(), "", None).await?.routers;
             let asked = routers.into_iter().filter(|router| ids.contains(&router.id)).collect::<Vec<_>>();
             let decided = |router: &RouterStatus| router.current || !answer.offered.contains(&router.id);
             if asked.iter().all(decided) || Instant::now() > until {
@@ -149,35 +183,4 @@ async fn ban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatu
 
 fn unknown(id: &RouterId) -> Failure {
     Failure::new(format!("router {id} is unknown")).hint("`pilothouse routers list` shows all routers")
-}
-
-/// Fetches all pages of the router list, or only one router.
-async fn gather(reach: &Reach, only: Option<&RouterId>) -> Result<ListRoutersResponse, Failure> {
-    let mut client = connect(reach).await?;
-    let only = only.map(RouterId::to_string).unwrap_or_default();
-    let mut found = client.list_routers(ListRoutersRequest { only, ..Default::default() }).await?;
-    while let Some(last) = found.routers.last().filter(|_| found.more) {
-        let next = ListRoutersRequest { after: last.id.clone(), ..Default::default() };
-        let mut page = client.list_routers(next).await?;
-        // If one page may be outdated, the whole list may be.
-        if !View::of(&found).current {
-            page.view = found.view;
-        }
-        found.routers.append(&mut page.routers);
-        found = ListRoutersResponse { routers: found.routers, ..page };
-    }
-    Ok(found)
-}
-
-fn warn_of_gaps(found: &ListRoutersResponse, console: Console) {
-    if !found.unreachable.is_empty() {
-        let label = console.err_paint(Tone::Doubtful, "note:");
-        let (controllers, them) = match found.unreachable.as_slice() {
-            [one] => (format!("controller {one}"), "it"),
-            several => (format!("controllers {}", listed(several)), "them"),
-        };
-        console.note(&format!(
-            "{label} the sessions of {controllers} are unknown: routers connected to {them} may appear as disconnected"
-        ));
-    }
 }

@@ -2,6 +2,7 @@
 
 use crate::console::{Console, Tone};
 use crate::failure::Failure;
+use crate::render::listed;
 use crate::render::view::View;
 
 /// Hint that leads to a current response.
@@ -25,4 +26,17 @@ pub(super) fn check(view: &View) -> Result<(), Failure> {
         }
         _ => ELSEWHERE,
     }))
+}
+
+pub(super) fn warn_of_gaps(unreachable: &[u64], console: Console) {
+    if !unreachable.is_empty() {
+        let label = console.err_paint(Tone::Doubtful, "note:");
+        let (controllers, them) = match unreachable {
+            [one] => (format!("controller {one}"), "it"),
+            several => (format!("controllers {}", listed(several)), "them"),
+        };
+        console.note(&format!(
+            "{label} the sessions of {controllers} are unknown: routers connected to {them} may appear as disconnected"
+        ));
+    }
 }

@@ -1,37 +1,77 @@
-//! `token …`: creates join tokens.
+//! `token …`: creates, lists and revokes join tokens.
 
-use super::reach::{ANSWER_MAX, connect, within};
+use super::reach::request;
+use super::staleness;
 use crate::arguments::{Output, TokenCommand, TokenCreate};
 use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
+use crate::render::fleet::tokens;
 use crate::render::json;
+use crate::render::view::View;
 use pilothouse_domain::timing::millis;
-use pilothouse_proto::admin::CreateTokenRequest;
+use pilothouse_proto::admin::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest};
 
 pub(super) async fn dispatch(command: TokenCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
         TokenCommand::Create(creation) => create(creation, console).await,
+        TokenCommand::List(reach) => {
+            let found = request(&reach, async |mut client| client.list_tokens(ListTokensRequest {}).await).await?;
+            let view = View::of(&found);
+            staleness::warn(&view, console);
+            console.data(&match reach.output.output {
+                Output::Json => json(&serde_json::json!({ "tokens": found.tokens, "view": view })),
+                Output::Table => tokens(&found.tokens, console.out_colour()),
+            })?;
+            Ok(ExitStatus::Done)
+        }
+        TokenCommand::Revoke { id, reach } => {
+            let revoke = RevokeTokenRequest { id: id.to_string() };
+            let revoked = request(&reach, async |mut client| client.revoke_token(revoke).await).await?;
+            if !revoked.existed {
+                return Err(Failure::new(format!("token {id} is unknown")).hint("`pilothouse token list` shows all"));
+            }
+            console.data(&match reach.output.output {
+                Output::Json => json(&serde_json::json!({ "revoked": id, "users": revoked.users })),
+                Output::Table if revoked.users.is_empty() => format!("token {id} was revoked; no router has used it\n"),
+                Output::Table => format!(
+                    "token {id} was revoked; these routers keep their certificates unless you ban them:\n{}\n",
+                    revoked.users.join("\n")
+                ),
+            })?;
+            Ok(ExitStatus::Done)
+        }
     }
 }
 
 async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, Failure> {
-    let TokenCreate { role, id, ttl, reach } = creation;
-    let request = CreateTokenRequest { role: role.to_string(), id: id.to_string(), ttl_ms: millis(ttl) };
-    let asking = async { Ok(connect(&reach).await?.create_token(request).await?) };
-    let made = within(reach.deadline_or(ANSWER_MAX), asking).await?;
+    let TokenCreate { role, id, prefix, uses, ttl, reach } = creation;
+    let [id, prefix] = [id, prefix].map(|name| name.map(String::from).unwrap_or_default());
+    let (shown, certificates, flag) = match uses {
+        Some(uses) => (format!("{prefix}*"), format!("{uses} certificates"), " --id ID"),
+        None => (id.clone(), "one certificate".to_owned(), ""),
+    };
+    let asked = CreateTokenRequest {
+        role: role.to_string(),
+        id,
+        ttl_ms: millis(ttl),
+        prefix,
+        uses: uses.map_or(0, u32::from),
+    };
+    let made = request(&reach, async |mut client| client.create_token(asked).await).await?;
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({
             "token": made.token,
             "role": role.to_string(),
-            "id": id.to_string(),
+            "token_id": made.token_id,
+            "id": shown,
             "expires_ms": made.expires_ms,
         })),
         Output::Table => format!("{}\n", made.token),
     })?;
     console.note(&format!(
-        "this secret token is valid for one certificate for {role} {id} within {} s, and is not shown again\n\
-         on the host of the {role}, run: pilothouse router enroll --data-dir DIR --token -",
+        "this secret token is valid for {certificates} for {role} {shown} within {} s, and is not shown again\n\
+         on the host of the {role}, run: pilothouse router enroll --data-dir DIR --token -{flag}",
         ttl.as_secs()
     ));
     Ok(ExitStatus::Done)

@@ -22,7 +22,8 @@ impl RunningDemo {
     /// Makes a change and waits until it is complete. Returns the id of the changed member.
     pub(crate) async fn change(&mut self, change: Change) -> anyhow::Result<u64> {
         let asked = format!("{change:?}");
-        let request = ChangeRequest { change: Some(change), wait: true };
+        // The tour strands a stopped router on purpose, to show that it finds its way back.
+        let request = ChangeRequest { change: Some(change), wait: true, accept_stranded_routers: true };
         let client = self.admin().await?;
         let done = tokio::time::timeout(CHANGE_DEADLINE, carry_out(client, request)).await;
         let done = done

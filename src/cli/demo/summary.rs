@@ -48,6 +48,13 @@ pub(crate) fn suggestions(layout: &Layout, program: &str) -> String {
         ("check a controller", format!("curl {trust}{http}/readyz")),
         ("kill a controller", format!("kill -9 $(cat {})", shown(&layout.pid_file_of(first)))),
     ];
+    lines.push(("check everything", format!("{program} check --config {client}")));
+    let needs = if layout.secure {
+        " (needs a certificate in the browser, or `demo --insecure`)"
+    } else {
+        ""
+    };
+    lines.push(("open the dashboard", format!("{http}/{needs}")));
     if layout.routers > 0 {
         let status = format!("curl http://127.0.0.1:{}/api/v1/status", layout.router_http(1));
         lines.insert(2, ("show the status of a router", status));

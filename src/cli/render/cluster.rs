@@ -67,6 +67,10 @@ fn member_list(answer: &StatusResponse) -> impl Serialize {
             peer: &member.peer,
             router: &member.router,
             admin: &member.admin,
+            #[serde(flatten)]
+            zone: known(&member.zone).map(|zone| object! { zone: zone }),
+            #[serde(flatten)]
+            drained: member.drained.then_some(object! { drained: true }),
         }
     });
     members.collect::<Vec<_>>()
@@ -111,10 +115,14 @@ fn progress(member: &MemberStatus) -> (Option<u64>, Option<u64>) {
     (applied, Some(member.lag_entries).filter(|_| !silent))
 }
 
+fn state(member: &MemberStatus) -> String {
+    format!("{}{}", member.state, if member.drained { ", drained" } else { "" })
+}
+
 fn tone(member: &MemberStatus) -> Tone {
     match member.state.as_str() {
         "down" | "unreachable" => Tone::Bad,
-        "up" => Tone::Plain,
+        "up" if !member.drained => Tone::Plain,
         _ => Tone::Doubtful,
     }
 }
@@ -176,7 +184,7 @@ pub fn status(answer: &StatusResponse, colour: bool) -> String {
             member.name.clone(),
             member.role.clone(),
             if leads { "yes" } else { "-" }.into(),
-            member.state.clone(),
+            state(member),
             or_hyphen(known(&member.software_version)),
             or_hyphen(applied),
             or_hyphen(lag),
@@ -208,12 +216,15 @@ pub fn members(answer: &StatusResponse, colour: bool) -> String {
             member.id.to_string(),
             member.name.clone(),
             member.role.clone(),
-            member.state.clone(),
+            state(member),
             listed(&member.peer),
             listed(&member.router),
             listed(&member.admin),
         ];
         table.row(tone(member), cells);
+    }
+    if answer.members.iter().any(|member| !member.zone.is_empty()) {
+        table.column("ZONE", by_id(answer).iter().map(|member| or_hyphen(known(&member.zone))));
     }
     let next = known(&answer.next_id).map_or_else(String::new, |id| format!("\nnext free id: {id}\n"));
     table.render(colour) + &next
@@ -249,6 +260,16 @@ pub fn changed(changed: &MembershipChange) -> String {
     format!("{what}\nfailure tolerance: {}\n{next}", changed.failure_tolerance)
 }
 
+/// The steps of a change, and its effect.
+#[must_use]
+pub fn plan(plan: &admin::ChangePlan) -> String {
+    let steps: String = plan.steps.iter().map(|step| format!("  {step}\n")).collect();
+    format!(
+        "{steps}failure tolerance: {} now, {} afterwards\n",
+        plan.failure_tolerance_before, plan.failure_tolerance_after
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -270,6 +291,9 @@ mod tests {
             admin: vec![format!("http://127.0.0.1:70{id}3")],
             sessions: 2,
             transfer: None,
+            conditions: Vec::new(),
+            drained: false,
+            zone: String::new(),
         }
     }
 

@@ -151,7 +151,7 @@ pub fn line(event: &Event, colour: bool) -> String {
     paint(colour, event.tone(), &(text + &hint).replace(char::is_control, " ")) + "\n"
 }
 
-fn rfc3339(at_ms: u64) -> String {
+pub(super) fn rfc3339(at_ms: u64) -> String {
     let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_ms) * 1_000_000);
     at.ok().and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_else(|| "-".to_owned())
 }

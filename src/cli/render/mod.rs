@@ -15,9 +15,12 @@ macro_rules! object {
 }
 
 pub mod bench;
+pub mod checks;
 pub mod cluster;
 pub mod conformance;
+pub mod daemon;
 pub mod events;
+pub mod fleet;
 pub mod held;
 pub mod manual;
 pub mod pki;

@@ -7,6 +7,7 @@ use super::view::View;
 use super::{ago, known, listed, or_hyphen};
 use crate::console::Tone;
 use pilothouse_proto::admin::{ListRoutersResponse, RouterStatus};
+use pilothouse_proto::router::Diagnosis;
 
 /// The routers, as `routers list -o json` prints them.
 #[must_use]
@@ -20,10 +21,12 @@ pub fn list_json(answer: &ListRoutersResponse) -> impl Serialize {
 
 /// One router of a response, as `routers show -o json` prints it.
 #[must_use]
-pub fn show_json(answer: &ListRoutersResponse, router: &RouterStatus) -> impl Serialize {
+pub fn show_json(answer: &ListRoutersResponse, router: &RouterStatus, diagnosis: Option<Diagnosis>) -> impl Serialize {
     object! {
         #[serde(flatten)]
         router: router_json(router),
+        #[serde(flatten)]
+        diagnosis: diagnosis,
         view: View::of(answer),
     }
 }
@@ -87,6 +90,23 @@ pub fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
 
 #[must_use]
 pub fn list(routers: &[RouterStatus], colour: bool) -> String {
+    table(routers).render(colour)
+}
+
+/// The same with all columns.
+#[must_use]
+pub fn wide_list(routers: &[RouterStatus], colour: bool) -> String {
+    let mut table = table(routers);
+    table.column("ENDORSED", routers.iter().map(|router| or_hyphen(known(&router.rank))));
+    table.column("LABELS", routers.iter().map(labels));
+    table.render(colour)
+}
+
+fn labels(router: &RouterStatus) -> String {
+    listed(&router.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>())
+}
+
+fn table(routers: &[RouterStatus]) -> Table {
     let mut table =
         Table::new(&["ID", "VERSION", "PROTOCOL", "HELD LIST", "CONTROLLERS", "SOURCE", "LAST HEARD", "LAST REFUSAL"]);
     for router in routers {
@@ -106,12 +126,11 @@ pub fn list(routers: &[RouterStatus], colour: bool) -> String {
         ];
         table.row(tone(router), cells);
     }
-    table.render(colour)
+    table
 }
 
 #[must_use]
 pub fn show(router: &RouterStatus) -> String {
-    let labels: Vec<_> = router.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let shown = facts(&[
         ("router", router.id.clone()),
         ("registered", registered(router).into()),
@@ -124,7 +143,7 @@ pub fn show(router: &RouterStatus) -> String {
         ("has reached", listed(&router.reached_controllers)),
         ("last heard", ago(router.last_heard_ms)),
         ("last refusal", or_hyphen(known(&router.last_refusal))),
-        ("labels", listed(&labels)),
+        ("labels", labels(router)),
     ]);
     shown.lines().map(|line| line.replace(char::is_control, " ") + "\n").collect()
 }

@@ -21,6 +21,12 @@ impl Table {
         self.rows.push((tone, cells));
     }
 
+    /// Adds a column to the rows so far.
+    pub fn column(&mut self, name: &'static str, cells: impl Iterator<Item = String>) {
+        self.header.push(name);
+        self.rows.iter_mut().zip(cells).for_each(|((_, row), cell)| row.push(cell));
+    }
+
     #[must_use]
     pub fn render(&self, colour: bool) -> String {
         let mut table = comfy_table::Table::new();

@@ -47,6 +47,9 @@ pub(crate) async fn follow(
     let begin = format!("pilothouse-{}-{name}-", cluster.split('-').next().unwrap_or_default());
     let files = Files { dir: backup.dir.clone(), begin };
     let before = files.newest().ok().flatten();
+    if let Some(before) = before.as_ref().filter(|_| backup.after_save.is_none()) {
+        metrics.backed_up(before.at);
+    }
     let mut wait = before
         .as_ref()
         .map_or(Duration::ZERO, |before| due_in(before.at, SystemTime::now(), backup.every));

@@ -33,6 +33,8 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
     let finalize_after = finalize_after(&file.upgrade, &mut problems);
     let drain = drain(file.drain_s, &mut problems);
     let backup = file.backup.resolve(&mut problems);
+    let zone = pilothouse_ops::config::zone(file.zone, &mut problems);
+    let traces = file.traces.resolve(&mut problems);
     let alerts = file.alerts.resolve(&mut problems);
     let log = file.log.resolve(&mut problems);
     if let Some(socket) = &file.admin_socket {
@@ -54,6 +56,10 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
                 drain,
                 backup,
                 alerts,
+                traces,
+                zone,
+                priority: file.raft.priority.unwrap_or(0),
+                dashboard_hosts: file.dashboard_hosts,
                 log,
             })
         }

@@ -144,6 +144,7 @@ impl Endorsing {
             changes.borrow_and_update();
             let list = lists.borrow_and_update().clone();
             if let ListState::Known(list) = &*list {
+                self.publisher.committed(list);
                 self.applied(list, &mut followed).await;
             }
             tokio::select! {

@@ -11,7 +11,7 @@ use pilothouse_storage::SyncTimes;
 /// The shortest election timeout divided by this is the longest acceptable time of a typical sync, because an election
 /// takes several syncs, one after the other. With timeouts of 500 to 1,000 ms, one round was enough at 150 ms a sync,
 /// two at 250 ms, and at 400 ms no leader was elected.
-const ELECTION_PARTS: u64 = 5;
+pub const ELECTION_PARTS: u64 = 5;
 
 /// Whether free space was low at the last check.
 #[derive(Debug, Default)]

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
+use crate::findings::Arrivals;
 use crate::metrics::Metrics;
+use crate::traces::Span;
 use pilothouse_domain::command::{
     Change, Outcome, REGISTRATIONS_PER_ENTRY_MAX, Registered, Registration, RegistrationRefusal,
 };
@@ -34,6 +36,7 @@ pub(super) struct Waiting {
     pub(super) answer: oneshot::Sender<Gathered>,
     /// Its size as a message, which counts against the bytes of the queue.
     pub(super) bytes: usize,
+    pub(super) span: Option<Span>,
     pub(super) _place: OwnedSemaphorePermit,
 }
 
@@ -49,7 +52,7 @@ pub(super) enum Gathered {
 type Judgement = Result<Registered, RegistrationRefusal>;
 
 /// Writes batches until the queue is closed.
-pub(super) async fn run(node: Node, metrics: Metrics, mut queue: mpsc::Receiver<Waiting>) {
+pub(super) async fn run(node: Node, metrics: Metrics, arrivals: Arrivals, mut queue: mpsc::Receiver<Waiting>) {
     let mut left_over = None;
     while let Some(first) = next(&mut left_over, &mut queue).await {
         let mut batch = vec![first];
@@ -65,7 +68,7 @@ pub(super) async fn run(node: Node, metrics: Metrics, mut queue: mpsc::Receiver<
         }
         // Registrations whose clients have given up are not written.
         batch.retain(|waiting| !waiting.answer.is_closed());
-        settle(&node, &metrics, batch).await;
+        settle(&node, &metrics, &arrivals, batch).await;
     }
 }
 
@@ -86,7 +89,7 @@ pub(super) fn size(registration: &Registration) -> usize {
 }
 
 /// Answers the registrations that need no log entry, and writes the others.
-async fn settle(node: &Node, metrics: &Metrics, batch: Vec<Waiting>) {
+async fn settle(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<Waiting>) {
     let mut judged = judge(node, batch);
     // That a registration is known or refused counts only if this controller still leads and its state is the newest.
     if judged.iter().any(|(_, judgement)| !needs_entry(judgement)) {
@@ -107,7 +110,7 @@ async fn settle(node: &Node, metrics: &Metrics, batch: Vec<Waiting>) {
     }
     match node.disk_shortage() {
         Some(short) => to_write.into_iter().for_each(|(waiting, _)| answer(waiting, Gathered::NoRoom(short))),
-        None => write(node, metrics, to_write.into_iter().map(|(waiting, _)| waiting).collect()).await,
+        None => write(node, metrics, arrivals, to_write.into_iter().map(|(waiting, _)| waiting).collect()).await,
     }
 }
 
@@ -125,13 +128,23 @@ fn needs_entry(judgement: &Judgement) -> bool {
     matches!(judgement, Ok(Registered::New | Registered::Updated))
 }
 
-async fn write(node: &Node, metrics: &Metrics, batch: Vec<Waiting>) {
+async fn write(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<Waiting>) {
     let registrations = batch.iter().map(|waiting| waiting.registration.clone()).collect();
     metrics.registration_entry();
-    match node.propose(Change::Register(registrations)).await {
+    let spans: Vec<_> = batch
+        .iter()
+        .flat_map(|waiting| &waiting.span)
+        .map(|span| span.place.child("commit to the log"))
+        .collect();
+    let written = node.propose(Change::Register(registrations)).await;
+    drop(spans);
+    match written {
         Ok((_, Outcome::Registered(outcomes))) if outcomes.len() == batch.len() => {
             for (waiting, outcome) in batch.into_iter().zip(outcomes) {
                 metrics.registration(&outcome);
+                if outcome == Ok(Registered::New) {
+                    arrivals.add(&waiting.registration.router);
+                }
                 answer(waiting, Gathered::Judged(outcome));
             }
         }

@@ -16,7 +16,7 @@ pub use self::defect::Defect;
 pub use self::offered::{OfferedController, OfferedList};
 pub use self::version::{Digest, DigestScheme, Epoch, ListVersion};
 use super::endpoint::Endpoint;
-use super::ids::{ClusterId, ControllerId, ControllerName, Incarnation, RecoveryId};
+use super::ids::{ClusterId, ControllerId, ControllerName, Incarnation, RecoveryId, Zone};
 use super::membership::{Member, Membership, PublicKey, Role};
 
 /// Most controllers in a list. During a joint change, the list contains the members of both configurations.
@@ -48,6 +48,9 @@ pub struct ListedController {
     /// Reserved for future use.
     #[serde(skip)]
     pub keys: Vec<PublicKey>,
+    /// Where it runs. Routers of the same zone prefer it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<Zone>,
 }
 
 impl ListedController {
@@ -59,6 +62,7 @@ impl ListedController {
             endpoints: member.router.clone(),
             incarnation: member.incarnation,
             keys: member.keys.clone(),
+            zone: member.zone.clone(),
         }
     }
 }

@@ -43,6 +43,8 @@ pub struct OfferedController {
     pub incarnation: Option<Incarnation>,
     /// Public keys; may exceed the limits.
     pub keys: Vec<PublicKey>,
+    /// Zone; may be empty or malformed.
+    pub zone: String,
 }
 
 impl TryFrom<OfferedList> for ControllerList {
@@ -97,6 +99,8 @@ impl TryFrom<OfferedController> for ListedController {
             endpoints: offered.endpoints.into_iter().map(parse).collect::<Result<_, _>>()?,
             incarnation: offered.incarnation.ok_or(Defect::NoIncarnation { id })?,
             keys: offered.keys,
+            // A zone is only a preference, so a malformed one must not cost the list.
+            zone: offered.zone.parse().ok(),
         })
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::numbering::{MEMBER_ID_MAX, next_id};
 use super::endpoint::Endpoint;
-use super::ids::{ControllerId, ControllerName, Incarnation};
+use super::ids::{ControllerId, ControllerName, Incarnation, Zone};
 
 /// A controller's role in Raft. Learners serve routers like voters do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -58,6 +58,9 @@ pub struct Member {
     /// Reserved for future use.
     #[serde(skip)]
     pub keys: Vec<PublicKey>,
+    /// Where it runs. The leader copies it from the controller's configuration, from feature level 6 on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<Zone>,
 }
 
 impl Member {

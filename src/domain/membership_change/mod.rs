@@ -15,7 +15,7 @@ use super::controller_list::{
     Applied, CONTROLLERS_MAX, ClusterIdentity, ControllerList, Defect, ENDPOINTS_PER_CONTROLLER_MAX, ListState,
 };
 use super::endpoint::Endpoint;
-use super::ids::{ControllerId, Incarnation};
+use super::ids::{ControllerId, Incarnation, Zone};
 use super::membership::{MEMBER_ID_MAX, Member, Membership, Role, shortfall};
 use super::state::LogPosition;
 
@@ -45,6 +45,8 @@ pub enum Request {
         /// New admin addresses.
         admin: Option<Vec<Endpoint>>,
     },
+    /// Changes the zone of a member.
+    SetZone(ControllerId, Option<Zone>),
 }
 
 /// One step of a plan. The memberships that it commits were already checked by [`plan`].
@@ -131,6 +133,11 @@ pub fn plan(current: &Current<'_>, request: &Request, judge: &Judge<'_>) -> Resu
         Request::Promote(id) => promote(current, *id)?,
         Request::Demote(id) => demote(current, *id)?,
         Request::Remove(id) => remove(current, *id)?,
+        Request::SetZone(id, zone) => {
+            let known = current.membership.member(*id).ok_or(Refusal::NotAMember { id: *id })?;
+            let member = Member { zone: zone.clone(), ..known.clone() };
+            (vec![Step::ReplaceMember(member.clone())], vec![current.membership.with_member(member)])
+        }
         Request::Readdress { id, peer, router, admin } => {
             readdress(current, *id, [peer.as_ref(), router.as_ref(), admin.as_ref()])?
         }

@@ -88,6 +88,8 @@ pub struct ClusterState {
     pub banned_admins: BTreeSet<AdminId>,
     /// Join tokens; at most [`super::token::TOKENS_MAX`]. Expired ones are removed when the next token is created.
     pub tokens: Tokens,
+    /// Members in maintenance. They still vote, but avoid leadership and sessions.
+    pub drained: BTreeSet<ControllerId>,
 }
 
 impl ClusterState {
@@ -110,6 +112,12 @@ impl ClusterState {
             Change::Raise(level) => self.raise(*level),
             Change::ResetTime { time_ms } => self.reset_time(*time_ms),
             Change::BanAdmin { admin, lift } => self.ban_admin(admin, *lift),
+            Change::Drain { controller, lift } => self.drain(*controller, *lift),
+            Change::RevokeToken(id) => {
+                // The record stays like any expired one, because it shows which routers have used the token.
+                self.tokens.entry(*id).and_modify(|token| token.expires_ms = 0);
+                Outcome::Done
+            }
         }
     }
 
@@ -123,6 +131,7 @@ impl ClusterState {
         self.applied = Some(position);
         self.used_ids.extend(membership.members().map(|member| member.id));
         self.announcements.retain(|id, _| membership.member(*id).is_some());
+        self.drained.retain(|id| membership.member(*id).is_some());
         let previous_log_index = self.membership.as_ref().map(|applied| applied.position.index);
         self.membership = Some(AppliedMembership { position, previous_log_index, membership });
     }
@@ -157,14 +166,24 @@ impl ClusterState {
         if full { Err(CommandRefusal::BansFull) } else { Ok(()) }
     }
 
+    /// Checks that the cluster has finalized a feature level. An entry of a higher one would stop older builds.
+    ///
+    /// # Errors
+    /// Returns [`CommandRefusal::BelowLevel`].
+    pub fn require_level(&self, needs: FeatureLevel) -> Result<(), CommandRefusal> {
+        if self.level < Some(needs) {
+            Err(CommandRefusal::BelowLevel { needs })
+        } else {
+            Ok(())
+        }
+    }
+
     /// Checks whether [`Change::BanAdmin`] would be accepted now.
     ///
     /// # Errors
     /// Returns [`CommandRefusal`] with the reason.
     pub fn judge_ban_of_admin(&self, admin: &AdminId, lift: bool) -> Result<(), CommandRefusal> {
-        if self.level < Some(FeatureLevel::FIVE) {
-            return Err(CommandRefusal::BelowLevel { needs: FeatureLevel::FIVE });
-        }
+        self.require_level(FeatureLevel::FIVE)?;
         let full = self.banned_admins.len() >= BANNED_ADMINS_MAX && !self.banned_admins.contains(admin);
         if full && !lift { Err(CommandRefusal::BansFull) } else { Ok(()) }
     }
@@ -185,7 +204,7 @@ impl ClusterState {
                 let (banned, replaced) = (self.banned.contains(router), made_s.is_some_and(older));
                 IdentityStatus { banned, replaced, ..IdentityStatus::default() }
             }
-            Role::Admin(admin) => {
+            Role::Admin(admin) | Role::Viewer(admin) => {
                 IdentityStatus { banned: self.banned_admins.contains(admin), ..IdentityStatus::default() }
             }
         }
@@ -215,8 +234,21 @@ impl ClusterState {
         self.raise_to(FeatureLevel::TWO);
         self.banned.insert(router.clone());
         // Otherwise a token that was created before the ban could be used after the ban is lifted.
-        self.tokens.retain(|_, token| token.subject != *router);
+        self.tokens.retain(|_, token| token.shared.is_some() || token.subject != *router);
         Outcome::Banned { existed: self.routers.remove(router).is_some() }
+    }
+
+    fn drain(&mut self, controller: ControllerId, lift: bool) -> Outcome {
+        let is_member = self
+            .membership
+            .as_ref()
+            .is_some_and(|applied| applied.membership.member(controller).is_some());
+        if is_member && !lift {
+            self.drained.insert(controller);
+        } else {
+            self.drained.remove(&controller);
+        }
+        Outcome::Done
     }
 
     fn ban_admin(&mut self, admin: &AdminId, lift: bool) -> Outcome {

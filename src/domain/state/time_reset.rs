@@ -72,6 +72,7 @@ mod tests {
             role: RoleKind::Router,
             subject,
             ttl_ms: MINUTE,
+            uses: None,
         }
     }
 

@@ -6,7 +6,7 @@ use crate::feature::FeatureLevel;
 use crate::ids::RouterId;
 use crate::principal::RoleKind;
 use crate::token::{
-    Redeemed, Redemption, TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN, TOKENS_MAX, Token, TokenRecord, TokenRefusal,
+    Redeemed, Redemption, SharedUse, TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN, TOKENS_MAX, Token, TokenRecord, TokenRefusal,
 };
 
 impl ClusterState {
@@ -32,9 +32,7 @@ impl ClusterState {
         if self.tokens.contains_key(&token.id) {
             return Err(TokenRefusal::Exists);
         }
-        // The tokens that have not expired are only counted if the limit may be reached, which is rare.
-        let full = self.tokens.len() >= TOKENS_MAX
-            && self.tokens.values().filter(|known| known.expires_ms > now_ms).count() >= TOKENS_MAX;
+        let full = self.token_uses(now_ms) + token.uses.map_or(1, |uses| uses.get() as usize) > TOKENS_MAX;
         if full { Err(TokenRefusal::Full) } else { Ok(()) }
     }
 
@@ -44,7 +42,32 @@ impl ClusterState {
     /// # Errors
     /// Returns [`TokenRefusal`] with the reason.
     pub fn judge_redemption(&self, redemption: &Redemption, now_ms: u64) -> Result<Redeemed, TokenRefusal> {
-        self.tokens.get(&redemption.id).ok_or(TokenRefusal::Unknown)?.judge(redemption, now_ms)
+        let token = self.tokens.get(&redemption.id).ok_or(TokenRefusal::Unknown)?;
+        let (redeemed, router) = (token.judge(redemption, now_ms)?, &redemption.subject);
+        if token.shared.is_none() {
+            return Ok(redeemed);
+        }
+        // Many hosts know such a token, so it neither lifts a ban nor gives a second key to an id.
+        if self.banned.contains(router) {
+            return Err(TokenRefusal::Banned);
+        }
+        let claims =
+            |other: &TokenRecord| other.key_of(router).is_some() || other.shared.is_none() && other.subject == *router;
+        let exists = || self.routers.contains_key(router) || self.tokens.values().any(claims);
+        if self.certified_since_s.contains_key(router) || redeemed == Redeemed::First && exists() {
+            return Err(TokenRefusal::IdTaken);
+        }
+        Ok(redeemed)
+    }
+
+    /// What counts towards [`TOKENS_MAX`] at this time.
+    #[must_use]
+    pub fn token_uses(&self, now_ms: u64) -> usize {
+        self.tokens
+            .values()
+            .filter(|token| token.expires_ms > now_ms)
+            .map(TokenRecord::uses)
+            .sum()
     }
 
     /// When a new certificate of this router begins, in milliseconds since 1970: now, but not before the time from which
@@ -60,18 +83,22 @@ impl ClusterState {
         self.judge_token(token, now_ms)?;
         self.raise_to(FeatureLevel::TWO);
         self.tokens.retain(|_, known| known.expires_ms > now_ms);
-        let Token { id, secret_sha256, role, ref subject, ttl_ms } = *token;
+        let Token { id, secret_sha256, role, ref subject, ttl_ms, uses } = *token;
+        let shared = uses.map(|uses| SharedUse { uses, users: [].into() });
         let expires_ms = now_ms.saturating_add(ttl_ms);
         let subject = subject.clone();
         self.tokens
-            .insert(id, TokenRecord { secret_sha256, role, subject, expires_ms, used_by: None });
+            .insert(id, TokenRecord { secret_sha256, role, subject, expires_ms, used_by: None, shared });
         Ok(expires_ms)
     }
 
     pub(super) fn redeem_token(&mut self, redemption: &Redemption) -> Result<Redeemed, TokenRefusal> {
         let redeemed = self.judge_redemption(redemption, self.time_ms)?;
         if let Some(token) = self.tokens.get_mut(&redemption.id) {
-            token.used_by = Some(redemption.key_sha256);
+            match &mut token.shared {
+                Some(shared) => _ = shared.users.insert(redemption.subject.clone(), redemption.key_sha256),
+                None => token.used_by = Some(redemption.key_sha256),
+            }
         }
         // The new token lifts a ban, but only for the new key: certificates from before stay rejected.
         if self.banned.remove(&redemption.subject) {
@@ -96,7 +123,14 @@ mod tests {
 
     fn token(n: u128) -> Token {
         let (id, subject) = (TokenId::from_u128(n), router("edge-7"));
-        Token { id, secret_sha256: [7; 32], role: RoleKind::Router, subject, ttl_ms: 5 * MINUTE }
+        Token {
+            id,
+            secret_sha256: [7; 32],
+            role: RoleKind::Router,
+            subject,
+            ttl_ms: 5 * MINUTE,
+            uses: None,
+        }
     }
 
     fn redemption(n: u128) -> Redemption {
@@ -246,5 +280,41 @@ mod tests {
         assert_eq!(apply(&mut state, MINUTE, Change::Ban(router("edge-1"))), Outcome::Banned { existed: false });
         assert_eq!(state.level, Some(FeatureLevel::TWO));
         create(&mut state, MINUTE, token(1)).unwrap();
+    }
+
+    fn shared(n: u128, uses: usize) -> Token {
+        Token { subject: router("edge-"), uses: (uses as u32).try_into().ok(), ..token(n) }
+    }
+
+    fn share(state: &mut ClusterState, id: &str, key: u8) -> Result<Redeemed, TokenRefusal> {
+        redeem(state, 1, Redemption { subject: router(id), key_sha256: [key; 32], ..redemption(1) })
+    }
+
+    #[test]
+    fn a_shared_token_serves_its_number_of_routers_with_one_key_each() {
+        let state = &mut ClusterState::default();
+        create(state, 1, shared(1, 2)).unwrap();
+        assert_eq!(share(state, "core-1", 1), Err(TokenRefusal::WrongSubject));
+        assert_eq!(share(state, "edge-1", 1), Ok(Redeemed::First));
+        assert_eq!(share(state, "edge-1", 2), Err(TokenRefusal::Used));
+        assert_eq!(share(state, "edge-2", 2), Ok(Redeemed::First));
+        assert_eq!(share(state, "edge-3", 3), Err(TokenRefusal::Exhausted));
+        assert_eq!(share(state, "edge-1", 1), Ok(Redeemed::Again));
+        assert_eq!(create(state, 1, shared(2, TOKENS_MAX - 1)), Err(TokenRefusal::Full));
+    }
+
+    #[test]
+    fn a_shared_token_takes_no_identity_and_lifts_no_ban() {
+        let state = &mut ClusterState::default();
+        create(state, 1, shared(1, 9)).unwrap();
+        create(state, 1, token(2)).unwrap();
+        assert_eq!(share(state, "edge-7", 1), Err(TokenRefusal::IdTaken), "it has a token of its own");
+        share(state, "edge-1", 1).unwrap();
+        apply(state, 1, Change::Ban(router("edge-1")));
+        assert_eq!(share(state, "edge-1", 1), Err(TokenRefusal::Banned));
+        state.level = Some(FeatureLevel::SIX);
+        create(state, 1, Token { subject: router("edge-1"), ..token(3) }).unwrap();
+        redeem(state, 1, Redemption { subject: router("edge-1"), key_sha256: [9; 32], ..redemption(3) }).unwrap();
+        assert_eq!(share(state, "edge-1", 1), Err(TokenRefusal::IdTaken), "the stolen key stays out");
     }
 }

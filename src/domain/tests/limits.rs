@@ -115,7 +115,14 @@ fn state_rejects_only_banned_routers_and_removed_controllers() {
 fn banned_router_returns_only_with_a_new_certificate() {
     let (router, position) = (RouterId::new("edge-1").unwrap(), LogPosition { term: 1, index: 1 });
     let (id, secret_sha256, subject) = (TokenId::from_u128(1), [7; 32], router.clone());
-    let token = Token { id, secret_sha256, role: RoleKind::Router, subject, ttl_ms: TOKEN_TTL_MS_MIN };
+    let token = Token {
+        id,
+        secret_sha256,
+        role: RoleKind::Router,
+        subject,
+        ttl_ms: TOKEN_TTL_MS_MIN,
+        uses: None,
+    };
     let redemption = Redemption { id, secret_sha256, subject: router.clone(), key_sha256: [1; 32] };
     let role = Role::Router(router.clone());
     let after = |level| {

@@ -46,7 +46,8 @@ impl AlertMetrics {
         self.dropped.inc_by(events);
     }
 
-    pub(super) fn waiting(&self, alerts: usize) {
-        self.waiting.set(i64::try_from(alerts).unwrap_or(i64::MAX));
+    /// Senders share the gauge, so each adds its own change.
+    pub(super) fn waiting(&self, before: usize, now: usize) {
+        self.waiting.inc_by(now as i64 - before as i64);
     }
 }

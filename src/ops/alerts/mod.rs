@@ -78,13 +78,13 @@ impl AlertSender {
         let webhook = Webhook::new(&self.config, self.dial.clone(), self.within);
         let (mut outbox, mut newest) = (Outbox::default(), self.events.newest());
         let (mut seen, mut attempt, mut not_before) = (0, 0_u32, began);
-        let throttle = LogThrottle::new();
+        let (throttle, mut waiting) = (LogThrottle::new(), 0);
         let elapsed_ms = || millis(began.elapsed());
         loop {
             let now_ms = elapsed_ms();
             newest.mark_unchanged();
             self.collect(&mut outbox, &mut seen, now_ms);
-            self.metrics.waiting(outbox.waiting());
+            self.metrics.waiting(std::mem::replace(&mut waiting, outbox.waiting()), outbox.waiting());
             if Instant::now() >= not_before {
                 let batch = outbox.batch(now_ms, since_1970());
                 if !batch.is_empty() {

@@ -2,6 +2,7 @@
 //! connections.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
@@ -12,6 +13,10 @@ use super::outbox::ALERTS_WAITING_MAX;
 use super::remote_conditions::{RemoteConditions, RouterLocation};
 use crate::events::{EventRecord, Phase, Severity};
 use pilothouse_domain::timing::millis;
+
+/// Changes of conditions are gathered for this long. A fault of a whole fleet is then one alert from the start, and the
+/// conditions of all routers are not grouped again for each of them.
+const GATHERED_FOR: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Shared {
@@ -105,7 +110,7 @@ impl RemoteAlerts {
     pub(super) async fn next(&mut self) -> Option<EventRecord> {
         tokio::select! {
             Some(record) = self.events.recv() => Some(record),
-            () = self.shared.changed.notified() => None,
+            () = self.shared.changed.notified() => { tokio::time::sleep(GATHERED_FOR).await; None }
             // The sending half is gone.
             else => std::future::pending().await,
         }

@@ -12,6 +12,8 @@ use pilothouse_domain::endpoint::{Endpoint, Scheme};
 
 /// Most additional labels in the configuration.
 const LABELS_MAX: usize = 16;
+/// Most Alertmanagers. Each has its own queue, so that one that hangs delays no other.
+const URLS_MAX: usize = 8;
 /// Labels that every alert has.
 const OWN_LABELS: [&str; 5] = ["alertname", "severity", "subject", "instance", "cluster"];
 const PATH: &str = "/api/v2/alerts";
@@ -22,6 +24,8 @@ const PATH: &str = "/api/v2/alerts";
 pub struct AlertsFile {
     /// An Alertmanager, as `https://HOST:PORT` or `https://HOST:PORT/PREFIX`. Without it no alerts are sent.
     pub url: Option<String>,
+    /// Further Alertmanagers. Each of them receives all alerts.
+    pub more_urls: Vec<String>,
     /// PEM bundle of CAs that verify the Alertmanager. Required for `https://`.
     pub ca: Option<PathBuf>,
     /// A file with the value of the `Authorization` header.
@@ -66,17 +70,32 @@ impl AlertsConfig {
 }
 
 impl AlertsFile {
-    /// Validates the table. Returns `None` if alerts are not configured, or if it reported a problem.
-    pub fn resolve(self, problems: &mut Problems) -> Option<AlertsConfig> {
+    /// Validates the table. Returns the settings for each Alertmanager.
+    pub fn resolve(self, problems: &mut Problems) -> Vec<AlertsConfig> {
         let severity = severity(self.severity.as_deref(), problems);
         labels(&self.labels, problems);
-        let Some(url) = self.url.filter(|url| !url.is_empty()) else {
-            if self.ca.is_some() || self.authorization_file.is_some() || !self.labels.is_empty() {
+        let Some(url) = self.url.as_ref().filter(|url| !url.is_empty()) else {
+            if self.ca.is_some()
+                || self.authorization_file.is_some()
+                || !self.labels.is_empty()
+                || !self.more_urls.is_empty()
+            {
                 problems.add("alerts.url", "is missing", "name an Alertmanager, as in url = \"http://127.0.0.1:9093\"");
             }
-            return None;
+            return Vec::new();
         };
-        let (to, prefix) = target(&url, problems)?;
+        if self.more_urls.len() >= URLS_MAX {
+            problems.add("alerts.more_urls", format!("makes more than {URLS_MAX} Alertmanagers"), "use fewer");
+        }
+        [url]
+            .into_iter()
+            .chain(&self.more_urls)
+            .filter_map(|url| self.resolve_one(url, severity, problems))
+            .collect()
+    }
+
+    fn resolve_one(&self, url: &str, severity: Severity, problems: &mut Problems) -> Option<AlertsConfig> {
+        let (to, prefix) = target(url, problems)?;
         if to.scheme() == Scheme::Tls && self.ca.is_none() {
             problems.add(
                 "alerts.ca",
@@ -91,7 +110,7 @@ impl AlertsFile {
                 "write https:// in alerts.url",
             );
         }
-        let Self { ca, authorization_file, labels, .. } = self;
+        let Self { ca, authorization_file, labels, .. } = self.clone();
         Some(AlertsConfig { to, prefix, ca, authorization_file, severity, labels })
     }
 }
@@ -155,7 +174,7 @@ mod tests {
         let mut file = AlertsFile { url: Some("http://127.0.0.1:9093".into()), ..AlertsFile::default() };
         change(&mut file);
         let mut problems = Problems::default();
-        let config = file.resolve(&mut problems);
+        let config = file.resolve(&mut problems).pop();
         if problems.is_empty() {
             Ok(config)
         } else {
@@ -216,5 +235,11 @@ mod tests {
         let many = (0..=LABELS_MAX).map(|number| (format!("label_{number}"), "x".to_owned())).collect();
         refused(|file| file.labels = many, "the limit is 16");
         assert!(serde_json::from_str::<AlertsFile>(r#"{"uri": "x"}"#).is_err());
+    }
+
+    #[test]
+    fn further_alertmanagers_are_checked_and_limited() {
+        refused(|file| file.more_urls = vec!["https://am.example:9093".into()], "alerts.ca");
+        refused(|file| file.more_urls = vec!["http://am.example:9093".into(); URLS_MAX], "more than 8");
     }
 }

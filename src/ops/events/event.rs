@@ -91,6 +91,10 @@ pub enum Event {
         message: String,
         hint: &'static str,
     },
+    /// Routers registered for the first time. One event stands for all of a second.
+    #[error("router {router} registered{}", if *.others > 0 { format!(", and {others} more") } else { String::new() })]
+    #[strum(message = "no action needed")]
+    RouterRegistered { router: String, others: u64 },
     /// This controller was removed from the cluster.
     #[error("this controller was removed from the cluster")]
     #[strum(
@@ -259,6 +263,12 @@ pub enum Event {
     #[strum(message = "give every controller the same [raft] settings")]
     TimingDiffers { controller: ControllerId, theirs: String, own: String },
 
+    /// Registered routers have had no session with any controller for a while.
+    #[error("registered routers without a session: {routers}, among them {examples}")]
+    #[strum(message = "`pilothouse routers list --state disconnected` shows them: run `pilothouse status` on their \
+        hosts, or delete those that are gone with `pilothouse routers forget`")]
+    RoutersLost { routers: usize, examples: String },
+
     // All below have values that every check measures again: see `Kind::is_measured`.
     /// Syncs of this controller's log are so slow that elections are at risk.
     #[error("the disk takes {sync_ms} ms for a sync; the election times allow {allowed_ms} ms")]
@@ -395,6 +405,17 @@ pub enum Event {
     #[error("the disk of controller {controller} fills up: {free_mib} MiB are left")]
     #[strum(message = "free space on the disk of data_dir: below 128 MiB the cluster registers no new routers")]
     DiskLow { controller: ControllerId, free_mib: u64 },
+    /// Two scheduled backups are missing.
+    #[error("no backup was completed for {age_s} s; one is due every {every_s} s")]
+    #[strum(message = "see the event backup_failed; meanwhile save one by hand: `pilothouse snapshot save`")]
+    BackupOld { age_s: u64, every_s: u64 },
+    /// A number has reached 80 % of its limit.
+    #[error("{what}: {used} of at most {limit}")]
+    LimitNear { what: &'static str, used: u64, limit: u64, hint: &'static str },
+    /// The loss of one controller would leave routers without a session.
+    #[error("with one controller fewer, the others could hold only {capacity} of {sessions} sessions")]
+    #[strum(message = "add a learner with `pilothouse cluster add`, or raise the limit of open files")]
+    CapacityShort { sessions: u64, capacity: u64 },
     /// The system queues fewer pending connections than routers may open at once.
     #[error("only {limit} connections may wait to be accepted")]
     #[strum(message = "set net.core.somaxconn to 4096 or more, and restart the controller")]

@@ -71,7 +71,7 @@ impl Event {
             | Self::MemberBehind { receives: true, .. }
             | Self::RunningOnSeeds { first: true, .. }
             | Self::SessionSuperseded { .. }
-            | Self::Recovered { .. }
+            | Self::Recovered { .. } | Self::RouterRegistered { .. }
             | Self::Removed
             | Self::CertificateReplaced { .. } => Severity::Info,
             Self::PublicationWithheld { .. }
@@ -85,7 +85,7 @@ impl Event {
             | Self::NotRenewed { urgent: true, .. }
             | Self::TaskPanicked { .. }
             | Self::OutputStale { .. }
-            | Self::DiskHangs
+            | Self::DiskHangs | Self::BackupOld { .. }
             | Self::DiskFull { .. }
             | Self::MemberWentBack { .. }
             | Self::MemberTwice { .. }
@@ -107,6 +107,7 @@ impl Event {
     pub fn subject(&self) -> Subject {
         match self {
             Self::OfferRefused { from, .. } => from.clone(),
+            Self::LimitNear { what, .. } => Subject::Limit(what),
             Self::FileSetAside { path, .. } => Subject::File(path.clone()),
             Self::CertificateExpires { certificate, .. } => Subject::Certificate((*certificate).to_owned()),
             Self::NotListening { at, .. } => Subject::Address(at.clone()),
@@ -142,6 +143,7 @@ impl Event {
     pub const fn is_cluster_wide(&self) -> bool {
         self.occasion().is_some()
             || matches!(self, Self::NoLeader { .. } | Self::MemberDown { .. } | Self::MemberBehind { .. })
+            || matches!(self, Self::RoutersLost { .. } | Self::CapacityShort { .. })
     }
 
     /// Whether a condition is reported again without news, compared with the last report of its kind and subject.
@@ -160,7 +162,9 @@ impl Event {
                 "no action needed: a newer list overtook the offer, and the slower controller will receive it too"
             }
             Self::OfferRefused { hint, .. } => hint,
-            Self::EnrolmentRefused { hint, .. } | Self::UpgradeBlocked { hint, .. } => hint,
+            Self::EnrolmentRefused { hint, .. } | Self::UpgradeBlocked { hint, .. } | Self::LimitNear { hint, .. } => {
+                hint
+            }
             Self::ListPublished { behind: 0, .. } => "no action needed",
             Self::MemberBehind { receives: true, .. } => {
                 "no action needed: it catches up; `pilothouse cluster status` shows its progress"
@@ -222,6 +226,11 @@ impl Event {
             Self::MemberDown { controller, urgent } => facts![controller, urgent],
             Self::MemberBehind { controller, receives: receives_snapshot } => facts![controller, receives_snapshot],
             Self::DiskLow { controller, free_mib } => facts![controller, free_mib],
+            Self::RouterRegistered { router, others } => facts![router, others],
+            Self::RoutersLost { routers, examples } => facts![routers, examples],
+            Self::BackupOld { age_s, every_s } => facts![age_s, every_s],
+            Self::LimitNear { what, used, limit, .. } => facts![what, used, limit],
+            Self::CapacityShort { sessions, capacity } => facts![sessions, capacity],
             Self::BacklogShort { limit } => facts![limit],
             Self::EpochsDiffer { controller, at, theirs, own } => {
                 let theirs = theirs.map_or_else(|| "unknown".to_owned(), |epoch| epoch.to_string());

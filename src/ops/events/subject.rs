@@ -14,6 +14,8 @@ pub enum Subject {
     File(String),
     /// The name of a certificate file, such as `ca-routers`.
     Certificate(String),
+    /// A named limit, such as `sessions`.
+    Limit(&'static str),
 }
 
 impl fmt::Display for Subject {
@@ -25,6 +27,7 @@ impl fmt::Display for Subject {
             Self::Address(address) => f.write_str(address),
             Self::File(path) => f.write_str(path),
             Self::Certificate(name) => write!(f, "certificate {name}"),
+            Self::Limit(name) => write!(f, "limit of {name}"),
         }
     }
 }

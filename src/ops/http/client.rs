@@ -59,6 +59,18 @@ pub async fn get(stream: impl ByteStream, host: &str, path: &str) -> io::Result<
     Ok((status, String::from_utf8_lossy(&answer.body(GET_BYTES_MAX).await?).into_owned()))
 }
 
+/// Posts JSON, and returns the status of the response.
+///
+/// # Errors
+/// If the connection breaks, or the response is not HTTP.
+pub async fn post_json(stream: impl ByteStream, host: &str, path: &str, json: String) -> io::Result<StatusCode> {
+    let request = Request::post(path)
+        .header(HOST, host)
+        .header(http::header::CONTENT_TYPE, "application/json");
+    let request = request.body(Full::from(json)).map_err(io::Error::other)?;
+    Ok(send(stream, request).await.map_err(io::Error::other)?.status)
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

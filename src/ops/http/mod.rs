@@ -8,7 +8,7 @@ mod server;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 #[cfg(feature = "http")]
-pub use server::{CONNECTIONS_MAX, HttpService, Incoming, serve, tcp, unix};
+pub use server::{CONNECTIONS_MAX, HttpService, Incoming, serve, serve_callers, tcp, unix};
 
 /// A connection of any transport.
 pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}

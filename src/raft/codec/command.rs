@@ -45,6 +45,10 @@ fn encode(command: &Command) -> store::Command {
         Change::Raise(level) => Wire::Raise(store::RaiseFeatureLevel { level: level.get() }),
         Change::ResetTime { time_ms } => Wire::ResetTime(store::ResetTime { time_ms: *time_ms }),
         Change::BanAdmin { admin, lift } => Wire::BanAdmin(store::BanAdmin { admin: admin.to_string(), lift: *lift }),
+        Change::Drain { controller, lift } => {
+            Wire::Drain(store::Drain { controller_id: controller.get(), lift: *lift })
+        }
+        Change::RevokeToken(id) => Wire::RevokeToken(store::RevokeToken { id: id.to_bytes().into() }),
     };
     store::Command { time_ms: command.time_ms, change: Some(change) }
 }
@@ -75,6 +79,8 @@ fn decode(command: store::Command) -> Result<Command, CodecError> {
         }
         Wire::ResetTime(store::ResetTime { time_ms }) => Change::ResetTime { time_ms },
         Wire::BanAdmin(store::BanAdmin { admin, lift }) => Change::BanAdmin { admin: decode_admin_id(admin)?, lift },
+        Wire::Drain(drain) => Change::Drain { controller: decode_id(drain.controller_id)?, lift: drain.lift },
+        Wire::RevokeToken(revoke) => Change::RevokeToken(token::decode_id(&revoke.id)?),
     };
     Ok(Command { time_ms: command.time_ms, change })
 }

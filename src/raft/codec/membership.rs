@@ -70,6 +70,7 @@ fn encode_member(member: &Member) -> store::Member {
         router: texts(&member.router),
         admin: texts(&member.admin),
         keys: encode_keys(&member.keys),
+        zone: member.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }
 
@@ -82,6 +83,7 @@ fn decode_member(member: store::Member) -> Result<Member, CodecError> {
         router: decode_endpoints(&member.router)?,
         admin: decode_endpoints(&member.admin)?,
         keys: decode_keys(member.keys),
+        zone: member.zone.parse().ok(),
     })
 }
 

@@ -83,6 +83,9 @@ pub fn entry_bytes_max(command: &EncodedCommand) -> usize {
 fn stored_entry(entry: &Entry) -> StoredEntry {
     let level = match &entry.payload {
         EntryPayload::Normal(command) => command.change.level(),
+        EntryPayload::Membership(members) if members.nodes().any(|(_, member)| member.zone.is_some()) => {
+            FeatureLevel::SIX
+        }
         EntryPayload::Blank | EntryPayload::Membership(_) => FeatureLevel::ONE,
     };
     let log_id = Some(encode_log_id(&entry.log_id()));

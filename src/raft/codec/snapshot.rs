@@ -193,6 +193,7 @@ fn encode_header(state: &ClusterState) -> store::SnapshotHeader {
         list_chain: None,
         banned: banned(state) as u64,
         tokens: state.tokens.len() as u64,
+        drained: state.drained.iter().map(|id| id.get()).collect(),
         banned_admins: state.banned_admins.iter().map(ToString::to_string).collect(),
     }
 }
@@ -209,6 +210,7 @@ fn decode_header(header: store::SnapshotHeader) -> Result<ClusterState, CodecErr
         used_ids: header.used_ids.into_iter().map(decode_id).collect::<Result<_, _>>()?,
         announcements: announcements.into_iter().map(|a| (a.controller, a)).collect(),
         banned_admins: header.banned_admins.into_iter().map(decode_admin_id).collect::<Result<_, _>>()?,
+        drained: header.drained.into_iter().map(decode_id).collect::<Result<_, _>>()?,
         ..ClusterState::default()
     })
 }

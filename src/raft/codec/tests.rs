@@ -28,6 +28,7 @@ fn member(n: u64) -> Member {
         ],
         admin: vec![format!("http://10.0.0.{n}:7003").parse().unwrap()],
         keys: vec![PublicKey { scheme: 1, bytes: vec![n as u8; 4] }],
+        zone: None,
     }
 }
 
@@ -80,6 +81,7 @@ fn token() -> Token {
         role: RoleKind::Router,
         subject: RouterId::new("edge-7").unwrap(),
         ttl_ms: 3_600_000,
+        uses: None,
     }
 }
 
@@ -104,6 +106,10 @@ fn entries() -> Vec<(&'static str, Entry)> {
         ("reset-time", command(Change::ResetTime { time_ms: 1_763_000_000_000 })),
         ("announce-start", command(Change::Announce(Announcement { start: Some(start()), ..announcement() }))),
         ("ban-admin", command(Change::BanAdmin { admin: AdminId::new("alice").unwrap(), lift: true })),
+        ("drain", command(Change::Drain { controller: member(2).id, lift: true })),
+        ("revoke-token", command(Change::RevokeToken(TokenId::from_u128(9)))),
+        ("shared-token", command(Change::CreateToken(shared_token()))),
+        ("zone", EntryPayload::Membership(membership_to_raft(&with_zone()).unwrap())),
     ];
     payloads
         .map(|(name, payload)| (name, Entry { log_id: log_id_at(LogPosition { term: 5, index: 42 }), payload }))
@@ -226,7 +232,14 @@ fn later_state() -> ClusterState {
     let banned = ["edge-77", "edge-78"].map(|id| RouterId::new(id).unwrap());
     let record = |used_by| {
         let Token { secret_sha256, role, subject, .. } = token();
-        TokenRecord { secret_sha256, role, subject, expires_ms: 1_764_000_000_000, used_by }
+        TokenRecord {
+            secret_sha256,
+            role,
+            subject,
+            expires_ms: 1_764_000_000_000,
+            used_by,
+            shared: None,
+        }
     };
     let tokens = [(TokenId::from_u128(1), record(None)), (TokenId::from_u128(2), record(Some([4; 32])))];
     ClusterState {
@@ -284,4 +297,42 @@ fn an_incomplete_snapshot_is_an_error() {
 fn a_record_longer_than_the_limit_is_an_error() {
     let error = SnapshotDecoder::default().push(&[0xff, 0xff, 0xff, 0x7f]).unwrap_err();
     assert!(matches!(error, CodecError::Invalid { what: "the length of a record", .. }), "{error}");
+}
+
+fn shared_token() -> Token {
+    Token {
+        id: TokenId::from_u128(9),
+        secret_sha256: [7; 32],
+        role: RoleKind::Router,
+        subject: "edge-".parse().unwrap(),
+        ttl_ms: 60_000,
+        uses: 5.try_into().ok(),
+    }
+}
+
+fn with_zone() -> Membership {
+    Membership::new(vec![[member(1).id].into()], [Member { zone: "north".parse().ok(), ..member(1) }])
+}
+
+#[test]
+fn a_snapshot_keeps_zones_maintenance_and_shared_tokens() {
+    let (mut state, position) = (ClusterState::default(), LogPosition { term: 1, index: 1 });
+    state.apply_membership(position, with_zone());
+    let redemption = Redemption {
+        id: TokenId::from_u128(9),
+        secret_sha256: [7; 32],
+        subject: "edge-1".parse().unwrap(),
+        key_sha256: [1; 32],
+    };
+    for change in [
+        Change::Drain { controller: member(1).id, lift: false },
+        Change::CreateToken(shared_token()),
+        Change::RedeemToken(redemption),
+    ] {
+        state.apply(position, &Command { time_ms: 1, change });
+    }
+    assert_eq!((state.drained.len(), state.tokens.values().flat_map(TokenRecord::users).count()), (1, 1_usize));
+    let mut decoder = SnapshotDecoder::default();
+    SnapshotEncoder::new(&state).for_each(|record| decoder.push(&record).unwrap());
+    assert_eq!(decoder.finish().unwrap(), state);
 }

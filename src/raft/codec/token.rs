@@ -1,9 +1,11 @@
 //! Join tokens: domain <-> disk. Only hashes of secrets are stored.
 
+use std::num::NonZeroU32;
+
 use super::{CodecError, decode_router_id};
 use pilothouse_domain::ids::TokenId;
 use pilothouse_domain::principal::RoleKind;
-use pilothouse_domain::token::{Redemption, Sha256, Token, TokenRecord};
+use pilothouse_domain::token::{Redemption, Sha256, SharedUse, Token, TokenRecord};
 use pilothouse_proto::store;
 
 pub(super) fn encode(token: &Token) -> store::CreateToken {
@@ -13,6 +15,7 @@ pub(super) fn encode(token: &Token) -> store::CreateToken {
         role: token.role.to_string(),
         router_id: token.subject.to_string(),
         ttl_ms: token.ttl_ms,
+        uses: token.uses.map_or(0, NonZeroU32::get),
     }
 }
 
@@ -23,6 +26,7 @@ pub(super) fn decode(token: store::CreateToken) -> Result<Token, CodecError> {
         role: decode_role(&token.role)?,
         subject: decode_router_id(token.router_id)?,
         ttl_ms: token.ttl_ms,
+        uses: NonZeroU32::new(token.uses),
     })
 }
 
@@ -45,6 +49,7 @@ pub(super) fn decode_redemption(redemption: store::RedeemToken) -> Result<Redemp
 }
 
 pub(super) fn encode_record(id: &TokenId, record: &TokenRecord) -> store::TokenRecord {
+    let users = record.shared.iter().flat_map(|shared| &shared.users);
     store::TokenRecord {
         id: id.to_bytes().into(),
         secret_sha256: record.secret_sha256.into(),
@@ -52,6 +57,8 @@ pub(super) fn encode_record(id: &TokenId, record: &TokenRecord) -> store::TokenR
         router_id: record.subject.to_string(),
         expires_ms: record.expires_ms,
         used_by_sha256: record.used_by.map_or_else(Vec::new, Into::into),
+        uses: record.shared.as_ref().map_or(0, |shared| shared.uses.get()),
+        users: users.map(|(router, key)| (router.to_string(), key.to_vec())).collect(),
     }
 }
 
@@ -60,17 +67,23 @@ pub(super) fn decode_record(record: store::TokenRecord) -> Result<(TokenId, Toke
         [] => None,
         hash => Some(decode_hash(hash)?),
     };
+    let users = record
+        .users
+        .into_iter()
+        .map(|(router, key)| Ok((decode_router_id(router)?, decode_hash(&key)?)));
+    let users = users.collect::<Result<_, CodecError>>()?;
     let token = TokenRecord {
         secret_sha256: decode_hash(&record.secret_sha256)?,
         role: decode_role(&record.role)?,
         subject: decode_router_id(record.router_id)?,
         expires_ms: record.expires_ms,
         used_by,
+        shared: NonZeroU32::new(record.uses).map(|uses| SharedUse { uses, users }),
     };
     Ok((decode_id(&record.id)?, token))
 }
 
-fn decode_id(bytes: &[u8]) -> Result<TokenId, CodecError> {
+pub(super) fn decode_id(bytes: &[u8]) -> Result<TokenId, CodecError> {
     TokenId::from_slice(bytes).ok_or(CodecError::Absent { what: "a token's id" })
 }
 

@@ -32,8 +32,9 @@ pub(super) fn validate(file: RouterFile) -> Result<RouterConfig, InvalidConfig> 
     if http.is_some() && !cfg!(feature = "http") {
         lacks_feature("http", "http", &mut problems);
     }
+    let zone = pilothouse_ops::config::zone(file.zone, &mut problems);
     let alerts = file.alerts.resolve(&mut problems);
-    if alerts.is_some() && !cfg!(feature = "alerts") {
+    if !alerts.is_empty() && !cfg!(feature = "alerts") {
         lacks_feature("alerts.url", "alerts", &mut problems);
     }
     let log = file.log.resolve(&mut problems);
@@ -53,6 +54,7 @@ pub(super) fn validate(file: RouterFile) -> Result<RouterConfig, InvalidConfig> 
                 output,
                 http,
                 tls,
+                zone,
                 alerts,
                 log,
             })

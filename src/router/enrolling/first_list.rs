@@ -29,7 +29,7 @@ pub enum FirstListError {
 /// # Errors
 /// [`FirstListError`] if the agent cannot start or the time runs out.
 pub async fn first_list(config: RouterConfig, within: Duration) -> Result<HeldStatus, FirstListError> {
-    let quiet = RouterConfig { http: None, output: Default::default(), alerts: None, ..config };
+    let quiet = RouterConfig { http: None, output: Default::default(), alerts: Vec::new(), ..config };
     let agent = Agent::start(quiet, Parts::default()).await?;
     let mut status = agent.status();
     let settling = status.wait_for(|status| settled(status).is_some());

@@ -17,6 +17,8 @@ use crate::outputs::ListView;
 use crate::status::AgentStatus;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_ops::Check;
+use pilothouse_ops::events::Events;
+use pilothouse_rpc::convert::events;
 
 #[derive(Clone)]
 struct Followed {
@@ -30,6 +32,12 @@ pub(super) fn routes(status: watch::Receiver<AgentStatus>, lists: watch::Receive
         .route("/api/v1/status", get(show_status))
         .route("/api/v1/controllers", get(show_controllers))
         .with_state(Followed { status, lists })
+}
+
+/// `/api/v1/conditions`: what is wrong at the moment, with hints.
+pub(super) fn conditions(own: Events) -> Router {
+    let show = async move || Json(events::conditions(&own.active_conditions(), own.instance(), "router").events);
+    Router::new().route("/api/v1/conditions", get(show))
 }
 
 /// Rejects requests under any host name but `localhost`. Otherwise a web page could read the list through a browser on

@@ -46,7 +46,8 @@ use pilothouse_domain::controller_list::ControllerList;
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_ops::files;
 
-const LOCK: &str = "lock";
+/// Name of the lock file in the data directory. It names the process that holds it.
+pub const LOCK: &str = "lock";
 const CURRENT: &str = "list.current";
 const PREVIOUS: &str = "list.previous";
 const FLOOR: &str = "floor";

@@ -10,6 +10,8 @@ pub(super) enum Requirement {
     Any,
     /// A member of the held list with leader contact. The current controller has leader contact but is not a member.
     Member,
+    /// The same in the zone of the router. The current controller is good, but in another zone.
+    Near,
     /// A controller with leader contact. The current one has none.
     Leader {
         /// Whether a member without leader contact is accepted too, because the current controller is not a member.
@@ -45,7 +47,7 @@ impl Requirement {
     pub(super) const fn accepts(self, found: PeerStatus) -> bool {
         match self {
             Self::Any => true,
-            Self::Member => found.member && found.sees_leader,
+            Self::Member | Self::Near => found.member && found.sees_leader,
             Self::Leader { or_member } => found.sees_leader && !found.foreign || or_member && found.member,
         }
     }

@@ -8,6 +8,7 @@
 mod acks;
 mod connect;
 mod connector;
+mod diagnosis;
 mod event_reporter;
 mod migration;
 mod registrar;
@@ -15,6 +16,7 @@ mod search;
 mod session;
 mod timing;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,7 +42,7 @@ use super::keeper::KeeperHandle;
 use super::session_registry::SessionRegistry;
 use super::telemetry::Telemetry;
 use pilothouse_domain::acceptance::HeldList;
-use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::ids::{ControllerId, RouterId, Zone};
 use pilothouse_domain::negotiation::Incompatible;
 use pilothouse_domain::retry;
 use pilothouse_domain::text::excerpt;
@@ -52,6 +54,8 @@ use pilothouse_rpc::errors::NotServing;
 pub struct Context {
     /// The router's id.
     pub router: RouterId,
+    /// The zone whose controllers the router prefers.
+    pub zone: Option<Zone>,
     /// Connects to controllers.
     pub connector: Arc<dyn Connector>,
     /// Timeouts and intervals.
@@ -76,6 +80,18 @@ pub struct Context {
     pub no_controller_log: LogThrottle,
     /// Cancelled when the router stops.
     pub stop: CancellationToken,
+}
+
+impl Context {
+    /// The controllers of the held list that are in this router's zone.
+    fn near(&self) -> BTreeSet<ControllerId> {
+        let known = self.known.borrow();
+        let listed = known.list.iter().flat_map(|list| list.controllers());
+        listed
+            .filter(|listed| self.zone.is_some() && listed.zone == self.zone)
+            .map(|listed| listed.id)
+            .collect()
+    }
 }
 
 /// Keeps one session, until the router stops.

@@ -12,8 +12,9 @@ use tokio::time::{Instant, sleep_until};
 use super::connect::{DialError, OpenSession, open_session};
 use super::migration::{PeerStatus, Requirement};
 use super::{Context, log_failure, log_opened};
-use crate::candidates::{Candidate, Tier};
+use crate::candidates::{Candidate, Circumstances, Tier};
 use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ControllerId;
 
 /// Delay before the next candidate is tried, unless an attempt fails earlier. Longer than a busy controller needs to
 /// respond, so that a fleet that reconnects at once does not connect to every controller.
@@ -27,9 +28,25 @@ const SEED_PLACE_MAX: usize = 2;
 /// Tries all candidates once and returns the best acceptable session. Otherwise returns the shortest delay that a
 /// controller asked for.
 pub(super) async fn find(context: &Arc<Context>, wanted: Requirement) -> Result<OpenSession, Duration> {
+    find_from(context, wanted, None).await
+}
+
+/// Like [`find`], beginning with a suggested controller.
+pub(super) async fn find_from(
+    context: &Arc<Context>,
+    wanted: Requirement,
+    suggested: Option<ControllerId>,
+) -> Result<OpenSession, Duration> {
+    let now = Circumstances { near: context.near(), suggested, ..context.registry.circumstances() };
     let known = context.known.borrow().clone();
-    let mut candidates = known.candidates(&context.registry.circumstances(), || (context.random)());
-    candidates.retain(|candidate| wanted != Requirement::Member || candidate.tier == Tier::Held);
+    let mut candidates = known.candidates(&now, || (context.random)());
+    candidates.retain(|candidate| match wanted {
+        Requirement::Member => candidate.tier == Tier::Held,
+        Requirement::Near => {
+            candidate.tier == Tier::Held && candidate.controller.is_some_and(|id| now.near.contains(&id))
+        }
+        Requirement::Any | Requirement::Leader { .. } => true,
+    });
     bring_seed_forward(&mut candidates, &known.seeds);
     let mut round = Round::new(context, candidates);
     // Until then the first candidates may still respond; after it, a controller that is not a member is accepted.

@@ -13,13 +13,16 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
 use super::connect::OpenSession;
+use super::diagnosis::diagnosis;
 use super::event_reporter::ReportedConditions;
 use super::migration::Requirement;
 use super::registrar::register;
+use super::search::find_from;
 use super::timing::patience;
 use super::{Context, TEXT_CHARS_MAX, acks, find};
 use crate::keeper::Answer;
 use pilothouse_domain::acceptance::Refusal;
+use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry;
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::events::Event;
@@ -76,6 +79,10 @@ struct Session {
     reported_conditions: ReportedConditions,
     /// Set when the session has to end once all pending responses are sent.
     leaving: bool,
+    /// Whether a search was restarted for an urgent reason. That happens once, so that a controller cannot delay it.
+    hurried: bool,
+    /// The controller to which this one has asked the router to move.
+    suggested: Option<ControllerId>,
 }
 
 /// Runs a session until it ends. `searches` counts consecutive moves to another controller; it is reset when this
@@ -96,6 +103,8 @@ pub(super) async fn run_session(context: &Arc<Context>, live: OpenSession, searc
         registration: Box::pin(std::future::pending()),
         reported_conditions: None,
         leaving: false,
+        hurried: false,
+        suggested: None,
         live,
     };
     if !session.is_foreign() {
@@ -131,7 +140,7 @@ impl Session {
                     Err(status) => self.handle_stream_error(&status).await,
                 },
                 Some((nonce, answer)) = self.verdicts.next() => self.send_verdict(nonce, answer).await,
-                _ = self.heartbeat.tick(), if open => self.send_heartbeat().await,
+                _ = self.heartbeat.tick(), if open => self.send_heartbeat(false).await,
                 () = tokio::time::sleep_until(silent), if has_room => self.handle_loss("it sent no heartbeat in time"),
                 () = self.live.reservation.displaced() => Some(End::OVER),
                 better = &mut self.better => Some(better.map_or(End::OVER, |better| End::Moved(Box::new(better)))),
@@ -172,6 +181,13 @@ impl Session {
     fn is_on_outsider(&self) -> bool {
         let (known, peer) = (self.context.known.borrow(), &self.live.peer);
         known.list.is_some() && !peer.id.is_some_and(|id| known.is_member(peer.cluster, id))
+    }
+
+    /// Whether the router's zone has a controller that it does not use, and this one is in another zone.
+    fn is_far(&self) -> bool {
+        let near = self.context.near();
+        self.live.peer.id.is_some_and(|id| !near.contains(&id))
+            && !near.is_subset(&self.context.registry.reached().collect())
     }
 
     async fn handle_message(&mut self, message: Option<Kind>) -> Option<End> {
@@ -223,15 +239,17 @@ impl Session {
             self.start_search(Requirement::instead_of_outsider(self.live.sees_leader));
         } else if !self.live.sees_leader {
             self.start_search(Requirement::Leader { or_member: false });
-        } else if matches!(self.searching_for, Some(Requirement::Leader { .. })) {
+        } else if self.is_far() {
+            self.start_search(Requirement::Near);
+        } else if matches!(self.searching_for, Some(Requirement::Leader { .. } | Requirement::Near)) {
             self.stop_search();
         } else if self.searching_for.is_none() {
             self.searches = 0;
         }
         self.adjust_intervals(heartbeat);
         // An update was lost. The router's heartbeat states the held version, so the controller sends the list again.
-        if self.missed_update(heartbeat) && self.verdicts.is_empty() {
-            self.send_heartbeat().await
+        if self.missed_update(heartbeat) && self.verdicts.is_empty() || heartbeat.diagnose {
+            self.send_heartbeat(heartbeat.diagnose).await
         } else {
             None
         }
@@ -272,6 +290,7 @@ impl Session {
                 Some(End::Superseded)
             }
             "draining" => {
+                self.suggested = ControllerId::new(goodbye.move_to);
                 self.start_search(Requirement::Any);
                 None
             }
@@ -290,11 +309,16 @@ impl Session {
             return;
         }
         self.wanted.send_replace(wanted);
+        // A search for the own zone may have run for days, and its long pauses must not delay an urgent one.
+        if self.searching_for == Some(Requirement::Near) && !std::mem::replace(&mut self.hurried, true) {
+            self.searching_for = None;
+        }
         // A search in progress continues, so that a controller cannot delay it by changing its status in each
         // heartbeat.
         if self.searching_for.replace(wanted).is_none() || wanted == Requirement::Any {
             let wanted = self.wanted.subscribe();
-            self.better = Box::pin(search(self.context.clone(), wanted, self.searches, self.closed.clone()));
+            self.better =
+                Box::pin(search(self.context.clone(), wanted, self.suggested, self.searches, self.closed.clone()));
         }
     }
 
@@ -303,7 +327,7 @@ impl Session {
         self.better = Box::pin(std::future::pending());
     }
 
-    async fn send_heartbeat(&mut self) -> Option<End> {
+    async fn send_heartbeat(&mut self, diagnose: bool) -> Option<End> {
         self.send_events();
         let source = self.context.telemetry.status().borrow().source.as_str().to_owned();
         let (held, signers) = match &*self.context.lists.borrow() {
@@ -318,7 +342,8 @@ impl Session {
         } else {
             None
         };
-        let heartbeat = RouterHeartbeat { held, reached_controllers, source, conditions, signers };
+        let diagnosis = diagnose.then(|| diagnosis(&self.context));
+        let heartbeat = RouterHeartbeat { held, reached_controllers, source, conditions, signers, diagnosis };
         self.send(FromRouter::Heartbeat(heartbeat)).await
     }
 
@@ -377,12 +402,13 @@ impl Session {
 async fn search(
     context: Arc<Context>,
     wanted: watch::Receiver<Requirement>,
+    suggested: Option<ControllerId>,
     before: u32,
     closed: CancellationToken,
 ) -> Option<OpenSession> {
     if *wanted.borrow() == Requirement::Any {
         tokio::time::sleep(DRAIN_SPREAD.mul_f64(f64::from((context.random)()) / f64::from(u32::MAX))).await;
-        if let Ok(live) = find(&context, Requirement::Any).await {
+        if let Ok(live) = find_from(&context, Requirement::Any, suggested).await {
             return Some(live);
         }
     }

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     fn asked(change: Option<Change>) -> Result<RequestedChange, InvalidRequest> {
-        from_wire(wire::ChangeRequest { change, wait: false })
+        from_wire(wire::ChangeRequest { change, wait: false, accept_stranded_routers: false })
     }
 
     #[test]

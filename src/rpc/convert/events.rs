@@ -56,6 +56,13 @@ pub fn to_admin(told: EventRecord, reported_by: u64) -> admin::Event {
     admin::Event { instance, source, reported_by, told: Some(to_wire(told)) }
 }
 
+/// Whether an event happened at this time or later, in milliseconds since 1970, and is from or about this router.
+#[must_use]
+pub fn concerns(source: &str, event: &wire::ReportedEvent, router: Option<&str>, since_ms: u64) -> bool {
+    let names = |text: &str| text.strip_prefix("router ") == router;
+    event.at_ms >= since_ms && (router.is_none() || names(source) || names(&event.subject))
+}
+
 /// The event in a message for an operator; `None` if it has no content.
 #[must_use]
 pub fn kept(event: admin::Event) -> Option<EventRecord> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{InvalidRequest, registration};
 use crate::errors::NotServing;
 use crate::list_codec::{digest_to_wire, held_from_wire, list_version_to_wire};
-use crate::session::{Facts, Farewell, LiveSession, REACHED_MAX, TEXT_CHARS_MAX};
+use crate::session::{DIAGNOSED_CANDIDATES_MAX, Facts, Farewell, LiveSession, REACHED_MAX, TEXT_CHARS_MAX};
 use crate::session::{LeaderView, ServingInfo};
 use crate::status::{not_serving_hint, not_serving_reason};
 use pilothouse_domain::acceptance::HeldVersion;
@@ -132,10 +132,17 @@ pub fn goodbye(farewell: Farewell) -> Kind {
             ("superseded", "if this repeats, two routers use one id: give each its own", Duration::ZERO)
         }
         Farewell::Draining { .. } => ("draining", "this controller is stopping: use another one", RETRY_AFTER),
+        Farewell::Move { .. } => ("draining", "an operator moves this session: use another controller", RETRY_AFTER),
         Farewell::NotMember => ("not_member", "this controller was removed: use another one", Duration::ZERO),
         Farewell::Banned => ("banned", not_serving_hint(NotServing::Banned), BANNED_RETRY_AFTER),
     };
+    let move_to = if let Farewell::Move { to: Some(to), .. } = farewell {
+        to.get()
+    } else {
+        0
+    };
     Kind::Goodbye(wire::Goodbye {
+        move_to,
         reason: reason.to_owned(),
         hint: hint.to_owned(),
         retry_after_ms: millis(retry_after),
@@ -176,8 +183,10 @@ pub fn heartbeat(
     leader: LeaderView,
     committed: Option<ListVersion>,
     intervals: SessionIntervals,
+    diagnose: bool,
 ) -> Kind {
     Kind::Heartbeat(wire::ControllerHeartbeat {
+        diagnose,
         digest: digest.map(digest_to_wire),
         leader_contact_age_ms: leader.contact_age.map_or(u64::MAX, timing::millis),
         leader_hint: leader.leader.map_or(0, pilothouse_domain::ids::ControllerId::get),
@@ -188,6 +197,16 @@ pub fn heartbeat(
 }
 
 pub fn record_heartbeat(live: &LiveSession, heartbeat: wire::RouterHeartbeat) {
+    if let Some(mut diagnosis) = heartbeat.diagnosis {
+        diagnosis.candidates.truncate(DIAGNOSED_CANDIDATES_MAX);
+        diagnosis.candidates.shrink_to_fit();
+        for wire::Candidate { endpoint, known_from, failure, .. } in &mut diagnosis.candidates {
+            for text in [endpoint, known_from, failure] {
+                *text = excerpt(text, TEXT_CHARS_MAX);
+            }
+        }
+        live.diagnosed(diagnosis);
+    }
     let held = heartbeat.held.as_ref().and_then(held_from_wire);
     let versioned = live.protocol.has_versioned_lists();
     live.hear(|facts: &mut Facts| {

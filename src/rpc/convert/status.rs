@@ -11,6 +11,7 @@ use pilothouse_domain::membership::{Member, Membership, Role};
 use pilothouse_domain::state::RouterRecord;
 use pilothouse_domain::timing::millis;
 use pilothouse_domain::transfer::Transfer;
+use pilothouse_proto::router::ReportedEvent;
 use pilothouse_proto::{admin, relay};
 
 /// Whether a member is reachable. Only the leader knows this for certain.
@@ -42,7 +43,7 @@ impl MemberState {
 }
 
 /// The current condition of a member, in addition to its membership record.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct MemberHealth {
     pub state: MemberState,
     /// Version of its build; empty if unknown.
@@ -53,6 +54,8 @@ pub struct MemberHealth {
     pub last_contact: Option<Duration>,
     pub sessions: u64,
     pub transfer: Option<Transfer>,
+    pub drained: bool,
+    pub conditions: Vec<ReportedEvent>,
 }
 
 #[must_use]
@@ -71,6 +74,9 @@ pub fn member(member: &Member, role: Role, health: MemberHealth) -> admin::Membe
         router: texts(&member.router),
         admin: texts(&member.admin),
         sessions: health.sessions,
+        zone: member.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
+        drained: health.drained,
+        conditions: health.conditions,
         transfer: health
             .transfer
             .map(|Transfer { received_bytes, total_bytes, bytes_per_second }| admin::Transfer {

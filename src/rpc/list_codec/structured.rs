@@ -81,6 +81,7 @@ fn controller_to_wire(controller: &ListedController) -> proto::ListedController 
         endpoints: controller.endpoints.iter().map(ToString::to_string).collect(),
         incarnation: controller.incarnation.to_bytes().to_vec(),
         keys: controller.keys.iter().map(public_key_to_wire).collect(),
+        zone: controller.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }
 
@@ -97,6 +98,7 @@ fn controller_from_wire(controller: proto::ListedController) -> OfferedControlle
         endpoints: controller.endpoints,
         incarnation: Incarnation::from_slice(&controller.incarnation),
         keys: controller.keys.into_iter().map(public_key_from_wire).collect(),
+        zone: controller.zone,
     }
 }
 

@@ -145,7 +145,7 @@ impl Issuer {
             let id = match &leaf.principal.role {
                 Role::Controller(id) => id.to_string(),
                 Role::Router(id) => id.to_string(),
-                Role::Admin(id) => id.to_string(),
+                Role::Admin(id) | Role::Viewer(id) => id.to_string(),
             };
             params.distinguished_name = subject(id, &self.kind.to_string());
             params.subject_alt_names = vec![SanType::URI(Ia5String::try_from(leaf.principal.to_string())?)];

@@ -38,7 +38,7 @@ async fn banned_router_keeps_its_list_and_retries() {
     becomes(&router, "on both", |status| open(status).len() == 2 && holds(status, "1.5")).await;
 
     let dials = one.dials();
-    let goodbye = Goodbye { reason: "banned".into(), hint: "ask".into(), retry_after_ms: 50 };
+    let goodbye = Goodbye { reason: "banned".into(), hint: "ask".into(), retry_after_ms: 50, move_to: 0 };
     one.says_once(Kind::Goodbye(goodbye));
     one.closes();
     becomes(&router, "connected to the other one, and again to the first", |status| {

@@ -287,6 +287,7 @@ pub(super) fn offer_that_retires(
                 endpoints: vec![endpoint.to_string()],
                 incarnation: vec![u8::try_from(*id).unwrap(); 16],
                 keys: Vec::new(),
+                zone: String::new(),
             })
             .collect(),
         voter_sets: vec![VoterSet { ids: members.iter().map(|(id, _)| *id).collect() }],

@@ -36,7 +36,13 @@ async fn forwarded_request_is_audited_with_its_operator() {
     let mut operator = cluster.admin_of(follower).await;
     operator.ban(&RouterId::new("edge-1").unwrap()).await.unwrap();
     operator.allow(&RouterId::new("edge-1").unwrap()).await.unwrap();
-    let token = CreateTokenRequest { role: "router".into(), id: "edge-2".into(), ttl_ms: 60_000 };
+    let token = CreateTokenRequest {
+        role: "router".into(),
+        id: "edge-2".into(),
+        ttl_ms: 60_000,
+        prefix: String::new(),
+        uses: 0,
+    };
     operator.create_token(token).await.unwrap();
     cluster.change(follower, Change::Promote(1)).await.unwrap_err();
     let source = format!("controller {leads}");

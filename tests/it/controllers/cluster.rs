@@ -20,6 +20,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use crate::support::clocks::Clocks;
+use crate::support::fleet::{Answer, run};
 use crate::support::network::Network;
 use crate::support::pki::Pki;
 
@@ -242,6 +243,29 @@ impl Cluster {
             .unwrap()
     }
 
+    /// Runs a command, given as one line, through a controller and as an admin.
+    pub(super) async fn run(&self, through: usize, command: &str) -> Answer {
+        let access = self.pki.as_ref().map_or_else(
+            || "--insecure".to_owned(),
+            |pki| format!("--tls-dir {}", pki.directory("admin/alice").display()),
+        );
+        let line = format!("{command} {access} --endpoint {}", self.at(self.controllers[through].admin));
+        run(&line.split(' ').collect::<Vec<_>>(), &[]).await
+    }
+
+    /// Repeats a command until it prints these words.
+    pub(super) async fn shows(&self, through: usize, command: &str, words: &str) -> Answer {
+        crate::support::eventually(words, PATIENCE, || async {
+            let answer = self.run(through, command).await;
+            if answer.out.contains(words) {
+                Ok(answer)
+            } else {
+                Err(format!("{answer:?}"))
+            }
+        })
+        .await
+    }
+
     fn parts(&self, peer: SocketAddr) -> Parts {
         let dialer = self.pki.is_none().then(|| self.network.dialer(peer.port()));
         // A test that ends deletes the directories of controllers that still run.
@@ -291,7 +315,13 @@ impl Cluster {
 
     /// Restarts a controller with this webhook for its alerts.
     pub(super) async fn restart_with_webhook(&mut self, controller: usize, url: &str) {
-        self.controllers[controller].config.alerts = Some(AlertsConfig::to(url.parse().unwrap()));
+        self.restart_with(controller, |config| config.alerts = vec![AlertsConfig::to(url.parse().unwrap())])
+            .await;
+    }
+
+    /// Restarts a controller with a changed configuration, and waits until it serves.
+    pub(super) async fn restart_with(&mut self, controller: usize, change: impl FnOnce(&mut ControllerConfig)) {
+        change(&mut self.controllers[controller].config);
         self.restart(controller).await;
         self.serves(controller).await;
     }
@@ -316,7 +346,9 @@ impl Cluster {
         change: change_request::Change,
     ) -> Result<ChangeProgress, ClientError> {
         let mut client = self.admin_of(through).await;
-        let mut progress = client.change(ChangeRequest { change: Some(change), wait: true }).await?;
+        let mut progress = client
+            .change(ChangeRequest { change: Some(change), wait: true, accept_stranded_routers: true })
+            .await?;
         let mut last = ChangeProgress::default();
         while let Some(next) = progress.next().await? {
             last = next;

@@ -60,7 +60,8 @@ fn parts() -> Parts {
 }
 
 async fn create(controller: &Controller, router: &str, ttl_ms: u64) -> Result<JoinToken, ClientError> {
-    let request = CreateTokenRequest { role: "router".into(), id: router.into(), ttl_ms };
+    let request =
+        CreateTokenRequest { role: "router".into(), id: router.into(), ttl_ms, prefix: String::new(), uses: 0 };
     let made = controller.admin_client().await.create_token(request).await?;
     Ok(made.token.parse().expect("a token that can be read"))
 }
@@ -233,7 +234,13 @@ async fn ban_revokes_tokens_and_a_new_token_lifts_the_ban() {
     enroll(controller, &later, "another key").await.unwrap();
     register(controller.router, registration("edge-7", 1, 1)).await.unwrap();
     assert_eq!(reason_and_hint(create(controller, "edge-8", 1_000).await.unwrap_err()).0, "token_lifetime");
-    let admin = CreateTokenRequest { role: "admin".into(), id: "alice".into(), ttl_ms: HOUR_MS };
+    let admin = CreateTokenRequest {
+        role: "admin".into(),
+        id: "alice".into(),
+        ttl_ms: HOUR_MS,
+        prefix: String::new(),
+        uses: 0,
+    };
     let (reason, hint) = reason_and_hint(controller.admin_client().await.create_token(admin).await.err().unwrap());
     assert!(reason == "token_wrong_role" && hint.contains("pilothouse pki"), "{reason} {hint}");
 }

@@ -16,10 +16,16 @@ use super::webhooks::posted;
 use crate::support::fleet::cli;
 
 /// Reports conditions almost at once.
-fn fast_reports() -> Parts {
+pub(super) fn fast_reports() -> Parts {
     let soon = Duration::from_millis(500);
     Parts {
-        patience: Patience { no_leader: soon, member_down: soon, member_behind: soon, steady: soon },
+        patience: Patience {
+            no_leader: soon,
+            member_down: soon,
+            member_behind: soon,
+            steady: soon,
+            router_lost: soon,
+        },
         ..Parts::default()
     }
 }

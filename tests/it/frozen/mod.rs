@@ -79,8 +79,8 @@ async fn routers_of_protocol_1_follow_the_membership_and_fail_over() {
     let second = hold(&routers, &four).await;
     assert!(second > first, "{second} after {first}");
     let gone = (spare + 1).to_string();
-    done(&fleet, &["cluster", "demote", &gone]).await;
-    done(&fleet, &["cluster", "remove", &gone]).await;
+    done(&fleet, &["cluster", "demote", "--yes", &gone]).await;
+    done(&fleet, &["cluster", "remove", "--yes", &gone]).await;
     fleet.controllers[spare].1.kill().await;
     let three: Vec<_> = [leader, seed, 3].map(|place| address(&fleet, place)).into();
     let third = hold(&routers, &three).await;

@@ -175,7 +175,7 @@ async fn prints_only_the_token_on_stdout_and_instructions_on_stderr() {
     assert!(asked.contains("edge-7") && asked.contains("7200000"), "{asked}");
 
     let answer = controller.run(&[&create[..], &["-o", "json"]].concat()).await;
-    let expected = json!({ "token": "pht1_secret", "role": "router", "id": "edge-7", "expires_ms": 7 });
+    let expected = json!({ "token": "pht1_secret", "token_id": "", "role": "router", "id": "edge-7", "expires_ms": 7 });
     assert_eq!(answer.json(), expected);
     assert_eq!(controller.run(&[&create[..], &["--ttl", "soon"]].concat()).await.code, 2);
     assert_eq!(controller.run(&["token", "create", "--role", "owner", "--id", "edge-7"]).await.code, 2);

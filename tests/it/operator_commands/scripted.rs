@@ -7,13 +7,16 @@ use futures::Stream;
 use pilothouse::proto::admin::admin_server::{Admin, AdminServer};
 use pilothouse::proto::admin::change_request::Change;
 use pilothouse::proto::admin::{
-    AllowRouterRequest, AllowRouterResponse, BanAdminRequest, BanAdminResponse, Blocker, ChangeProgress, ChangeRequest,
-    CreateTokenRequest, CreateTokenResponse, Event, EventsRequest, EventsResponse, FinalizeUpgradeRequest,
-    ForgetRouterRequest, ForgetRouterResponse, ListRoutersRequest, ListRoutersResponse, NotAsked, ResetTimeRequest,
-    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RouterStatus, SaveSnapshotRequest, SnapshotPiece,
+    AllowRouterRequest, AllowRouterResponse, BanAdminRequest, BanAdminResponse, Blocker, ChangePlan, ChangeProgress,
+    ChangeRequest, CreateTokenRequest, CreateTokenResponse, DiagnoseRouterRequest, DrainRequest, Event, EventsRequest,
+    EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse,
+    ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, ListRoutersRequest, ListRoutersResponse,
+    ListTokensRequest, ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, NotAsked, ResetTimeRequest,
+    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RevokeTokenRequest, RevokeTokenResponse, RouterFilter,
+    RouterStatus, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece,
     StatusRequest, StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
 };
-use pilothouse::proto::router::ReportedEvent;
+use pilothouse::proto::router::{Diagnosis, ReportedEvent};
 use pilothouse::rpc::status::refusal;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Code, Request, Response, Status};
@@ -107,6 +110,53 @@ impl Admin for Scripted {
         Ok(Response::new(Box::pin(futures::stream::iter([Ok(piece)].into_iter().chain(broken)))))
     }
 
+    async fn find_routers(&self, _: Request<FindRoutersRequest>) -> Result<Response<ListRoutersResponse>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    async fn summarize_routers(&self, _: Request<RouterFilter>) -> Result<Response<RouterSummary>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    async fn forget_routers(
+        &self,
+        _: Request<ForgetRoutersRequest>,
+    ) -> Result<Response<ForgetRoutersResponse>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    async fn diagnose_router(&self, _: Request<DiagnoseRouterRequest>) -> Result<Response<Diagnosis>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    async fn plan_change(&self, _: Request<ChangeRequest>) -> Result<Response<ChangePlan>, Status> {
+        Ok(Response::new(ChangePlan::default()))
+    }
+
+    async fn drain(&self, _: Request<DrainRequest>) -> Result<Response<ChangePlan>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    async fn move_sessions(&self, _: Request<MoveSessionsRequest>) -> Result<Response<MoveSessionsResponse>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    async fn list_tokens(&self, _: Request<ListTokensRequest>) -> Result<Response<ListTokensResponse>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    async fn revoke_token(&self, _: Request<RevokeTokenRequest>) -> Result<Response<RevokeTokenResponse>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    async fn inspect(&self, _: Request<InspectRequest>) -> Result<Response<Inspection>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    async fn set_log_filter(&self, _: Request<SetLogFilterRequest>) -> Result<Response<SetLogFilterResponse>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
     async fn transfer(&self, _: Request<TransferRequest>) -> Result<Response<TransferResponse>, Status> {
         Err(Status::unimplemented("not in the script"))
     }
@@ -169,7 +219,11 @@ impl Admin for Scripted {
         request: Request<CreateTokenRequest>,
     ) -> Result<Response<CreateTokenResponse>, Status> {
         self.note(request.into_inner());
-        Ok(Response::new(CreateTokenResponse { token: "pht1_secret".into(), expires_ms: 7 }))
+        Ok(Response::new(CreateTokenResponse {
+            token: "pht1_secret".into(),
+            expires_ms: 7,
+            token_id: Default::default(),
+        }))
     }
 
     async fn reset_trust(&self, request: Request<ResetTrustRequest>) -> Result<Response<ResetTrustResponse>, Status> {

@@ -153,6 +153,17 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
+    /// Expects this exit code, and these words on stdout or stderr.
+    #[allow(dead_code, reason = "only for the integration tests")]
+    #[track_caller]
+    pub(crate) fn is(self, code: i32, words: &str) -> Self {
+        assert!(
+            self.code == code && (self.out.contains(words) || self.err.contains(words)),
+            "expected {code}, {words:?}: {self:?}"
+        );
+        self
+    }
+
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }

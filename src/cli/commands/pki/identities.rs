@@ -17,16 +17,17 @@ use pilothouse_tls::authority::{
 use pilothouse_tls::config::file_names::{CERTIFICATE, KEY, ROUTER_ISSUER, ROUTER_ISSUER_KEY};
 
 pub(super) fn issue(asked: &PkiIssue, console: Console) -> Result<ExitStatus, Failure> {
-    if asked.with_router_issuer && asked.role != RoleKind::Controller {
+    if asked.with_router_issuer && asked.role != "controller" {
         return Err(Failure::usage("only controllers enroll routers").hint("leave out --with-router-issuer"));
     }
-    let role = Role::new(asked.role, &asked.id).map_err(|why| {
+    let role = Role::parse(&asked.role, &asked.id).map_err(|why| {
         Failure::usage(why)
             .doing(format!("{:?} is not a valid id of a {}", asked.id, asked.role))
             .hint("a controller has a number from 1; a router or an admin has a name of A-Z a-z 0-9 . _ -")
     })?;
     let authority = AuthorityDir(&asked.dir);
-    let issuer = authority.issuer(asked.role)?;
+    let kind = role.kind();
+    let issuer = authority.issuer(kind)?;
     let default = || asked.dir.join("issued").join(format!("{}-{}", asked.role, asked.id));
     let out = asked.out.clone().unwrap_or_else(default);
     let files = [CERTIFICATE, KEY, ROUTER_ISSUER, ROUTER_ISSUER_KEY].map(|name| out.join(name));
@@ -38,10 +39,10 @@ pub(super) fn issue(asked: &PkiIssue, console: Console) -> Result<ExitStatus, Fa
         principal: Principal { domain: issuer.trust_domain().clone(), role },
         dns: asked.dns.clone(),
         ips: asked.ip.clone(),
-        valid: ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(asked.days, asked.role)),
+        valid: ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(asked.days, kind)),
     };
     let signed = signed_by(&issuer, &leaf, asked.csr.as_deref())?;
-    authority.fill(&out, asked.role, asked.with_router_issuer, &signed)?;
+    authority.fill(&out, kind, asked.with_router_issuer, &signed)?;
     report(&signed, &leaf.principal, &out, console)?;
     let secret = if signed.key.is_some() {
         "; key.pem is secret: only the user of the daemon may read it"
@@ -52,7 +53,7 @@ pub(super) fn issue(asked: &PkiIssue, console: Console) -> Result<ExitStatus, Fa
     if asked.with_router_issuer {
         console.note("router-issuer-key.pem can enroll any router: only the user of the controller may read it");
     }
-    note_rollover(&authority, asked.role, console)?;
+    note_rollover(&authority, kind, console)?;
     Ok(ExitStatus::Done)
 }
 

@@ -22,6 +22,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::service::HttpService;
 use super::ByteStream;
+use pilothouse_domain::access::Caller;
 
 /// Most concurrent connections. More wait in the listener's backlog. Probes and scrapers need a handful.
 pub const CONNECTIONS_MAX: usize = 128;
@@ -75,11 +76,21 @@ pub async fn serve<S: ByteStream>(
     service: HttpService,
     shutdown: impl Future<Output = ()>,
 ) {
+    serve_callers(incoming, |_| Caller::Anonymous, service, shutdown).await;
+}
+
+/// Like [`serve`]. Each request has the [`Caller`] of its connection as an extension.
+pub async fn serve_callers<S: ByteStream>(
+    incoming: impl Stream<Item = io::Result<S>> + Send,
+    caller_of: fn(&S) -> Caller,
+    service: HttpService,
+    shutdown: impl Future<Output = ()>,
+) {
     let server = Server::new(service, Timeouts::default());
     {
         let incoming = std::pin::pin!(incoming);
         tokio::select! {
-            () = server.accept(incoming) => {}
+            () = server.accept(incoming, caller_of) => {}
             () = shutdown => {}
         }
     }
@@ -113,11 +124,15 @@ impl Server {
     }
 
     /// Accepts connections until the stream ends. Retries after a failed accept.
-    async fn accept<S: ByteStream>(&self, mut incoming: Pin<&mut impl Stream<Item = io::Result<S>>>) {
+    async fn accept<S: ByteStream>(
+        &self,
+        mut incoming: Pin<&mut impl Stream<Item = io::Result<S>>>,
+        caller_of: fn(&S) -> Caller,
+    ) {
         loop {
             let slot = self.slots.clone().acquire_owned().await.expect("the semaphore is never closed");
             match incoming.next().await {
-                Some(Ok(stream)) => self.spawn(stream, slot),
+                Some(Ok(stream)) => self.spawn(caller_of(&stream), stream, slot),
                 Some(Err(error)) => {
                     tracing::warn!(%error, "could not accept an HTTP connection; will try again");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -127,8 +142,9 @@ impl Server {
         }
     }
 
-    fn spawn(&self, stream: impl ByteStream, slot: OwnedSemaphorePermit) {
+    fn spawn(&self, caller: Caller, stream: impl ByteStream, slot: OwnedSemaphorePermit) {
         let (app, stop, timeouts) = (self.app.clone(), self.stop.clone(), self.timeouts);
+        let app = app.layer(axum::Extension(caller));
         self.connections.spawn(async move {
             let _slot = slot;
             let mut builder = auto::Builder::new(TokioExecutor::new()).http1_only();

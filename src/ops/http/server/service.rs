@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, RawQuery, Request, State};
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 
 use super::BODY_BYTES_MAX;
 use crate::check::{self, Check};
 
-const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const CLASSIC_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 #[derive(Debug, Clone, Default)]
 pub struct HttpService {
@@ -50,11 +51,19 @@ async fn livez(State(alive): State<Option<Check>>) -> (StatusCode, String) {
     }
 }
 
-/// Answers 200 or 503. With `?verbose`, or after a failed check, lists one line per check.
+/// Answers 200 or 503. With `?verbose`, or after a failed check, lists one line per check. `exclude=NAME` leaves a
+/// check out.
 async fn readyz(State(checks): State<Arc<[Check]>>, RawQuery(query): RawQuery) -> (StatusCode, String) {
+    let query = query.unwrap_or_default();
+    let excluded: Vec<_> = query.split('&').filter_map(|key| key.strip_prefix("exclude=")).collect();
+    let (left_out, checks): (Vec<_>, Vec<_>) = checks.iter().cloned().partition(|check| excluded.contains(&check.name));
     let (ready, lines) = check::report(&checks);
-    let verbose =
-        query.is_some_and(|query| query.split('&').any(|key| key == "verbose" || key.starts_with("verbose=")));
+    let lines = left_out
+        .iter()
+        .map(|check| format!("[+] {} excluded\n", check.name))
+        .chain([lines])
+        .collect();
+    let verbose = query.split('&').any(|key| key == "verbose" || key.starts_with("verbose="));
     match (ready, verbose) {
         (false, _) => (StatusCode::SERVICE_UNAVAILABLE, lines),
         (true, true) => (StatusCode::OK, lines),
@@ -62,10 +71,29 @@ async fn readyz(State(checks): State<Arc<[Check]>>, RawQuery(query): RawQuery) -
     }
 }
 
-async fn metrics(State(registry): State<Arc<Registry>>) -> Response {
-    let mut text = String::new();
-    match encode(&mut text, &registry) {
-        Ok(()) => ([(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)], text).into_response(),
+/// Whether a scraper names OpenMetrics in `Accept`, with no lower quality than the classic text format.
+fn prefers_open_metrics(accept: &str) -> bool {
+    let quality = |format: &str| {
+        let ranges = accept.split(',').filter(|range| range.trim().starts_with(format));
+        let stated = |range: &str| range.split(';').find_map(|part| part.trim().strip_prefix("q=")?.parse().ok());
+        ranges.map(|range| stated(range).unwrap_or(1.0)).fold(0.0, f32::max)
+    };
+    let open = quality("application/openmetrics-text");
+    open > 0.0 && open >= quality("text/plain")
+}
+
+async fn metrics(State(registry): State<Arc<Registry>>, headers: HeaderMap) -> Response {
+    let mut body = String::new();
+    let encoded = if headers
+        .get(header::ACCEPT)
+        .is_some_and(|accept| accept.to_str().is_ok_and(prefers_open_metrics))
+    {
+        text::encode(&mut body, &registry).map(|()| OPEN_METRICS)
+    } else {
+        prometheus_text::encode(&mut body, &registry).map(|()| CLASSIC_TEXT)
+    };
+    match encoded {
+        Ok(format) => ([(header::CONTENT_TYPE, format), (header::VARY, "accept")], body).into_response(),
         Err(error) => {
             tracing::error!(%error, "could not encode the metrics; report this, with the version");
             StatusCode::INTERNAL_SERVER_ERROR.into_response()

@@ -55,10 +55,7 @@ async fn serves_probes_and_metrics() {
     let unready = fetch(at, "/readyz?verbose").await;
     assert!(unready.starts_with("HTTP/1.1 503") && unready.contains("[-] leader failed: none is known"), "{unready}");
     let metrics = fetch(at, "/metrics").await;
-    assert!(
-        metrics.contains("application/openmetrics-text") && metrics.contains("pilothouse_turns_total 1"),
-        "{metrics}"
-    );
+    assert!(metrics.contains("text/plain; version=0.0.4") && metrics.contains("pilothouse_turns_total 1"), "{metrics}");
     assert!(fetch(at, "/api/v1/extra").await.ends_with("extra"));
     assert!(fetch(at, "/nowhere").await.starts_with("HTTP/1.1 404"));
 }
@@ -118,12 +115,12 @@ async fn times_out_silent_clients_and_stuck_handlers() {
     let server = Server::new(HttpService { routes, ..HttpService::default() }, timeouts);
 
     let (near, far) = tokio::io::duplex(1024);
-    server.spawn(far, server.slots.clone().acquire_owned().await.unwrap());
+    server.spawn(Caller::Anonymous, far, server.slots.clone().acquire_owned().await.unwrap());
     let hung = exchange(near, b"GET /hang HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
     assert!(hung.starts_with("HTTP/1.1 503"), "{hung}");
 
     let (near, far) = tokio::io::duplex(1024);
-    server.spawn(far, server.slots.clone().acquire_owned().await.unwrap());
+    server.spawn(Caller::Anonymous, far, server.slots.clone().acquire_owned().await.unwrap());
     let silent = exchange(near, b"GET /livez HTT").await;
     assert!(!silent.contains("200"), "{silent}");
     server.connections.close();

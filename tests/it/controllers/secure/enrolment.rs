@@ -83,7 +83,13 @@ impl Host {
 }
 
 pub(super) async fn token(cluster: &Cluster, controller: usize, router: &str) -> JoinToken {
-    let request = CreateTokenRequest { role: "router".into(), id: router.into(), ttl_ms: 3_600_000 };
+    let request = CreateTokenRequest {
+        role: "router".into(),
+        id: router.into(),
+        ttl_ms: 3_600_000,
+        prefix: String::new(),
+        uses: 0,
+    };
     let made = cluster.admin_of(controller).await.create_token(request).await.unwrap();
     made.token.parse().unwrap()
 }

@@ -62,7 +62,7 @@ impl Host {
 }
 
 async fn change(cluster: &Cluster, change: Change) -> Result<ChangeProgress, ClientError> {
-    let request = ChangeRequest { change: Some(change), wait: false };
+    let request = ChangeRequest { change: Some(change), wait: false, accept_stranded_routers: false };
     let mut progress = cluster.admin_of(0).await.change(request).await?;
     let mut last = ChangeProgress::default();
     while let Some(next) = progress.next().await? {

@@ -10,6 +10,7 @@ mod revocation;
 mod roles;
 mod rotation;
 mod startup;
+mod tokens;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -118,7 +118,11 @@ async fn controller_removed_through_itself_still_reports_the_outcome() {
     // The leader hands over first, so that another one removes it; it reports this over a connection that then closes.
     let endpoints = [leader, other].map(|controller| cluster.at(cluster.controllers[controller].admin));
     let mut operator = AdminClient::connect(&endpoints, None, pki.security("admin/alice")).await.unwrap();
-    let change = ChangeRequest { change: Some(Change::Remove(id.get())), wait: true };
+    let change = ChangeRequest {
+        change: Some(Change::Remove(id.get())),
+        wait: true,
+        accept_stranded_routers: false,
+    };
     let mut progress = operator.change(change).await.unwrap();
     let mut last = ChangeProgress::default();
     while let Some(next) = progress.next().await.unwrap() {

@@ -66,11 +66,11 @@ fn access_table_lists_exactly_the_existing_rpcs() {
     assert_eq!(served, named, "give every RPC its line in domain::access::TABLE");
 }
 
-/// Who may call each RPC, repeated by hand: a controller that is no member yet, a router, an admin, and a client
+/// Who may call each RPC, repeated by hand: a controller that is no member yet, a router, an admin, a viewer, and a client
 /// without a certificate. The product's own table is under test, so it cannot be the reference.
-fn allowed_roles(path: &str) -> [bool; 4] {
+fn allowed_roles(path: &str) -> [bool; 5] {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap();
-    match (service.rsplit('.').next().unwrap(), method) {
+    let [controller, router, admin, anonymous] = match (service.rsplit('.').next().unwrap(), method) {
         ("Enrolment", "Trust" | "Enroll") | ("Health", "Check") => [true, true, true, true],
         ("Enrolment", "Renew") | ("RouterControl", "Register" | "Session" | "Watch") => [false, true, false, false],
         (
@@ -86,7 +86,20 @@ fn allowed_roles(path: &str) -> [bool; 4] {
         ("Admin", _) => [false, false, true, false],
         ("Health", "Watch") | ("ServerReflection", "ServerReflectionInfo") => [true, true, true, false],
         _ => panic!("{path}: who may call it?"),
-    }
+    };
+    let reads = [
+        "Status",
+        "ListRouters",
+        "FindRouters",
+        "SummarizeRouters",
+        "DiagnoseRouter",
+        "Upgrade",
+        "Events",
+        "ListTokens",
+        "Inspect",
+    ];
+    let viewer = admin && (!service.ends_with("Admin") || reads.contains(&method));
+    [controller, router, admin, viewer, anonymous]
 }
 
 /// Calls an RPC with an empty message.
@@ -129,7 +142,7 @@ async fn every_rpc_accepts_only_its_roles() {
             _ => vec![controller.router, controller.admin],
         }
     };
-    let mut callers: Vec<(Caller, Security)> = ["controller/9", "router/edge-7", "admin/alice"]
+    let mut callers: Vec<(Caller, Security)> = ["controller/9", "router/edge-7", "admin/alice", "viewer/bob"]
         .map(|role| (Caller::Verified(principal(role), 0), pki.security(role)))
         .into();
     callers.push((Caller::Anonymous, anonymous_client(pki)));

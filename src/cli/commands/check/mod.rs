@@ -1,0 +1,79 @@
+//! `check`: collects what the checks need. `host` judges this host; `cluster` judges the responses of controllers.
+
+mod cluster;
+mod host;
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::config::detect_role;
+use super::configured::configured;
+use super::reach::{REPEAT_EVERY, request};
+use super::report::report;
+use super::status::inspect_members;
+use super::{controller, router};
+use crate::arguments::{Check, Reach, Role};
+use crate::console::Console;
+use crate::exit::ExitStatus;
+use crate::failure::Failure;
+use crate::progress::Progress;
+use crate::render::checks::{Findings, Grade};
+use pilothouse_controller::config::ControllerFile;
+use pilothouse_proto::admin::{InspectRequest, RouterFilter, UpgradeRequest};
+use pilothouse_router::config::RouterFile;
+use pilothouse_tls::store::unix_now;
+
+/// Default time limit of `--wait`.
+const PASSES_WITHIN: Duration = Duration::from_secs(300);
+
+pub(super) async fn dispatch(asked: Check, console: Console) -> Result<ExitStatus, Failure> {
+    let deadline = Instant::now() + asked.reach.deadline_or(PASSES_WITHIN);
+    let progress = Progress::begin(console, "checking …");
+    loop {
+        let findings = match asked {
+            Check { pre: true, .. } => or_failed("configuration", of_host(&asked.reach).await),
+            Check { routers: true, .. } => of_routers(&asked.reach).await,
+            _ => of_cluster(&asked.reach).await,
+        };
+        let Some(failed) = findings.failures().next().filter(|_| asked.wait && Instant::now() < deadline) else {
+            drop(progress);
+            return report(&findings, Some(asked.reach.output), console);
+        };
+        progress.so_far(format!("waiting: {}", failed.finding));
+        tokio::time::sleep(REPEAT_EVERY).await;
+    }
+}
+
+/// What prevents all checks is a failed check itself, so that `--wait` and reports cover it.
+fn or_failed(check: &str, findings: Result<Findings, Failure>) -> Findings {
+    findings.unwrap_or_else(|failure| {
+        let (mut findings, (finding, hint)) = (Findings::default(), failure.into_texts());
+        findings.push(Grade::Fail, check, &finding, &hint);
+        findings
+    })
+}
+
+async fn of_host(reach: &Reach) -> Result<Findings, Failure> {
+    let file = reach.config.clone();
+    // If the role is unclear, the errors of a controller's configuration say why.
+    match detect_role(file.as_deref()).unwrap_or(Role::Controller) {
+        Role::Controller => controller::check(configured::<ControllerFile>(file, Vec::new())?).await,
+        Role::Router => router::check(configured::<RouterFile>(file, Vec::new())?).await,
+    }
+}
+
+pub(super) async fn of_routers(reach: &Reach) -> Findings {
+    let summary = request(reach, async |mut client| client.summarize_routers(RouterFilter::default()).await).await;
+    or_failed("connection", summary.map(|summary| cluster::routers(&summary)))
+}
+
+pub(super) async fn of_cluster(reach: &Reach) -> Findings {
+    let findings = request(reach, async |mut client| {
+        let (status, mut other) = (client.status().await?, client.clone());
+        let members = inspect_members(&client, &status, InspectRequest { probe: true, ..InspectRequest::default() });
+        let (upgrade, members) = tokio::join!(other.upgrade(UpgradeRequest::default()), members);
+        Ok(cluster::controllers(&status, &upgrade?, &members, unix_now()))
+    });
+    or_failed("connection", findings.await)
+}

@@ -1,0 +1,186 @@
+//! The routers of the cluster as operators see them: registrations and bans, joined with the sessions of all controllers.
+
+use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use pilothouse_domain::timing::millis;
+use tokio::sync::Semaphore;
+
+use super::sessions::{Gathered, Seen, Sessions};
+use pilothouse_domain::acceptance::HeldVersion;
+use pilothouse_domain::controller_list::{Digest, ListVersion};
+use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::negotiation::ProtocolVersion;
+use pilothouse_domain::shared_map::SharedMap;
+use pilothouse_domain::state::RouterRecord;
+use pilothouse_proto::admin::{ListRoutersResponse, RouterFilter, RouterStatus, RouterSummary, View};
+use pilothouse_rpc::convert::status;
+use pilothouse_rpc::fleet::{RouterState, matches, summarize};
+use pilothouse_rpc::list_codec::Publication;
+
+/// Later pages of a listing reuse the sessions that were collected for the first page, up to this age.
+const CACHED_FOR: Duration = Duration::from_secs(5);
+/// Most searches at a time. One holds a copy of all sessions, and may visit a million routers.
+const SEARCHES_MAX: usize = 4;
+
+/// The sessions that were last collected for a first page.
+type PageCache = Mutex<Option<(Instant, Arc<Gathered>)>>;
+
+/// Selects the routers to return.
+#[derive(Debug, Clone, Default)]
+pub(super) struct RouterPage {
+    /// The page starts after this router id.
+    pub(super) after: Option<RouterId>,
+    pub(super) limit: usize,
+    /// Returns only this router.
+    pub(super) only: Option<RouterId>,
+    pub(super) filter: RouterFilter,
+}
+
+/// Lists and counts routers. Clones share the cache and the limit.
+#[derive(Clone)]
+pub(super) struct Fleet {
+    sessions: Sessions,
+    cache: Arc<PageCache>,
+    searches: Arc<Semaphore>,
+}
+
+impl Fleet {
+    pub(super) fn new(sessions: Sessions) -> Self {
+        Self {
+            sessions,
+            cache: Arc::default(),
+            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+        }
+    }
+
+    pub(super) async fn page(&self, page: RouterPage, view: View) -> ListRoutersResponse {
+        self.search(self.gather(&page.clone()), move |all| {
+            let mut routers: Vec<_> = match &page.only {
+                Some(only) => all.router(only, &page.filter).into_iter().collect(),
+                None => all.matching(page.after.as_ref(), &page.filter).take(page.limit + 1).collect(),
+            };
+            let more = routers.len() > page.limit;
+            routers.truncate(page.limit);
+            ListRoutersResponse { routers, more, unreachable: all.unreachable(), view: Some(view) }
+        })
+        .await
+    }
+
+    pub(super) async fn summary(&self, filter: RouterFilter, view: View) -> RouterSummary {
+        self.search(async { self.sessions.gather("").await.into() }, move |all| RouterSummary {
+            list: all.committed.map(|version| version.to_string()).unwrap_or_default(),
+            unreachable: all.unreachable(),
+            view: Some(view),
+            ..summarize(all.matching(None, &filter))
+        })
+        .await
+    }
+
+    async fn gather(&self, page: &RouterPage) -> Arc<Gathered> {
+        if page.after.is_some()
+            && let Some((at, gathered)) = self.cache.lock().as_ref()
+            && at.elapsed() < CACHED_FOR
+        {
+            return gathered.clone();
+        }
+        let gathered = Arc::new(self.sessions.gather(page.only.as_ref().map_or("", RouterId::as_str)).await);
+        if page.only.is_none() {
+            *self.cache.lock() = Some((Instant::now(), gathered.clone()));
+        }
+        gathered
+    }
+
+    /// Searches a copy on another thread, so that neither the state machine nor a session waits for it.
+    async fn search<T: Send + 'static>(
+        &self,
+        gather: impl Future<Output = Arc<Gathered>>,
+        search: impl FnOnce(AllRouters) -> T + Send + 'static,
+    ) -> T {
+        let turn = self.searches.clone().acquire_owned().await;
+        let gathered = gather.await;
+        let Sessions { serving, publisher, .. } = &self.sessions;
+        let (registered, banned) = serving.node().read(|state| (state.routers.clone(), state.banned.clone()));
+        // A controller that was removed has taken the memory of its sessions with it.
+        let same_members_ms = publisher.history().first().map_or(0, |newest| millis(newest.at.elapsed()));
+        let all = AllRouters {
+            remembers_ms: gathered.remembers_ms.values().map(|ms| ms.unwrap_or(0)).fold(same_members_ms, u64::min),
+            registered,
+            banned,
+            gathered,
+            published: publisher.newest(),
+            committed: serving.committed(),
+            now_ms: serving.node().clock_ms(),
+        };
+        let found = tokio::task::spawn_blocking(move || (search(all), turn).0).await;
+        found.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    }
+}
+
+struct AllRouters {
+    /// Every session within this time is known.
+    remembers_ms: u64,
+    registered: SharedMap<RouterId, RouterRecord>,
+    banned: BTreeSet<RouterId>,
+    gathered: Arc<Gathered>,
+    published: Option<Arc<Publication>>,
+    committed: Option<ListVersion>,
+    now_ms: u64,
+}
+
+impl AllRouters {
+    fn unreachable(&self) -> Vec<u64> {
+        self.gathered.unreachable.iter().map(|id| id.get()).collect()
+    }
+
+    /// Merges the three sources in the order of the ids.
+    fn matching<'a>(
+        &'a self,
+        after: Option<&'a RouterId>,
+        filter: &'a RouterFilter,
+    ) -> impl Iterator<Item = RouterStatus> {
+        let range = (after.map_or(Unbounded, Excluded), Unbounded);
+        let mut registered = self.registered.after(after).map(|(id, _)| id).peekable();
+        let mut seen = self.gathered.routers.range::<RouterId, _>(range).map(|(id, _)| id).peekable();
+        let mut banned = self.banned.range::<RouterId, _>(range).peekable();
+        let ids = std::iter::from_fn(move || {
+            let next = *[registered.peek(), seen.peek(), banned.peek()].into_iter().flatten().min()?;
+            registered.next_if_eq(&next).or(seen.next_if_eq(&next)).or(banned.next_if_eq(&next))
+        });
+        ids.filter_map(|id| self.router(id, filter))
+    }
+
+    /// The router, if it is registered, banned or connected, and matches the filter.
+    fn router(&self, id: &RouterId, filter: &RouterFilter) -> Option<RouterStatus> {
+        let (record, seen, banned) = (self.registered.get(id), self.gathered.routers.get(id), self.banned.contains(id));
+        let live = seen.map_or(&[][..], |seen| &seen.live);
+        let router = status::router(id, record, live, |held| self.is_current(held), banned);
+        // Operators delete routers by their silence, so time that a controller cannot account for does not count.
+        let registered_ms = record.map(|record| self.now_ms.saturating_sub(record.updated_ms));
+        let silent_ms = seen
+            .and_then(Seen::silent_ms)
+            .into_iter()
+            .chain(registered_ms)
+            .fold(self.remembers_ms, u64::min);
+        let exists = record.is_some() || banned || !live.is_empty();
+        // A watch reports no list, so its router shows as disconnected. It must not be selected for that.
+        let is_mistaken = filter.state == RouterState::Disconnected.as_str() && seen.is_some_and(Seen::is_connected);
+        (exists && !is_mistaken && matches(filter, &router, silent_ms)).then_some(router)
+    }
+
+    fn is_current(&self, held: &HeldVersion) -> bool {
+        let Some(newest) = &self.published else { return false };
+        let list = &newest.held().list;
+        // A router of protocol 1 reports the digest of the flat list, the only one that it knows.
+        let ours = [newest.held().digest, newest.encoding(ProtocolVersion::FLAT).digest];
+        let differs = |digest: Digest| ours.iter().all(|one| digest.same_content(one) == Some(false));
+        // The published list is outdated while a newer one waits for its signatures.
+        held.cluster == list.identity().cluster
+            && held.version == list.version()
+            && Some(held.version) >= self.committed
+            && !held.digest.is_some_and(differs)
+    }
+}

@@ -1,0 +1,60 @@
+//! The last sessions of routers that have left this controller. They show when a router was last heard, and which
+//! controllers it could reach.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use pilothouse_domain::ids::RouterId;
+use pilothouse_rpc::session::LiveSession;
+
+/// Most ended sessions that a controller remembers.
+const DEPARTURES_MAX: usize = 20_000;
+
+#[derive(Debug)]
+pub(super) struct Departures {
+    pub(super) sessions: BTreeMap<RouterId, (Instant, Arc<LiveSession>)>,
+    complete_since: Instant,
+}
+
+impl Default for Departures {
+    fn default() -> Self {
+        Self { sessions: BTreeMap::new(), complete_since: Instant::now() }
+    }
+}
+
+impl Departures {
+    /// At the limit, this forgets the oldest tenth, so that the search for them is rare.
+    pub(super) fn add(&mut self, session: Arc<LiveSession>, now: Instant) {
+        if self.sessions.len() >= DEPARTURES_MAX {
+            let mut ends: Vec<_> = self.sessions.values().map(|(ended, _)| *ended).collect();
+            self.complete_since = *ends.select_nth_unstable(DEPARTURES_MAX / 10).1;
+            self.sessions.retain(|_, (ended, _)| *ended > self.complete_since);
+        }
+        self.sessions.insert(session.router.clone(), (now, session));
+    }
+
+    /// No router that left within this time is missing.
+    pub(super) fn complete_for(&self) -> Duration {
+        self.complete_since.elapsed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pilothouse_domain::negotiation::ProtocolVersion;
+
+    #[test]
+    fn forgets_the_oldest_and_no_longer_claims_to_know_their_time() {
+        let (mut departures, began) = (Departures::default(), Instant::now());
+        for number in 0..=DEPARTURES_MAX as u64 {
+            let session = LiveSession::new(number.to_string().parse().unwrap(), None, "", ProtocolVersion::FLAT, None);
+            departures.add(session.into(), began + Duration::from_secs(number));
+        }
+        assert_eq!(
+            (departures.sessions.len(), departures.complete_since - began),
+            (18_000, Duration::from_secs(2_000))
+        );
+    }
+}

@@ -1,0 +1,59 @@
+//! The latest committed lists, and how long the routers of this controller took to acknowledge each.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+use pilothouse_domain::controller_list::{ControllerList, ListVersion};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::timing::millis;
+use pilothouse_ops::events::since_1970;
+
+const LISTS_KEPT_MAX: usize = 12;
+
+/// A list, as the HTTP API shows it.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct CommittedList {
+    version: ListVersion,
+    /// Term of its membership entry.
+    term: u64,
+    controllers: Vec<ControllerId>,
+    voters: BTreeSet<ControllerId>,
+    /// When this process applied it, in milliseconds since 1970.
+    at_ms: u64,
+    /// Time from then to the last acknowledgement so far.
+    pub(crate) converged_ms: Option<u64>,
+    #[serde(skip)]
+    pub(crate) at: Instant,
+}
+
+/// Newest first.
+#[derive(Debug, Default)]
+pub(super) struct History(pub(super) VecDeque<CommittedList>);
+
+impl History {
+    pub(super) fn committed(&mut self, list: &ControllerList) {
+        if self.0.front().is_some_and(|newest| newest.version >= list.version()) {
+            return;
+        }
+        self.0.push_front(CommittedList {
+            version: list.version(),
+            term: list.term(),
+            controllers: list.controllers().iter().map(|controller| controller.id).collect(),
+            voters: list.voters(),
+            at_ms: millis(since_1970()),
+            converged_ms: None,
+            at: Instant::now(),
+        });
+        self.0.truncate(LISTS_KEPT_MAX);
+    }
+
+    /// The time since the commit. A session that was opened after it says nothing about how fast the list spread.
+    pub(super) fn acknowledged(&mut self, version: ListVersion, opened: Instant) -> Option<Duration> {
+        let list = self.0.iter_mut().find(|list| list.version == version && opened < list.at)?;
+        let took = list.at.elapsed();
+        list.converged_ms = Some(millis(took));
+        Some(took)
+    }
+}

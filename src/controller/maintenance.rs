@@ -1,0 +1,136 @@
+//! Takes a controller out of service, and moves sessions between controllers, without stranding a router.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::leader::{LIVE_WITHIN, Leader, unproposed};
+use super::list_publisher::send_away;
+use super::peers;
+use super::sessions::{GATHER_WITHIN, Sessions};
+use pilothouse_domain::command::Change;
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership::Membership;
+use pilothouse_domain::membership_change::Refusal;
+use pilothouse_domain::placement::{self, RECENTLY_SEEN, strands};
+use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::timing::millis;
+use pilothouse_proto::admin::{ChangePlan, DrainRequest, MoveSessionsResponse};
+use pilothouse_rpc::errors::AdminError;
+use pilothouse_rpc::fleet::EXAMPLES;
+use pilothouse_rpc::session::STAYS_AFTER_GOODBYE;
+
+/// How long a doubt about the reach of routers may last before it rejects a change. Within this time, a member that has
+/// just ended counts as down, and the routers that lost it have another session.
+const REACH_SETTLES_WITHIN: Duration = Duration::from_secs(3);
+const REACH_CHECKED_EVERY: Duration = Duration::from_millis(300);
+/// Time after a start of a controller within which routers that reach only it may still wait for their next attempt.
+const ROUTERS_RETURN_WITHIN: Duration = Duration::from_secs(15);
+
+pub(super) fn membership(state: &ClusterState) -> Membership {
+    state.membership.as_ref().map(|applied| applied.membership.clone()).unwrap_or_default()
+}
+
+pub(super) fn tolerance(membership: &Membership, present: &BTreeSet<ControllerId>) -> u32 {
+    u32::try_from(membership.failure_tolerance(present)).unwrap_or(u32::MAX)
+}
+
+/// Checks, on the leader, that every recently seen router has reached a controller that serves without `leaving`.
+pub(super) async fn check_reach(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
+    let deadline = Instant::now() + REACH_SETTLES_WITHIN;
+    loop {
+        match check_reach_now(sessions, leaving).await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(REACH_CHECKED_EVERY).await,
+            checked => return checked,
+        }
+    }
+}
+
+async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
+    let (node, gathered) = (sessions.serving.node(), sessions.gather("").await);
+    let live: BTreeSet<_> = node.status().borrow().live(LIVE_WITHIN).collect();
+    if let Some(&silent) = gathered.unreachable.iter().find(|id| live.contains(id)) {
+        return Err(AdminError::ReachUnknown { silent });
+    }
+    let (serving, registered) = node.read(|state| (&live - &state.drained, state.routers.clone()));
+    if let Some(&Some(up_ms)) = gathered.remembers_ms.get(&leaving)
+        && up_ms < millis(ROUTERS_RETURN_WITHIN)
+    {
+        let started_ms = node.clock_ms().saturating_sub(up_ms);
+        if registered
+            .iter()
+            .any(|(id, record)| record.updated_ms < started_ms && !gathered.routers.contains_key(id))
+        {
+            return Err(AdminError::ReachUnknown { silent: leaving });
+        }
+    }
+    let existing = gathered
+        .routers
+        .iter()
+        .filter(|(id, seen)| !seen.live.is_empty() || registered.contains_key(id));
+    let stranded: Vec<_> = existing
+        .filter(|(_, seen)| strands(&seen.reached(RECENTLY_SEEN), leaving, &serving))
+        .map(|(id, _)| id.as_str())
+        .collect();
+    match stranded.chunks(EXAMPLES).next() {
+        Some(first) => Err(AdminError::StrandsRouters { leaving, routers: stranded.len(), examples: first.join(", ") }),
+        None => Ok(()),
+    }
+}
+
+/// Begins or ends the maintenance of a member, on the leader. `placement` then moves leadership and sessions.
+pub(super) async fn drain(
+    leader: &Leader,
+    sessions: &Sessions,
+    id: ControllerId,
+    request: DrainRequest,
+) -> Result<ChangePlan, AdminError> {
+    let (node, DrainRequest { lift, dry_run, accept_stranded_routers, .. }) = (leader.node(), request);
+    leader.confirm().await?;
+    leader.await_first_answers().await;
+    node.read(|state| state.require_level(FeatureLevel::SIX))?;
+    let members = node.read(membership);
+    members.member(id).ok_or(Refusal::NotAMember { id })?;
+    let before = leader.present();
+    let (step, after) = if lift {
+        let returning = node.status().borrow().caught_up(LIVE_WITHIN).filter(|member| *member == id).collect();
+        (format!("letting controller {id} serve routers again"), &before | &returning)
+    } else {
+        (
+            format!("moving leadership and sessions away from controller {id}"),
+            placement::without(&members, &before, id)?,
+        )
+    };
+    if !lift && !accept_stranded_routers {
+        check_reach(sessions, id).await?;
+    }
+    if !dry_run {
+        node.propose(Change::Drain { controller: id, lift }).await.map_err(unproposed)?;
+    }
+    Ok(ChangePlan {
+        steps: vec![step],
+        failure_tolerance_before: tolerance(&members, &before),
+        failure_tolerance_after: tolerance(&members, &after),
+    })
+}
+
+/// Asks up to `count` routers of this controller to move to another one, with which they have no session yet.
+pub(super) async fn move_sessions(
+    sessions: &Sessions,
+    to: ControllerId,
+    count: u64,
+) -> Result<MoveSessionsResponse, AdminError> {
+    let there = peers::sessions(sessions.serving.node(), to, false, "", GATHER_WITHIN).await;
+    let there = there
+        .map_err(|why| AdminError::NotAsked { whom: format!("controller {to}"), reason: why.message().to_owned() })?;
+    let there: BTreeSet<_> = there.sessions.iter().map(|session| session.router_id.as_str()).collect();
+    let mut moving = sessions.publisher.sessions();
+    moving.retain(|session| !there.contains(session.router.as_str()));
+    // Routers that could not move have returned with a new session. They come last.
+    moving.sort_by_key(|session| session.opened);
+    moving.truncate(usize::try_from(count).unwrap_or(usize::MAX));
+    let within = send_away(&moving, Some(to)) + STAYS_AFTER_GOODBYE;
+    Ok(MoveSessionsResponse { sessions: moving.len() as u64, within_ms: millis(within) })
+}

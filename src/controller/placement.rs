@@ -1,0 +1,81 @@
+//! Keeps leadership, sessions and zones as operators have configured them. `domain::placement` has the rules.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::list_publisher::send_away;
+use super::maintenance::membership;
+use super::membership::MembershipChanges;
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::Request;
+use pilothouse_domain::placement::LeaderPreference;
+use pilothouse_proto::relay::SessionsResponse;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Shortest time between two changes of one member's zone. Each is a new list for all routers, which a member that lies
+/// must not cause at will.
+const ZONE_CHANGED_EVERY: Duration = Duration::from_secs(60);
+
+/// Each failed handover pauses writes, so it doubles the wait for the next one, this many times at most.
+const DOUBLINGS_MAX: u32 = 8;
+
+type Answers = BTreeMap<ControllerId, Option<SessionsResponse>>;
+
+/// Runs until the controller stops. A voter must be fit for the time `steady` before its priority counts.
+pub(super) async fn follow(changes: MembershipChanges, steady: Duration) {
+    let (sessions, node, began) = (&changes.sessions, changes.leader.node(), Instant::now());
+    let (mut preference, mut zones_changed) = (LeaderPreference::default(), BTreeMap::new());
+    let mut failures = 0;
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        if sessions.serving.is_drained() {
+            send_away(&sessions.publisher.sessions(), None);
+        }
+        let Some(me) = node.me().id.filter(|_| node.status().borrow().leads()) else {
+            preference = LeaderPreference::default();
+            continue;
+        };
+        let answers = sessions.ask_all(true, "").await;
+        copy_zones(&changes, &answers, &mut zones_changed).await;
+        let voters = &node.read(membership).voters() & &changes.leader.present();
+        let fit = voters
+            .iter()
+            .filter(|id| **id != me)
+            .filter_map(|id| Some((*id, answers.get(id)?.as_ref()?.priority?)))
+            .collect();
+        let own = node.read(|state| !state.drained.contains(&me)).then_some(sessions.config.priority);
+        if let Some(to) = preference.successor(own, &fit, began.elapsed(), steady * (1 << failures))
+            && let Ok(_turn) = changes.changing.try_lock()
+        {
+            preference = LeaderPreference::default();
+            let handed = node.transfer_leadership(to).await;
+            failures = if handed.is_ok() { 0 } else { DOUBLINGS_MAX.min(failures + 1) };
+            match handed {
+                Ok(()) => tracing::info!(%to, drained = own.is_none(), "handed leadership to a preferred voter"),
+                Err(error) => tracing::warn!(%to, %error, "cannot hand leadership to a preferred voter; retrying"),
+            }
+        }
+    }
+}
+
+/// Writes the configured zones into the membership, and so into the list.
+async fn copy_zones(changes: &MembershipChanges, answers: &Answers, changed: &mut BTreeMap<ControllerId, Instant>) {
+    let node = changes.leader.node();
+    if node.read(|state| state.require_level(FeatureLevel::SIX)).is_err() {
+        return;
+    }
+    changed.retain(|_, at| at.elapsed() < ZONE_CHANGED_EVERY);
+    for member in node.read(membership).members() {
+        let Some(Some(answer)) = answers.get(&member.id) else { continue };
+        let zone = answer.zone.parse().ok();
+        if zone != member.zone && !changed.contains_key(&member.id) {
+            match changes.make(Request::SetZone(member.id, zone)).await {
+                Ok(()) => _ = changed.insert(member.id, Instant::now()),
+                Err(error) => tracing::debug!(controller = %member.id, %error, "cannot change a zone yet"),
+            }
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Filters and counts routers. Pure.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use pilothouse_proto::admin::{RouterFilter, RouterGroup, RouterStatus, RouterSummary};
+
+/// Most names in one grouping. Routers choose these names, so the others are counted as `other`.
+pub const GROUPS_MAX: usize = 32;
+/// Number of routers that a group or a message names.
+pub const EXAMPLES: usize = 3;
+
+/// Where a router stands. The names are stable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "lowercase")]
+pub enum RouterState {
+    /// It holds the committed list.
+    Current,
+    Behind,
+    /// It holds another list, and rejected the last offer.
+    Refusing,
+    Disconnected,
+    Banned,
+}
+
+impl RouterState {
+    pub const NAMES: &[&str] = <Self as strum::VariantNames>::VARIANTS;
+
+    #[must_use]
+    pub const fn of(router: &RouterStatus) -> Self {
+        if router.banned {
+            Self::Banned
+        } else if router.controllers.is_empty() {
+            Self::Disconnected
+        } else if router.current {
+            Self::Current
+        } else if router.last_refusal.is_empty() {
+            Self::Behind
+        } else {
+            Self::Refusing
+        }
+    }
+
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
+}
+
+/// Whether a router meets all conditions. `silent_ms` is how long it has certainly not been heard.
+#[must_use]
+pub fn matches(filter: &RouterFilter, router: &RouterStatus, silent_ms: u64) -> bool {
+    let is = |wanted: &str, actual: &str| wanted.is_empty() || wanted == actual;
+    router.id.contains(&filter.id_contains)
+        && filter.labels.iter().all(|(name, value)| router.labels.get(name) == Some(value))
+        && is(&filter.held, &router.held)
+        && is(&filter.source, &router.source)
+        && is(&filter.software_version, &router.software_version)
+        && is(&filter.state, RouterState::of(router).as_str())
+        && (filter.controller == 0 || router.controllers.contains(&filter.controller))
+        && silent_ms >= filter.silent_ms
+}
+
+#[derive(Default)]
+struct Groups(Vec<RouterGroup>);
+
+impl Groups {
+    fn add(&mut self, name: &str, router: &RouterStatus) {
+        let name = if name.is_empty() { "unknown" } else { name };
+        let fits = self.0.len() < GROUPS_MAX || self.0.iter().any(|group| group.name == name);
+        let name = if fits { name } else { "other" };
+        let place = self.0.iter().position(|group| group.name == name).unwrap_or_else(|| {
+            self.0.push(RouterGroup { name: name.to_owned(), ..RouterGroup::default() });
+            self.0.len() - 1
+        });
+        let group = &mut self.0[place];
+        group.count += 1;
+        if group.examples.len() < EXAMPLES {
+            group.examples.push(router.id.clone());
+        }
+    }
+
+    fn by_size(mut self) -> Vec<RouterGroup> {
+        self.0.sort_by_key(|group| Reverse(group.count));
+        self.0
+    }
+}
+
+/// Counts routers. The caller adds the committed list, and which controller responds.
+#[must_use]
+pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
+    let (mut summary, mut groups) = (RouterSummary::default(), <[Groups; 6]>::default());
+    let mut controllers = BTreeMap::<u64, Groups>::new();
+    let [states, lists, refusals, sources, software, protocols] = &mut groups;
+    for router in routers {
+        let state = RouterState::of(&router);
+        summary.total += 1;
+        states.add(state.as_str(), &router);
+        match state {
+            RouterState::Disconnected | RouterState::Banned => continue,
+            RouterState::Current => summary.current += 1,
+            RouterState::Refusing => refusals.add(&router.last_refusal, &router),
+            RouterState::Behind => {}
+        }
+        summary.connected += 1;
+        lists.add(&router.held, &router);
+        sources.add(&router.source, &router);
+        software.add(&router.software_version, &router);
+        protocols.add(&router.protocol.to_string(), &router);
+        for controller in &router.controllers {
+            controllers.entry(*controller).or_default().add(&router.held, &router);
+        }
+    }
+    for (controller, lists) in controllers {
+        summary
+            .by_controller
+            .extend(lists.by_size().into_iter().map(|group| RouterGroup { controller, ..group }));
+    }
+    let [by_state, by_list, by_refusal, by_source, by_software, by_protocol] = groups.map(Groups::by_size);
+    RouterSummary { by_state, by_list, by_refusal, by_source, by_software, by_protocol, ..summary }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn router(number: usize) -> RouterStatus {
+        RouterStatus {
+            id: format!("edge-{number}"),
+            software_version: format!("0.{number}"),
+            held: "1.7".into(),
+            source: "newest".into(),
+            controllers: vec![1, 2],
+            labels: [("site".into(), "north".into())].into(),
+            ..RouterStatus::default()
+        }
+    }
+
+    #[test]
+    fn every_condition_of_a_filter_must_hold() {
+        let all = RouterFilter {
+            labels: router(1).labels,
+            id_contains: "ge-1".into(),
+            held: "1.7".into(),
+            source: "newest".into(),
+            software_version: "0.1".into(),
+            controller: 2,
+            silent_ms: 50,
+            state: "behind".into(),
+        };
+        assert!(matches(&all, &router(1), 50) && matches(&RouterFilter::default(), &router(1), 0));
+        let changes: [fn(&mut RouterFilter); 8] = [
+            |filter| _ = filter.labels.insert("rack".into(), "1".into()),
+            |filter| filter.id_contains.push('0'),
+            |filter| filter.held.push('0'),
+            |filter| filter.source = "seeds".into(),
+            |filter| filter.software_version.push('0'),
+            |filter| filter.controller = 3,
+            |filter| filter.silent_ms = 51,
+            |filter| filter.state = "current".into(),
+        ];
+        for change in changes {
+            let mut filter = all.clone();
+            change(&mut filter);
+            assert!(!matches(&filter, &router(1), 50), "{filter:?}");
+        }
+    }
+
+    #[test]
+    fn routers_cannot_make_a_summary_grow() {
+        let summary = summarize((0..1_000).map(router));
+        let other = &summary.by_software[0];
+        assert_eq!((summary.by_software.len(), summary.by_controller.len()), (GROUPS_MAX + 1, 2));
+        assert_eq!((other.name.as_str(), other.count, other.examples.len()), ("other", 968, EXAMPLES));
+    }
+}

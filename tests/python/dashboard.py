@@ -1,0 +1,234 @@
+#!/usr/bin/env python3
+"""Tests who may use the dashboard, and uses it in a headless Chromium.
+
+Usage: dashboard.py BINARY [FOLDER FOR SCREENSHOTS]. Needs `chromedriver`. ROUTERS=10000 sets the size of the fleet.
+"""
+
+import base64
+import contextlib
+import http.client
+import json
+import os
+import pathlib
+import socket
+import ssl
+import sys
+import tempfile
+import time
+import urllib.request
+
+from check import Cluster, SecureCluster, free_ports, running, wait_for
+
+ROUTERS = int(os.environ.get("ROUTERS", 60))
+TAB, ENTER = "\ue004", "\ue007"
+Cluster.first_port = 26_000
+
+# The lowest contrast of any text against its background, as WCAG 2 defines it.
+CONTRAST = """
+const light = (colour) => colour.match(/[\\d.]+/g).slice(0, 3).map((part) => part / 255)
+  .map((part) => (part <= 0.04045 ? part / 12.92 : ((part + 0.055) / 1.055) ** 2.4))
+  .reduce((sum, part, place) => sum + part * [0.2126, 0.7152, 0.0722][place], 0.05);
+const behind = (one) => {
+  const colour = getComputedStyle(one).backgroundColor;
+  return colour === "rgba(0, 0, 0, 0)" ? behind(one.parentElement) : colour;
+};
+return Math.min(...[...document.querySelectorAll("body *")].filter((one) => one.innerText && one.checkVisibility())
+  .map((one) => light(getComputedStyle(one).color) / light(behind(one))).map((ratio) => Math.max(ratio, 1 / ratio)));
+"""
+CONTROLS = "return [...document.querySelectorAll('main :is(button, input, select, [tabindex]):not(:disabled)')]"
+
+
+class Browser:
+    """The few commands of WebDriver that the test needs."""
+
+    def __init__(self, port):
+        self.url = f"http://127.0.0.1:{port}/session"
+        flags = ["--headless", "--no-sandbox", "--disable-gpu", "--disable-background-networking", "--disable-dev-shm-usage"]
+        wanted = {"goog:chromeOptions": {"args": flags}, "goog:loggingPrefs": {"browser": "ALL"}}
+        wait_for("chromedriver listens", lambda: (socket.socket().connect_ex(("127.0.0.1", port)) == 0, None))
+        self.url += "/" + self.post("", capabilities={"alwaysMatch": wanted})["sessionId"]
+
+    def post(self, path, **body):
+        with urllib.request.urlopen(self.url + path, json.dumps(body).encode(), timeout=90) as answer:
+            return json.load(answer)["value"]
+
+    def close(self):
+        urllib.request.urlopen(urllib.request.Request(self.url, method="DELETE"), timeout=30).close()
+
+    def run(self, script, *arguments):
+        return self.post("/execute/sync", script=script, args=arguments)
+
+    def devtools(self, command, **parameters):
+        return self.post("/goog/cdp/execute", cmd=command, params=parameters)
+
+    def text(self, selector):
+        return self.run("return document.querySelector(arguments[0])?.innerText ?? ''", selector)
+
+    def shows(self, selector, words):
+        wait_for(f"{selector} shows {words!r}", lambda: (words in (text := self.text(selector)), text), within_s=60)
+
+    def press(self, keys, on=None):
+        if on:
+            self.run("document.querySelector(arguments[0]).focus()", on)
+        strokes = [{"type": way, "value": key} for key in keys for way in ("keyDown", "keyUp")]
+        self.post("/actions", actions=[{"type": "key", "id": "keyboard", "actions": strokes}])
+
+    def errors(self):
+        return [line for line in self.post("/se/log", type="browser") if line["level"] in ("SEVERE", "WARNING")]
+
+    def looks(self, scheme, width, name):
+        self.devtools("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
+        self.devtools("Emulation.setDeviceMetricsOverride", width=width, height=1000, deviceScaleFactor=1, mobile=False)
+        contrast = self.run(CONTRAST)
+        print(f"{scheme}, {width} px: the lowest contrast is {contrast:.1f}")
+        assert contrast >= 4.5
+        assert self.run("const page = document.documentElement; return page.scrollWidth <= page.clientWidth")
+        if name and sys.argv[2:]:
+            picture = base64.b64decode(self.devtools("Page.captureScreenshot")["data"])
+            pathlib.Path(sys.argv[2], f"{name}.png").write_bytes(picture)
+
+
+def check_keyboard(browser):
+    controls = browser.run(CONTROLS)
+    for control in controls:
+        browser.press(TAB)
+        assert browser.run("return document.activeElement") == control, "the tab key follows the page"
+    roles = ("button", "searchbox", "combobox", "progressbar", "table", "region")
+    nodes = browser.devtools("Accessibility.getFullAXTree")["nodes"]
+    names = [(node["role"]["value"], node["name"]["value"]) for node in nodes if node.get("role", {}).get("value") in roles]
+    assert len(set(names)) == len(names) > len(controls) > 10 and all(name for _, name in names), names
+
+
+def act(browser, label, command, plan):
+    browser.press(ENTER, on=f"[aria-label='{label}']")
+    browser.shows("#command", command)
+    browser.shows("#confirm:enabled", "Confirm")
+    browser.shows("#plan", plan)
+    browser.press(TAB + ENTER)
+    wait_for(f"{label} is done", lambda: (not (text := browser.text("dialog[open]")), text))
+
+
+def use(cluster, browser):
+    cluster.done("cluster", "transfer", "--to", "1")
+    browser.post("/url", url=cluster.address(1, "http"))
+    browser.shows("#convergence-text", f"{ROUTERS:,} of {ROUTERS:,} connected routers")
+    browser.shows("#next:enabled", "Next")
+    check_keyboard(browser)
+    first = browser.text("#routers td")
+    browser.press(ENTER, on="#next")
+    browser.shows("#page", "Page 2")
+    later = browser.text("#routers td")
+    assert later > first
+    browser.press(later, on="#search")
+    browser.shows("#page", "Page 1")
+    browser.shows("#routers td", later)
+
+    act(browser, "Demote controller-3", "pilothouse cluster demote 3", "1 now, 0 afterwards")
+    browser.shows("#controllers", "Promote")
+    act(browser, "Promote controller-3", "pilothouse cluster promote 3", "0 now, 1 afterwards")
+    browser.shows("#events", "asked to promote controller 3: done")
+    browser.shows("#timeline li", "last acknowledged after")
+    browser.shows("#convergence-text", f"{ROUTERS:,} connected routers hold {browser.text('#timeline strong')}")
+    browser.run("scrollTo(0, 0); document.activeElement.blur()")
+    browser.looks("light", 1200, "dashboard")
+
+    cluster.done("cluster", "transfer", "--to", "1")
+    began = time.monotonic()
+    cluster.kill(0)
+    browser.shows("#problems", "controller-1 does not respond")
+    took = time.monotonic() - began
+    print(f"the killed leader is shown after {took:.2f} s")
+    assert took < 2
+    browser.shows("#verdict", "leads. Writes stop if")
+    browser.looks("light", 375, None)
+    browser.looks("dark", 375, "dashboard-phone")
+    assert not (errors := browser.errors()), errors
+
+    cluster.kill(1)
+    browser.shows("#verdict", "This page is outdated")
+    for place in (0, 1):
+        cluster.start(place, cluster.founders[place])
+    browser.shows("#verdict", "1 voter may fail")
+    act(browser, "Demote controller-1", "pilothouse cluster demote 1", "")
+    # The browser itself logs the connections that failed meanwhile.
+    assert not (errors := [line for line in browser.errors() if line["source"] != "network"]), errors
+    loaded = browser.run("return performance.getEntriesByType('resource').map((one) => one.name)")
+    assert all(url.startswith(cluster.address(1, "http")) for url in loaded), loaded
+
+
+def check_access(cluster):
+    local = cluster.folder / "admin.sock"
+    cluster.kill(2)
+    cluster.start(2, f'{cluster.founders[2]}\nadmin_socket = "{local}"\ndashboard_hosts = ["ops.example"]')
+    wait_for("three members are up", lambda: cluster.up(3))
+    admin, viewer = cluster.folder / "admin-alice-tls", cluster.certified("viewer", "bob")
+
+    def ask(caller, path, body=None, **headers):
+        context = ssl.create_default_context(cafile=admin / "ca-controllers.pem")
+        connection = http.client.HTTPSConnection("localhost", cluster.ports[2]["http"], context=context, timeout=20)
+        if caller == local:
+            connection.sock = socket.socket(socket.AF_UNIX)
+            connection.sock.connect(str(local))
+        elif caller:
+            context.load_cert_chain(f"{caller}/certificate.pem", f"{caller}/key.pem")
+        headers = {"content-type": "application/json"} | {name.replace("_", "-"): text for name, text in headers.items()}
+        connection.request("POST" if body else "GET", path, body and json.dumps(body), headers)
+        return connection.getresponse()
+
+    def outcome(*request, **headers):
+        answer = ask(*request, **headers)
+        return "ok" if answer.status == 200 else json.load(answer)["reason"]
+
+    assert outcome(None, "/livez") == outcome(None, "/metrics") == "ok"
+    for path in ["/", *(f"/api/v1/{name}" for name in "session cluster fleet routers events events/stream live".split())]:
+        assert [outcome(caller, path) for caller in (None, viewer, local)] == ["no_certificate", "ok", "ok"], path
+    assert [outcome(admin, "/", host=host) for host in ("evil.example", "ops.example:1")] == ["wrong_host", "ok"]
+    policy = ask(viewer, "/").headers["content-security-policy"]
+    assert "default-src 'none'; script-src 'self';" in policy and "frame-ancestors 'none'" in policy
+
+    token, none = (json.load(ask(caller, "/api/v1/session"))["token"] for caller in (admin, viewer))
+    action = ("/api/v1/actions", {"action": "transfer", "controller": 2, "dry_run": False})
+    assert none is None and outcome(viewer, *action, x_pilothouse_token=token) == "wrong_role"
+    assert outcome(admin, *action) == outcome(admin, *action, x_pilothouse_token="0" * 32) == "wrong_token"
+    for origin in ("https://evil.example", "https://localhost:1", "null"):
+        assert outcome(admin, *action, x_pilothouse_token=token, origin=origin) == "wrong_origin"
+    stream = ask(viewer, "/api/v1/events/stream")
+    assert outcome(admin, *action, x_pilothouse_token=token) == "ok"
+    assert any(b"admin/alice asked to hand leadership" in line for line in stream)
+    assert not json.load(ask(viewer, "/api/v1/events?router=edge-1"))["events"]
+    assert 429 in [answer.status for answer in [ask(admin, "/api/v1/live") for _ in range(13)]]
+
+    cluster.done("status", "--tls-dir", viewer)
+    assert "for admin certificates" in cluster.cli("cluster", "transfer", "--tls-dir", viewer).stderr
+    cluster.done("admins", "ban", "bob")
+    with contextlib.suppress(OSError, http.client.HTTPException):
+        stream.read()
+    assert outcome(viewer, "/") == "banned", "a ban ends the stream, and keeps the viewer out"
+    print("certificates, hosts, origins and tokens are checked")
+
+
+@contextlib.contextmanager
+def founded(kind):
+    with tempfile.TemporaryDirectory() as folder:
+        cluster = kind(sys.argv[1], folder)
+        try:
+            cluster.found()
+            yield cluster
+        finally:
+            for place in list(cluster.running):
+                cluster.kill(place)
+
+
+def main():
+    with founded(SecureCluster) as cluster:
+        check_access(cluster)
+    with founded(Cluster) as cluster:
+        (port,) = free_ports(1, Cluster.first_port + 100)
+        fleet = f"bench fanout --clients {ROUTERS} --for 5m --insecure --endpoint {cluster.address(0, 'admin')}"
+        with running("chromedriver", f"--port={port}"), contextlib.closing(Browser(port)) as browser:
+            with running(cluster.binary, *fleet.split()):
+                use(cluster, browser)
+
+
+if __name__ == "__main__":
+    main()
