@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use crate::failure::Failure;
@@ -163,7 +163,7 @@ pub(super) fn refuse_existing(paths: &[PathBuf], hint: &str) -> Result<(), Failu
 
 /// Creates a directory that only its owner can access.
 pub(super) fn make_private(dir: &Path) -> Result<(), Failure> {
-    let made = fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir);
+    let made = pilothouse_ops::files::create_durably(dir);
     made.map_err(|why| Failure::from(why).doing(format!("cannot create the directory {}", dir.display())))
 }
 

@@ -33,13 +33,21 @@ pub fn open_regular(path: &Path) -> io::Result<File> {
 /// Creates a directory that only its owner can access, regardless of the umask. Restricts an existing one too, if this
 /// user may change it.
 pub fn make_private(path: &Path) -> io::Result<()> {
+    create_durably(path)?;
+    // A directory of another user is used as it is.
+    let _ = fs::set_permissions(path, fs::Permissions::from_mode(0o700));
+    Ok(())
+}
+
+/// Creates a missing directory for its owner alone, and missing parents as usual. Their names are synced: otherwise a
+/// loss of power takes all files in them, even synced ones.
+pub fn create_durably(path: &Path) -> io::Result<()> {
+    let missing = path.ancestors().take_while(|one| one.file_name().is_some() && !one.exists()).count();
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    // A directory of another user is used as it is.
-    let _ = fs::set_permissions(path, fs::Permissions::from_mode(0o700));
-    Ok(())
+    path.ancestors().take(missing).try_for_each(sync_parent)
 }
 
 /// Makes the directory entry of `path` durable.

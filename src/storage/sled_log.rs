@@ -66,11 +66,19 @@ impl std::fmt::Debug for SledLog {
     }
 }
 
+/// sled writes its settings and then their checksum. After a crash in between, it has to write both again.
+fn remove_unfinished_settings(path: &Path) -> std::io::Result<()> {
+    let is_unfinished = std::fs::read(path).is_ok_and(|text| text.ends_with(b"version: 0.34\n"));
+    if is_unfinished { std::fs::remove_file(path) } else { Ok(()) }
+}
+
 impl SledLog {
     /// Opens or creates the log in `directory`, and checks all of it. Leaves a damaged or incomplete log unchanged.
     pub fn open(directory: &Path) -> Result<Self, LogError> {
         check_free_space(directory.parent().unwrap_or(directory))?;
         remove_unfinished_recovery(directory).map_err(engine("clear an unfinished recovery of the log"))?;
+        let settings = directory.join("conf");
+        remove_unfinished_settings(&settings).map_err(engine("clear the unfinished settings of the log"))?;
         let database = sled::Config::new()
             .path(directory)
             .cache_capacity(CACHE_BYTES)
@@ -78,6 +86,10 @@ impl SledLog {
             .segment_size(SEGMENT_BYTES)
             .open()
             .map_err(|error| broken("open the log", error))?;
+        // sled never syncs this file, and does not open without the end of it.
+        File::open(&settings)
+            .and_then(|file| file.sync_all())
+            .map_err(engine("sync the settings of the log"))?;
         let open_tree = |space: KeySpace| {
             database
                 .open_tree([space as u8])
@@ -393,5 +405,13 @@ mod tests {
             }
             keys.reverse();
         }
+    }
+
+    #[test]
+    fn opens_with_settings_that_lack_their_checksum() {
+        let folder = tempfile::tempdir().unwrap();
+        let settings = format!("segment_size: {SEGMENT_BYTES}\nuse_compression: false\nversion: 0.34\n");
+        std::fs::write(folder.path().join("conf"), settings).unwrap();
+        SledLog::open(folder.path()).unwrap();
     }
 }

@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::authority::{
@@ -107,10 +107,7 @@ pub fn certificate_owner(dir: &Path) -> Result<Option<Option<Principal>>, Identi
 /// Creates a private directory. An existing one keeps its mode unless it is empty, because other programs may use its
 /// files.
 fn make_private(dir: &Path) -> io::Result<()> {
-    if let Some(parent) = dir.parent() {
-        fs::create_dir_all(parent)?;
-    }
-    fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir)?;
+    pilothouse_ops::files::create_durably(dir)?;
     if fs::read_dir(dir)?.next().is_none() {
         fs::set_permissions(dir, fs::Permissions::from_mode(DIR_MODE))?;
     }
