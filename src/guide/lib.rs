@@ -36,6 +36,10 @@ pub mod security {}
 #[doc = include_str!("promises.md")]
 pub mod promises {}
 
+/// Tests with real faults, and what they found.
+#[doc = include_str!("robustness.md")]
+pub mod robustness {}
+
 /// All limits, with their constants.
 #[doc = include_str!("limits.md")]
 pub mod limits {}
@@ -97,6 +101,11 @@ pub const PAGES: &[Page] = &[
         topic: "promises",
         about: "What is guaranteed, and tested",
         text: include_str!("promises.md"),
+    },
+    Page {
+        topic: "robustness",
+        about: "Tests with real faults, and what they found",
+        text: include_str!("robustness.md"),
     },
     Page {
         topic: "limits",

@@ -1,6 +1,7 @@
 //! Tests of the domain: transcripts that are readable without Rust, properties, and regression tests for known defects.
 
 mod enumeration;
+mod interleavings;
 mod limits;
 mod offers;
 mod plans;
