@@ -109,6 +109,8 @@ async fn reports_every_refusal_in_log_event_metric_status_and_nack() {
     let writer = lines.clone();
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
     let refusals = pilothouse_domain::fixtures::offer_refusals();
+    // With a single subscriber, tracing disables a line for good if a thread of another test reaches it first.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     tracing::subscriber::with_default(subscriber, || {
         refusals
             .iter()
