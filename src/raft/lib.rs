@@ -13,7 +13,7 @@
 //! | `bootstrap` | starts a node; how a blank controller forms or joins a cluster |
 //! | `leader_loop` | what a leader does periodically |
 //! | `succession` | replaces a leader that crashed when its lease ends |
-//! | `disk_failover` | a leader with a hung or full disk transfers leadership |
+//! | `handover` | a leader without a working disk or a quorum transfers leadership |
 //! | [`settings`] | settings of a node, and the dependencies that tests replace |
 //! | [`status`], [`errors`] | the current Raft status, and the errors of this module |
 //! | [`identity`] | checks sender and target of every peer message |
@@ -37,11 +37,11 @@
 
 mod bootstrap;
 pub mod codec;
-mod disk_failover;
 mod disk_space;
 mod encoded_command;
 pub mod errors;
 mod execute_plan;
+mod handover;
 pub mod identity;
 mod leader_loop;
 mod level_trial;

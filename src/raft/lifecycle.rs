@@ -12,7 +12,7 @@ use super::network::peer_channel::{ChannelContext, ChannelPool};
 use super::node::Node;
 use super::node_inner::RaftHandle;
 use super::status::{RaftRole, Status};
-use super::{disk_failover, leader_loop, log_retention, peer_checks, succession};
+use super::{handover, leader_loop, log_retention, peer_checks, succession};
 use pilothouse_storage::Assignment;
 
 /// Shortest interval between two status updates.
@@ -64,7 +64,7 @@ impl Node {
         self.spawn("log retention", log_retention::run(self.clone(), raft.clone()));
         self.spawn("leader loop", leader_loop::run(self.clone(), raft.clone()));
         self.spawn("succession", succession::run(self.clone(), raft));
-        self.spawn("disk failover", disk_failover::run(self.clone()));
+        self.spawn("handover", handover::run(self.clone()));
         self.spawn("peer checks", peer_checks::run(self.clone()));
         Ok(())
     }

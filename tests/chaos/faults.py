@@ -7,9 +7,10 @@ import resource
 import shutil
 import signal
 import subprocess
+import time
 
 from switch import address
-from world import HOSTS
+from world import HOSTS, wait_for
 
 FAULTS = {}
 
@@ -85,6 +86,19 @@ def minority_cut_off(world, victim):
 def ring(world, _):
     """Each controller reaches a majority, but no two reach the same."""
     with world.switch.impaired([(a, b) for a in HOSTS for b in HOSTS if (a - b) % 5 in (2, 3)]):
+        yield
+
+
+@fault
+def chain(world, _):
+    """The leader reaches one controller, which the only possible majority needs. That majority must take over."""
+    # It needs all five voters, so the change of the membership has to end first.
+    world.changing.wait()
+    leader = world.heal()
+    _, *far, alone = world.chance.sample(others(leader.host), 4)
+    with world.switch.impaired(between([leader.host], far) + between([alone], others(alone))):
+        began = time.monotonic()
+        wait_for("writes continue", lambda: (world.acknowledged[-1][0] > began + 2, None), within_s=20)
         yield
 
 

@@ -34,7 +34,7 @@ def inflict(world, name, lasts_s):
     # The fault meets a change of the membership at a random step. With four voters, two that are cut off would stop it.
     change = world.command(f"cluster demote {demoted.id} --yes --timeout 5" if world.chance.random() < 0.5 else "members")
     began = time.monotonic()
-    with subprocess.Popen(change, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
+    with subprocess.Popen(change, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as world.changing:
         time.sleep(world.chance.uniform(0, 0.1))
         with FAULTS[name](world, victim):
             time.sleep(lasts_s)

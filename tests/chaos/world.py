@@ -105,6 +105,8 @@ class World:
         # Times and ids of acknowledged registrations, and every list that a controller sent.
         self.acknowledged, self.sent, self.numbers = [], [], itertools.count()
         self.replaced = 0
+        # The process of the latest change of the membership.
+        self.changing = None
         for daemon in self.controllers + self.routers:
             daemon.start()
         for host, client in itertools.product(HOSTS, (self.write, self.watch)):

@@ -1,7 +1,10 @@
-//! A leader whose disk hangs or is full transfers leadership to a voter that can write.
+//! A leader that cannot do its work transfers leadership to a voter that responds.
 //!
-//! Such a leader can still commit entries while the other disks are a majority, but everything that needs its own disk
-//! stops: publishing controller lists, and voting. Nothing here waits for that disk.
+//! With a hung or full disk, it can still commit entries while the other disks are a majority, but it can neither
+//! publish controller lists nor vote. Nothing here waits for that disk.
+//!
+//! Without a quorum, its heartbeats keep the voters that it still reaches from electing another leader (Raft thesis,
+//! 6.2). openraft's `quorum_loss_probe_interval` would end that too, but silences a leader after any short stall.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,24 +14,32 @@ use super::status::Status;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 
-/// How often the disk is checked.
+/// How often the disk and the quorum are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause after a transfer that was not confirmed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// For how many leases a leader waits for its quorum to return.
+const LEASES_WITHOUT_QUORUM: u32 = 2;
 
 /// Runs until the node stops.
 pub(super) async fn run(node: Node) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let disk = node.sync_times();
-        if !disk.is_hung() && !disk.disk_full {
-            continue;
-        }
         let status = node.status().borrow().clone();
         let voters = node.read(|state| state.membership.as_ref().map(|applied| applied.membership.voters()));
-        let lease = Duration::from_millis(node.settings().election_max_ms);
-        let Some(to) = voters.and_then(|voters| successor(&status, &voters, lease)) else { continue };
-        tracing::warn!(%to, "the disk of the log does not accept writes: transferring leadership");
+        let (voters, lease) = (voters.unwrap_or_default(), Duration::from_millis(node.settings().election_max_ms));
+        let Some(to) = successor(&status, &voters, lease) else { continue };
+        // Of three voters, the leader and its successor are a quorum.
+        let lacks_quorum = voters.len() > 3 && status.leader_contact_age() > Some(lease * LEASES_WITHOUT_QUORUM);
+        if disk.is_hung() || disk.disk_full {
+            tracing::warn!(%to, "the disk of the log does not accept writes: transferring leadership");
+        } else if lacks_quorum {
+            tracing::warn!(%to, "no majority responds: transferring leadership to a voter that may reach one");
+        } else {
+            continue;
+        }
         if let Err(error) = node.transfer_leadership(to).await {
             // The transfer may have worked: this controller cannot follow the new leader before its own vote is on
             // disk.
