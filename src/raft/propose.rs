@@ -44,13 +44,16 @@ impl Node {
         raft: &RaftHandle,
         mut command: EncodedCommand,
     ) -> Result<(LogPosition, Outcome), ProposeError> {
+        let is_new = || self.status().borrow().leads_without_answers();
         let quorum_deadline = Instant::now() + Duration::from_millis(self.settings().election_max_ms);
         loop {
+            // Read before as well, because the first responses may arrive right after the rejection.
+            let was_new = is_new();
             match raft.client_write(command.clone()).await {
                 Ok(written) => return Ok((codec::position(&written.log_id), written.data)),
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
                     let error = forward_error(&forward);
-                    let new = error == ProposeError::NoQuorum && self.status().borrow().leads_without_answers();
+                    let new = error == ProposeError::NoQuorum && (was_new || is_new());
                     if !new || Instant::now() >= quorum_deadline {
                         return Err(error);
                     }
