@@ -108,10 +108,21 @@ def act(browser, label, command, plan):
     wait_for(f"{label} is done", lambda: (not (text := browser.text("dialog[open]")), text))
 
 
+def converges(browser):
+    """Simulated routers do not reconnect, so a few of a large fleet may be missing."""
+
+    def all_hold_the_newest():
+        text = (browser.text("#convergence-text") or "").replace(",", "")
+        newest, counts = browser.text("#timeline strong"), range(ROUTERS - ROUTERS // 100, ROUTERS + 1)
+        return any(f"{count} of {count} connected routers hold {newest}" in text for count in counts), text
+
+    wait_for("the routers hold the newest list", all_hold_the_newest)
+
+
 def use(cluster, browser):
     cluster.done("cluster", "transfer", "--to", "1")
     browser.post("/url", url=cluster.address(1, "http"))
-    browser.shows("#convergence-text", f"{ROUTERS:,} of {ROUTERS:,} connected routers")
+    converges(browser)
     browser.shows("#next:enabled", "Next")
     check_keyboard(browser)
     first = browser.text("#routers td")
@@ -128,7 +139,7 @@ def use(cluster, browser):
     act(browser, "Promote controller-3", "pilothouse cluster promote 3", "0 now, 1 afterwards")
     browser.shows("#events", "asked to promote controller 3: done")
     browser.shows("#timeline li", "last acknowledged after")
-    browser.shows("#convergence-text", f"{ROUTERS:,} connected routers hold {browser.text('#timeline strong')}")
+    converges(browser)
     browser.run("scrollTo(0, 0); document.activeElement.blur()")
     browser.looks("light", 1200, "dashboard")
 
