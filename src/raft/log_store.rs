@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::codec::{self, CodecError};
 use super::log_sizes::LogSizes;
-use super::network::bounds::Bounds;
+use super::network::bounds::{BaseTerm, Bounds};
 use super::recent_entries::RecentEntries;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use pilothouse_proto::store;
@@ -50,6 +50,7 @@ struct Cache {
     last: Option<LogId>,
     committed: Option<LogId>,
     recent: RecentEntries,
+    base_term: BaseTerm,
 }
 
 /// Which part of the log is on this controller's disk.
@@ -82,7 +83,7 @@ impl LogStore {
             vote: vote.map(|vote| codec::decode_vote(&vote)),
             last,
             committed,
-            recent: RecentEntries::default(),
+            ..Cache::default()
         };
         let durable = Durable { below: last.map_or(0, |last| last.index.saturating_add(1)) };
         let shared = Shared {
@@ -105,7 +106,16 @@ impl LogStore {
 
     /// Limits of the terms and indexes in messages from peers.
     pub(super) fn bounds(&self) -> Bounds {
-        self.cache(|cache| Bounds::new(cache.vote.map_or(0, |vote| vote.leader_id.term), cache.last.map(|id| id.index)))
+        self.bounds_for(None)
+    }
+
+    /// The same for a message with this vote, which may raise them.
+    pub(super) fn bounds_for(&self, claimed: Option<&store::Vote>) -> Bounds {
+        self.cache(|cache| {
+            let (own, claimed) =
+                (cache.vote.map_or(0, |vote| vote.leader_id.term), claimed.map_or(0, |vote| vote.term));
+            Bounds::new(cache.base_term.follow(own, claimed, std::time::Instant::now()), cache.last.map(|id| id.index))
+        })
     }
 
     /// The newest known term, and the index of the last entry known to be committed.

@@ -3,14 +3,39 @@
 //!
 //! Pure functions. `convert` checks each value that it parses.
 
+use std::time::{Duration, Instant};
+
 use pilothouse_domain::state::LogPosition;
 
 /// Largest term and index: openraft can add to them without an overflow.
 const VALUE_MAX: u64 = 1 << 62;
-/// How far a term may be ahead of this controller's own: two years of one election every second.
+/// How far the highest accepted term rises at once: two years of one election every second.
 const TERMS_AHEAD_MAX: u64 = 1 << 26;
+/// It rises at most this often, so that it takes 2,000 years to reach [`VALUE_MAX`].
+const TERM_STEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How far an index may be ahead of this controller's log: ninety years of 100,000 entries every second.
 const ENTRIES_AHEAD_MAX: u64 = 1 << 48;
+
+/// The term from which [`Bounds`] count. It follows the terms that peers claim at a limited pace, also rejected ones.
+///
+/// If it were this controller's own term, a liar could lift one member step by step beyond what the others accept, and
+/// they would never agree on a term again. This way they catch up in as many steps as the liar took.
+#[derive(Debug, Default)]
+pub(crate) struct BaseTerm {
+    term: u64,
+    raised: Option<Instant>,
+}
+
+impl BaseTerm {
+    pub(crate) fn follow(&mut self, own: u64, claimed: u64, now: Instant) -> u64 {
+        self.term = self.term.max(own.saturating_sub(TERMS_AHEAD_MAX));
+        let next = self.term.saturating_add(TERMS_AHEAD_MAX);
+        if claimed > next && self.raised.is_none_or(|raised| now >= raised + TERM_STEP_INTERVAL) {
+            *self = Self { term: next, raised: Some(now) };
+        }
+        self.term
+    }
+}
 
 /// The largest term and index that a controller currently accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,12 +66,12 @@ pub(crate) enum OutOfBounds {
 }
 
 impl Bounds {
-    /// Limits for a controller with this term and last log entry. A controller without entries is new and may join an
-    /// old cluster.
-    pub(crate) fn new(own_term: u64, last_index: Option<u64>) -> Self {
+    /// Limits for a controller with this [`BaseTerm`] and last log entry. A controller without entries is new and may
+    /// join an old cluster.
+    pub(crate) fn new(base_term: u64, last_index: Option<u64>) -> Self {
         let ahead = |own: u64, by| own.saturating_add(by).min(VALUE_MAX);
         match last_index {
-            Some(last) => Self { term: ahead(own_term, TERMS_AHEAD_MAX), index: ahead(last, ENTRIES_AHEAD_MAX) },
+            Some(last) => Self { term: ahead(base_term, TERMS_AHEAD_MAX), index: ahead(last, ENTRIES_AHEAD_MAX) },
             None => Self { term: VALUE_MAX, index: VALUE_MAX },
         }
     }
@@ -119,6 +144,23 @@ mod tests {
         }
         let error = bounds.check_term(u64::MAX).unwrap_err().to_string();
         assert!(error.contains("18446744073709551615") && error.contains("67108871"), "{error}");
+    }
+
+    #[test]
+    fn members_that_a_liar_drove_apart_agree_again() {
+        let began = Instant::now();
+        let accepts = |base: &mut BaseTerm, own, term, ms| {
+            let base = base.follow(own, term, began + Duration::from_millis(ms));
+            Bounds::new(base, Some(1)).check_term(term).is_ok()
+        };
+        let (mut lifted, mut other, mut term) = (BaseTerm::default(), BaseTerm::default(), 7);
+        for ms in 0..10_000 {
+            if accepts(&mut lifted, term, term + YEAR, ms) {
+                term += YEAR;
+            }
+        }
+        let waited_s = (0..100).find(|s| accepts(&mut other, 7, term + 1, s * 1_000));
+        assert_eq!(waited_s, Some(9), "about as long as the lies lasted");
     }
 
     #[test]

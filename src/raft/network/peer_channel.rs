@@ -29,6 +29,7 @@ use pilothouse_domain::membership::Member;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_domain::timing::Timing;
 use pilothouse_net::Resolver;
+use pilothouse_proto::peer::append_response::Kind;
 use pilothouse_proto::peer::raft_peer_client::RaftPeerClient;
 use pilothouse_proto::peer::{AppendResponse, Header, Party};
 
@@ -214,7 +215,12 @@ impl PeerChannel {
     #[allow(clippy::result_large_err, reason = "tonic's error type")]
     pub(super) fn append_result(&self, answer: &AppendResponse) -> Result<StreamAppendResult<TypeConfig>, Status> {
         self.check_answer(answer.from.as_ref())?;
-        let result = convert::parse_append_result(answer, &self.bounds())?;
+        let higher = if let Some(Kind::HigherVote(vote)) = &answer.kind {
+            Some(vote)
+        } else {
+            None
+        };
+        let result = convert::parse_append_result(answer, &self.local.log.bounds_for(higher))?;
         let (term, committed) = self.local.log.progress();
         match &result {
             Ok(Some(matched)) => self.local.peers.acknowledged(self.id, term, matched.index, committed),

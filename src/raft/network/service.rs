@@ -55,7 +55,7 @@ impl PeerService {
         vote: Option<&pilothouse_proto::store::Vote>,
     ) -> Result<(RaftHandle, Vote, Bounds), Status> {
         let sender = self.node.admit(caller, header)?;
-        let bounds = self.node.inner.log.bounds();
+        let bounds = self.node.inner.log.bounds_for(vote);
         let vote = convert::parse_vote(vote, &bounds)?;
         own_vote(sender.get(), &vote)?;
         if let Some(pool) = self.node.pool() {
@@ -217,7 +217,7 @@ impl Input {
         let admitted = self.node.admit(&self.caller, message.header.as_ref());
         let sender = admitted.inspect_err(|_| self.node.note_rejected_leader(&message))?;
         self.sender = sender_of(&mut message).map(std::mem::take).unwrap_or_default();
-        let bounds = self.node.inner.log.bounds();
+        let bounds = self.node.inner.log.bounds_for(message.vote.as_ref());
         let vote = convert::parse_vote(message.vote.as_ref(), &bounds)?;
         own_vote(sender.get(), &vote)?;
         self.node.clocks().record_request(sender, message.leader_time_ms);

@@ -165,7 +165,7 @@ async fn rejects_terms_and_indexes_above_their_bounds() {
     let high =
         |term| (Some(Vote { term, voted_for: candidate, committed: true }), Some(LogId { term, index: 1 << 40 }));
     let far = |index| (high(before).0, Some(LogId { term: before, index }));
-    for (vote, last) in [high(u64::MAX), high(1 << 62), high(before + 3 * YEAR), far(u64::MAX), far(1 << 62)] {
+    for (vote, last) in [high(u64::MAX), high(1 << 62), high(before + 300 * YEAR), far(u64::MAX), far(1 << 62)] {
         let header = || header.clone();
         // Like a leadership transfer, which the lease does not prevent.
         let request = VoteRequest { header: header(), vote, last_log_id: last, leadership_transfer: true };
