@@ -322,9 +322,7 @@ impl AgentRuntime {
         for _ in 0..self.config.sessions {
             tasks.spawn(slot(Arc::clone(&context)));
         }
-        if self.config.sessions == 1 {
-            tasks.spawn(second_opinions(context));
-        }
+        tasks.spawn(second_opinions(context, self.config.sessions == 1));
         let (output, lists, stop) = (self.config.output.clone(), self.published.lists.subscribe(), self.stop.clone());
         let telemetry = self.telemetry.clone();
         tasks.spawn(async move {

@@ -120,7 +120,13 @@ impl SessionRegistry {
     pub fn circumstances(&self) -> Circumstances {
         let mut inner = self.lock();
         let now = Instant::now();
-        inner.aliases.retain(|_, (_, until)| *until > now);
+        // An operator who replaces a lost cluster points the seeds at the new one.
+        let is_cut_off = inner
+            .entries
+            .values()
+            .any(|entry| entry.answered.is_some_and(|answered| answered.cut_off));
+        let valid = if is_cut_off { LEADER_UNHEARD_MAX } else { ALIAS_VALID };
+        inner.aliases.retain(|_, (_, since)| *since + valid > now);
         Circumstances {
             busy: inner.entries.values().filter_map(Entry::occupies).collect(),
             busy_endpoints: inner.entries.values().map(|entry| entry.candidate.endpoint.clone()).collect(),
@@ -198,7 +204,7 @@ impl SessionRegistry {
             if inner.aliases.len() >= REMEMBERED_MAX {
                 inner.aliases.clear();
             }
-            inner.aliases.insert(candidate.endpoint, (id, Instant::now() + ALIAS_VALID));
+            inner.aliases.insert(candidate.endpoint, (id, Instant::now()));
         }
         drop(inner);
         self.publish_status();

@@ -8,6 +8,8 @@ use crate::candidates::KnownControllers;
 pub(super) enum Requirement {
     /// Any session is accepted.
     Any,
+    /// A controller whose lists the router could adopt.
+    List,
     /// A member of the held list with leader contact. The current controller has leader contact but is not a member.
     Member,
     /// The same in the zone of the router. The current controller is good, but in another zone.
@@ -28,6 +30,8 @@ pub(super) struct PeerStatus {
     pub(super) foreign: bool,
     /// Whether it has recent contact with a leader.
     pub(super) sees_leader: bool,
+    /// Whether its protocol has lists that can replace the held one.
+    pub(super) has_lists: bool,
 }
 
 impl PeerStatus {
@@ -37,6 +41,7 @@ impl PeerStatus {
             member: peer.id.is_some_and(|id| known.is_member(peer.cluster, id)),
             foreign: known.is_foreign(peer.cluster),
             sees_leader: live.sees_leader,
+            has_lists: peer.protocol.has_versioned_lists(),
         }
     }
 }
@@ -47,6 +52,7 @@ impl Requirement {
     pub(super) const fn accepts(self, found: PeerStatus) -> bool {
         match self {
             Self::Any => true,
+            Self::List => found.has_lists && !found.foreign,
             Self::Member | Self::Near => found.member && found.sees_leader,
             Self::Leader { or_member } => found.sees_leader && !found.foreign || or_member && found.member,
         }
@@ -68,11 +74,12 @@ mod tests {
 
     #[test]
     fn moves_only_to_a_better_session() {
-        let standing = |member, foreign, sees_leader| PeerStatus { member, foreign, sees_leader };
+        let standing = |member, foreign, sees_leader| PeerStatus { member, foreign, sees_leader, has_lists: true };
         let (follower, cut_off) = (standing(true, false, true), standing(true, false, false));
         let (outsider, foreigner) = (standing(false, false, true), standing(false, true, true));
         for (wanted, accepted) in [
             (Requirement::Any, [true, true, true, true]),
+            (Requirement::List, [true, true, true, false]),
             (Requirement::Member, [true, false, false, false]),
             (Requirement::Leader { or_member: true }, [true, true, true, false]),
             (Requirement::Leader { or_member: false }, [true, false, true, false]),

@@ -40,6 +40,7 @@ use session::{End, run_session};
 use super::candidates::{KnownControllers, Tier};
 use super::keeper::KeeperHandle;
 use super::session_registry::SessionRegistry;
+use super::status::SessionState;
 use super::telemetry::Telemetry;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::ids::{ControllerId, RouterId, Zone};
@@ -83,6 +84,14 @@ pub struct Context {
 }
 
 impl Context {
+    /// Whether the router has sessions, but none with a controller of the held list.
+    fn has_only_outsiders(&self) -> bool {
+        let sessions = self.telemetry.status().borrow().sessions.clone();
+        let known = self.known.borrow().clone();
+        sessions.iter().any(|session| session.state != SessionState::Connecting)
+            && !self.registry.reached().any(|id| known.is_member(known.cluster, id))
+    }
+
     /// The controllers of the held list that are in this router's zone.
     fn near(&self) -> BTreeSet<ControllerId> {
         let known = self.known.borrow();
@@ -103,15 +112,18 @@ pub async fn slot(context: Arc<Context>) {
     }
 }
 
-/// Asks another controller from time to time. For a router with a single session: its controller could withhold newer
-/// lists.
-pub async fn second_opinions(context: Arc<Context>) {
+/// Asks another controller for its list from time to time. A router with a single session needs that, because its
+/// controller could withhold newer lists. A router whose sessions are all with outsiders needs it sooner: they search
+/// only among the members of the held list, which may be outdated or missing.
+pub async fn second_opinions(context: Arc<Context>, single_session: bool) {
+    const LOOKS_PER_INTERVAL: u32 = 20;
     let stop = context.stop.clone();
     let forever = async {
-        loop {
-            let pause = context.timing.second_opinion;
+        for look in (1..=LOOKS_PER_INTERVAL).cycle() {
+            let pause = context.timing.second_opinion / LOOKS_PER_INTERVAL;
             tokio::time::sleep(pause / 2 + retry::spread(pause, (context.random)())).await;
-            if let Ok(live) = find(&context, Requirement::Any).await {
+            let is_due = single_session && look == LOOKS_PER_INTERVAL || context.has_only_outsiders();
+            if is_due && let Ok(live) = find(&context, Requirement::List).await {
                 // A controller sends its newest list right after the welcome.
                 let _ = tokio::time::timeout(context.timing.welcome, run_session(&context, live, &mut 0)).await;
             }

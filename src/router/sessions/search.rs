@@ -45,7 +45,7 @@ pub(super) async fn find_from(
         Requirement::Near => {
             candidate.tier == Tier::Held && candidate.controller.is_some_and(|id| now.near.contains(&id))
         }
-        Requirement::Any | Requirement::Leader { .. } => true,
+        Requirement::Any | Requirement::List | Requirement::Leader { .. } => true,
     });
     bring_seed_forward(&mut candidates, &known.seeds);
     let mut round = Round::new(context, candidates);

@@ -15,11 +15,12 @@ use tonic::{Code, Status};
 use super::connect::OpenSession;
 use super::diagnosis::diagnosis;
 use super::event_reporter::ReportedConditions;
-use super::migration::Requirement;
+use super::migration::{PeerStatus, Requirement};
 use super::registrar::register;
 use super::search::find_from;
 use super::timing::patience;
 use super::{Context, TEXT_CHARS_MAX, acks, find};
+use crate::candidates::Tier;
 use crate::keeper::Answer;
 use pilothouse_domain::acceptance::Refusal;
 use pilothouse_domain::ids::ControllerId;
@@ -64,6 +65,8 @@ struct Session {
     verdicts: FuturesOrdered<Verdict>,
     heartbeat: Interval,
     last_message: Instant,
+    /// When the controller last was a member with leader contact, or else when the session began.
+    last_good: Instant,
     searching_for: Option<Requirement>,
     /// The current requirement, for the search in progress.
     wanted: watch::Sender<Requirement>,
@@ -95,6 +98,7 @@ pub(super) async fn run_session(context: &Arc<Context>, live: OpenSession, searc
         verdicts: FuturesOrdered::new(),
         heartbeat,
         last_message: Instant::now(),
+        last_good: Instant::now(),
         searching_for: None,
         wanted: watch::Sender::new(Requirement::Any),
         better: Box::pin(std::future::pending()),
@@ -235,6 +239,14 @@ impl Session {
         let foreign = self.context.known.borrow().is_foreign(self.live.peer.cluster);
         self.live.sees_leader = !foreign && age <= self.context.timing.leader_contact_age_max;
         self.live.reservation.leader_contact(age);
+        if Requirement::Member.accepts(PeerStatus::of(&self.live, &self.context.known.borrow())) {
+            self.last_good = Instant::now();
+        } else if self.live.reservation.tier() == Tier::Seeds
+            && self.last_good.elapsed() > self.context.timing.redial_seed
+        {
+            tracing::info!(endpoint = %self.live.reservation.endpoint(), "reconnecting: this seed may lead elsewhere by now");
+            self.leaving = true;
+        }
         if self.is_on_outsider() {
             self.start_search(Requirement::instead_of_outsider(self.live.sees_leader));
         } else if !self.live.sees_leader {

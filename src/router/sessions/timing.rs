@@ -30,9 +30,12 @@ pub struct Timing {
     pub leader_contact_age_max: Duration,
     /// Delay between two searches for a better controller while the current one still serves.
     pub improve: Backoff,
-    /// Interval at which a router with a single session asks another controller as well. The actual delay is random,
-    /// between half and one and a half of it.
+    /// Interval at which a router with a single session asks another controller as well. The actual delay is random.
+    /// A router that has sessions only with outsiders asks twenty times as often.
     pub second_opinion: Duration,
+    /// A session through a seed ends after this time without a member that has leader contact. The seed may be a name
+    /// or a load balancer that leads to a better controller by now, and searches skip addresses that are in use.
+    pub redial_seed: Duration,
     /// Timeout for a registration.
     pub register: Duration,
     /// Delay between two attempts to register.
@@ -73,6 +76,7 @@ impl Timing {
         leader_contact_age_max: Duration::from_secs(10),
         improve: Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(30) },
         second_opinion: Duration::from_secs(300),
+        redial_seed: Duration::from_secs(60),
         // Longer than the controllers wait for an election before they respond.
         register: Duration::from_secs(15),
         register_again: Backoff { base: Duration::from_millis(500), cap: Duration::from_secs(30) },

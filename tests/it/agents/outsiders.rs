@@ -154,6 +154,24 @@ async fn leaves_an_anonymous_controller_for_a_member() {
 }
 
 #[tokio::test]
+async fn finds_an_unlisted_member_while_outsiders_hold_all_sessions() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = [Controller::start(0, Manner::Old).await, Controller::start(0, Manner::Old).await];
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let seed: Endpoint = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+    let parts = Parts { timing: Timing { second_opinion: Duration::from_secs(10), ..TIMING }, ..parts() };
+    let agent = Agent::start(config(dir.path(), &[&old[0].endpoint, &old[1].endpoint, &seed], 2), parts)
+        .await
+        .unwrap();
+    for old in &old {
+        old.hears("a heartbeat", is_heartbeat).await;
+    }
+    let member = Controller::start_at(listener, 1, Manner::Proper);
+    member.offers(offer(1, CLUSTER, 5, &[(1, &seed)]));
+    becomes(&agent, "it gets a list", |status| holds(status, "1.5")).await;
+}
+
+#[tokio::test]
 async fn leaves_an_outsider_for_a_member_when_neither_has_a_leader() {
     let dir = tempfile::tempdir().unwrap();
     let listener = awaited_member(dir.path()).await;
