@@ -30,8 +30,9 @@ mod gather;
 
 /// Longest wait for a leader to confirm a registration: several elections.
 pub(super) const REGISTRATION_WITHIN: Duration = Duration::from_secs(10);
-/// Most times that a registration is forwarded: once to the leader, and once more if leadership moved meanwhile.
-pub(super) const REGISTRATION_HOPS_MAX: u32 = 2;
+/// A registration is forwarded only once. A former leader may get it late, when the first controller has long repeated
+/// it elsewhere; if it passed that copy on, a router that was forgotten meanwhile would be registered again.
+pub(super) const REGISTRATION_HOPS_MAX: u32 = 1;
 /// Most registrations that are forwarded in one call.
 pub(super) const FORWARDED_MAX: usize = 128;
 /// Longest wait for one response of the leader. The end of its connection reveals a dead leader sooner.
@@ -134,7 +135,7 @@ impl Registrar {
             return Some(Err(RegisterError::TooManyHops { hops }));
         }
         let bytes = gather::size(registration);
-        if hops > 0 || bytes > forward::SHARED_BYTES_MAX {
+        if bytes > forward::SHARED_BYTES_MAX {
             return decision(peers::register(&self.node, leader, registration, hops + 1, FORWARD_WITHIN).await);
         }
         let (answer, decided) = oneshot::channel();

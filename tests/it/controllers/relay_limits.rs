@@ -37,16 +37,12 @@ async fn one_call_forwards_a_limited_number_of_registrations() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn registration_is_rejected_above_the_hop_limit() {
+async fn follower_does_not_pass_a_forwarded_registration_on() {
     let cluster = Cluster::of(3).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let (mut relay, header) = relay(&cluster, leader, follower);
-    let mut forward = async |hops, sequence| {
-        let request = Some(registration("edge-1", 1, sequence));
-        relay.register(RelayRegister { header: header.clone(), hops, request }).await
-    };
-    assert_eq!(forward(1, 1).await.unwrap().into_inner().effect(), Effect::New);
-    let refused = forward(2, 2).await.unwrap_err();
+    let request = Some(registration("edge-1", 1, 1));
+    let refused = relay.register(RelayRegister { header, hops: 1, request }).await.unwrap_err();
     assert_eq!((refused.code(), reason_of(&refused)), (Code::Unavailable, Some("too_many_hops")));
 }
 
