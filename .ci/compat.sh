@@ -55,8 +55,8 @@ build() {
     # Only dependencies that were compiled with the same profile can be reused.
     awk '/^\[/ { dev = /^\[profile\.dev/ } dev' Cargo.toml >"$ROOM/profile.toml"
     git archive "$1" | tar -x -C "$ROOM/source"
-    # Incremental builds would not be used, and lints are not for old code.
-    env -u CARGO_BUILD_TARGET -u RUSTC_WORKSPACE_WRAPPER CARGO_INCREMENTAL=0 cargo build --locked --bin pilothouse \
+    # Incremental builds would not be used, and lints are not for old code. The tests turn `serde/rc` on.
+    env -u CARGO_BUILD_TARGET -u RUSTC_WORKSPACE_WRAPPER CARGO_INCREMENTAL=0 cargo build --locked --bin pilothouse --features serde/rc \
         --config "$ROOM/profile.toml" --config 'profile.dev.package."*".opt-level=0' \
         --manifest-path "$ROOM/source/Cargo.toml" --target-dir "$ROOM/build"
     [[ $("$built" --version) == "pilothouse $2" ]] || fail "commit $1 builds $("$built" --version), $LIST says $2"

@@ -34,7 +34,7 @@ pub const FINALIZE_AFTER_MAX: Duration = Duration::from_secs(90 * 24 * 3_600);
 /// Longest time over which a stopping controller sends its routers to others.
 pub const DRAIN_MAX: Duration = Duration::from_secs(300);
 /// Fewest log entries between two snapshots.
-pub const SNAPSHOT_EVERY_ENTRIES_MIN: u64 = 100;
+pub const SNAPSHOT_EVERY_ENTRIES_MIN: u64 = 10;
 
 /// The configuration as written: the TOML file, overlaid by the environment and flags. Unknown keys are errors.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,0 +1,94 @@
+//! The process of a controller or router. Several faults can keep it down at the same time.
+
+use std::cell::{Cell, RefCell};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::host::Host;
+
+pub(crate) struct Daemon {
+    /// `controller` or `router`.
+    pub(crate) kind: &'static str,
+    pub(crate) number: u8,
+    /// Also the name of its data directory.
+    pub(crate) name: String,
+    pub(crate) host: Cell<Host>,
+    pub(crate) binary: Cell<&'static Path>,
+    /// Number of faults that allow it to end by itself.
+    pub(crate) excuses: Cell<u32>,
+    /// Whether the operator has given it up. It may still run.
+    pub(crate) abandoned: Cell<bool>,
+    holds: Cell<u32>,
+    process: RefCell<Option<Child>>,
+}
+
+impl Daemon {
+    /// It is down until [`Daemon::release`].
+    pub(crate) fn new(kind: &'static str, number: u8, host: Host, binary: &'static Path) -> &'static Self {
+        Box::leak(Box::new(Self {
+            kind,
+            number,
+            name: format!("{kind}-{number}"),
+            host: host.into(),
+            binary: binary.into(),
+            excuses: 0.into(),
+            abandoned: false.into(),
+            holds: 1.into(),
+            process: None.into(),
+        }))
+    }
+
+    pub(crate) fn data(&self) -> PathBuf {
+        std::path::absolute(&self.name).unwrap()
+    }
+
+    pub(crate) fn process_id(&self) -> Option<u32> {
+        self.process.borrow().as_ref().map(Child::id)
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        if let Some(id) = self.process_id() {
+            eprintln!("{signal} to {}", self.name);
+            kill(Pid::from_raw(id.cast_signed()), signal).unwrap();
+        }
+    }
+
+    /// Kills it, and keeps it down until [`Daemon::release`].
+    pub(crate) fn hold(&self) {
+        self.holds.update(|holds| holds + 1);
+        self.signal(Signal::SIGKILL);
+        if let Some(mut process) = self.process.take() {
+            process.wait().unwrap();
+        }
+    }
+
+    pub(crate) fn release(&self) {
+        self.holds.update(|holds| holds - 1);
+        self.start();
+    }
+
+    /// Starts it, unless it runs or is held.
+    pub(crate) fn start(&self) {
+        if self.holds.get() == 0 && self.process_id().is_none() {
+            let line = format!("{} run --config {}.toml", self.kind, self.name);
+            self.process.replace(Some(spawn(self.binary.get(), self.host.get(), &line)));
+        }
+    }
+
+    /// Its status, once, if it has ended by itself.
+    pub(crate) fn ended(&self) -> Option<ExitStatus> {
+        let status = self.process.borrow_mut().as_mut()?.try_wait().unwrap()?;
+        self.process.take();
+        Some(status)
+    }
+}
+
+pub(crate) fn spawn(binary: &Path, host: Host, line: &str) -> Child {
+    eprintln!("on host {}: pilothouse {line}", host.0);
+    let mut command = Command::new(binary);
+    command.args(line.split_whitespace()).env("SIM_HOST", host.0.to_string());
+    command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap()
+}

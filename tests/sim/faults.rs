@@ -1,0 +1,166 @@
+//! Each fault begins, lasts for a random time, and is repaired.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use nix::sys::signal::Signal;
+use rand::prelude::*;
+use tokio::task::spawn_local;
+
+use crate::clients::call_about_new_router;
+use crate::clock::pause;
+use crate::daemon::Daemon;
+use crate::host::{self, DISK_BYTES, Host, Setting};
+use crate::network::{Link, between};
+use crate::plan::{Fault, pick};
+use crate::world::{SYNC_US, World};
+
+const DAY_MS: i64 = 24 * 3_600_000;
+
+pub(crate) async fn inflict(world: &'static World, fault: Fault, leader: &'static Daemon, rng: &mut StdRng) {
+    let victim = if rng.random_bool(0.7) {
+        leader
+    } else {
+        pick(rng, &world.controllers())
+    };
+    let (router, ms) = (pick(rng, &world.routers()), rng.random_range(500..3_000));
+    // Half of the restarts are quicker than an election.
+    let down_ms = pick(rng, &[0, ms]);
+    let either = pick(rng, &[victim, victim, victim, router]);
+    pause(pick(rng, &[0, 20, 100, 700]) + rng.random_range(0..50)).await;
+    let host = either.host.get();
+    eprintln!("FAULT {fault}");
+    match fault {
+        Fault::Kill => restart(victim, down_ms, || {}).await,
+        Fault::Stop => either.signal(Signal::SIGTERM),
+        Fault::Freeze => {
+            either.signal(Signal::SIGSTOP);
+            pause(ms).await;
+            either.signal(Signal::SIGCONT);
+        }
+        Fault::PowerCut => cut_power(world, victim, &[victim], down_ms, rng).await,
+        Fault::PowerCutOfAll => {
+            cut_power(world, victim, &[world.controllers(), world.routers()].concat(), down_ms, rng).await
+        }
+        Fault::RouterPowerCut => cut_power(world, router, &[router], down_ms, rng).await,
+        Fault::SlowDisk => {
+            set_for(host, Setting::SyncUs, rng.random_range(50_000..2_000_000), ms, pick(rng, &SYNC_US)).await
+        }
+        Fault::FullDisk => {
+            // A controller does not start on a full disk, and ends when a write fails.
+            let excuse = u32::from(either.kind == "controller");
+            either.excuses.update(|excuses| excuses + excuse);
+            set_for(host, Setting::UsedBytes, DISK_BYTES - pick(rng, &[0, 10 << 20, 100 << 20]), ms, 0).await;
+            pause(1_100).await;
+            either.excuses.update(|excuses| excuses - excuse);
+        }
+        Fault::DamagedSnapshot => restart(victim, down_ms, || damage_snapshot(victim, rng)).await,
+        Fault::RouterDamage => restart(router, down_ms, || damage_router(world, router, rng)).await,
+        Fault::Partition | Fault::OneWayCut | Fault::RandomCuts => {
+            let links = links_to_cut(world, fault, victim.host.get(), rng);
+            eprintln!("cutting {:?} for {ms} ms", links.iter().map(|(from, to)| (from.0, to.0)).collect::<Vec<_>>());
+            world.network.cut_for(&links, ms).await;
+        }
+        Fault::LossyLinks => {
+            world.network.lossy.set(Some(host));
+            pause(ms).await;
+            world.network.lossy.set(None);
+        }
+        Fault::ResetConnections => {
+            for _ in 0..3 {
+                world.network.resets.notify_waiters();
+                pause(rng.random_range(0..300)).await;
+            }
+        }
+        Fault::ClockJump => {
+            let by_ms = pick(rng, &[-DAY_MS, -10_000, 10_000, 3_600_000, 5 * DAY_MS, 70 * 365 * DAY_MS]);
+            spawn_local(call_about_new_router(world));
+            set_for(host, Setting::ClockOffsetMs, by_ms, ms, 0).await;
+        }
+        Fault::WrongNames => {
+            world.nameserver.wrong.set(true);
+            world.network.resets.notify_waiters();
+            pause(ms).await;
+            world.nameserver.wrong.set(false);
+        }
+    }
+}
+
+async fn set_for(host: Host, setting: Setting, value: i64, ms: u64, afterwards: i64) {
+    eprintln!("{setting:?} of host {} is {value} for {ms} ms", host.0);
+    host.set(setting, value);
+    pause(ms).await;
+    host.set(setting, afterwards);
+}
+
+async fn restart(daemon: &Daemon, down_ms: u64, meanwhile: impl FnOnce()) {
+    daemon.hold();
+    meanwhile();
+    pause(down_ms).await;
+    daemon.release();
+}
+
+/// Strikes right after an acknowledgement, while one disk is behind. Peers get no sign of it until the host is back.
+async fn cut_power(world: &'static World, slowest: &Daemon, daemons: &[&Daemon], down_ms: u64, rng: &mut StdRng) {
+    let slow = slowest.host.get();
+    slow.set(Setting::SyncUs, pick(rng, &[5_000, 300_000]));
+    spawn_local(call_about_new_router(world));
+    let _ = tokio::time::timeout(Duration::from_secs(1), world.acknowledged.notified()).await;
+    slow.set(Setting::SyncUs, pick(rng, &SYNC_US));
+    let outages = daemons.iter().map(|daemon| {
+        daemon.hold();
+        world
+            .record()
+            .count("unsynced writes at power cuts", host::cut_power(&daemon.data(), rng));
+        let down_ms = rng.random_range(down_ms / 2..=down_ms);
+        async move {
+            world.network.cut_for(&between(&[daemon.host.get()], &hosts(world)), down_ms).await;
+            daemon.release();
+        }
+    });
+    join_all(outages).await;
+    spawn_local(call_about_new_router(world));
+}
+
+/// Damages the newest snapshot, if the controller keeps another one to fall back to.
+fn damage_snapshot(controller: &Daemon, rng: &mut StdRng) {
+    let mut snapshots = host::files(&controller.data().join("snapshots"));
+    snapshots.retain(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
+    if let [.., _, newest] = &snapshots[..] {
+        host::damage(newest, rng);
+    }
+}
+
+fn damage_router(world: &World, router: &Daemon, rng: &mut StdRng) {
+    for path in host::files(&router.data()) {
+        if rng.random() {
+            host::damage(&path, rng);
+            if path.ends_with("list.current") {
+                world.record().begin_new_history(&router.name);
+            }
+        }
+    }
+}
+
+fn hosts(world: &World) -> Vec<Host> {
+    [world.controllers(), world.routers()]
+        .concat()
+        .iter()
+        .map(|daemon| daemon.host.get())
+        .collect()
+}
+
+/// Clients and operators still reach both sides.
+fn links_to_cut(world: &World, fault: Fault, victim: Host, rng: &mut StdRng) -> Vec<Link> {
+    let all = hosts(world);
+    let (with, without): (Vec<_>, Vec<_>) = all.iter().partition(|host| **host == victim || rng.random_bool(0.2));
+    let outgoing: bool = rng.random();
+    match fault {
+        Fault::OneWayCut => between(&[victim], &all)
+            .into_iter()
+            .filter(|(from, _)| (*from == victim) == outgoing)
+            .collect(),
+        Fault::RandomCuts => between(&all, &all).into_iter().filter(|_| rng.random_bool(0.15)).collect(),
+        _ => between(&with, &without),
+    }
+}

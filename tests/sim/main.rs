@@ -1,0 +1,34 @@
+//! Deterministic simulation of whole clusters: see `README.md` in this folder.
+#![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr, reason = "a test with its own harness")]
+
+mod clients;
+mod clock;
+mod daemon;
+mod faults;
+mod host;
+mod invariants;
+mod liar;
+mod nameserver;
+mod network;
+mod observers;
+mod operator;
+#[allow(dead_code, reason = "shared with other tests")]
+#[path = "../it/support/pki.rs"]
+mod pki;
+mod plan;
+mod record;
+mod runner;
+mod scenario;
+mod world;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+fn main() -> ExitCode {
+    let arguments = runner::Arguments::parse();
+    match arguments.inside {
+        Some(seed) => scenario::play(plan::Plan::new(seed, &arguments.choices)),
+        None => runner::run(&arguments),
+    }
+}
