@@ -330,6 +330,7 @@ mod tests {
         assert_eq!(allowed(Access::Controller), [true, false, false, false, false, true]);
         assert_eq!(allowed(Access::Member), [true, false, false, false, false, true]);
         assert_eq!(allowed(Access::Admin), [true, false, true, true, false, true]);
+        assert_eq!(allowed(Access::Viewer), [true, false, true, true, false, true]);
         assert_eq!(judge("/x.Y/Z", &Caller::Plain, IdentityStatus::default()), Err(Denied::Unknown));
     }
 
@@ -370,5 +371,11 @@ mod tests {
         for caller in [Caller::Anonymous, Caller::Local(0), verified("spiffe://x/admin/r")] {
             assert!(!caller.may_speak_for_router(&own) && !caller.may_speak_for_controller(one));
         }
+    }
+
+    #[test]
+    fn plain_text_caller_may_speak_for_any_identity() {
+        assert!(Caller::Plain.may_speak_for_router(&RouterId::new("r").unwrap()));
+        assert!(Caller::Plain.may_speak_for_controller(ControllerId::new(1).unwrap()));
     }
 }

@@ -147,8 +147,8 @@ mod tests {
         assert_eq!(own.look(TODAY + FOLLOWED_MS_MAX, NOW), TODAY + FOLLOWED_MS_MAX, "small steps are followed");
         let (before, after) = (TODAY + FOLLOWED_MS_MAX, TODAY + CENTURY);
         assert_eq!(own.look(after, NOW), before);
-        assert_eq!(own.look(after, NOW + JUMP_FOLLOWED_AFTER_MS - 1), before);
-        assert_eq!(own.look(after, NOW + JUMP_FOLLOWED_AFTER_MS), after);
+        assert_eq!(own.look(after, NOW + 599_999), before);
+        assert_eq!(own.look(after, NOW + 600_000), after);
         assert_eq!(own.look(after, NOW + JUMP_FOLLOWED_AFTER_MS + 1), after);
     }
 
@@ -189,5 +189,17 @@ mod tests {
     fn tolerance_grows_with_the_uncertainty_of_a_reading() {
         assert_eq!(clocks_off(&clocks(&[0, 0, 7_000], 2_500)), []);
         assert_eq!(clocks_off(&clocks(&[0, 0, 7_000], 1_500)).len(), 1);
+    }
+
+    #[test]
+    fn readings_agree_within_their_uncertainties_and_one_step() {
+        let at = |offset_ms| Reading { offset_ms, uncertainty_ms: 10 };
+        assert!(at(0).agrees_with(at(120)) && !at(0).agrees_with(at(121)));
+    }
+
+    #[test]
+    fn leader_without_two_other_clocks_ignores_its_own_jump() {
+        assert_eq!(followed_ms(TODAY + CENTURY, TODAY, &[]), TODAY);
+        assert_eq!(followed_ms(TODAY - CENTURY, TODAY, &[TODAY]), TODAY);
     }
 }

@@ -80,4 +80,9 @@ mod tests {
         assert_eq!(looks(&mut debounce, &flickers), [false, false, false, false, true, true, true]);
         assert!(Debounce::lasting().look(false, Duration::ZERO, BOUNDS));
     }
+
+    #[test]
+    fn new_condition_is_inactive_unless_it_is_resumed() {
+        assert!(Debounce::lasting().lasts() && !Debounce::default().lasts());
+    }
 }

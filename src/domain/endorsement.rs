@@ -186,6 +186,7 @@ mod tests {
     fn one_signature_more_than_needed_is_sent() {
         let sent = |sets: &[&[u64]], signers: &[u64]| signers_sent(&list(sets), &ids(signers));
         assert_eq!(sent(&[&[1, 2, 3, 4, 5]], &[1, 2, 3, 4, 5]), ids(&[1, 2, 3, 4]));
+        assert_eq!(sent(&[&[1, 2, 3, 4, 5, 6]], &[1, 2, 3, 4, 5, 6]), ids(&[1, 2, 3, 4, 5]));
         assert_eq!(sent(&[&[1, 2, 3]], &[1, 2, 3]), ids(&[1, 2, 3]));
         assert_eq!(sent(&[&[1]], &[1, 2, 3]), ids(&[1, 2, 3]), "two former voters signed as well");
         assert_eq!(sent(&[&[1, 2, 3], &[4]], &[1, 4]), ids(&[1, 4]));
@@ -195,5 +196,10 @@ mod tests {
     fn at_least_two_signers_are_needed() {
         let needed = |sets: &[&[u64]]| signers_needed(&list(sets));
         assert_eq!([needed(&[&[1]]), needed(&[&[1, 2, 3]]), needed(&[&[1, 2, 3], &[1, 2, 3, 4, 5]])], [2, 2, 3]);
+    }
+
+    #[test]
+    fn half_of_the_voters_are_no_majority() {
+        assert_eq!(rank(&list(&[&[1, 2, 3, 4]]), None, &ids(&[1, 2])), Rank::Unsigned);
     }
 }

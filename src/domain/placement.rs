@@ -166,4 +166,17 @@ mod tests {
             prop_assert!(most - fewest <= (most / 10).max(1), "{sessions:?}");
         }
     }
+
+    #[test]
+    fn move_brings_one_controller_to_the_mean() {
+        let moved = |counts: [u64; 3]| next_move(&(1..).map(id).zip(counts).collect()).map(|next| next.sessions);
+        assert_eq!([[130, 90, 80], [120, 110, 70]].map(moved), [Some(20); 2]);
+        assert_eq!([[105, 100, 95], [106, 100, 95]].map(moved), [None, Some(5)], "a tenth is tolerated");
+    }
+
+    #[test]
+    fn leadership_stays_among_voters_of_equal_priority() {
+        let (fit, now) = ([(id(2), 1)].into(), Duration::ZERO);
+        assert_eq!(LeaderPreference::default().successor(Some(1), &fit, now, Duration::ZERO), None);
+    }
 }

@@ -188,4 +188,16 @@ mod tests {
         let mut bucket = Bucket::default();
         assert_eq!(bucket.take(RATE, u64::MAX), Ok(()));
     }
+
+    #[test]
+    fn evicts_exactly_an_eighth_whatever_the_ties() {
+        for earliest in 0..6 {
+            let mut buckets = KeyedLimiter::new(RATE, 32);
+            (0..=32).for_each(|key| buckets.take(&key, u64::from(key >= earliest)).unwrap());
+            assert_eq!(buckets.kept(), 29, "{earliest} buckets are fuller than the others");
+        }
+        let mut single = KeyedLimiter::new(RATE, 1);
+        (0..2).for_each(|key| single.take(&key, 0).unwrap());
+        assert_eq!(single.kept(), 1);
+    }
 }

@@ -184,4 +184,22 @@ mod tests {
             prop_assert!(map == model.into_iter().collect(), "chunks do not matter");
         }
     }
+
+    #[test]
+    fn maps_differ_by_their_entries() {
+        let (empty, one) = (SharedMap::default(), SharedMap::from_iter([(1, 2)]));
+        assert!(empty.is_empty() && !one.is_empty());
+        assert!(one.contains_key(&1) && !one.contains_key(&2));
+        assert!(one != empty && one != SharedMap::from_iter([(1, 3)]));
+        assert_eq!(format!("{one:?}"), "{1: 2}");
+    }
+
+    #[test]
+    fn chunk_is_halved_when_it_exceeds_its_limit() {
+        let sizes = |count| -> Vec<_> {
+            let map: SharedMap<_, _> = (0..count).map(|key| (key, ())).collect();
+            map.chunks.iter().map(|chunk| chunk.len()).collect()
+        };
+        assert_eq!((sizes(1_024), sizes(1_025)), (vec![1_024], vec![512, 513]));
+    }
 }

@@ -113,7 +113,7 @@ mod tests {
         let seen = again(&copy, 50).start;
         let mut restarted = again(&copy, 1_000);
         assert_eq!(restarted.start.number, seen.number);
-        for nth in 0..EARLIER_BOOTS_MAX {
+        for nth in 0..=EARLIER_BOOTS_MAX {
             assert!(!restarted.continues(seen), "after {nth} restarts");
             restarted = again(&restarted, 1_001 + nth as u128);
         }
@@ -121,8 +121,8 @@ mod tests {
 
     #[test]
     fn member_is_accepted_after_many_starts_without_contact() {
-        let seen = started(1, 1).start;
-        for starts in [2, 10, 512, 513, 514, 900] {
+        let seen = started(2, 1).start;
+        for starts in [2, 10, 512, 513, 514, 515, 900] {
             let later = started(starts, 1);
             assert!(later.continues(seen), "{starts}");
             assert!(later.earlier.len() <= EARLIER_BOOTS_MAX);

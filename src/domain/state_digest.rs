@@ -148,4 +148,9 @@ mod tests {
         assert_eq!(indexes, (3..=count).collect::<Vec<_>>());
         assert_eq!(kept.since(Some(at(count, 0).position)).count(), 1);
     }
+
+    #[test]
+    fn later_checkpoint_of_the_same_position_counts() {
+        assert_eq!(compared(&[at(3, 2)], &[at(3, 1), at(3, 2)]), Agreement::Equal { index: 3 });
+    }
 }

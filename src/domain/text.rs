@@ -5,7 +5,7 @@
 #[must_use]
 pub fn excerpt(text: &str, chars_max: usize) -> String {
     let cut = text.chars().nth(chars_max).is_some();
-    let kept = chars_max - usize::from(cut && chars_max > 0);
+    let kept = chars_max.saturating_sub(usize::from(cut));
     let line = text.chars().take(kept).map(|c| if c.is_control() { ' ' } else { c });
     line.chain(cut.then_some('…')).collect()
 }

@@ -61,11 +61,20 @@ mod tests {
 
     #[test]
     fn fast_link_gets_the_largest_window() {
-        assert_eq!(settled(100_000_000, 300).0.bytes(), WINDOW_BYTES_MAX);
+        assert_eq!(settled(100_000_000, 300).0.bytes(), 2 << 20);
     }
 
     #[test]
     fn small_messages_do_not_grow_the_window() {
         assert_eq!(Window::FIRST.after(300, 1), Window::FIRST);
+    }
+
+    #[test]
+    fn window_doubles_stays_or_halves_with_the_response_time() {
+        let after = |(kib, took_ms): (u64, u64)| Window::FIRST.after(kib * 1024, took_ms).bytes() / 1024;
+        assert_eq!(
+            [(32, 399), (31, 399), (64, 400), (64, 800), (64, 801), (1, 801)].map(after),
+            [128, 64, 64, 64, 32, 16]
+        );
     }
 }

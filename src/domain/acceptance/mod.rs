@@ -239,3 +239,32 @@ fn parse_flat(addresses: &[String]) -> Result<BTreeSet<Endpoint>, Refusal> {
     }
     Ok(offered)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{Draft, held, offer, offered};
+
+    fn code(held: &Held, draft: &Draft) -> Option<&'static str> {
+        judge(held, &offer(offered(&draft.list()), Offerer::Unidentified))
+            .err()
+            .as_ref()
+            .map(Refusal::code)
+    }
+
+    #[test]
+    fn other_content_of_the_same_version_does_not_inherit_the_rank() {
+        let signed = HeldList { rank: Rank::Majority, ..held(&Draft::new(&[&[1, 2, 3]], &[]).list()) };
+        assert_eq!(code(&Held::of(signed), &Draft::new(&[&[1, 2]], &[])), Some("unendorsed"));
+    }
+
+    #[test]
+    fn unsigned_list_begins_an_epoch_at_most_a_year_ahead() {
+        let draft = |epoch, index| Draft::new(&[&[1]], &[]).version(epoch, index);
+        let holding = |epoch| Held { latest_time_s: Some(1_000), ..Held::of(held(&draft(epoch, 5).list())) };
+        let last = 1_000 + 365 * 86_400;
+        assert_eq!(code(&holding(1), &draft(last, 6)), None);
+        assert_eq!(code(&holding(1), &draft(last + 1, 6)), Some("too_far_ahead"));
+        assert_eq!(code(&holding(last + 1), &draft(last + 1, 6)), None, "the held epoch continues");
+    }
+}

@@ -350,3 +350,25 @@ fn judged(membership: &Membership, applied: Applied<'_>, judge: &Judge<'_>) -> R
         ListState::Unknown => Err(Defect::Empty.into()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{id, identity, ids, member, membership};
+
+    #[test]
+    fn setting_a_zone_changes_nothing_else() {
+        let current = Current {
+            membership: &membership(&[&[1]], &[]),
+            position: LogPosition { term: 1, index: 9 },
+            identity: &identity(),
+            used_ids: &ids(&[1]),
+            leader: id(1),
+            live: &ids(&[1]),
+            lag_entries: &BTreeMap::new(),
+        };
+        let zone = Some(Zone::new("north").unwrap());
+        let made = plan(&current, &Request::SetZone(id(1), zone.clone()), &|_| Ok(())).unwrap();
+        assert_eq!(made.steps, [Step::ReplaceMember(Member { zone, ..member(1) })]);
+    }
+}

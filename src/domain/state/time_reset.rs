@@ -128,6 +128,7 @@ mod tests {
         let router = RouterId::new("edge-7").unwrap();
         state.certified_since_s.insert(router.clone(), YEAR_2096 / 1_000);
         apply(&mut state, NOW, Change::ResetTime { time_ms: NOW });
+        assert!(state.identity_status(&Role::Router(router.clone()), Some(NOW / 1_000 - 1)).replaced);
         assert!(!state.identity_status(&Role::Router(router), Some(NOW / 1_000)).replaced);
     }
 

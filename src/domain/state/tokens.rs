@@ -210,9 +210,9 @@ mod tests {
     fn token_lifetime_is_between_a_minute_and_a_month() {
         let mut state = ClusterState::default();
         for (ttl_ms, outcome) in [
-            (TOKEN_TTL_MS_MIN - 1, Err(TokenRefusal::Lifetime)),
+            (MINUTE - 1, Err(TokenRefusal::Lifetime)),
             (TOKEN_TTL_MS_MIN, Ok(())),
-            (TOKEN_TTL_MS_MAX, Ok(())),
+            (30 * 24 * 60 * MINUTE, Ok(())),
             (TOKEN_TTL_MS_MAX + 1, Err(TokenRefusal::Lifetime)),
             (u64::MAX, Err(TokenRefusal::Lifetime)),
         ] {
@@ -227,9 +227,12 @@ mod tests {
     #[test]
     fn a_cluster_keeps_at_most_10_000_tokens_and_drops_expired_ones() {
         let mut state = ClusterState::default();
-        for n in 1..=TOKENS_MAX as u128 {
-            create(&mut state, MINUTE, token(n)).unwrap();
-        }
+        create(&mut state, MINUTE, token(1)).unwrap();
+        let record = state.tokens[&token(1).id].clone();
+        state
+            .tokens
+            .extend((3..=TOKENS_MAX as u128).map(|n| (TokenId::from_u128(n), record.clone())));
+        create(&mut state, MINUTE, token(2)).unwrap();
         assert_eq!(create(&mut state, 6 * MINUTE - 1, token(99_999)), Err(TokenRefusal::Full));
         create(&mut state, 6 * MINUTE, token(99_999)).unwrap();
         assert_eq!(state.tokens.len(), 1);
@@ -316,5 +319,13 @@ mod tests {
         create(state, 1, Token { subject: router("edge-1"), ..token(3) }).unwrap();
         redeem(state, 1, Redemption { subject: router("edge-1"), key_sha256: [9; 32], ..redemption(3) }).unwrap();
         assert_eq!(share(state, "edge-1", 1), Err(TokenRefusal::IdTaken), "the stolen key stays out");
+    }
+
+    #[test]
+    fn rejects_a_secret_whose_differences_cancel_out() {
+        let state = &mut ClusterState::default();
+        create(state, 1, token(1)).unwrap();
+        let guess = Redemption { secret_sha256: [6; 32], ..redemption(1) };
+        assert_eq!(redeem(state, 1, guess), Err(TokenRefusal::WrongSecret));
     }
 }

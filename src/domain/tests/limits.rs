@@ -3,8 +3,7 @@
 use crate::acceptance::{Held, Offerer, Verdict, decide};
 use crate::access::IdentityStatus;
 use crate::command::{
-    BANNED_ADMINS_MAX, BANNED_ROUTERS_MAX, Change, Command, CommandRefusal, LABELS_MAX, Outcome, Registration,
-    RegistrationRefusal,
+    BANNED_ADMINS_MAX, Change, Command, CommandRefusal, LABELS_MAX, Outcome, Registration, RegistrationRefusal,
 };
 use crate::controller_list::{CONTROLLERS_MAX, Defect, ENDPOINTS_PER_CONTROLLER_MAX, LIST_BYTES_MAX, OfferedList};
 use crate::endpoint::{Endpoint, HOST_BYTES_MAX};
@@ -53,7 +52,7 @@ fn an_encoded_list_has_at_most_192_kib() {
         let offer = crate::acceptance::Offer { encoded_bytes, ..offer(offered(&list), Offerer::Unidentified) };
         decide(&Held::default(), &offer)
     };
-    assert!(matches!(of(LIST_BYTES_MAX), Verdict::Adopt(_)));
+    assert!(matches!(of(192 * 1024), Verdict::Adopt(_)));
     assert!(matches!(of(LIST_BYTES_MAX + 1), Verdict::Refuse(refusal) if refusal.code() == "oversized"));
     assert_eq!(held(&list).list.controllers().len(), 1);
 }
@@ -79,20 +78,6 @@ fn a_name_has_1_to_63_bytes_of_the_allowed_characters() {
 }
 
 #[test]
-fn a_cluster_bans_at_most_100_000_routers() {
-    let mut state = ClusterState::default();
-    let router = |n: usize| RouterId::new(format!("edge-{n}")).unwrap();
-    state.banned.extend((1..BANNED_ROUTERS_MAX).map(router));
-    let mut apply = |change| state.apply(LogPosition { term: 1, index: 1 }, &Command { time_ms: 0, change });
-    assert_eq!(apply(Change::Ban(router(0))), Outcome::Banned { existed: false });
-    let full = Outcome::Refused(CommandRefusal::BansFull);
-    assert_eq!(apply(Change::Ban(router(BANNED_ROUTERS_MAX))), full);
-    assert_eq!(apply(Change::Ban(router(7))), Outcome::Banned { existed: false }, "it is banned already");
-    assert_eq!(apply(Change::Allow(router(7))), Outcome::Allowed { existed: true });
-    assert_eq!(apply(Change::Ban(router(BANNED_ROUTERS_MAX))), Outcome::Banned { existed: false });
-}
-
-#[test]
 fn state_rejects_only_banned_routers_and_removed_controllers() {
     let mut state = ClusterState::default();
     let position = LogPosition { term: 1, index: 1 };
@@ -107,6 +92,8 @@ fn state_rejects_only_banned_routers_and_removed_controllers() {
     assert_eq!(status(Role::Controller(crate::fixtures::id(1))), (false, false));
     assert_eq!(status(Role::Controller(crate::fixtures::id(2))), (true, false));
     assert_eq!(status(Role::Controller(crate::fixtures::id(9))), (false, false), "an unknown controller may be new");
+    let joining = |n| state.identity_status(&Role::Controller(crate::fixtures::id(n)), None).joining;
+    assert_eq!([1, 2, 9].map(joining), [false, false, true]);
     assert_eq!(status(Role::Router(edge)), (false, true));
     assert_eq!(status(Role::Router(RouterId::new("edge-2").unwrap())), (false, false));
 }
@@ -188,4 +175,9 @@ fn a_router_has_at_most_64_labels_from_level_4_on() {
         state(FeatureLevel::THREE).judge(&registration(LABELS_MAX + 1)).is_ok(),
         "older builds do not know the limit"
     );
+}
+
+#[test]
+fn router_counts_as_recent_for_15_minutes() {
+    assert_eq!(crate::placement::RECENTLY_SEEN.as_secs(), 900);
 }

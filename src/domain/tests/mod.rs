@@ -3,6 +3,7 @@
 mod enumeration;
 mod interleavings;
 mod limits;
+mod messages;
 mod offers;
 mod plans;
 mod properties;
@@ -10,7 +11,9 @@ mod registrations;
 mod transcript;
 mod traps;
 mod upgrades;
+mod values;
 mod words;
+mod worst_cases;
 
 use proptest::test_runner::{Config as ProptestConfig, FileFailurePersistence};
 

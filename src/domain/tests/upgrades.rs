@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::command::{Change, Command, CommandRefusal, Outcome};
+use crate::command::{Change, Command, CommandRefusal, Outcome, Registered, Registration};
 use crate::feature::{Announcement, FeatureLevel};
 use crate::fixtures::{id, identity, member, membership};
 use crate::ids::{BootId, ControllerId};
@@ -266,4 +266,43 @@ fn state_keeps_each_members_newest_start_from_level_4_on() {
         assert_eq!(apply(&mut state, started(at(8, 80))), Outcome::Done);
         assert_eq!(state.started(id(2)), at(8, 80));
     }
+}
+
+#[test]
+fn routers_register_while_versions_are_mixed() {
+    let registration = Registration {
+        router: "edge-1".parse().unwrap(),
+        boot: BootId::from_u128(1),
+        sequence: 1,
+        software_version: String::new(),
+        protocols: ProtocolRange::SUPPORTED,
+        labels: Default::default(),
+        keys: Vec::new(),
+    };
+    let outcome = apply(&mut three([3, 3, 2]), Change::Register(vec![registration.into()]));
+    assert_eq!(outcome, Outcome::Registered(vec![Ok(Registered::New)]));
+}
+
+#[test]
+fn restart_does_not_change_the_build() {
+    let started = |number| Announcement {
+        start: Some(Start { number, boot: BootId::from_u128(1) }),
+        ..build(1, FeatureLevel::FOUR)
+    };
+    assert!(started(1).is_same_build(&started(2)));
+}
+
+#[test]
+fn only_members_are_drained() {
+    let mut state = three([6, 6, 6]);
+    for (n, lift) in [(1, false), (2, false), (9, false), (1, true)] {
+        apply(&mut state, Change::Drain { controller: id(n), lift });
+    }
+    assert_eq!(state.drained, [id(2)].into());
+}
+
+#[test]
+fn member_accepts_a_removal_notice_only_from_a_member() {
+    let accepts = |(own, by)| three([6, 6, 6]).accepts_removal_notice(ControllerId::new(own), id(by));
+    assert_eq!([(1, 2), (1, 9), (8, 9), (0, 9)].map(accepts), [true, false, true, true]);
 }
