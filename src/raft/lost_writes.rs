@@ -1,6 +1,6 @@
 //! Simulation that searches for lost writes. Three nodes run on in-memory disks that hang and lose unsynced writes;
 //! they crash and restart faster than an election. In the end, every node must have all acknowledged writes, and all
-//! states must be equal.
+//! states must be equal. A second test checks the reverse: an uncommitted write has no effect.
 //!
 //! A failure prints its seed. `PILOTHOUSE_SEED=N cargo test lost_writes` repeats it.
 
@@ -22,9 +22,11 @@ use super::log_store::LogStore;
 use super::node_inner::RaftHandle;
 use super::settings::{Bootstrap, Settings};
 use super::snapshot::RaftSnapshot;
+use super::state_machine::tests::{identity, membership_of};
 use super::state_machine::{AppliedState, StateMachine};
 use super::types::{TypeConfig, Vote};
 use pilothouse_domain::command::{Change, Command, Registration};
+use pilothouse_domain::controller_list::ListState;
 use pilothouse_domain::fixtures::member;
 use pilothouse_domain::ids::{BootId, ControllerName, RouterId};
 use pilothouse_domain::membership::Member;
@@ -147,8 +149,8 @@ fn config() -> openraft::Config {
 }
 
 impl Cluster {
-    async fn found(seed: u64) -> Self {
-        let mut cluster = Self {
+    fn empty(seed: u64) -> Self {
+        Self {
             seed,
             random: StdRng::seed_from_u64(seed),
             peers: Peers::default(),
@@ -156,7 +158,11 @@ impl Cluster {
             folder: tempfile::tempdir().unwrap(),
             written: 0,
             acknowledged: BTreeSet::new(),
-        };
+        }
+    }
+
+    async fn found(seed: u64) -> Self {
+        let mut cluster = Self::empty(seed);
         for id in 1..=3 {
             cluster.start(id, Arc::new(MemoryLog::new())).await;
         }
@@ -336,4 +342,21 @@ fn no_acknowledged_write_is_lost_when_disks_lose_unsynced_data() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn uncommitted_membership_gives_no_list_even_after_a_restart() {
+    let listed = |cluster: &Cluster| match &**cluster.nodes[&1].applied.lists.borrow() {
+        ListState::Known(list) => Some(list.controllers().len()),
+        ListState::Unknown => None,
+    };
+    let mut cluster = Cluster::empty(1);
+    cluster.start(1, Arc::new(MemoryLog::new())).await;
+    let entries = vec![membership_of(0, &[1, 2, 3]), identity(1), membership_of(2, &[1, 2])];
+    let leader_commit = Some(entries[1].log_id);
+    let request = AppendEntriesRequest { vote: Vote::new_committed(1, 2), prev_log_id: None, entries, leader_commit };
+    cluster.nodes[&1].raft.append_entries(request).await.unwrap();
+    assert_eq!(cluster.eventually("a list is published", || listed(&cluster)).await, 3);
+    cluster.crash(1).await;
+    assert_ne!(listed(&cluster), Some(2));
 }

@@ -451,4 +451,4 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

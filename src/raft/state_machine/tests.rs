@@ -36,12 +36,12 @@ fn membership(index: u64) -> Entry {
     membership_of(index, &[1])
 }
 
-fn membership_of(index: u64, voters: &[u64]) -> Entry {
+pub(crate) fn membership_of(index: u64, voters: &[u64]) -> Entry {
     let membership = membership_to_raft(&fixtures::membership(&[voters], &[])).unwrap();
     Entry { log_id: log_id_at(at(index)), payload: EntryPayload::Membership(membership) }
 }
 
-fn identity(index: u64) -> Entry {
+pub(crate) fn identity(index: u64) -> Entry {
     let identity = ClusterIdentity { cluster: ClusterId::from_u128(7), epoch: Epoch::FIRST, recovery: None };
     let command = Command { time_ms: 1, change: Change::Found { identity, level: FeatureLevel::ONE } };
     Entry { log_id: log_id_at(at(index)), payload: EntryPayload::Normal(command.into()) }

@@ -449,3 +449,25 @@ async fn saves_the_list_once_a_read_only_directory_becomes_writable() {
     drop(kept);
     assert_eq!(held_version(&self::kept(dir.path(), Arc::new(HostDisk))), Some(next.version().to_string()));
 }
+
+#[tokio::test]
+async fn rejects_an_older_list_after_a_restart_without_the_saved_list() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = || kept(dir.path(), Arc::new(HostDisk));
+    offered(&mut start(), update(&list_of(CLUSTER, 9, &[1, 2, 3]))).await;
+    std::fs::remove_file(dir.path().join("list.current")).unwrap();
+    let answer = offered(&mut start(), update(&list_of(CLUSTER, 5, &[1, 2, 3]))).await;
+    assert!(matches!(answer, Answer::Nack { refusal: Refusal::Stale { .. }, .. }), "{answer:?}");
+}
+
+#[tokio::test]
+async fn newer_list_wins_when_two_offers_arrive_together() {
+    let dir = tempfile::tempdir().unwrap();
+    let Kept { keeper, handle, published, .. } = kept(dir.path(), Arc::new(HostDisk));
+    let newer = list_of(CLUSTER, 9, &[1, 2, 3]);
+    let _first = handle.offer(update(&newer), from(1)).await;
+    let _second = handle.offer(update(&list_of(CLUSTER, 5, &[1, 2, 3])), from(2)).await;
+    drop(handle);
+    keeper.run().await;
+    assert_eq!(published.lists.borrow().as_ref().unwrap().list.version(), newer.version());
+}
