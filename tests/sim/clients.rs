@@ -51,16 +51,37 @@ pub(crate) async fn call_about_new_router(world: &World) {
                     recorded(world, router, client, Call::Forget, forget(world.admin(controller).await?, router))
                         .await?
                 }
-                _ => {
-                    let read = async { Some(found(&list(world, controller, router).await?, router)) };
-                    recorded(world, router, client, Call::Read, read).await;
-                }
+                _ => _ = read(world, controller, router, client).await,
             }
             pause(pick(&mut rand::rng(), &[0, 0, 20, 400])).await;
         }
         Some(())
     };
     join_all((0..CLIENTS_PER_ROUTER).map(client)).await;
+}
+
+/// Causes writes, and returns the router of the next one that is acknowledged.
+pub(crate) async fn next_write(world: &'static World) -> Option<String> {
+    spawn_local(call_about_new_router(world));
+    within(1_000, world.acknowledged.subscribe().changed()).await?;
+    Some(world.acknowledged.borrow().clone())
+}
+
+/// Gets the first answer of a controller that starts, which is the most likely to be stale.
+pub(crate) async fn read_at_once(world: &World, through: &Daemon, router: Option<String>) -> Option<()> {
+    let (router, client) = (router?, rand::random_range(CLIENTS_PER_ROUTER + 1..=Client::MAX));
+    for attempt in 0..25 {
+        if read(world, through, &router, client).await.is_some() {
+            break;
+        }
+        pause(attempt).await;
+    }
+    Some(())
+}
+
+async fn read(world: &World, through: &Daemon, router: &str, client: Client) -> Option<()> {
+    let call = async { Some(found(&list(world, through, router).await?, router)) };
+    recorded(world, router, client, Call::Read, call).await
 }
 
 /// Registers a new router through a controller.
@@ -116,21 +137,18 @@ async fn recorded(
     let reply = reply.await;
     eprintln!("{router}, client {client}: {call:?} returned {reply:?}");
     let mut record = world.record();
-    record.count(
-        if reply.is_some() {
-            "checked: calls with a reply"
-        } else {
-            "checked: calls without a reply"
-        },
-        1,
-    );
+    match (call, reply) {
+        (_, Some(_)) => record.count("checked: calls with a reply", 1),
+        (Call::Read, None) => {}
+        (_, None) => record.count("checked: writes without a reply", 1),
+    }
     let history = record.histories.get_mut(router)?;
     if (call, reply) == (Call::Read, None) {
         history.remove(history.iter().rposition(|step| *step == began)?);
     }
     history.push((client, Step::Returned(reply?)));
     if reply == Some(Reply::Registered) {
-        world.acknowledged.notify_waiters();
+        world.acknowledged.send_replace(router.to_owned());
     }
     Some(())
 }

@@ -1,13 +1,11 @@
 //! Each fault begins, lasts for a random time, and is repaired.
 
-use std::time::Duration;
-
 use futures::future::join_all;
 use nix::sys::signal::Signal;
 use rand::prelude::*;
 use tokio::task::spawn_local;
 
-use crate::clients::call_about_new_router;
+use crate::clients::{call_about_new_router, next_write, read_at_once};
 use crate::clock::pause;
 use crate::daemon::Daemon;
 use crate::host::{self, DISK_BYTES, Host, Setting};
@@ -31,7 +29,11 @@ pub(crate) async fn inflict(world: &'static World, fault: Fault, leader: &'stati
     let host = either.host.get();
     eprintln!("FAULT {fault}");
     match fault {
-        Fault::Kill => restart(victim, down_ms, || {}).await,
+        Fault::Kill => {
+            let written = next_write(world).await;
+            restart(victim, down_ms, || {}).await;
+            spawn_local(read_at_once(world, victim, written));
+        }
         Fault::Stop => either.signal(Signal::SIGTERM),
         Fault::Freeze => {
             either.signal(Signal::SIGSTOP);
@@ -104,8 +106,7 @@ async fn restart(daemon: &Daemon, down_ms: u64, meanwhile: impl FnOnce()) {
 async fn cut_power(world: &'static World, slowest: &Daemon, daemons: &[&Daemon], down_ms: u64, rng: &mut StdRng) {
     let slow = slowest.host.get();
     slow.set(Setting::SyncUs, pick(rng, &[5_000, 300_000]));
-    spawn_local(call_about_new_router(world));
-    let _ = tokio::time::timeout(Duration::from_secs(1), world.acknowledged.notified()).await;
+    next_write(world).await;
     slow.set(Setting::SyncUs, pick(rng, &SYNC_US));
     let outages = daemons.iter().map(|daemon| {
         daemon.hold();

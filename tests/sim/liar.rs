@@ -179,11 +179,8 @@ impl Liar {
         list.controllers.extend(rng.random_bool(0.7).then_some(invented));
         list.controllers.iter_mut().for_each(|controller| controller.role = 1);
         list.voter_sets = vec![VoterSet { ids: list.controllers.iter().map(|controller| controller.id).collect() }];
-        let forged_epoch = if rng.random_bool(0.3) {
-            around(rng, epoch.into()) as u32
-        } else {
-            epoch
-        };
+        let other_epoch = around(rng, epoch.into()) as u32;
+        let forged_epoch = pick(rng, &[epoch, epoch, epoch, epoch, other_epoch, u32::MAX]);
         list.version = Some(ListVersion { epoch: forged_epoch, index: around(rng, index) });
         list.term += 1;
         list

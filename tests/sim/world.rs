@@ -12,7 +12,7 @@ use pilothouse::proto::admin::{StatusRequest, StatusResponse};
 use pilothouse::router::{Connector, TcpConnector};
 use pilothouse::tls::Security;
 use rand::prelude::*;
-use tokio::sync::{Notify, RwLock};
+use tokio::sync::{RwLock, watch};
 use tonic::transport::Channel;
 
 use crate::clock::{pause, within};
@@ -37,8 +37,8 @@ pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) network: Network,
     pub(crate) nameserver: Nameserver,
-    /// Notified when a client's write is acknowledged.
-    pub(crate) acknowledged: Notify,
+    /// The router whose registration was acknowledged last.
+    pub(crate) acknowledged: watch::Sender<String>,
     /// Clients hold it for reading. An episode that loses data takes it first.
     pub(crate) clients: RwLock<()>,
     pub(crate) daemons: RefCell<Vec<&'static Daemon>>,
@@ -55,7 +55,7 @@ impl World {
         Box::leak(Box::new(Self {
             network: Network::default(),
             nameserver: Nameserver { names: plan.setup.names, seed: Host(1).into(), wrong: false.into() },
-            acknowledged: Notify::new(),
+            acknowledged: watch::Sender::default(),
             clients: RwLock::new(()),
             daemons: RefCell::default(),
             record: RefCell::default(),
