@@ -186,7 +186,6 @@ def damaged_lists(world, _):
             if (router.data / name).exists():
                 damage(world, router.data / name)
         # It may begin with its previous list.
-        with router.history.open("a") as history:
-            history.write("null\n")
+        router.begin_history()
         router.start()
     yield

@@ -52,8 +52,8 @@ def violations(world):
     listed = world.until("routers list --timeout 60", lambda found: found["view"]["current"])["routers"]
     world.until("cluster upgrade finalize")
     states = [one["state"] for one in world.until("cluster upgrade status")["controllers"]]
-    histories = [router.lists() for router in world.routers]
-    held, sent = [one for history in histories for one in history if one], list(world.sent)
+    histories = [history for router in world.routers for history in router.lists()]
+    held, sent = [one for history in histories for one in history], list(world.sent)
 
     def index(one):
         return int(one["version"].split(".")[1])
@@ -65,12 +65,12 @@ def violations(world):
     twins = len({one.SerializeToString() for one in sent}) - len({after for _, after in steps})
     twins += len({one["digest"] for one in held}) - len({one["version"] for one in held})
     print(f"{len(acknowledged)} writes, {len(indexes)} lists, {len(held)} adoptions, {world.replaced} controllers replaced")
-    assert acknowledged and sent and all(histories), "the clients observed nothing"
+    assert acknowledged and sent and all(any(router.lists()) for router in world.routers), "the clients observed nothing"
     return {
         "acknowledged writes lost": len(acknowledged - {router["id"] for router in listed if router["registered"]}),
         "states that differ": states.count("differs"),
         "empty lists": sum(not one["controllers"] for one in held) + sum(not one.controllers for one in sent),
-        "older lists": sum(index(a) > index(b) for one in histories for a, b in itertools.pairwise(one) if a and b),
+        "older lists": sum(index(a) > index(b) for one in histories for a, b in itertools.pairwise(one)),
         "uncommitted lists": len(skipped) + twins,
         "routers stranded": len(world.routers) - sum(router["current"] for router in listed),
         "panics": sum(daemon.log.read_text().count("panicked at") for daemon in world.controllers + world.routers),

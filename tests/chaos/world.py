@@ -86,15 +86,22 @@ class Router(Daemon):
 
     def __init__(self, binary, folder, number):
         super().__init__(binary, "router", folder / f"router-{number}")
-        self.history, output = self.folder / "history", self.folder / "list.json"
-        self.history.touch()
+        self.number, self.histories = number, []
+        self.begin_history()
+
+    def begin_history(self):
+        """It has its own files, because the command of a killed router may still write."""
+        history = self.folder / f"history-{len(self.histories)}"
+        history.touch()
+        self.histories.append(history)
         self.configure(
-            f'id = "router-{number}"\nseeds = ["http://{address(HOSTS[number % len(HOSTS)])}:7002"]\n'
-            f'output.json_file = "{output}"\noutput.on_change = "echo $(cat {output}) >> {self.history}"'
+            f'id = "router-{self.number}"\nseeds = ["http://{address(HOSTS[self.number % len(HOSTS)])}:7002"]\n'
+            f'output.json_file = "{history}.json"\noutput.on_change = "echo $(cat {history}.json) >> {history}"'
         )
 
     def lists(self):
-        return [json.loads(line) for line in self.history.read_text().splitlines()]
+        """Those of each history."""
+        return [[json.loads(line) for line in history.read_text().splitlines()] for history in self.histories]
 
 
 class World:

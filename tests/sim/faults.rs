@@ -58,6 +58,7 @@ pub(crate) async fn inflict(world: &'static World, fault: Fault, leader: &'stati
         }
         Fault::DamagedSnapshot => restart(victim, down_ms, || damage_snapshot(victim, rng)).await,
         Fault::RouterDamage => restart(router, down_ms, || damage_router(world, router, rng)).await,
+        Fault::Partition if rng.random_bool(0.25) => fall_behind(world, victim, rng).await,
         Fault::Partition | Fault::OneWayCut | Fault::RandomCuts => {
             let links = links_to_cut(world, fault, victim.host.get(), rng);
             eprintln!("cutting {:?} for {ms} ms", links.iter().map(|(from, to)| (from.0, to.0)).collect::<Vec<_>>());
@@ -121,6 +122,29 @@ async fn cut_power(world: &'static World, slowest: &Daemon, daemons: &[&Daemon],
     });
     join_all(outages).await;
     spawn_local(call_about_new_router(world));
+}
+
+/// Cuts a controller off until it may need a snapshot, and takes its power while that arrives.
+async fn fall_behind(world: &'static World, victim: &Daemon, rng: &mut StdRng) {
+    let links = between(&[victim.host.get()], &hosts(world));
+    let writes = async {
+        pause(1_500).await;
+        join_all((0..8).map(|_| call_about_new_router(world))).await;
+    };
+    tokio::join!(world.network.cut_for(&links, 7_000), writes);
+    let arrives = || {
+        host::files(&victim.data().join("snapshots"))
+            .iter()
+            .any(|path| path.extension() == Some("partial".as_ref()))
+    };
+    for _ in 0..1_500 {
+        if arrives() {
+            world.record().count("power cuts during a snapshot", 1);
+            pause(pick(rng, &[0, 3, 10, 30, 60])).await;
+            return restart(victim, 0, || _ = host::cut_power(&victim.data(), rng)).await;
+        }
+        pause(1).await;
+    }
 }
 
 /// Damages the newest snapshot, if the controller keeps another one to fall back to.

@@ -167,11 +167,11 @@ pub(crate) async fn upgrade(world: &'static World, rng: &mut StdRng) {
         .filter(|daemon| daemon.binary.get() != binary)
     {
         daemon.binary.set(binary);
-        let (process, other) = (daemon.process_id(), members.iter().find(|other| other.name != daemon.name).unwrap());
+        let process = daemon.process_id();
         daemon.signal(nix::sys::signal::Signal::SIGTERM);
         let writes = async || {
             let began = Instant::now();
-            until("a write", async || clients::write(world, other).await).await;
+            until("a write", async || clients::write(world, pick(&mut rand::rng(), &members)).await).await;
             let mut record = world.record();
             record.upgrade_gap_ms = record.upgrade_gap_ms.max(began.elapsed().as_millis() as u64);
             if daemon.process_id() == process {

@@ -92,7 +92,12 @@ async fn round(world: &'static World, faults: &[Fault], operation: Option<Operat
             clients::intrude(world, leader).await;
         });
     }
-    tokio::join!(faults, operating);
+    if let (_, Some(Err(_))) = tokio::join!(faults, operating)
+        && world.plan.episode.is_some()
+    {
+        // A change continues without its command.
+        pause(2_000).await;
+    }
 }
 
 async fn episode(world: &'static World, episode: Episode, rng: &mut StdRng) {
