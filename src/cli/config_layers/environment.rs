@@ -5,6 +5,7 @@ use serde::de::IntoDeserializer;
 use serde_json::Value;
 
 use super::LoadError;
+use super::origins::positions;
 
 const PREFIX: &str = "PILOTHOUSE_";
 /// Variables that are not configuration keys. Commands for operators read them.
@@ -40,6 +41,9 @@ pub fn parse_value(text: &str) -> Value {
         .ok()
         .filter(|value| !value.is_float() && !value.is_datetime());
     value
+        .map(toml_edit::Item::Value)
+        .filter(|item| positions(item).is_some())
+        .and_then(|item| item.into_value().ok())
         .and_then(|value| Value::deserialize(value.into_deserializer()).ok())
         .unwrap_or_else(|| text.into())
 }

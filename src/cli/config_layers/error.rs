@@ -5,15 +5,20 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 use super::nearest::nearest;
-use super::{FILE_BYTES_MAX, Origin, Origins, dotted};
+use super::{ALL_KEYS_BYTES_MAX, FILE_BYTES_MAX, Origin, Origins, dotted};
 use crate::render::value::toml_text;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     #[error("cannot read {}", .path.display())]
     Unreadable { path: PathBuf, source: std::io::Error },
-    #[error("{} has {size} bytes, the limit is {FILE_BYTES_MAX}", .path.display())]
-    TooLarge { path: PathBuf, size: u64 },
+    #[error("{} has more than {FILE_BYTES_MAX} bytes", .path.display())]
+    TooLarge { path: PathBuf },
+    #[error(
+        "{} has too many, too long or too deeply nested keys: the limit is {ALL_KEYS_BYTES_MAX} bytes in all",
+        .path.display()
+    )]
+    TooManyKeys { path: PathBuf },
     #[error("{} is not TOML: {why}", .path.display())]
     NotToml { path: PathBuf, why: String },
     #[error("the value of {variable} is not Unicode")]
@@ -40,7 +45,7 @@ impl LoadError {
                  example-config` print examples"
                     .into()
             }
-            Self::TooLarge { .. } => "check that this is a configuration file".into(),
+            Self::TooLarge { .. } | Self::TooManyKeys { .. } => "check that this is a configuration file".into(),
             Self::NotToml { .. } => "correct that line; strings need quotes, as in name = \"controller-1\"".into(),
             Self::NotUnicode { variable } => format!("set {variable} again, or unset it"),
             Self::UnknownKey { origin: Origin::Environment(variable), .. } if is_service_link(variable) => {

@@ -10,6 +10,8 @@ mod keyed;
 mod nearest;
 mod origins;
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -23,6 +25,11 @@ pub use error::LoadError;
 pub use origins::{Origin, Origins};
 
 pub const FILE_BYTES_MAX: u64 = 1024 * 1024;
+/// Largest total length of the full keys in a file or value, as in `members[0].name`; 64 founding members need 6 KiB.
+/// Each key repeats those around it, so this also limits the nesting.
+const ALL_KEYS_BYTES_MAX: usize = 32 * 1024;
+/// Most parts in the key of a variable or flag. Known keys have up to three.
+const KEY_PARTS_MAX: usize = 16;
 
 /// A raw configuration, as it is written in a file. Serializing it yields all keys.
 pub trait Written: Serialize + DeserializeOwned {
@@ -80,8 +87,13 @@ pub fn load<T: Written>(layers: &Layers) -> Result<Loaded<T>, LoadError> {
     let mut origins = Origins::default();
     if let Some(path) = &layers.file {
         let document = read(path)?;
-        origins.add_file(path, &document);
-        overlay(&mut merged, from_document(document).expect("JSON can hold all values of TOML"));
+        origins
+            .add_file(path, &document)
+            .ok_or_else(|| LoadError::TooManyKeys { path: path.clone() })?;
+        // serde_json reserves some keys for itself.
+        let values =
+            from_document(document).map_err(|why| LoadError::NotToml { path: path.clone(), why: why.to_string() })?;
+        overlay(&mut merged, values);
     }
     let variables = layers.environment.iter().filter_map(|(variable, text)| {
         Some((environment::key(variable)?, parse_value(text), Origin::Environment(variable.clone())))
@@ -92,7 +104,7 @@ pub fn load<T: Written>(layers: &Layers) -> Result<Loaded<T>, LoadError> {
         .map(|flag| (flag.key.clone(), flag.value.clone(), Origin::Flag(flag.flag.clone())));
     for (key, value, origin) in variables.chain(flags) {
         // `a.b` becomes `{a: {b: value}}`.
-        let values = key.rsplit('.').fold(value, |inner, part| json!({ part: inner }));
+        let values = key.rsplitn(KEY_PARTS_MAX, '.').fold(value, |inner, part| json!({ part: inner }));
         origins.add(&values, &origin);
         overlay(&mut merged, values);
     }
@@ -105,11 +117,14 @@ pub fn load<T: Written>(layers: &Layers) -> Result<Loaded<T>, LoadError> {
 
 fn read(path: &Path) -> Result<ImDocument<String>, LoadError> {
     let unreadable = |source| LoadError::Unreadable { path: path.into(), source };
-    let size = std::fs::metadata(path).map_err(unreadable)?.len();
-    if size > FILE_BYTES_MAX {
-        return Err(LoadError::TooLarge { path: path.into(), size });
+    // Pipes and devices do not state their size.
+    let mut file = File::open(path).map_err(unreadable)?.take(FILE_BYTES_MAX + 1);
+    let mut text = String::new();
+    let read = file.read_to_string(&mut text);
+    if file.limit() == 0 {
+        return Err(LoadError::TooLarge { path: path.into() });
     }
-    let text = std::fs::read_to_string(path).map_err(unreadable)?;
+    read.map_err(unreadable)?;
     ImDocument::parse(text).map_err(|why| LoadError::NotToml { path: path.into(), why: why.to_string() })
 }
 

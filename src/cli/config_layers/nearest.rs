@@ -2,9 +2,14 @@
 
 /// Lowest similarity (0 to 1) for a suggestion.
 const LIKENESS_MIN: f64 = 0.75;
+/// A longer key is no typing error, and comparing it takes much time and memory.
+const WRITTEN_BYTES_MAX: usize = 128;
 
 /// Finds the key in `known` that is most similar to `written`, also if it is in another table.
 pub(super) fn nearest<'a>(written: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    if written.len() > WRITTEN_BYTES_MAX {
+        return None;
+    }
     let likeness = |key: &str| {
         let last = |key: &str| key.rsplit('.').next().unwrap_or_default().to_lowercase();
         let whole = strsim::damerau_levenshtein(&written.to_lowercase(), key) as f64;

@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 use toml_edit::{ImDocument, Item};
 
-use super::{dotted, flatten};
+use super::{ALL_KEYS_BYTES_MAX, dotted, flatten};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
@@ -41,10 +41,13 @@ impl Serialize for Origin {
 pub struct Origins(Vec<(String, Origin)>);
 
 impl Origins {
-    pub(super) fn add_file(&mut self, path: &Path, document: &ImDocument<String>) {
-        let line = |at: usize| 1 + document.raw()[..at].matches('\n').count();
-        let found = positions("", document.as_item()).into_iter();
+    /// Returns `None` if the keys exceed their limit.
+    pub(super) fn add_file(&mut self, path: &Path, document: &ImDocument<String>) -> Option<()> {
+        let ends: Vec<_> = document.raw().match_indices('\n').map(|(end, _)| end).collect();
+        let line = |at: usize| 1 + ends.partition_point(|end| *end < at);
+        let found = positions(document.as_item())?.into_iter();
         self.0.extend(found.map(|(key, at)| (key, Origin::File(path.into(), line(at)))));
+        Some(())
     }
 
     pub(super) fn add(&mut self, values: &Value, origin: &Origin) {
@@ -73,12 +76,23 @@ fn contains(outer: &str, key: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
-/// Lists `key` and the keys in it with their positions. List elements have an index, as in `members[0].name`.
-fn positions(key: &str, item: &Item) -> Vec<(String, usize)> {
-    let own = item.span().map(|span| (key.to_owned(), span.start));
-    let fields = item.as_table_like().into_iter().flat_map(|table| table.iter());
-    let fields = fields.flat_map(|(name, inner)| positions(&dotted(key, name), inner));
-    let elements = (0_usize..).map_while(|place| item.get(place)).enumerate();
-    let elements = elements.flat_map(|(place, inner)| positions(&format!("{key}[{place}]"), inner));
-    own.into_iter().chain(fields).chain(elements).collect()
+/// Lists all keys with their positions; `None` if they exceed their limit. List elements have an index, as in
+/// `members[0].name`.
+pub(super) fn positions(item: &Item) -> Option<Vec<(String, usize)>> {
+    let (mut found, mut room) = (Vec::new(), ALL_KEYS_BYTES_MAX);
+    visit("", item, 0, &mut room, &mut found)?;
+    Some(found)
+}
+
+fn visit(key: &str, item: &Item, depth: usize, room: &mut usize, found: &mut Vec<(String, usize)>) -> Option<()> {
+    // Tables with empty names nest without making the key longer.
+    *room = room.checked_sub(key.len().max(2 * depth))?;
+    found.extend(item.span().map(|span| (key.to_owned(), span.start)));
+    for (name, inner) in item.as_table_like().into_iter().flat_map(|table| table.iter()) {
+        visit(&dotted(key, name), inner, depth + 1, room, found)?;
+    }
+    for (place, inner) in (0_usize..).map_while(|place| item.get(place)).enumerate() {
+        visit(&format!("{key}[{place}]"), inner, depth + 1, room, found)?;
+    }
+    Some(())
 }
