@@ -1,5 +1,7 @@
 //! Compiles the protocol buffers without protoc: protox parses them in this process.
 
+use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
+
 /// Messages that the HTTP API and `-o json` show with the field names of the protocol.
 const AS_JSON: &str = "admin.v1.StatusResponse admin.v1.View admin.v1.VoterSet admin.v1.MemberStatus admin.v1.Transfer \
     admin.v1.ListRoutersResponse admin.v1.RouterStatus admin.v1.RouterSummary admin.v1.RouterGroup admin.v1.ChangePlan \
@@ -15,6 +17,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(&sources, ["../../proto"])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), prost_bytes(&descriptors))?;
+    let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone())?;
+    let messages = pool.all_messages().filter(|message| !message.is_map_entry());
+    std::fs::write(out.join("schemas.rs"), messages.map(schema).collect::<String>())?;
     let serialized = |builder: tonic_prost_build::Builder, name| {
         builder.message_attribute(format!(".pilothouse.{name}"), "#[derive(serde::Serialize)]")
     };
@@ -37,6 +42,34 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ])
         .compile_fds(descriptors)?;
     Ok(())
+}
+
+/// Implements `elements::Schema` for a message.
+fn schema(message: MessageDescriptor) -> String {
+    let limit = match message.package_name() {
+        // Requests are small, and responses grow with the fleet.
+        "pilothouse.admin.v1" => "usize::MAX",
+        "pilothouse.relay.v1" => "RELAYED_ELEMENTS_MAX",
+        _ => "ELEMENTS_MAX",
+    };
+    let path = |message: &MessageDescriptor| message.full_name().replacen("pilothouse", "crate", 1).replace('.', "::");
+    let arms = message.fields().filter(|field| !field.is_map()).filter_map(|field| {
+        let nested = match field.kind() {
+            Kind::Message(inner) => format!("Some(<{} as Schema>::field)", path(&inner)),
+            Kind::String | Kind::Bytes if field.is_list() => "None".to_owned(),
+            _ => return None,
+        };
+        Some(format!("{} => Field {{ is_counted: {}, nested: {nested} }},\n", field.number(), field.is_list()))
+    });
+    let (name, arms) = (path(&message), arms.collect::<String>());
+    format!(
+        "impl Schema for {name} {{
+            const LIMIT: usize = {limit};
+            fn field(number: u32) -> Field {{
+                match number {{ {arms} _ => Field {{ is_counted: false, nested: None }} }}
+            }}
+        }}\n"
+    )
 }
 
 fn prost_bytes(descriptors: &impl prost::Message) -> Vec<u8> {

@@ -1,10 +1,14 @@
-//! The codec of all services: that of tonic, with small buffers.
+//! The codec of all services: that of tonic, with small buffers and a limit on repeated elements.
 
 use std::marker::PhantomData;
 
 use prost::Message;
-use tonic::codec::BufferSettings;
+use prost::bytes::Buf as _;
+use tonic::Status;
+use tonic::codec::{BufferSettings, DecodeBuf};
 use tonic_prost::{ProstDecoder, ProstEncoder};
+
+use crate::elements::{self, CountError, Schema};
 
 /// Initial size of a buffer, in bytes. Each open stream has two. With the default of 8 KiB, they were a quarter of the
 /// memory of an idle session. They grow for larger messages.
@@ -25,18 +29,39 @@ impl<T, U> Default for Codec<T, U> {
 impl<T, U> tonic::codec::Codec for Codec<T, U>
 where
     T: Message + Send + 'static,
-    U: Message + Default + Send + 'static,
+    U: Message + Schema + Default + Send + 'static,
 {
     type Encode = T;
     type Decode = U;
     type Encoder = ProstEncoder<T>;
-    type Decoder = ProstDecoder<U>;
+    type Decoder = Decoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
         ProstEncoder::new(BufferSettings::new(BUFFER_BYTES, SENT_AT_BYTES))
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::new(BufferSettings::new(BUFFER_BYTES, SENT_AT_BYTES))
+        Decoder(ProstDecoder::new(BufferSettings::new(BUFFER_BYTES, SENT_AT_BYTES)))
+    }
+}
+
+#[derive(Debug)]
+pub struct Decoder<U>(ProstDecoder<U>);
+
+impl<U: Message + Schema + Default> tonic::codec::Decoder for Decoder<U> {
+    type Item = U;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
+        // tonic holds a message in one chunk. The codes are its own for oversized and for malformed messages.
+        elements::check::<U>(buffer.chunk()).map_err(|error| match error {
+            CountError::TooMany { .. } => Status::out_of_range(error.to_string()),
+            CountError::Malformed => Status::internal(error.to_string()),
+        })?;
+        self.0.decode(buffer)
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        self.0.buffer_settings()
     }
 }

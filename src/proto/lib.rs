@@ -1,4 +1,4 @@
-//! The generated messages and services of `proto/`. Only the codec is written by hand.
+//! The generated messages and services of `proto/`. Only the codec and its limits are written by hand.
 #![allow(missing_docs, reason = "generated; the .proto files carry the documentation")]
 #![allow(
     clippy::all,
@@ -9,6 +9,7 @@
 )]
 
 pub mod codec;
+pub mod elements;
 
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $package:literal) => {

@@ -24,7 +24,7 @@ use super::types::TypeConfig;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::state::LogPosition;
-use pilothouse_proto::store;
+use pilothouse_proto::{elements, store};
 
 type Vote = alias::VoteOf<TypeConfig>;
 type LogId = alias::LogIdOf<TypeConfig>;
@@ -35,6 +35,8 @@ type LeaderId = alias::LeaderIdOf<TypeConfig>;
 pub enum CodecError {
     #[error("not decodable")]
     Undecodable(#[from] prost::DecodeError),
+    #[error(transparent)]
+    Elements(#[from] elements::CountError),
     #[error("{what} is absent")]
     Absent { what: &'static str },
     #[error("{what} is not valid: {reason}")]
@@ -101,6 +103,7 @@ fn stored_entry(entry: &Entry) -> StoredEntry {
 }
 
 pub fn decode_entry(bytes: Bytes) -> Result<Entry, CodecError> {
+    elements::check::<store::Entry>(&bytes)?;
     let entry = StoredEntry::decode(bytes)?;
     check_level(entry.level)?;
     let log_id = decode_log_id(&entry.log_id.ok_or(CodecError::Absent { what: "the entry's log id" })?);

@@ -17,7 +17,7 @@ use pilothouse_domain::ids::{RouterId, TokenId};
 use pilothouse_domain::shared_map;
 use pilothouse_domain::state::{AppliedMembership, ClusterState, LogPosition, RouterRecord};
 use pilothouse_domain::token::TokenRecord;
-use pilothouse_proto::store;
+use pilothouse_proto::{elements, store};
 
 /// Largest record. A greater length means damage.
 const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -98,6 +98,7 @@ impl SnapshotDecoder {
         while let Some((record, after)) = split_record(rest)? {
             match &mut self.state {
                 None => {
+                    elements::check::<store::SnapshotHeader>(record)?;
                     let header = store::SnapshotHeader::decode(record)?;
                     self.announced =
                         Announced { routers: header.routers, banned: header.banned, tokens: header.tokens };
@@ -131,6 +132,7 @@ impl SnapshotDecoder {
 fn decode_record(state: &mut ClusterState, announced: Announced, record: &[u8]) -> Result<(), CodecError> {
     let present = Announced::present(state);
     if present.routers < announced.routers {
+        elements::check::<store::RouterRecord>(record)?;
         let record = decode_router(store::RouterRecord::decode(record)?)?;
         state.routers.insert(record.registration.router.clone(), record);
     } else if present.banned < announced.banned {

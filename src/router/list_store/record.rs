@@ -77,9 +77,7 @@ struct ListRecord {
     /// Reserved for endorsed lists.
     #[prost(message, optional, tag = "5")]
     trust_floor: Option<wire::HeldVersion>,
-    /// Reserved for endorsed lists.
-    #[prost(message, repeated, tag = "6")]
-    endorsements: Vec<wire::Endorsement>,
+    // Number 6 is reserved for endorsements.
     /// Controllers whose signatures were verified at the adoption.
     #[prost(uint64, repeated, tag = "7")]
     signers: Vec<u64>,
@@ -159,7 +157,6 @@ impl Record for Generation {
             held: Some(list_codec::held_to_wire(self.held.held_version())),
             adopted_ms: self.adopted_ms,
             trust_floor: None,
-            endorsements: Vec::new(),
             signers: self.held.signers.iter().map(|id| id.get()).collect(),
             offered_by: self.offered_by.map_or(0, ControllerId::get),
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use pilothouse_domain::controller_list::ControllerList;
+use pilothouse_proto::elements;
 use pilothouse_proto::router::FlatList;
 
 pub(super) fn encode(list: &ControllerList) -> Bytes {
@@ -22,6 +23,7 @@ pub(super) fn encode(list: &ControllerList) -> Bytes {
 /// Decodes the bytes. Only old routers use the index; newer ones ignore it, because the encoding contains no cluster
 /// id.
 pub(super) fn decode(bytes: &[u8]) -> Result<FlatList, String> {
+    elements::check::<FlatList>(bytes).map_err(|error| error.to_string())?;
     FlatList::decode(bytes).map_err(|error| error.to_string())
 }
 

@@ -13,6 +13,7 @@ use pilothouse_domain::controller_list::{
 use pilothouse_domain::ids::{ClusterId, Incarnation, RecoveryId};
 use pilothouse_domain::membership::Role;
 use pilothouse_domain::text::excerpt;
+use pilothouse_proto::elements;
 use pilothouse_proto::router as proto;
 
 /// Tag at the start of the bytes, so that a digest or signature of a list is never valid for other data.
@@ -40,6 +41,7 @@ pub(super) fn encode(list: &ControllerList) -> Bytes {
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<OfferedList, String> {
+    elements::check::<proto::ControllerList>(bytes).map_err(|error| error.to_string())?;
     let list = proto::ControllerList::decode(bytes).map_err(|error| error.to_string())?;
     if list.domain_tag != DOMAIN_TAG {
         let tag = excerpt(&list.domain_tag, TAG_EXCERPT_CHARS_MAX);
