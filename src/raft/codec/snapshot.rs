@@ -202,6 +202,8 @@ fn encode_header(state: &ClusterState) -> store::SnapshotHeader {
 
 fn decode_header(header: store::SnapshotHeader) -> Result<ClusterState, CodecError> {
     check_level(header.level)?;
+    // The next snapshot of this state needs the level of the cluster, and this build must be able to read it.
+    check_level(header.level.max(header.cluster_level))?;
     let announcements = header.announcements.into_iter().map(decode_announcement).collect::<Result<Vec<_>, _>>()?;
     Ok(ClusterState {
         applied: header.applied.map(decode_position),
