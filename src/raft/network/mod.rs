@@ -13,6 +13,7 @@
 //! | `service` | the server: a message reaches openraft only after [`super::identity`] has accepted its sender |
 //! | `server` | the peer port with its limits |
 //! | `discovery` | requests to controllers that need not be members: `Identify` and `Enlist` |
+//! | `reencode` | the parsers without a node, for fuzzing |
 
 use std::error::Error;
 
@@ -28,6 +29,8 @@ mod convert;
 pub mod dial;
 pub(crate) mod discovery;
 pub(crate) mod peer_channel;
+#[doc(hidden)]
+pub mod reencode;
 mod server;
 pub mod service;
 mod snapshot_pieces;
