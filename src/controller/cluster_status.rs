@@ -51,6 +51,9 @@ impl ClusterStatus {
             .first_answers(|id| answers.get(&id).is_some_and(Option::is_some) && !kept_out.contains(&id))
             .await;
         let raft = self.last_answers(raft, &answers, began).await;
+        // Leadership may have moved during these waits. The former leader must not appear with the new term.
+        let moved = view.leader.is_some() && view.leader != raft.leader;
+        let view = if moved { View::of(&self.serving).await } else { view };
         let me = self.node().me();
         let (membership, routers, level) = self
             .node()
