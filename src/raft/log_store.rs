@@ -83,7 +83,8 @@ impl LogStore {
             vote: vote.map(|vote| codec::decode_vote(&vote)),
             last,
             committed,
-            ..Cache::default()
+            recent: RecentEntries::default(),
+            base_term: BaseTerm::new(vote.map_or(0, |vote| vote.term)),
         };
         let durable = Durable { below: last.map_or(0, |last| last.index.saturating_add(1)) };
         let shared = Shared {

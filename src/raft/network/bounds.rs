@@ -27,6 +27,10 @@ pub(crate) struct BaseTerm {
 }
 
 impl BaseTerm {
+    pub(crate) const fn new(term: u64) -> Self {
+        Self { term, raised: None }
+    }
+
     pub(crate) fn follow(&mut self, own: u64, claimed: u64, now: Instant) -> u64 {
         self.term = self.term.max(own.saturating_sub(TERMS_AHEAD_MAX));
         let next = self.term.saturating_add(TERMS_AHEAD_MAX);

@@ -5,7 +5,7 @@
 //! it, shrinks to one voter, grows again, and is restored and recovered. The router restarts and loses one of its
 //! files.
 //!
-//! The search is a queue and a set of visited states. A library for it would add a web server to the tests.
+//! The search is a queue and a set of visited states.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;

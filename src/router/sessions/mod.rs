@@ -119,10 +119,20 @@ pub async fn second_opinions(context: Arc<Context>, single_session: bool) {
     const LOOKS_PER_INTERVAL: u32 = 20;
     let stop = context.stop.clone();
     let forever = async {
-        for look in (1..=LOOKS_PER_INTERVAL).cycle() {
+        // Routers that start together do not ask together.
+        let first = (context.random)() % LOOKS_PER_INTERVAL;
+        let mut with_outsiders = 0_u32;
+        for look in (1..=LOOKS_PER_INTERVAL).cycle().skip(first as usize) {
             let pause = context.timing.second_opinion / LOOKS_PER_INTERVAL;
             tokio::time::sleep(pause / 2 + retry::spread(pause, (context.random)())).await;
-            let is_due = single_session && look == LOOKS_PER_INTERVAL || context.has_only_outsiders();
+            with_outsiders = if context.has_only_outsiders() {
+                with_outsiders.saturating_add(1)
+            } else {
+                0
+            };
+            // The pauses double until they reach the usual interval.
+            let is_due = with_outsiders.is_power_of_two()
+                || look == LOOKS_PER_INTERVAL && (single_session || with_outsiders > 0);
             if is_due && let Ok(live) = find(&context, Requirement::List).await {
                 // A controller sends its newest list right after the welcome.
                 let _ = tokio::time::timeout(context.timing.welcome, run_session(&context, live, &mut 0)).await;

@@ -31,7 +31,7 @@ pub struct Timing {
     /// Delay between two searches for a better controller while the current one still serves.
     pub improve: Backoff,
     /// Interval at which a router with a single session asks another controller as well. The actual delay is random.
-    /// A router that has sessions only with outsiders asks twenty times as often.
+    /// A router that has sessions only with outsiders first asks after a twentieth of it.
     pub second_opinion: Duration,
     /// A session through a seed ends after this time without a member that has leader contact. The seed may be a name
     /// or a load balancer that leads to a better controller by now, and searches skip addresses that are in use.
