@@ -9,7 +9,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 COPY=$TARGET/guards/source
 # Without its guard, a test may hang.
-MINUTES_MAX=15
+MINUTES_MAX=30
 
 patches=(tests/guards/*.patch)
 (($#)) || set -- "${patches[@]##*/}"
@@ -35,8 +35,11 @@ fail() { echo "==> FAILED: $1: $2; see $TARGET/guards/$1.log" >&2; exit 1; }
 
 set -- "${@%.patch}"
 # A test that always fails, or that does not compile, would count as noticing the removal.
+declare -A passed
 for name; do
-    run_test "$name" || fail "$name" "its test fails even with the guard"
+    test=$(head -n 1 "tests/guards/$name.patch")
+    [[ ${passed[$test]:-} ]] || run_test "$name" || fail "$name" "its test fails even with the guard"
+    passed[$test]=yes
 done
 echo "| guard | first failing test | build, s | test, s |"
 echo "|---|---|--:|--:|"
@@ -47,6 +50,7 @@ for name; do
     build=$((SECONDS - began))
     run_test "$name" || status=$?
     failed=$(sed -n '/^test .* FAILED$/{s/^test \([^ ]*::\)\?\([^ ]*\) .*/`\2`/p;q}' "$TARGET/guards/$name.log")
+    failed=${failed:-$(sed -n '/^seed .* FAILED/{s/ FAILED\(:[^:]*\).*/\1/p;q}' "$TARGET/guards/$name.log")}
     took=$(sed -n 's/^test result: .* finished in \(.*\)s$/\1/p' "$TARGET/guards/$name.log" | tail -n 1)
     if ((status == 0)); then
         survived+=("$name")

@@ -40,6 +40,7 @@
 //! - Index 0 of a list version is rejected at every input instead of by type: the field is a plain number.
 //! - A viewer cannot save a snapshot, although that changes nothing: it contains the hashes of join tokens.
 //! - Traces leave as OTLP/JSON through the HTTP client of the alerts, without the OpenTelemetry SDK: there are few spans.
+//! - The simulation runs the unchanged binary on a preloaded library, not on turmoil: so it includes threads, sled and TLS.
 //! - Tests that depend on tenths of a second are in a binary of their own, `tests/timing`, so that nothing else runs beside them.
 
 pub use pilothouse_cli as cli;

@@ -186,6 +186,17 @@ mod tests {
     }
 
     #[test]
+    fn clone_copies_no_entry_and_a_change_only_one_chunk() {
+        let (value, entries) = (Arc::new(()), 4 * CHUNK_ENTRIES_MAX);
+        let copies = || Arc::strong_count(&value) - 1 - entries;
+        let mut map: SharedMap<_, _> = (0..entries).map(|key| (key, value.clone())).collect();
+        let _clone = map.clone();
+        assert_eq!(copies(), 0);
+        map.insert(0, value.clone());
+        assert!(copies() <= CHUNK_ENTRIES_MAX);
+    }
+
+    #[test]
     fn maps_differ_by_their_entries() {
         let (empty, one) = (SharedMap::default(), SharedMap::from_iter([(1, 2)]));
         assert!(empty.is_empty() && !one.is_empty());

@@ -112,7 +112,7 @@ pub(crate) async fn intrude(world: &World, at: &Daemon) {
         async { register(connect(ROUTER).await?, "another", 1).await },
     );
     let succeeded = [admin.map(|_| "Status"), peer.map(|_| "Identify"), router.map(|_| "Register")];
-    world.record().count("checked: forbidden calls", succeeded.len());
+    world.record().count("attempts at forbidden calls", succeeded.len());
     world.record().intrusions.extend(succeeded.into_iter().flatten());
 }
 

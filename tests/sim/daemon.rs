@@ -2,12 +2,13 @@
 
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::host::Host;
+use crate::invariants::keeps_running;
 
 pub(crate) struct Daemon {
     /// `controller` or `router`.
@@ -21,6 +22,7 @@ pub(crate) struct Daemon {
     pub(crate) excuses: Cell<u32>,
     /// Whether the operator has given it up. It may still run.
     pub(crate) abandoned: Cell<bool>,
+    asked_to_stop: Cell<bool>,
     holds: Cell<u32>,
     process: RefCell<Option<Child>>,
 }
@@ -36,6 +38,7 @@ impl Daemon {
             binary: binary.into(),
             excuses: 0.into(),
             abandoned: false.into(),
+            asked_to_stop: false.into(),
             holds: 1.into(),
             process: None.into(),
         }))
@@ -52,6 +55,7 @@ impl Daemon {
     pub(crate) fn signal(&self, signal: Signal) {
         if let Some(id) = self.process_id() {
             eprintln!("{signal} to {}", self.name);
+            self.asked_to_stop.update(|asked| asked || signal == Signal::SIGTERM);
             kill(Pid::from_raw(id.cast_signed()), signal).unwrap();
         }
     }
@@ -59,6 +63,7 @@ impl Daemon {
     /// Kills it, and keeps it down until [`Daemon::release`].
     pub(crate) fn hold(&self) {
         self.holds.update(|holds| holds + 1);
+        self.reap();
         self.signal(Signal::SIGKILL);
         if let Some(mut process) = self.process.take() {
             process.wait().unwrap();
@@ -72,17 +77,20 @@ impl Daemon {
 
     /// Starts it, unless it runs or is held.
     pub(crate) fn start(&self) {
+        self.reap();
         if self.holds.get() == 0 && self.process_id().is_none() {
             let line = format!("{} run --config {}.toml", self.kind, self.name);
             self.process.replace(Some(spawn(self.binary.get(), self.host.get(), &line)));
         }
     }
 
-    /// Its status, once, if it has ended by itself.
-    pub(crate) fn ended(&self) -> Option<ExitStatus> {
-        let status = self.process.borrow_mut().as_mut()?.try_wait().unwrap()?;
-        self.process.take();
-        Some(status)
+    /// Notices if it has ended by itself.
+    fn reap(&self) {
+        let status = self.process.borrow_mut().as_mut().and_then(|process| process.try_wait().unwrap());
+        if let Some(status) = status {
+            self.process.take();
+            keeps_running::check(&self.name, status, self.asked_to_stop.take(), self.excuses.get() > 0);
+        }
     }
 }
 

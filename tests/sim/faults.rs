@@ -48,15 +48,8 @@ pub(crate) async fn inflict(world: &'static World, fault: Fault, leader: &'stati
         Fault::SlowDisk => {
             set_for(host, Setting::SyncUs, rng.random_range(50_000..2_000_000), ms, pick(rng, &SYNC_US)).await
         }
-        Fault::FullDisk => {
-            // A controller does not start on a full disk, and ends when a write fails.
-            let excuse = u32::from(either.kind == "controller");
-            either.excuses.update(|excuses| excuses + excuse);
-            set_for(host, Setting::UsedBytes, DISK_BYTES - pick(rng, &[0, 10 << 20, 100 << 20]), ms, 0).await;
-            pause(1_100).await;
-            either.excuses.update(|excuses| excuses - excuse);
-        }
-        Fault::DamagedSnapshot => restart(victim, down_ms, || damage_snapshot(victim, rng)).await,
+        Fault::FullDisk => fill_disk(either, pick(rng, &[0, 10 << 20, 100 << 20]), ms).await,
+        Fault::DamagedSnapshot => restart(victim, down_ms, || damage_snapshot(world, victim, rng)).await,
         Fault::RouterDamage => restart(router, down_ms, || damage_router(world, router, rng)).await,
         Fault::Partition if rng.random_bool(0.25) => fall_behind(world, victim, rng).await,
         Fault::Partition | Fault::OneWayCut | Fault::RandomCuts => {
@@ -94,6 +87,15 @@ async fn set_for(host: Host, setting: Setting, value: i64, ms: u64, afterwards: 
     host.set(setting, value);
     pause(ms).await;
     host.set(setting, afterwards);
+}
+
+/// A controller does not start on a full disk, and ends when a write fails.
+async fn fill_disk(daemon: &Daemon, free_bytes: i64, ms: u64) {
+    let excuse = u32::from(daemon.kind == "controller");
+    daemon.excuses.update(|excuses| excuses + excuse);
+    set_for(daemon.host.get(), Setting::UsedBytes, DISK_BYTES - free_bytes, ms, 0).await;
+    pause(1_100).await;
+    daemon.excuses.update(|excuses| excuses - excuse);
 }
 
 async fn restart(daemon: &Daemon, down_ms: u64, meanwhile: impl FnOnce()) {
@@ -148,11 +150,12 @@ async fn fall_behind(world: &'static World, victim: &Daemon, rng: &mut StdRng) {
 }
 
 /// Damages the newest snapshot, if the controller keeps another one to fall back to.
-fn damage_snapshot(controller: &Daemon, rng: &mut StdRng) {
+fn damage_snapshot(world: &World, controller: &Daemon, rng: &mut StdRng) {
     let mut snapshots = host::files(&controller.data().join("snapshots"));
     snapshots.retain(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
     if let [.., _, newest] = &snapshots[..] {
         host::damage(newest, rng);
+        world.record().count("damaged snapshots", 1);
     }
 }
 

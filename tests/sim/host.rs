@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use rand::prelude::*;
 
 pub(crate) const DISK_BYTES: i64 = 1 << 32;
@@ -63,11 +63,7 @@ pub(crate) fn cut_power(directory: &Path, rng: &mut StdRng) -> usize {
         let metadata = file.metadata().unwrap();
         let undo_path = format!("undo/{}", metadata.ino());
         let Ok(undo) = fs::read(&undo_path) else { continue };
-        let (mut undo, mut writes) = (bytes::Bytes::from(undo), Vec::new());
-        while undo.has_remaining() {
-            let (offset, length, size_before) = (undo.get_u64_ne(), undo.get_u64_ne(), undo.get_u64_ne());
-            writes.push((offset, size_before, undo.split_to(length as usize)));
-        }
+        let writes = unsynced_writes(undo.into());
         let mut kept_writes = || if tears { rng.random_range(0..=writes.len()) } else { 0 };
         let mut kept_by_sector = BTreeMap::new();
         for (number, (mut offset, _, mut replaced)) in writes.iter().cloned().enumerate().rev() {
@@ -85,6 +81,21 @@ pub(crate) fn cut_power(directory: &Path, rng: &mut StdRng) -> usize {
         unsynced += writes.len();
     }
     unsynced
+}
+
+/// Reads `struct undo` of `files.c`: the offset of each write, the size before it, and the bytes that it replaced.
+fn unsynced_writes(mut undo: Bytes) -> Vec<(u64, u64, Bytes)> {
+    let (size, mut writes) = (undo.len(), BTreeMap::new());
+    while undo.has_remaining() {
+        let place = (size - undo.len()) as u64;
+        match (undo.get_u64_ne(), undo.get_u64_ne(), undo.get_u64_ne()) {
+            (synced, 0, _) => writes = writes.split_off(&synced),
+            (offset, length, size_before) => {
+                _ = writes.insert(place, (offset, size_before, undo.split_to(length as usize)))
+            }
+        }
+    }
+    writes.into_values().collect()
 }
 
 /// Makes all writes on all hosts durable, as Linux does after some time.

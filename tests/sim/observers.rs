@@ -36,9 +36,7 @@ pub(crate) fn launch(world: &'static World, daemon: &'static Daemon) {
 async fn supervise(world: &World, daemon: &Daemon) {
     loop {
         pause(1_000).await;
-        if let Some(status) = daemon.ended().filter(|status| !status.success() && daemon.excuses.get() == 0) {
-            world.record().exits.push(format!("{} ({status})", daemon.name));
-        }
+
         daemon.start();
         let Some(id) = daemon.process_id() else { continue };
         let count = |what| fs::read_dir(format!("/proc/{id}/{what}")).map_or(0, |entries| entries.count() as u64);

@@ -25,8 +25,7 @@ pub(crate) struct Record {
     pub(crate) diverged: Vec<String>,
     /// Calls about each router id, in the order in which they began and returned.
     pub(crate) histories: BTreeMap<String, Vec<(Client, Step)>>,
-    /// Daemons that ended without an excuse.
-    pub(crate) exits: Vec<String>,
+
     /// Routers and reasons in the NACKs that the liar got, and in the routers' own counters.
     pub(crate) nacks: BTreeSet<(String, String)>,
     pub(crate) counted_refusals: BTreeSet<(String, String)>,

@@ -12,6 +12,7 @@ use crate::plan::Choices;
 
 /// Real time after which a seed counts as hung, for example in a loop that never waits.
 const SEED_TIMEOUT: &str = "15m";
+const ISOLATE: &str = "unshare --map-root-user --net --pid --mount-proc --kill-child";
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sim");
 const OUTPUT: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/sim");
 
@@ -48,6 +49,8 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
         .filter_map(|line| line.split(' ').next()?.parse().ok());
     let regressions = regressions.filter(|seed| arguments.seed.or(arguments.seeds).is_none() && *seed > last);
     let seeds = Mutex::new(regressions.chain(first..=last));
+    let probe = Command::new("sh").args(["-c", &format!("{ISOLATE} setarch -R true")]).status().unwrap();
+    assert!(probe.success(), "the simulation needs Linux namespaces: allow them for this user, or run it as root");
     let (kernel, began) = (build_kernel(), Instant::now());
     let totals = Mutex::new(Counts::from([("violations".to_owned(), 0)]));
     let failed = || totals.lock().unwrap()["violations"] > 0;
@@ -59,7 +62,10 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
             match &result {
                 Ok(_) if first == last => println!("log: {}", log.display()),
                 Ok(_) => fs::remove_file(&log).unwrap(),
-                Err(why) => println!("seed {seed} FAILED: {why}\n  replay: --seed {seed}; log: {}", log.display()),
+                Err(why) => println!(
+                    "seed {seed} FAILED: {why}\n  replay: the same options and --seed {seed}; log: {}",
+                    log.display()
+                ),
             }
             let counts = result.unwrap_or_else(|_| [("violations".to_owned(), 1)].into());
             for (name, count) in counts.into_iter().chain([("seeds".to_owned(), 1)]) {
@@ -90,6 +96,12 @@ fn build_kernel() -> tempfile::TempPath {
 
 fn check(arguments: &Arguments, kernel: &Path, seed: u64, core: usize, log: &Path) -> Result<Counts, String> {
     let counts = play(&arguments.choices, kernel, seed, core, log)?;
+    // Routers survive a panic, and so would a controller with an excuse. Forged entries may break what openraft asserts.
+    let text = String::from_utf8_lossy(&fs::read(log).unwrap()).into_owned();
+    let mut lines = text.lines().take_while(|line| !line.ends_with("EPISODE forged_entries"));
+    if let Some(panic) = lines.find(|line| line.contains("panicked")) {
+        return Err(panic.to_owned());
+    }
     if arguments.twice {
         let again = log.with_extension("again.log");
         play(&arguments.choices, kernel, seed, core, &again)?;
@@ -107,7 +119,8 @@ fn play(choices: &Choices, kernel: &Path, seed: u64, core: usize, log: &Path) ->
     let absolute = |path: &PathBuf| path.canonicalize().unwrap_or_else(|why| panic!("{}: {why}", path.display()));
     let output = Command::new("setpriv")
         .args(["--pdeathsig=ALRM", "timeout", "--foreground", "--signal=KILL", SEED_TIMEOUT])
-        .args("unshare --map-root-user --net --pid --mount-proc --kill-child sh -c".split(' '))
+        .args(ISOLATE.split(' '))
+        .args(["sh", "-c"])
         .arg(format!("{network} && mount -t tmpfs sim /dev/shm && cd /dev/shm && exec setarch -R env -i \"$@\""))
         .args(["-", "TMPDIR=/dev/shm", &format!("SIM_SEED={seed}"), &format!("SIM_CORE={core}")])
         .args((!choices.real).then(|| format!("LD_PRELOAD={}", kernel.display())))

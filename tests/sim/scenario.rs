@@ -146,6 +146,9 @@ async fn demand_liveness(world: &World) {
         .builds;
     world
         .record()
+        .count("checked: equal states", builds.iter().filter(|build| build.state == "equal").count());
+    world
+        .record()
         .diverged
         .extend(builds.into_iter().filter(|build| build.state == "differs").map(|build| build.name));
     demand_lists(world).await;

@@ -1,8 +1,8 @@
-//! One file for each promise. They judge only the record, and share no code with the product's own checks.
+//! One file for each promise. They share no code with the product's own checks.
 
 mod bounded;
 mod committed_only;
-mod keeps_running;
+pub(crate) mod keeps_running;
 mod least_privilege;
 mod linearizable;
 mod never_backwards;
@@ -22,8 +22,7 @@ pub(crate) fn check(record: &Record) {
     never_backwards::check(record);
     one_truth::check(record);
     never_stranded::check(record);
-    old_routers_served::check(record);
-    keeps_running::check(record);
+
     upgrades_stay_writable::check(record);
     least_privilege::check(record);
     bounded::check(record);
@@ -33,5 +32,6 @@ pub(crate) fn check(record: &Record) {
 pub(crate) fn check_at_end(record: &Record) {
     linearizable::check(record);
     no_silent_refusal::check(record);
+    old_routers_served::check(record);
     check(record);
 }

@@ -1,5 +1,5 @@
-// Disks that are slow, fill up, and know what was not synced. Until a file is synced, `undo/INODE` contains what each
-// write replaced; host.rs puts parts of that back when the power fails. Names of files are durable at once.
+// Disks that are slow, fill up, and know what was not synced. `undo/INODE` contains what each write replaced;
+// host.rs puts parts of that back when the power fails. Names and truncations are durable at once.
 
 #include "kernel.h"
 #include <stdarg.h>
@@ -8,6 +8,7 @@
 
 #define DISK_BYTES (1LL << 32)
 
+// With length 0, it says that the entries before `offset` in the same file were synced.
 struct undo {
     uint64_t offset, length, size_before;
     char replaced[];
@@ -23,7 +24,7 @@ static char *undo_path(const struct stat *file) {
 static int before_write(int descriptor, off_t offset, size_t length) {
     struct stat file;
     char path[32];
-    if (!host || fstat(descriptor, &file) || !S_ISREG(file.st_mode)) return 0;
+    if (!host || !length || fstat(descriptor, &file) || !S_ISREG(file.st_mode)) return 0;
     if (offset < 0) offset = fcntl(descriptor, F_GETFL) & O_APPEND ? file.st_size : lseek(descriptor, 0, SEEK_CUR);
     if (offset + (off_t)length - file.st_size > DISK_BYTES - kernel->hosts[host].used_bytes) return failure(ENOSPC);
     struct undo *undo = calloc(1, sizeof *undo + length);
@@ -53,14 +54,17 @@ ssize_t pwrite64(int descriptor, const void *bytes, size_t length, off64_t offse
     return before_write(descriptor, offset, length) ?: REAL(pwrite64)(descriptor, bytes, length, offset);
 }
 
+// Does not cover writes that arrive while it runs.
 int fsync(int descriptor) {
     struct stat file;
     if (!host) return 0;
     if (fstat(descriptor, &file)) return -1;
+    int log = open(undo_path(&file), O_WRONLY | O_CREAT | O_APPEND, 0600);
+    struct undo synced = {.offset = lseek(log, 0, SEEK_END)};
     int64_t mean_us = kernel->hosts[host].sync_us;
     pass((mean_us / 2 + next_random() % (mean_us + 1)) * US);
-    unlink(undo_path(&file));
-    return 0;
+    if (REAL(write)(log, &synced, sizeof synced) < 0) abort();
+    return close(log);
 }
 
 int fdatasync(int descriptor) { return fsync(descriptor); }

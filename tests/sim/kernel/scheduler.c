@@ -95,6 +95,15 @@ static void await_turn(void) {
     kernel->ending_process = 0;
 }
 
+static void end_by_signal(int signal);
+
+static void deliver(int signal) {
+    struct sigaction action;
+    sigaction(signal, NULL, &action);
+    if (action.sa_handler == SIG_DFL) end_by_signal(signal);
+    raise(signal);
+}
+
 // Returns whether the wait ended early.
 static bool block(const void *awaits, int64_t due_ns) {
     self->awaits = awaits;
@@ -106,7 +115,7 @@ static bool block(const void *awaits, int64_t due_ns) {
     }
     bool early = !self->awaits;
     wake(self);
-    if (self->signal) raise(self->signal);
+    if (self->signal) deliver(self->signal);
     self->signal = 0;
     return early;
 }
@@ -173,6 +182,7 @@ __attribute__((constructor)) static void begin_process(void) {
     host = atoi(getenv("SIM_HOST"));
     atexit(end_process);
     signal(SIGABRT, end_by_signal);
+    signal(SIGSEGV, end_by_signal);
     give(&kernel->spawned);
     await_turn();
 }
@@ -189,9 +199,9 @@ int kill(pid_t process, int signal) {
         if (one->process != process) continue;
         if (signal == SIGKILL) one->process = 0;
         else if (signal == SIGSTOP || signal == SIGCONT) one->stopped = signal == SIGSTOP;
-        else if (one->awaits == POLLING) {
+        else {
             one->signal = signal;
-            wake(one);
+            if (one->awaits) wake(one);
             break;
         }
     }
