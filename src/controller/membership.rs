@@ -30,8 +30,7 @@ use pilothouse_rpc::list_codec;
 
 /// Longest wait for a learner that makes no progress, if the operator asked to wait until it has caught up.
 pub(super) const CATCH_UP_WITHIN: Duration = Duration::from_secs(60);
-/// Longest wait for the signatures of the current list before a member is removed: the leaving controller signs it,
-/// too.
+/// Longest wait for the signatures of the current list before a member leaves.
 const ENDORSED_WITHIN: Duration = Duration::from_secs(10);
 /// Longest wait for the response of a changed voter, before the failure tolerance is reported without it.
 const COUNTS_WITHIN: Duration = Duration::from_secs(1);
@@ -194,6 +193,12 @@ pub(super) async fn pass_on<M>(
     }
 }
 
+/// Whether the signatures of the current list cannot be collected any more after this step. Routers need them to follow
+/// a cluster that shrinks to one voter.
+fn needs_saved_list(step: &Step) -> bool {
+    matches!(step, Step::RemoveLearner(_)) || matches!(step, Step::SetVoters(voters) if voters.len() == 1)
+}
+
 enum End {
     Done(ControllerId),
     HandedOver(ControllerId),
@@ -333,7 +338,7 @@ impl MembershipChange<'_> {
                 }
                 Step::AwaitApplied(id) if Some(*id) == absent => {}
                 step => {
-                    if let Step::RemoveLearner(_) = step {
+                    if needs_saved_list(step) {
                         let endorsed = self.changes.endorsing.until_endorsed(ENDORSED_WITHIN).await;
                         endorsed.map_err(|reason| AdminError::StepFailed { step: what.clone(), reason })?;
                     }

@@ -103,8 +103,17 @@ impl Endorsing {
 
     /// The lists that lead routers from a bigger cluster to the newest list, if that has only one voter.
     fn bridge(&self) -> Vec<EndorsedList> {
-        let newest = self.publisher.newest();
-        newest.iter().flat_map(|newest| newest.bridge()).map(|before| to_wire(before)).collect()
+        let Some(published) = self.publisher.newest() else { return Vec::new() };
+        let me = self.node.me().id;
+        let is_sole_voter = self.lock().derived().is_some_and(|derived| derived.list.voters().into_iter().eq(me));
+        // The leaving voter signs only if it has a list in which it votes, and may have lost that in a crash.
+        let waits = is_sole_voter && !self.is_published() && published.bridge().is_empty();
+        published
+            .bridge()
+            .iter()
+            .chain(waits.then_some(&published))
+            .map(|before| to_wire(before))
+            .collect()
     }
 
     fn take_endorsements(&self, store: &CredentialStore, digest: Digest, answer: EndorseResponse) {
@@ -116,10 +125,10 @@ impl Endorsing {
         }
     }
 
-    /// A controller that was added after the cluster had shrunk to one voter gets the lists in between from the others.
+    /// A controller that missed how the cluster shrank to one voter gets the lists in between from the others.
     fn take_bridge(&self, store: &CredentialStore, bridge: &[EndorsedList]) {
-        let leads = self.publisher.newest().is_none_or(|newest| newest.held().rank < Rank::Majority);
-        if leads && (1..=BRIDGE_MAX).contains(&bridge.len()) {
+        let lacks_rank = self.publisher.newest().is_none_or(|newest| newest.held().rank < Rank::Majority);
+        if (lacks_rank || !self.is_published()) && (1..=BRIDGE_MAX).contains(&bridge.len()) {
             // A lying member can sign a list of its own alone.
             self.publish_endorsed(store, bridge, Rank::Majority);
         }
@@ -152,7 +161,7 @@ impl Endorsing {
         }
     }
 
-    fn take<'a>(
+    pub(super) fn take<'a>(
         &self,
         store: &CredentialStore,
         sender: Option<ControllerId>,

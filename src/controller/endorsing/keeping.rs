@@ -51,12 +51,16 @@ impl Endorsing {
     /// below `least` ends this.
     pub(super) fn publish_endorsed(&self, store: &CredentialStore, lists: &[EndorsedList], least: Rank) {
         for (list, mut endorsements) in lists.iter().filter_map(from_wire) {
+            let newest = self.publisher.newest();
+            let held = newest.as_deref().map(Publication::held);
+            if held.is_some_and(|held| held.rank == Rank::Majority && held.list.version() >= list.version()) {
+                continue;
+            }
             let bytes = list_codec::encode(&list, ProtocolVersion::STRUCTURED);
             let (signers, _) = store.signers(&bytes, &endorsements);
             endorsements.retain(|endorsement| signers.contains(&endorsement.controller));
-            let newest = self.publisher.newest();
-            let held = newest.as_ref().map(|newest| (&*newest.held().list, newest.held().rank));
-            if rank(&list, held, &signers) < least {
+            // No rank is inherited here: a former sole voter may be the one that lies.
+            if rank(&list, held.map(|held| (&*held.list, Rank::Unsigned)), &signers) < least {
                 return;
             }
             self.publisher.publish(&list, &endorsements);

@@ -175,6 +175,10 @@ impl Endorsing {
         }
         // A controller that does not sign still has to ask the others for their signatures.
         if self.lock().derive(list, store) {
+            // After a restart, the saved signature of a voter that has left cannot be collected again.
+            if let Some(saved) = published.as_ref().filter(|published| *published.held().list == *list) {
+                self.take(store, None, keeping::to_wire(saved).endorsements.iter());
+            }
             self.gathered_more();
         }
         let held = published.as_ref().map(|published| (&*published.held().list, published.held().rank));
@@ -203,8 +207,8 @@ impl Endorsing {
         self.store.is_some() && self.node.read(|state| state.level >= Some(FeatureLevel::FIVE))
     }
 
-    /// Waits until the newest applied list is published with its endorsements and saved: a controller has to sign it
-    /// before it leaves. Returns a description if that takes longer than `within`.
+    /// Waits until the newest applied list is published with its endorsements and saved. Returns a description if that
+    /// takes longer than `within`.
     pub(super) async fn until_endorsed(&self, within: Duration) -> Result<(), String> {
         if !self.endorses() {
             return Ok(());
@@ -214,7 +218,7 @@ impl Endorsing {
         let reached = saved.wait_for(|saved| *saved >= Some(version));
         match tokio::time::timeout(within, reached).await {
             Ok(_) => Ok(()),
-            Err(_) => Err(format!("version {version} of the controller list still lacks signatures")),
+            Err(_) => Err(format!("version {version} of the controller list still lacks signatures or is not saved")),
         }
     }
 }

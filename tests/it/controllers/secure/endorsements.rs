@@ -151,3 +151,63 @@ async fn controller_that_restarts_alone_serves_its_last_signed_list() {
     assert_eq!((held.rank, held.controllers.len()), (Rank::Majority, 3));
     router.agent.stop().await;
 }
+
+/// Shrinks a cluster of two to one voter, while a router is away. With `unsaved`, that voter keeps only
+/// the earlier list, and the other controller none.
+async fn router_follows_after_restarts(unsaved: bool) {
+    let (mut cluster, data) = (Cluster::secure(2).await, TempDir::new().unwrap());
+    let away = Watched::start(&cluster, &data, "edge-1", &[0]).await;
+    away.is_current(&cluster, 0).await;
+    away.agent.stop().await;
+    let files = [0, 1].map(|controller| cluster.data_dir(controller).join("ENDORSED"));
+    let before = eventually("the list is saved", async || std::fs::read(&files[0]).ok()).await;
+    change(&cluster, 0, Change::Demote(2)).await;
+    let has_bridge = |file| std::fs::read(file).is_ok_and(|saved| saved.len() > before.len() * 3 / 2);
+    eventually("both save the new list", async || files.iter().all(has_bridge).then_some(())).await;
+    for controller in [0, 1] {
+        cluster.stop(controller).await;
+    }
+    if unsaved {
+        std::fs::write(&files[0], &before).unwrap();
+        std::fs::remove_file(&files[1]).unwrap();
+    }
+    for controller in [0, 1] {
+        cluster.restart(controller).await;
+        cluster.serves(controller).await;
+    }
+    let back = Watched::start(&cluster, &data, "edge-1", &[0]).await;
+    eventually("it adopts the list of one voter", async || {
+        back.agent
+            .lists()
+            .borrow()
+            .as_ref()
+            .filter(|held| held.list.voters().len() == 1)
+            .map(drop)
+    })
+    .await;
+    back.agent.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sole_voter_keeps_the_second_signature_over_a_restart() {
+    router_follows_after_restarts(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sole_voter_collects_a_second_signature_that_was_not_saved() {
+    router_follows_after_restarts(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_shrinks_to_one_voter_only_from_a_saved_list() {
+    let cluster = Cluster::secure(3).await;
+    let leader = cluster.leader().await;
+    // No file can replace a directory.
+    let file = cluster.data_dir(leader).join("ENDORSED");
+    let block = || std::fs::remove_file(&file).and_then(|()| std::fs::create_dir(&file));
+    eventually("saving fails from now on", async || block().ok()).await;
+    let [first, second] = [1, 2].map(|next| cluster.controllers[(leader + next) % 3].id().unwrap().get());
+    change(&cluster, leader, Change::Demote(first)).await;
+    let refused = cluster.change(leader, Change::Demote(second)).await.unwrap_err();
+    assert!(refused.to_string().contains("lacks signatures or is not saved"), "{refused}");
+}
