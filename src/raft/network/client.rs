@@ -226,8 +226,11 @@ async fn send_snapshot(
         sent => sent,
     };
     match sent {
-        Ok(response) => {
+        Ok(mut response) => {
             attempt.succeeded();
+            if response.vote != *vote {
+                response.vote = channel.deposing(response.vote);
+            }
             Ok(response)
         }
         Err(status) => {

@@ -22,7 +22,7 @@ use crate::peer_tracker::PeerTracker;
 use crate::settings::Seams;
 use crate::state_machine::AppliedState;
 use crate::timekeeping::Timekeeping;
-use crate::types::TypeConfig;
+use crate::types::{TypeConfig, Vote};
 use pilothouse_domain::controller_list::CONTROLLERS_MAX;
 use pilothouse_domain::ids::{ControllerId, Incarnation};
 use pilothouse_domain::membership::Member;
@@ -220,16 +220,31 @@ impl PeerChannel {
         } else {
             None
         };
-        let result = convert::parse_append_result(answer, &self.local.log.bounds_for(higher))?;
+        let mut result = convert::parse_append_result(answer, &self.local.log.bounds_for(higher))?;
         let (term, committed) = self.local.log.progress();
-        match &result {
+        match &mut result {
             Ok(Some(matched)) => self.local.peers.acknowledged(self.id, term, matched.index, committed),
             Err(StreamAppendError::Conflict(at)) => {
                 self.local.peers.check_missing(self.id, term, at.index, Instant::now())?
             }
-            _ => {}
+            Err(StreamAppendError::HigherVote(vote)) => *vote = self.deposing(*vote),
+            Ok(None) => {}
         }
         Ok(result)
+    }
+
+    /// Turns the vote for which the member rejects this leader into one that ends the leadership.
+    ///
+    /// After forged messages, it can name a second leader of this term, or this controller in a term in which it never
+    /// stood. In both cases openraft would keep leading, and the member would never follow. The next term settles that.
+    pub(super) fn deposing(&self, vote: Vote) -> Vote {
+        let (own_term, _) = self.local.log.progress();
+        let names_me = self.header.sender.as_ref().is_some_and(|me| me.id == vote.leader_id.voted_for);
+        if names_me || vote.leader_id.term == own_term {
+            Vote::new(vote.leader_id.term + 1, self.id.get())
+        } else {
+            vote
+        }
     }
 
     /// Returns the reason of a failed request. Reconnects if the member responded with an error: the process at its

@@ -311,3 +311,54 @@ async fn all_take_part(nodes: &Nodes) {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_rejoins_after_a_forged_vote_for_its_leader() {
+    let nodes = Nodes::found(3).await;
+    let (leader, misled) = (nodes.leader().await, nodes.followers().await[0]);
+    let (status, voted_for) = (nodes.controllers[leader].status(), nodes.controllers[leader].id().get());
+    let request = VoteRequest {
+        header: Some(nodes.header(leader, misled)),
+        vote: Some(Vote { term: status.term + 9, voted_for, committed: false }),
+        last_log_id: Some(LogId { term: status.term, index: 1_000 }),
+        leadership_transfer: true,
+    };
+    let mut client = RaftPeerClient::connect(format!("http://{}", nodes.controllers[misled].peer))
+        .await
+        .unwrap();
+    assert!(client.vote(request).await.unwrap().into_inner().granted);
+    follows_again(&nodes, misled).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_rejoins_after_a_forged_leader_of_the_same_term() {
+    let nodes = Nodes::found(3).await;
+    let (leader, followers) = (nodes.leader().await, nodes.followers().await);
+    let (leads, misled) = (&nodes.controllers[leader], followers[0]);
+    nodes.cut(misled);
+    let vote = Some(Vote { term: leads.status().term + 1, voted_for: leads.id().get(), committed: true });
+    let append = AppendRequest { header: Some(nodes.header(leader, misled)), vote, ..AppendRequest::default() };
+    let mut client = RaftPeerClient::connect(format!("http://{}", nodes.controllers[misled].peer))
+        .await
+        .unwrap();
+    client
+        .append(tokio_stream::once(append))
+        .await
+        .unwrap()
+        .into_inner()
+        .message()
+        .await
+        .unwrap();
+    leads.node().transfer_leadership(nodes.controllers[followers[1]].id()).await.unwrap();
+    nodes.heal(misled);
+    follows_again(&nodes, misled).await;
+}
+
+async fn follows_again(nodes: &Nodes, member: usize) {
+    eventually("the member applies a new write", SOON, async || {
+        let _ = nodes.controllers[nodes.leader().await].node().propose(registrations("edge", 1, 0)).await;
+        let member = &nodes.controllers[member];
+        expect(member.node().read(|state| state.routers.len() == 1), || format!("{:?}", member.status()))
+    })
+    .await;
+}
