@@ -4,6 +4,7 @@
 //! answers. It does not use hickory's resolver, which caches, waits for both address families and stops at the first
 //! nameserver that refuses.
 
+use std::io::Read as _;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
@@ -19,7 +20,6 @@ use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::{DnsRequestOptions, Query};
 use hickory_resolver::proto::rr::{Name, RecordType};
 use hickory_resolver::{NameServerPool, PoolContext, TlsConfig};
-use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
 use super::host_files::{ResolvConf, in_hosts_file};
@@ -54,12 +54,15 @@ impl Lookup for HostLookup {
     fn resolve(&self, name: String, found: AddressSink) -> BoxFuture<'static, Result<(), String>> {
         let host = self.clone();
         Box::pin(async move {
-            let listed = in_hosts_file(&read(host.hosts).await, &name);
+            // One blocking task for both files: each such task may start another thread.
+            let files = tokio::task::spawn_blocking(|| [host.hosts, host.resolv_conf].map(read)).await;
+            let [hosts, resolv_conf] = files.map_err(|why| why.to_string())?;
+            let listed = in_hosts_file(&hosts, &name);
             if !listed.is_empty() {
                 found.add(&listed);
                 return Ok(());
             }
-            let conf = ResolvConf::parse(&read(host.resolv_conf).await);
+            let conf = ResolvConf::parse(&resolv_conf);
             let servers: Vec<_> = conf.nameservers.iter().map(|ip| server(*ip, host.port)).collect();
             let mut refused = None;
             for absolute in conf.absolute(&name) {
@@ -85,10 +88,10 @@ impl Resolver {
 }
 
 /// The content of a file, cut at [`FILE_BYTES_MAX`]; empty if the file is missing.
-async fn read(path: PathBuf) -> String {
+fn read(path: PathBuf) -> String {
     let mut bytes = Vec::new();
-    if let Ok(file) = tokio::fs::File::open(path).await {
-        let _ = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).await;
+    if let Ok(file) = std::fs::File::open(path) {
+        let _ = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes);
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }
