@@ -172,6 +172,17 @@ async fn finds_an_unlisted_member_while_outsiders_hold_all_sessions() {
 }
 
 #[tokio::test]
+async fn dials_a_seed_again_that_leads_to_no_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let _unreachable = awaited_member(dir.path()).await;
+    let leftover = Controller::start(9, Manner::Proper).await;
+    leftover.loses_its_leader(0);
+    let parts = Parts { timing: Timing { redial_seed: Duration::from_millis(200), ..TIMING }, ..parts() };
+    let agent = Agent::start(config(dir.path(), &[&leftover.endpoint], 1), parts).await.unwrap();
+    becomes(&agent, "it dials the seed again and again", |_| leftover.dials() >= 3).await;
+}
+
+#[tokio::test]
 async fn leaves_an_outsider_for_a_member_when_neither_has_a_leader() {
     let dir = tempfile::tempdir().unwrap();
     let listener = awaited_member(dir.path()).await;

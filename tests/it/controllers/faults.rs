@@ -143,3 +143,21 @@ async fn isolated_follower_does_not_name_its_former_leader() {
     let mut asked = AdminClient::forwarding(&[endpoint(follower.admin)], Security::default()).after_hops(3);
     assert_eq!(asked.status().await.unwrap().leader, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_never_pairs_a_former_leader_with_the_new_term() {
+    let cluster = Cluster::of(3).await;
+    let place = cluster.leader().await;
+    let [leader, successor, mute] = [0, 1, 2].map(|next| &cluster.controllers[(place + next) % 3]);
+    // The status waits a second for this member, after a majority has confirmed the leader.
+    let hole = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    cluster.network.redirect(mute.peer.port(), hole.local_addr().unwrap().port());
+    cluster.network.cut(mute.peer.port());
+    let (node, mut admin) = (leader.running().node(), leader.admin_client().await);
+    let term = admin.status().await.unwrap().term;
+    let mut status = std::pin::pin!(admin.status());
+    assert!(tokio::time::timeout(Duration::from_millis(300), &mut status).await.is_err());
+    node.transfer_leadership(successor.id().unwrap()).await.unwrap();
+    let status = status.await.unwrap();
+    assert!(status.term == term || status.leader != leader.id().unwrap().get(), "{status:?}");
+}

@@ -138,3 +138,14 @@ async fn isolated_leader_cannot_read_or_write() {
     nodes.controllers[next].node().read_barrier(SOON).await.unwrap();
     assert_eq!(nodes.controllers[next].node().read(|state| state.routers.len()), 1);
 }
+
+/// The only connected majority includes a voter that still hears the old leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_of_a_minority_hands_over() {
+    let nodes = Nodes::found(4).await;
+    let leader = nodes.leader().await;
+    for far in &nodes.followers().await[1..] {
+        nodes.network.separate(nodes.controllers[leader].port(), nodes.controllers[*far].port());
+    }
+    nodes.leader_except(&[leader]).await;
+}

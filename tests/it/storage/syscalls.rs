@@ -45,6 +45,21 @@ fn no_append_and_no_vote_is_acknowledged_before_its_fdatasync() {
     println!("{acknowledged} acknowledgements, each after its fdatasync");
 }
 
+#[test]
+fn the_name_of_a_new_directory_is_synced() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut strace = std::process::Command::new("strace");
+    strace.args(["-fy", "-e", "trace=fsync", env!("CARGO_BIN_EXE_pilothouse")]);
+    strace
+        .args(["pki", "init", "--trust-domain", "test.example", "--dir"])
+        .arg(folder.path().join("new"));
+    let Ok(ended) = strace.output() else {
+        return assert!(std::env::var_os("REQUIRE_STRACE").is_none(), "strace is required here");
+    };
+    let calls = String::from_utf8_lossy(&ended.stderr);
+    assert!(calls.contains(&format!("<{}>", folder.path().display())), "{calls}");
+}
+
 /// The text after this word in a line that the process wrote to stderr.
 fn said(line: &str, word: &str) -> Option<String> {
     let text = line.split_once("write(2, \"")?.1.strip_prefix(word)?;

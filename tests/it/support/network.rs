@@ -42,9 +42,11 @@ const PIECE_BYTES_MAX: usize = 4 * 1024;
 #[derive(Debug, Default)]
 struct State {
     cut: BTreeSet<u16>,
+    /// Pairs of ports that cannot connect to each other.
+    separated: BTreeSet<(u16, u16)>,
     /// The distance of new connections.
     distance: Option<Distance>,
-    open: BTreeMap<u16, Vec<CancellationToken>>,
+    open: Vec<([u16; 2], CancellationToken)>,
     /// The next connection to this port is cut once after this many bytes.
     cuts_after: BTreeMap<u16, u64>,
     /// Bytes that were sent to each port.
@@ -53,6 +55,12 @@ struct State {
     redirected: BTreeMap<u16, u16>,
     /// Host names with which one port has dialed another, for successful and failed attempts.
     dials: BTreeMap<(u16, u16), Vec<String>>,
+}
+
+impl State {
+    fn close(&mut self, is_cut: impl Fn(&[u16; 2]) -> bool) {
+        self.open.extract_if(.., |(ends, _)| is_cut(ends)).for_each(|(_, handle)| handle.cancel());
+    }
 }
 
 impl Network {
@@ -70,7 +78,14 @@ impl Network {
     pub(crate) fn cut(&self, port: u16) {
         let mut state = self.state();
         state.cut.insert(port);
-        state.open.remove(&port).unwrap_or_default().iter().for_each(CancellationToken::cancel);
+        state.close(|ends| ends.contains(&port));
+    }
+
+    /// Cuts only the connections between these two controllers, for good.
+    pub(crate) fn separate(&self, one: u16, other: u16) {
+        let mut state = self.state();
+        state.separated.extend([(one, other), (other, one)]);
+        state.close(|ends| ends.contains(&one) && ends.contains(&other));
     }
 
     /// Heals the connections of this controller.
@@ -141,12 +156,13 @@ impl Dial for Dialer {
                 if let Some(port) = state.redirected.get(&to.port()) {
                     to = format!("http://127.0.0.1:{port}").parse().unwrap();
                 }
-                if state.cut.contains(&from) || state.cut.contains(&to.port()) {
+                if state.cut.contains(&from)
+                    || state.cut.contains(&to.port())
+                    || state.separated.contains(&(from, to.port()))
+                {
                     return Err(io::Error::new(io::ErrorKind::ConnectionRefused, "cut by the test"));
                 }
-                for port in [from, to.port()] {
-                    state.open.entry(port).or_default().push(handle.clone());
-                }
+                state.open.push(([from, to.port()], handle.clone()));
                 state.distance
             };
             let inner = over.dial(&to, whom).await?;
