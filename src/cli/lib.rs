@@ -25,7 +25,7 @@ pub mod signals;
 
 use std::ffi::OsString;
 
-use clap::Parser;
+use clap::{CommandFactory as _, FromArgMatches as _};
 
 use arguments::Arguments;
 use console::{Console, Tone};
@@ -34,7 +34,8 @@ use exit::ExitStatus;
 /// Parses the arguments, runs the command and prints its error. Returns the exit status of the process.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
     let console = Console::detect();
-    let arguments = match Arguments::try_parse_from(arguments) {
+    let matches = without_empty_variables(Arguments::command()).try_get_matches_from(arguments);
+    let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(error) => {
             // clap prints help and version to stdout and usage errors to stderr.
@@ -50,4 +51,12 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
             failure.status()
         }
     }
+}
+
+/// An empty variable counts as unset. clap would parse it as the value of its flag.
+fn without_empty_variables(command: clap::Command) -> clap::Command {
+    let is_empty = |flag: &clap::Arg| flag.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    command
+        .mut_args(|flag| if is_empty(&flag) { flag.env(None) } else { flag })
+        .mut_subcommands(without_empty_variables)
 }

@@ -94,6 +94,9 @@ pub enum InvalidEndpoint {
         /// The first disallowed character.
         character: char,
     },
+    /// The host is an IPv6 address with a zone, which has a meaning on one host only.
+    #[error("has a link-local address with a zone, which is not supported: use a global or unique local address")]
+    Zone,
     /// The host is a wildcard address, which a server can listen on but a client cannot connect to.
     #[error("has a wildcard address as its host: use the address that clients connect to")]
     Wildcard,
@@ -221,6 +224,7 @@ fn canonical_host(host: &str) -> Result<String, InvalidEndpoint> {
         return match address.parse::<std::net::Ipv6Addr>() {
             Ok(address) if is_wildcard(address.to_canonical()) => Err(InvalidEndpoint::Wildcard),
             Ok(address) => Ok(format!("[{address}]")),
+            Err(_) if address.contains('%') => Err(InvalidEndpoint::Zone),
             Err(_) => Err(InvalidEndpoint::HostCharacter { character: '[' }),
         };
     }
@@ -275,5 +279,10 @@ mod tests {
         assert_eq!(address("http://10.0.0.1:1"), Some("10.0.0.1".into()));
         assert_eq!(address("http://[2001:DB8::1]:1"), Some("2001:db8::1".into()));
         assert_eq!(address("http://ctl.test:1"), None);
+    }
+
+    #[test]
+    fn names_the_zone_of_a_link_local_address_as_the_problem() {
+        assert_eq!("https://[fe80::1%eth0]:1".parse::<Endpoint>(), Err(InvalidEndpoint::Zone));
     }
 }

@@ -6,8 +6,15 @@
 pub fn excerpt(text: &str, chars_max: usize) -> String {
     let cut = text.chars().nth(chars_max).is_some();
     let kept = chars_max.saturating_sub(usize::from(cut));
-    let line = text.chars().take(kept).map(|c| if c.is_control() { ' ' } else { c });
+    let line = text.chars().take(kept).map(|c| if is_unprintable(c) { ' ' } else { c });
     line.chain(cut.then_some('…')).collect()
+}
+
+/// Whether a character controls a terminal, breaks a line, or changes the direction of the text around it.
+#[must_use]
+pub fn is_unprintable(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 #[cfg(test)]
@@ -18,6 +25,7 @@ mod tests {
     fn excerpt_is_short_and_on_one_line() {
         assert_eq!(excerpt("not\nready", 9), "not ready");
         assert_eq!(excerpt("not\nready", 8), "not rea…");
+        assert_eq!(excerpt("a\u{202e}b\u{2066}c\u{200f}d", 9), "a b c d");
         assert_eq!(excerpt(&"é".repeat(300_000), 256).chars().count(), 256);
     }
 }

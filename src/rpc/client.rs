@@ -239,6 +239,10 @@ impl AdminClient {
 
     /// Returns recent events of every controller that responds, and with `follow` also later ones.
     pub async fn events(&mut self, follow: bool) -> Result<EventStream, ClientError> {
+        if self.targets.len() > 1 {
+            // Selects the best controller, because one that is cut off has only its own events.
+            let _ = self.status().await;
+        }
         let request = EventsRequest { follow };
         let stream = self.ask(request, call!(events)).await?;
         let (at, _) = self.channel().await?;

@@ -189,3 +189,14 @@ fn router_check_finds_an_ignored_proxy_and_another_cluster() {
     let checked = run(&["router", "check"], &["--set", &format!("cluster={two}")]);
     assert!(checked.code == 1 && checked.out.contains(&format!("belongs to cluster {one}")), "{}", checked.out);
 }
+
+#[test]
+fn ignores_empty_variables_and_those_of_the_compose_files() {
+    let empty = ["PILOTHOUSE_LOG__LEVEL", "PILOTHOUSE_ADMIN_SOCKET", "PILOTHOUSE_TIMEOUT", "PILOTHOUSE_CONFIG"];
+    let environment = [&empty.map(|name| (name, ""))[..], &[("PILOTHOUSE_IMAGE", "x")]].concat();
+    for command in
+        [&["controller", "check"][..], &["cluster", "status", "--insecure", "--endpoint", "http://127.0.0.1:1"]]
+    {
+        assert_eq!(with_environment(command, &environment).err, pilothouse(command).err);
+    }
+}

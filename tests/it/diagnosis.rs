@@ -108,6 +108,10 @@ async fn log_filters_change_without_a_restart() {
     assert!(!fleet.controllers[0].1.log().contains("DEBUG"));
 
     let unit = &mut fleet.controllers[1].1;
+    for ignored in [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM] {
+        unit.process().signal(ignored);
+        unit.says(ignored.as_str()).await;
+    }
     let config = fs::read_to_string(&unit.config).unwrap();
     for (level, says) in [("loud", "the current filter stays"), ("pilothouse=info", "reloaded log.level")] {
         fs::write(&unit.config, format!("{config}[log]\nlevel = \"{level}\"\n")).unwrap();

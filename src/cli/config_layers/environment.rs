@@ -8,13 +8,22 @@ use super::LoadError;
 use super::origins::positions;
 
 const PREFIX: &str = "PILOTHOUSE_";
-/// Variables that are not configuration keys. Commands for operators read them.
-const NOT_KEYS: [&str; 4] = ["PILOTHOUSE_ENDPOINT", "PILOTHOUSE_TIMEOUT", "PILOTHOUSE_CONFIG", "PILOTHOUSE_INSECURE"];
+/// Variables that are not configuration keys. Commands for operators, or the files in `docker/`, read them.
+const NOT_KEYS: [&str; 8] = [
+    "PILOTHOUSE_ENDPOINT",
+    "PILOTHOUSE_TIMEOUT",
+    "PILOTHOUSE_CONFIG",
+    "PILOTHOUSE_INSECURE",
+    "PILOTHOUSE_IMAGE",
+    "PILOTHOUSE_OLDER_IMAGE",
+    "PILOTHOUSE_NEWER_IMAGE",
+    "PILOTHOUSE_TARGET",
+];
 
-/// Reads all `PILOTHOUSE_…` variables of this process.
+/// Reads all `PILOTHOUSE_…` variables of this process. An empty one counts as unset.
 pub fn variables() -> Result<Vec<(String, String)>, LoadError> {
     let ours = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
-    ours.filter(|(name, _)| name.starts_with(PREFIX))
+    ours.filter(|(name, value)| name.starts_with(PREFIX) && !value.is_empty())
         .map(|(variable, value)| match value.into_string() {
             Ok(value) => Ok((variable, value)),
             Err(_) => Err(LoadError::NotUnicode { variable }),

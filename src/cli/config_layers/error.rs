@@ -40,6 +40,16 @@ impl LoadError {
     #[must_use]
     pub fn hint(&self) -> String {
         match self {
+            Self::UnknownKey { origin: Origin::Environment(variable), .. }
+            | Self::BadValue { origin: Origin::Environment(variable), .. } => {
+                format!("{} (or unset {variable})", self.correction())
+            }
+            _ => self.correction(),
+        }
+    }
+
+    fn correction(&self) -> String {
+        match self {
             Self::Unreadable { .. } => {
                 "give the file with --config; `pilothouse controller example-config` and `pilothouse router \
                  example-config` print examples"

@@ -131,7 +131,7 @@ fn unknown_key_error_names_its_line_and_the_nearest_key() {
     );
     assert_eq!(
         written("").env("PILOTHOUSE_SESIONS", "1").refused(),
-        "unknown key \"sesions\" (environment PILOTHOUSE_SESIONS)\ndid you mean \"sessions\"?"
+        "unknown key \"sesions\" (environment PILOTHOUSE_SESIONS)\ndid you mean \"sessions\"? (or unset PILOTHOUSE_SESIONS)"
     );
 }
 

@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use crate::console::{Tone, paint};
 use pilothouse_conformance::xml_escaped;
+use pilothouse_domain::text::is_unprintable;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -33,7 +34,7 @@ pub struct Findings {
 impl Findings {
     pub fn push(&mut self, result: Grade, check: &str, finding: &str, hint: &str) {
         // Texts of other processes may contain line breaks and escape sequences.
-        let [check, finding, hint] = [check, finding, hint].map(|text| text.replace(char::is_control, " "));
+        let [check, finding, hint] = [check, finding, hint].map(|text| text.replace(is_unprintable, " "));
         self.result = self.result.max(result);
         self.checks.push(Line {
             check,

@@ -8,6 +8,7 @@ use super::events::rfc3339;
 use super::table::{Table, facts};
 use super::{known, listed, or_hyphen};
 use crate::console::Tone;
+use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::Inspection;
 
 /// An address or member, with its response or the reason why there is none.
@@ -64,7 +65,7 @@ fn with_lacks(mut lines: Vec<(&str, String)>, lacks: Vec<String>) -> String {
     if lacks.is_empty() {
         lines.push(("problems", "none".to_owned()));
     }
-    lines.extend(lacks.into_iter().map(|lack| ("problem", lack.replace(char::is_control, " "))));
+    lines.extend(lacks.into_iter().map(|lack| ("problem", lack.replace(is_unprintable, " "))));
     facts(&lines)
 }
 

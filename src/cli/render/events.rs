@@ -8,6 +8,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::table::Table;
 use crate::console::{Tone, paint};
+use pilothouse_domain::text::is_unprintable;
 use pilothouse_ops::events::{AUDIT, CLUSTER, Phase, Severity};
 use pilothouse_proto::admin::{self, NotAsked};
 use pilothouse_proto::router::ReportedEvent;
@@ -148,7 +149,7 @@ pub fn line(event: &Event, colour: bool) -> String {
     } else {
         format!("  (hint: {hint})")
     };
-    paint(colour, event.tone(), &(text + &hint).replace(char::is_control, " ")) + "\n"
+    paint(colour, event.tone(), &(text + &hint).replace(is_unprintable, " ")) + "\n"
 }
 
 pub(super) fn rfc3339(at_ms: u64) -> String {

@@ -6,6 +6,7 @@ use super::table::{Table, facts};
 use super::view::View;
 use super::{ago, known, listed, or_hyphen};
 use crate::console::Tone;
+use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::{ListRoutersResponse, RouterStatus};
 use pilothouse_proto::router::Diagnosis;
 
@@ -145,7 +146,7 @@ pub fn show(router: &RouterStatus) -> String {
         ("last refusal", or_hyphen(known(&router.last_refusal))),
         ("labels", labels(router)),
     ]);
-    shown.lines().map(|line| line.replace(char::is_control, " ") + "\n").collect()
+    shown.lines().map(|line| line.replace(is_unprintable, " ") + "\n").collect()
 }
 
 #[cfg(test)]

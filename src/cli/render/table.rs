@@ -3,6 +3,7 @@
 use comfy_table::presets::NOTHING;
 
 use crate::console::{Tone, paint};
+use pilothouse_domain::text::is_unprintable;
 
 /// A table with a header. Each row has one tone.
 #[derive(Debug, Clone, Default)]
@@ -33,7 +34,7 @@ impl Table {
         table.load_preset(NOTHING).set_header(self.header.clone());
         for (_, cells) in &self.rows {
             // Remote text may contain line breaks and escape sequences.
-            table.add_row(cells.iter().map(|cell| cell.replace(char::is_control, " ")).collect::<Vec<_>>());
+            table.add_row(cells.iter().map(|cell| cell.replace(is_unprintable, " ")).collect::<Vec<_>>());
         }
         for column in table.column_iter_mut() {
             column.set_padding((0, 2));

@@ -100,10 +100,6 @@ fn seeds(written: &[String], tls: Option<&TlsConfig>, problems: &mut Problems) -
     for (place, text) in written.iter().enumerate() {
         let key = format!("seeds[{place}]");
         match text.parse::<Endpoint>() {
-            Err(why) if text.contains("://[") && text.contains('%') => {
-                let remedy = "an address with a zone, as in fe80::1%eth0, is not supported: use a global one";
-                problems.add(key, format!("{text:?} {why}"), remedy);
-            }
             Err(why) => problems.add(key, format!("{text:?} {why}"), "write it as https://HOST:PORT"),
             Ok(seed) if seeds.contains(&seed) => problems.add(key, format!("{seed} is listed twice"), "remove one"),
             Ok(seed) => {

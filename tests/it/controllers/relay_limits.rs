@@ -149,3 +149,16 @@ async fn non_member_cannot_report_a_removal() {
     .await;
     assert!(!cluster.controllers[0].running().is_removed());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_come_from_a_controller_that_is_not_isolated() {
+    let cluster = Cluster::of(3).await;
+    let [isolated, leader] = [cluster.follower().await, cluster.leader().await].map(|at| &cluster.controllers[at]);
+    cluster.network.cut(isolated.peer.port());
+    eventually("it hears no leader", async || isolated.running().node().live_leader().is_none().then_some(())).await;
+    let endpoints = [isolated.admin, leader.admin].map(endpoint);
+    let mut client = AdminClient::connect(&endpoints, None, Security::default()).await.unwrap();
+    let events = client.events(false).await.unwrap().next().await.unwrap().unwrap();
+    let missing: Vec<_> = events.not_asked.iter().map(|gap| gap.controller).collect();
+    assert_eq!(missing, [isolated.id().unwrap().get()]);
+}
