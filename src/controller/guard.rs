@@ -12,11 +12,11 @@ use tonic::{Code, Extensions, Status};
 use super::call_limits::{CallCountLayer, ConnectionInfo};
 use pilothouse_domain::access::{Caller, Denied};
 use pilothouse_domain::text::excerpt;
-use pilothouse_ops::LogThrottle;
+use pilothouse_ops::KeyedLogThrottle;
 use pilothouse_rpc::status::refusal;
 
-/// Rejected calls are counted, but logged at most once per second, so that clients cannot fill the log.
-static LOG_LIMIT: LogThrottle = LogThrottle::new();
+/// Rejected calls are counted, but logged once per minute and reason, so that clients cannot fill the log.
+static LOG_LIMIT: KeyedLogThrottle = KeyedLogThrottle::new();
 /// Most characters of a path that are logged.
 const PATH_CHARS_MAX: usize = 100;
 
@@ -38,8 +38,9 @@ async fn check(judge: &Judge, request: Request, next: Next) -> Response {
     match judge(path, &caller) {
         Ok(()) => next.run(request).await,
         Err(why) => {
-            if LOG_LIMIT.allow() {
-                tracing::warn!(%caller, path = excerpt(path, PATH_CHARS_MAX), reason = why.code(), "refused a call");
+            if let Some(count) = LOG_LIMIT.allow(why.code()) {
+                let path = excerpt(path, PATH_CHARS_MAX);
+                tracing::warn!(%caller, path, reason = why.code(), count, "refused a call");
             }
             denied(why).into_http()
         }

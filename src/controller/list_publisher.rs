@@ -30,6 +30,10 @@ use pilothouse_tls::endorsement::Endorsement;
 
 /// Most watches of one router on one controller. One is enough, but a router that reconnects briefly has two.
 pub const WATCHES_PER_ROUTER_MAX: usize = 4;
+/// Most superseded sessions of one router that have not ended yet. They last only if the router does not read.
+pub const LEAVING_PER_ROUTER_MAX: usize = 2;
+/// When a router at that limit may try again.
+const LEAVING_RETRY_MS: u64 = 1_000;
 /// Most sessions and watchers of one controller: below the usual limit of 20,000 file descriptors.
 pub const SESSIONS_MAX: usize = 16_000;
 /// Time by which each session lengthens the spread of farewells of a draining controller.
@@ -68,6 +72,7 @@ struct Occupancy {
     sessions: BTreeMap<RouterId, Arc<LiveSession>>,
     /// Superseded sessions that have not ended yet; they count too.
     leaving: usize,
+    leaving_by_router: BTreeMap<RouterId, usize>,
     watchers: usize,
     /// Watches per router, for watchers whose router is known.
     watches: BTreeMap<RouterId, usize>,
@@ -77,6 +82,24 @@ struct Occupancy {
 impl Occupancy {
     fn taken(&self) -> usize {
         self.sessions.len() + self.leaving + self.watchers
+    }
+
+    fn add_leaving(&mut self, router: &RouterId) -> Result<(), NotServing> {
+        let leaving = self.leaving_by_router.entry(router.clone()).or_default();
+        if *leaving >= LEAVING_PER_ROUTER_MAX {
+            return Err(NotServing::TooOften { retry_after_ms: LEAVING_RETRY_MS });
+        }
+        *leaving += 1;
+        self.leaving += 1;
+        Ok(())
+    }
+
+    fn remove_leaving(&mut self, router: &RouterId) {
+        self.leaving -= 1;
+        match self.leaving_by_router.get_mut(router) {
+            Some(leaving) if *leaving > 1 => *leaving -= 1,
+            _ => _ = self.leaving_by_router.remove(router),
+        }
     }
 }
 
@@ -199,14 +222,16 @@ impl ListPublisher {
     /// router's process, two routers may share one id, which is reported as an event.
     ///
     /// # Errors
-    /// [`NotServing`] when the publisher is closing or full.
+    /// [`NotServing`] when the publisher is closing or full, or when this router has too many superseded sessions.
     pub fn subscribe(self: &Arc<Self>, session: Arc<LiveSession>) -> Result<Subscription, NotServing> {
         let router = session.router.clone();
         let older = {
             let mut occupancy = self.lock();
             self.check_room(&occupancy)?;
+            if occupancy.sessions.contains_key(&router) {
+                occupancy.add_leaving(&router)?;
+            }
             let older = occupancy.sessions.insert(router.clone(), session.clone());
-            occupancy.leaving += usize::from(older.is_some());
             occupancy.departures.sessions.remove(&router);
             self.count(&occupancy);
             older
@@ -231,12 +256,12 @@ impl ListPublisher {
     /// superseded. The session of the later start stays.
     ///
     /// # Errors
-    /// [`NotServing`] when the publisher is closing or full.
+    /// [`NotServing`] when the publisher is closing or full, or when this router has too many superseded sessions.
     pub fn subscribe_outdated(self: &Arc<Self>, session: Arc<LiveSession>) -> Result<Subscription, NotServing> {
         {
             let mut occupancy = self.lock();
             self.check_room(&occupancy)?;
-            occupancy.leaving += 1;
+            occupancy.add_leaving(&session.router)?;
             self.count(&occupancy);
         }
         self.outdated(&session);
@@ -408,7 +433,7 @@ impl Drop for Slot {
                     occupancy.sessions.remove(&session.router);
                     occupancy.departures.add(session.clone(), Instant::now());
                 } else {
-                    occupancy.leaving -= 1;
+                    occupancy.remove_leaving(&session.router);
                 }
             }
         }

@@ -302,13 +302,15 @@ async fn close_the_revoked(
     after: Duration,
 ) {
     let (mut standings, mut news) = (node.access_changes(), true);
+    let is_any_revoked = || is_revoked(node.read(|state| state.revocations()));
     let is_revoked =
         |bearer: &Bearer| is_revoked(node.read(|state| state.identity_status(&bearer.role, Some(bearer.made_s))));
     loop {
         standings.borrow_and_update();
         // An identity that is revoked during the wait has its own wait after this one.
         let revoked = connections.each_ref().map(|port| {
-            let bearers = port.identities().into_iter().filter(is_revoked);
+            let bearers = if is_any_revoked() { port.identities() } else { Default::default() };
+            let bearers = bearers.into_iter().filter(is_revoked);
             (port, bearers.collect::<Vec<_>>())
         });
         tokio::time::sleep(after).await;

@@ -24,5 +24,5 @@ pub use check::Check;
 pub use http::{HttpService, Incoming, serve};
 pub use latency::Latency;
 pub use liveness::Liveness;
-pub use log_throttle::LogThrottle;
+pub use log_throttle::{KeyedLogThrottle, LogThrottle};
 pub use service_manager::{ReadySignal, ServiceStatus};

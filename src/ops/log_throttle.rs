@@ -1,8 +1,11 @@
 //! Limits how often a log line that remote peers can trigger is written.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use pilothouse_domain::timing::millis;
 
@@ -28,7 +31,7 @@ impl LogThrottle {
     /// Whether the line may be written now. If so, the next minute begins.
     #[must_use]
     pub fn allow(&self) -> bool {
-        self.at(millis(BEGAN.elapsed()).saturating_add(1))
+        self.at(now_ms())
     }
 
     fn at(&self, now_ms: u64) -> bool {
@@ -36,6 +39,37 @@ impl LogThrottle {
         (last == 0 || now_ms.saturating_sub(last) >= EVERY_MS)
             && self.last_ms.compare_exchange(last, now_ms, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
+}
+
+/// Allows one log line per minute of each kind, and counts the others.
+#[derive(Debug, Default)]
+pub struct KeyedLogThrottle {
+    kinds: Mutex<BTreeMap<&'static str, (LogThrottle, u64)>>,
+}
+
+impl KeyedLogThrottle {
+    /// Allows the first line of each kind.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self { kinds: Mutex::new(BTreeMap::new()) }
+    }
+
+    /// If the line may be written now, returns how many lines it stands for: itself, and those left out before it.
+    #[must_use]
+    pub fn allow(&self, kind: &'static str) -> Option<u64> {
+        self.at(kind, now_ms())
+    }
+
+    fn at(&self, kind: &'static str, now_ms: u64) -> Option<u64> {
+        let mut kinds = self.kinds.lock();
+        let (throttle, count) = kinds.entry(kind).or_default();
+        *count += 1;
+        throttle.at(now_ms).then(|| std::mem::take(count))
+    }
+}
+
+fn now_ms() -> u64 {
+    millis(BEGAN.elapsed()).saturating_add(1)
 }
 
 #[cfg(test)]
@@ -47,5 +81,12 @@ mod tests {
         let seldom = LogThrottle::new();
         let said = [1, 2, 60_000, 60_001, 60_002, 200_000].map(|now_ms| seldom.at(now_ms));
         assert_eq!(said, [true, false, false, true, false, true]);
+    }
+
+    #[test]
+    fn limits_and_counts_each_kind_separately() {
+        let throttle = KeyedLogThrottle::new();
+        let counts = [("a", 1), ("a", 2), ("b", 3), ("a", 4), ("a", 60_001)].map(|(kind, ms)| throttle.at(kind, ms));
+        assert_eq!(counts, [Some(1), None, Some(1), None, Some(3)]);
     }
 }

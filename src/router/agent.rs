@@ -28,7 +28,7 @@ use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_net::Resolver;
 use pilothouse_ops::events::{Event, Events};
-use pilothouse_ops::{Liveness, LogThrottle, ServiceStatus};
+use pilothouse_ops::{KeyedLogThrottle, Liveness, ServiceStatus};
 use pilothouse_tls::certificate_monitor::{self, CertificateMetrics};
 
 /// Delay before a restart after a panic, so that a panic that repeats at once does not cause a busy loop.
@@ -316,7 +316,7 @@ impl AgentRuntime {
             registrar,
             telemetry: self.telemetry.clone(),
             event_reporter: self.event_reporter.clone(),
-            no_controller_log: LogThrottle::new(),
+            log_throttle: KeyedLogThrottle::new(),
             stop: self.stop.clone(),
         });
         for _ in 0..self.config.sessions {

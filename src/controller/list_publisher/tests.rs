@@ -199,3 +199,17 @@ fn a_closed_publisher_keeps_its_first_reason() {
     assert_eq!(*subscription.closing.borrow(), Some(Farewell::NotMember));
     assert_eq!(publisher.subscribe(session("edge-1", 1)).unwrap_err(), NotServing::NotMember);
 }
+
+#[test]
+fn limits_and_releases_the_superseded_sessions_of_one_router() {
+    let (publisher, _) = publisher(Codec::default());
+    let open = || publisher.subscribe(session("edge-1", 1));
+    let mut subscriptions: Vec<_> = (0..=LEAVING_PER_ROUTER_MAX).map(|_| open().unwrap()).collect();
+    assert!(matches!(open(), Err(NotServing::TooOften { .. })));
+    assert!(publisher.subscribe_outdated(session("edge-1", 2)).is_err());
+    assert!(publisher.subscribe(session("edge-2", 1)).is_ok());
+    subscriptions.remove(0);
+    assert!(open().is_ok());
+    drop(subscriptions);
+    assert!(publisher.occupied() == 0 && publisher.lock().leaving_by_router.is_empty());
+}

@@ -210,6 +210,17 @@ impl ClusterState {
         }
     }
 
+    /// The kinds of revocation that apply to at least one identity.
+    #[must_use]
+    pub fn revocations(&self) -> IdentityStatus {
+        IdentityStatus {
+            retired: self.used_ids.iter().any(|id| self.identity_status(&Role::Controller(*id), None).retired),
+            banned: !self.banned.is_empty() || !self.banned_admins.is_empty(),
+            replaced: !self.certified_since_s.is_empty(),
+            joining: false,
+        }
+    }
+
     /// Whether this controller accepts the message of the controller `by` that it was removed from the cluster. Members
     /// are trusted; other controllers only if this state already says the same.
     #[must_use]

@@ -306,3 +306,13 @@ fn member_accepts_a_removal_notice_only_from_a_member() {
     let accepts = |(own, by)| three([6, 6, 6]).accepts_removal_notice(ControllerId::new(own), id(by));
     assert_eq!([(1, 2), (1, 9), (8, 9), (0, 9)].map(accepts), [true, false, true, true]);
 }
+
+#[test]
+fn revocations_begin_with_the_first_ban_or_removal() {
+    let mut state = three([3, 3, 3]);
+    assert_eq!(state.revocations(), Default::default());
+    apply(&mut state, Change::Ban("edge-1".parse().unwrap()));
+    assert!(state.revocations().banned && !state.revocations().retired);
+    state.apply_membership(LogPosition { term: 1, index: 9 }, membership(&[&[1, 2]], &[]));
+    assert!(state.revocations().retired);
+}

@@ -43,6 +43,7 @@ pub use subject::Subject;
 
 pub use record::{AUDIT, CLUSTER, EventRecord, NAME_CHARS_MAX, TEXT_CHARS_MAX};
 
+use crate::KeyedLogThrottle;
 use ring::EventRing;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -59,6 +60,7 @@ pub struct Events {
     newest: Arc<watch::Sender<u64>>,
     counted: Family<EventLabels, Counter>,
     lasting: Family<EventLabels, Gauge>,
+    log_throttle: Arc<KeyedLogThrottle>,
 }
 
 impl Default for Events {
@@ -69,6 +71,7 @@ impl Default for Events {
             newest: Arc::new(watch::Sender::new(0)),
             counted: Family::default(),
             lasting: Family::default(),
+            log_throttle: Arc::default(),
         }
     }
 }
@@ -90,7 +93,7 @@ impl Events {
 
     /// Logs, counts and keeps an event. If it repeats an active condition without news, it is only counted.
     pub fn raise(&self, event: Event) {
-        let (kind, severity) = (event.kind(), event.severity());
+        let kind = event.kind();
         self.counted.get_or_create(&EventLabels { kind: kind.as_str() }).inc();
         let number = {
             let mut ring = self.lock();
@@ -101,12 +104,7 @@ impl Events {
             number
         };
         let Some(number) = number else { return tracing::debug!(kind = kind.as_str(), "still so: {event}") };
-        let (kind, hint) = (kind.as_str(), event.hint());
-        match severity {
-            Severity::Info => tracing::info!(kind, hint, "{event}"),
-            Severity::Warning => tracing::warn!(kind, hint, "{event}"),
-            Severity::Error => tracing::error!(kind, hint, "{event}"),
-        }
+        self.log(&event);
         self.announce(number);
     }
 
@@ -153,6 +151,23 @@ impl Events {
     #[must_use]
     pub fn newest(&self) -> watch::Receiver<u64> {
         self.newest.subscribe()
+    }
+
+    /// Events that a client can cause at will get one line per minute.
+    fn log(&self, event: &Event) {
+        let (kind, hint) = (event.kind().as_str(), event.hint());
+        let throttled_as = match event {
+            Event::EnrolmentRefused { reason, .. } => Some(*reason),
+            Event::SessionSuperseded { .. } => Some(kind),
+            _ => None,
+        };
+        let count = throttled_as.and_then(|key| self.log_throttle.allow(key));
+        match event.severity() {
+            _ if throttled_as.is_some() && count.is_none() => tracing::debug!(kind, "{event}"),
+            Severity::Info => tracing::info!(kind, hint, count, "{event}"),
+            Severity::Warning => tracing::warn!(kind, hint, count, "{event}"),
+            Severity::Error => tracing::error!(kind, hint, count, "{event}"),
+        }
     }
 
     /// Announces an event. Threads may call this out of order, but the number never decreases.

@@ -306,3 +306,19 @@ fn counts_events_and_notifies_subscribers() {
     assert!(metrics().contains("pilothouse_events_lasting{kind=\"not_saved\"} 0"), "{}", metrics());
     assert_eq!((events.kept().len(), events.after(1).events.len(), events.active_conditions().len()), (2, 1, 0));
 }
+
+#[test]
+fn throttles_the_log_lines_of_events_that_clients_cause() {
+    let events = Events::default();
+    for router in 0..3 {
+        events.raise(superseded(router));
+        events.raise(Event::EnrolmentRefused {
+            router: router.to_string(),
+            reason: "token_unknown",
+            message: String::new(),
+            hint: "",
+        });
+    }
+    assert_eq!(["session_superseded", "token_unknown"].map(|key| events.log_throttle.allow(key)), [None, None]);
+    assert_eq!(events.kept().len(), 6);
+}

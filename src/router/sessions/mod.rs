@@ -47,7 +47,7 @@ use pilothouse_domain::ids::{ControllerId, RouterId, Zone};
 use pilothouse_domain::negotiation::Incompatible;
 use pilothouse_domain::retry;
 use pilothouse_domain::text::excerpt;
-use pilothouse_ops::LogThrottle;
+use pilothouse_ops::KeyedLogThrottle;
 use pilothouse_ops::events::Event;
 use pilothouse_rpc::errors::NotServing;
 
@@ -77,8 +77,8 @@ pub struct Context {
     pub telemetry: Telemetry,
     /// Sends the router's events to the cluster.
     pub event_reporter: Arc<EventReporter>,
-    /// Limits how often the log says that no controller responds.
-    pub no_controller_log: LogThrottle,
+    /// Limits the warnings that each retry would repeat.
+    pub log_throttle: KeyedLogThrottle,
     /// Cancelled when the router stops.
     pub stop: CancellationToken,
 }
@@ -221,11 +221,16 @@ fn log_failure(context: &Context, endpoint: &pilothouse_domain::endpoint::Endpoi
     match error {
         DialError::Refused(refused) => {
             context.telemetry.metrics.hello_refused(known_reason(&refused.reason));
+            let Some(count) = context.log_throttle.allow(known_reason(&refused.reason)) else { return };
             let (reason, hint) = (excerpt(&refused.reason, TEXT_CHARS_MAX), excerpt(&refused.hint, TEXT_CHARS_MAX));
             let message = excerpt(&refused.message, TEXT_CHARS_MAX);
-            tracing::warn!(%endpoint, %reason, %hint, "a controller refused this router: {message}");
+            tracing::warn!(%endpoint, %reason, %hint, count, "a controller refused this router: {message}");
         }
-        DialError::Retired(_) | DialError::Invalid(_) => tracing::warn!(%endpoint, "rejected a controller: {error}"),
+        DialError::Retired(_) | DialError::Invalid(_) => {
+            if let Some(count) = context.log_throttle.allow("controller_rejected") {
+                tracing::warn!(%endpoint, count, "rejected a controller: {error}");
+            }
+        }
         DialError::Unreachable(_) | DialError::Silent(_) | DialError::Ended(_) => {
             tracing::debug!(%endpoint, "cannot open a session: {error}");
         }
@@ -235,7 +240,7 @@ fn log_failure(context: &Context, endpoint: &pilothouse_domain::endpoint::Endpoi
 /// Logs that no controller responds, with the latest error of each address. At most once a minute for all sessions.
 fn log_no_controller(context: &Context, attempt: u32) {
     let alone = context.registry.reached().next().is_none();
-    if alone && context.no_controller_log.allow() {
+    if alone && let Some(count) = context.log_throttle.allow("no_controller") {
         let status = context.telemetry.status().borrow().clone();
         let keeps = if status.held.is_some() {
             "the held list stays in use"
@@ -243,7 +248,7 @@ fn log_no_controller(context: &Context, attempt: u32) {
             "no list is held yet"
         };
         let why: Vec<_> = status.failures.iter().map(|(at, why)| format!("{at}: {why}")).collect();
-        tracing::warn!(attempt, "no controller responds; {keeps}; retrying: {}", why.join("; "));
+        tracing::warn!(attempt, count, "no controller responds; {keeps}; retrying: {}", why.join("; "));
     }
 }
 

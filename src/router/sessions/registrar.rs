@@ -91,14 +91,19 @@ pub(super) async fn register(context: Arc<Context>, mut client: RouterControlCli
                     return;
                 }
                 Ok(Err(status)) if reason_of(&status) == Some(STALE) => {
-                    tracing::warn!("the cluster considers this registration outdated; retrying with a new boot id");
+                    if let Some(count) = context.log_throttle.allow(STALE) {
+                        tracing::warn!(
+                            count,
+                            "the cluster considers this registration outdated; retrying with a new boot id"
+                        );
+                    }
                     context.keeper.registered(registrar.start_over()).await;
                 }
                 Ok(Err(status)) => {
                     requested = retry_after_of(&status).unwrap_or_default().min(context.timing.retry_after_max);
-                    refused(&status, attempt);
+                    log_failure(&context, &status);
                 }
-                Err(_) => tracing::warn!(attempt, "no response to the registration in time; will retry"),
+                Err(_) => log_failure(&context, &Status::deadline_exceeded("no response in time")),
             }
         }
         let backoff = retry::delay(context.timing.register_again, attempt, (context.random)());
@@ -106,10 +111,11 @@ pub(super) async fn register(context: Arc<Context>, mut client: RouterControlCli
     }
 }
 
-fn refused(status: &Status, attempt: u32) {
+fn log_failure(context: &Context, status: &Status) {
+    let Some(count) = context.log_throttle.allow("registration_failed") else { return };
     let texts = [reason_of(status).unwrap_or("-"), hint_of(status).unwrap_or("-"), status.message()];
     let [reason, hint, error] = texts.map(|text| excerpt(text, TEXT_CHARS_MAX));
-    tracing::warn!(attempt, reason, hint, error, "registration failed; the list stays in use; will retry");
+    tracing::warn!(count, reason, hint, error, "registration failed; sessions do not depend on it; will retry");
 }
 
 fn boot(draw: &(dyn Fn() -> u32 + Send + Sync)) -> BootId {

@@ -22,6 +22,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::service::HttpService;
 use super::ByteStream;
+use crate::KeyedLogThrottle;
 use pilothouse_domain::access::Caller;
 
 /// Most concurrent connections. More wait in the listener's backlog. Probes and scrapers need a handful.
@@ -129,12 +130,15 @@ impl Server {
         mut incoming: Pin<&mut impl Stream<Item = io::Result<S>>>,
         caller_of: fn(&S) -> Caller,
     ) {
+        let throttle = KeyedLogThrottle::new();
         loop {
             let slot = self.slots.clone().acquire_owned().await.expect("the semaphore is never closed");
             match incoming.next().await {
                 Some(Ok(stream)) => self.spawn(caller_of(&stream), stream, slot),
                 Some(Err(error)) => {
-                    tracing::warn!(%error, "could not accept an HTTP connection; will try again");
+                    if let Some(count) = throttle.allow("accept") {
+                        tracing::warn!(%error, count, "could not accept an HTTP connection; will try again");
+                    }
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
                 None => return,
