@@ -150,6 +150,6 @@ impl Audit {
     }
 }
 
-pub(super) fn outcome<T>(done: &Result<T, AdminError>) -> String {
+pub(super) fn outcome<T>(done: &Result<T, impl std::fmt::Display>) -> String {
     done.as_ref().map_or_else(|why| format!("refused: {why}"), |_| "done".to_owned())
 }

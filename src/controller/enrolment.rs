@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::audit::{Action, Audit};
+use super::audit::{Action, Audit, outcome};
 use super::decisions;
 use super::guard::caller;
 use super::leader::{Leader, Location, Origin};
@@ -110,13 +110,13 @@ impl Enrolment for Enroller {
         };
         let request = sized(request.into_inner().request)?;
         let answer = self.renewed(&router, &request);
-        match &answer {
-            Ok(_) => {
-                let subject = format!("router {router}");
-                let action = Action::new("renew_certificate", &subject, "renew its certificate");
-                self.audit.record(&Origin::here(subject), action, "done".into()).await;
-            }
-            Err(error) => self.report_failure(router, error),
+        if answer.is_ok() || self.rate_limits.audits_refused_renewal(&router) {
+            let subject = format!("router {router}");
+            let action = Action::new("renew_certificate", &subject, "renew its certificate");
+            self.audit.record(&Origin::here(subject), action, outcome(&answer)).await;
+        }
+        if let Err(error) = &answer {
+            self.report_failure(router, error);
         }
         self.metrics.enrolment(answer.as_ref().map_or_else(EnrolmentError::code, |_| "renewed"));
         Ok(Response::new(answer?))

@@ -31,6 +31,7 @@ pub(super) struct RateLimits {
     failed: Mutex<Failed>,
     registrations: Mutex<KeyedLimiter<RouterId>>,
     renewals: Mutex<KeyedLimiter<RouterId>>,
+    refused_renewals: Mutex<KeyedLimiter<RouterId>>,
     sessions: Mutex<KeyedLimiter<RouterId>>,
 }
 
@@ -48,6 +49,7 @@ impl Default for RateLimits {
             failed: Mutex::new(Failed { of_token, of_unknown: Bucket::default() }),
             registrations: Mutex::new(KeyedLimiter::new(REGISTRATIONS_PER_ROUTER, PACED_ROUTERS_MAX)),
             renewals: Mutex::new(KeyedLimiter::new(RENEWALS_PER_ROUTER, PACED_ROUTERS_MAX)),
+            refused_renewals: Mutex::new(KeyedLimiter::new(RENEWALS_PER_ROUTER, PACED_ROUTERS_MAX)),
             sessions: Mutex::new(KeyedLimiter::new(SESSIONS_PER_ROUTER, PACED_ROUTERS_MAX)),
         }
     }
@@ -64,6 +66,11 @@ impl RateLimits {
 
     pub(super) fn renewal(&self, router: &RouterId) -> Result<(), RateLimited> {
         lock(&self.renewals).take(router, self.now_ms())
+    }
+
+    /// Whether a refused renewal gets an audit entry, which costs a write to the disk.
+    pub(super) fn audits_refused_renewal(&self, router: &RouterId) -> bool {
+        lock(&self.refused_renewals).take(router, self.now_ms()).is_ok()
     }
 
     /// Admits or rejects an enrolment. It counts as failed until [`RateLimits::enrolment_did_not_fail`] is called;

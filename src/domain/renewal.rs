@@ -10,6 +10,9 @@ const URGENT_SECONDS: i64 = 7 * 24 * 60 * 60;
 /// Shortest pause between two attempts, however short the lifetime of the certificate is.
 const PAUSE_LEAST: Duration = Duration::from_secs(1);
 
+/// Longest pause between two renewals of a router whose clock is ahead.
+const CLOCK_AHEAD_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+
 /// When to renew a certificate, in seconds since 1970: after 40 to 50 percent of its lifetime. The caller draws
 /// `random` uniformly from all of `u32`. A certificate that ends before it begins is due at its beginning.
 #[must_use]
@@ -35,6 +38,14 @@ pub fn pause_max(usual: Duration, not_after: i64, now: i64) -> Duration {
         Ok(left) if left > 0 => usual.min((Duration::from_secs(left) / 10).max(PAUSE_LEAST)),
         _ => usual,
     }
+}
+
+/// The pause after a renewal if, at `now`, a quarter of the new certificate's lifetime seems to be over already. The
+/// clock is then ahead, and every further certificate would soon be due as well.
+#[must_use]
+pub fn pause_if_clock_is_ahead(issued: i64, not_after: i64, now: i64) -> Option<Duration> {
+    let is_ahead = now.saturating_sub(issued) > not_after.saturating_sub(issued) / 4;
+    is_ahead.then(|| pause_max(CLOCK_AHEAD_PAUSE, not_after, issued))
 }
 
 #[cfg(test)]
@@ -64,6 +75,14 @@ mod tests {
         let hour = Duration::from_secs(60 * 60);
         let pause = |left| pause_max(hour, 1_000 + left, 1_000).as_secs();
         assert_eq!([pause(45 * DAY), pause(600), pause(3), pause(0), pause(-1)], [3_600, 60, 1, 3_600, 3_600]);
+    }
+
+    #[test]
+    fn router_with_a_clock_far_ahead_renews_once_a_day() {
+        let pause = |now| pause_if_clock_is_ahead(0, 90 * DAY, now);
+        assert_eq!([-DAY, 0, 20 * DAY].map(pause), [None; 3]);
+        assert_eq!([35 * DAY, 60 * DAY, 90 * DAY - 1, 100 * DAY].map(pause), [Some(CLOCK_AHEAD_PAUSE); 4]);
+        assert_eq!(pause_if_clock_is_ahead(0, 3_600, 3_000), Some(Duration::from_secs(360)));
     }
 
     proptest! {

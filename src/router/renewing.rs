@@ -29,12 +29,13 @@ use super::sessions::{Connector as _, MESSAGE_BYTES_MAX, TEXT_CHARS_MAX, TcpConn
 use super::status::{AgentStatus, SessionState};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::renewal::{due, is_urgent, pause_max};
+use pilothouse_domain::renewal::{due, is_urgent, pause_if_clock_is_ahead, pause_max};
 use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 use pilothouse_proto::enrolment::RenewRequest;
 use pilothouse_proto::enrolment::enrolment_client::EnrolmentClient;
+use pilothouse_tls::authority::{CLOCK_SKEW, describe};
 use pilothouse_tls::renewal::{RenewalError, StagedCertificate};
 use pilothouse_tls::store::unix_now;
 use pilothouse_tls::{CredentialStore, Security};
@@ -103,13 +104,13 @@ impl CertificateRenewer {
         loop {
             let renewed = self.renew_if_due(&store, drawn).await;
             let bound = |usual| pause_max(usual, store.current().leaf().not_after, unix_now());
-            let pause = match renewed {
-                None | Some(Ok(())) => {
+            let pause = match renewed.transpose() {
+                Ok(chain) => {
                     failed = 0;
                     self.events.resolve(Kind::NotRenewed, &Subject::Itself);
-                    bound(CHECK_INTERVAL)
+                    chain.as_deref().and_then(pause_for_wrong_clock).unwrap_or_else(|| bound(CHECK_INTERVAL))
                 }
-                Some(Err(why)) => {
+                Err(why) => {
                     let again = Backoff { base: bound(AGAIN.base), cap: bound(AGAIN.cap) };
                     let pause = delay(again, failed, (self.random)());
                     failed = failed.saturating_add(1);
@@ -121,8 +122,8 @@ impl CertificateRenewer {
         }
     }
 
-    /// Renews the certificate if it is due.
-    async fn renew_if_due(&self, store: &CredentialStore, drawn: u32) -> Option<Result<(), NotRenewed>> {
+    /// Renews the certificate if it is due, and returns the new chain.
+    async fn renew_if_due(&self, store: &CredentialStore, drawn: u32) -> Option<Result<String, NotRenewed>> {
         let present = store.current();
         if unix_now() < due(present.leaf().not_before, present.leaf().not_after, drawn) {
             return None;
@@ -141,7 +142,7 @@ impl CertificateRenewer {
         self.events.raise(Event::NotRenewed { urgent, message: why.to_string() });
     }
 
-    async fn renew(&self, store: &CredentialStore) -> Result<(), NotRenewed> {
+    async fn renew(&self, store: &CredentialStore) -> Result<String, NotRenewed> {
         let places = places(&self.status.borrow(), &self.known.borrow(), &*self.random);
         if places.is_empty() {
             return Err(NotRenewed::NoController);
@@ -150,13 +151,22 @@ impl CertificateRenewer {
         let request = blocking(move || of.request()).await?;
         let present = Security::Tls(store.clone());
         let (from, chain) = request_from_any(&present, &places, &request).await?;
-        let of = store.clone();
-        let successor = blocking(move || of.stage_renewal(&chain, &request)).await?;
+        let (of, staged) = (store.clone(), chain.clone());
+        let successor = blocking(move || of.stage_renewal(&staged, &request)).await?;
         members_first(places, |places| test_with(&present, &successor, places)).await?;
         blocking(move || successor.replace()).await?;
         tracing::info!(%from, "renewed the certificate");
-        Ok(())
+        Ok(chain)
     }
+}
+
+/// The time until the next renewal, if a certificate that was just issued shows that this host's clock is ahead.
+fn pause_for_wrong_clock(chain: &str) -> Option<Duration> {
+    let leaf = describe(chain).ok()?.into_iter().next()?;
+    let issued = leaf.not_before.unix_timestamp().saturating_add_unsigned(CLOCK_SKEW.as_secs());
+    let pause = pause_if_clock_is_ahead(issued, leaf.not_after.unix_timestamp(), unix_now())?;
+    tracing::warn!(ahead_s = unix_now() - issued, "the clock of this host is ahead of the controllers: correct it");
+    Some(pause)
 }
 
 /// An address of a controller.

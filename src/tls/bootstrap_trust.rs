@@ -33,7 +33,10 @@ impl fmt::Debug for BootstrapClient {
 pub enum BootstrapError {
     #[error("the issuers that the controller sent are not readable")]
     Unreadable,
-    #[error("none of the {sent} issuers that the controller sent is in the token: another cluster made this token")]
+    #[error(
+        "none of the {sent} issuers that the controller sent is in the token: another cluster made this token, or \
+         the issuer was replaced since; create a new token"
+    )]
     NoFingerprint { sent: usize },
     #[error("the issuers that the controller sent cannot be used ({0})")]
     Unusable(String),

@@ -276,7 +276,8 @@ fn refused(error: EnrollError) -> Failure {
         EnrollError::NotIssued(attempts) => {
             let attempts: String = attempts.iter().map(|attempt| format!("\n  {attempt}")).collect();
             Failure::new(format!("no controller issued a certificate{attempts}")).hint(
-                "check that a controller runs and is reachable; the key is kept, so the same token can be used again",
+                "check that a controller runs and is reachable; the key is kept, so the same token can be used again, \
+                 unless the issuer of controllers was replaced since: then create a new token",
             )
         }
         other => Failure::of(other),

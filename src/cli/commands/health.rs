@@ -1,5 +1,6 @@
 //! `health`: requests `/readyz` or `/livez` of a daemon, at the HTTP address in its configuration.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -27,6 +28,8 @@ const YES: u16 = 200;
 const NO: u16 = 503;
 /// Host header of requests over a Unix socket, where it has no meaning.
 const LOCAL: &str = "localhost";
+/// Longest wait of `router check` for a router on this host.
+const FAILURES_WITHIN: Duration = Duration::from_secs(1);
 
 /// The HTTP listener of a daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,6 +103,17 @@ pub(super) async fn router_api(config: &Path, path: &str) -> Result<serde_json::
             .hint("restart it with this version")
     };
     serde_json::from_str(&body).map_err(unknown)
+}
+
+/// The latest error of each address that a running router could not use; `None` if the router does not respond.
+pub(super) async fn router_failures(http: &HttpListen) -> Option<BTreeMap<String, String>> {
+    let place = match http {
+        HttpListen::Tcp(address) => Place::Router { at: format!("http://{address}").parse().ok()? },
+        HttpListen::Unix(path) => Place::Socket(path.clone()),
+    };
+    let (_, body) = tokio::time::timeout(FAILURES_WITHIN, probe(&place, "/api/v1/status")).await.ok()?.ok()?;
+    let mut status: serde_json::Value = serde_json::from_str(&body).ok()?;
+    serde_json::from_value(status.get_mut("failures")?.take()).ok()
 }
 
 async fn probe(place: &Place, path: &str) -> Result<(u16, String), Failure> {

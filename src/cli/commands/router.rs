@@ -3,6 +3,7 @@
 use super::configured::{Daemon, configured};
 use super::daemon;
 use super::enroll::enroll;
+use super::health::router_failures;
 use super::prepare::prepare;
 use super::report::report;
 use super::wait_for;
@@ -119,6 +120,11 @@ pub(super) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
     }
     if let Some(HttpListen::Tcp(address)) = config.http {
         findings.port("http port", address, running_process(&config));
+    }
+    if let Some(http) = config.http.as_ref().filter(|_| running_process(&config).is_some()) {
+        for (at, why) in router_failures(http).await.unwrap_or_default() {
+            findings.push(Grade::Warn, "sessions", &format!("{at}, last attempt: {why}"), "");
+        }
     }
     let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     if let Some(variable) = PROXIES.into_iter().find(is_set) {

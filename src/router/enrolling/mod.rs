@@ -28,6 +28,7 @@ use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_rpc::status::{hint_of, message_and_hint, reason_of};
 use pilothouse_tls::authority::{check_issued, describe, merge_bundles};
 use pilothouse_tls::credentials::ANCHORS_MAX;
+use pilothouse_tls::store::unix_now;
 use pilothouse_tls::{BootstrapClient, Security};
 
 /// Timeout for a connection. After it, the next controller is asked.
@@ -89,7 +90,8 @@ pub enum EnrollError {
     },
     /// No controller issued a certificate. All attempts failed for reasons that may be temporary.
     #[error(
-        "no controller issued a certificate: {}; try again, the token is still valid for the same key",
+        "no controller issued a certificate: {}; try again with the same key, or with a new token if the issuer of \
+         controllers was replaced",
         list_attempts(.0)
     )]
     NotIssued(Vec<Attempt>),
@@ -176,7 +178,9 @@ impl Enroller<'_> {
             request: self.request_der.to_vec(),
         };
         let answer = in_time("issue a certificate", ENROLL_WITHIN, client.enroll(request)).await?;
-        check_issued(&answer.certificate, self.principal, self.request_der).map_err(retryable)?;
+        let leaf = check_issued(&answer.certificate, self.principal, self.request_der).map_err(retryable)?;
+        check_clock(leaf.not_before.unix_timestamp(), leaf.not_after.unix_timestamp(), unix_now())
+            .map_err(retryable)?;
         // The response comes from a verified controller. So certificate authorities that are newer than the token can
         // be trusted as well.
         let ca_controllers = merge_bundles(&[&answer.ca_controllers]).map_err(retryable)?;
@@ -191,6 +195,18 @@ impl Enroller<'_> {
         let controllers = answer.controllers.iter().filter_map(|text| text.parse().ok()).collect();
         Ok(IssuedCredentials { certificate: answer.certificate, ca_controllers, controllers, from: at.clone() })
     }
+}
+
+/// Checks that a new certificate is valid now. If the controller's clock is the wrong one, the next one may succeed.
+fn check_clock(not_before: i64, not_after: i64, now: i64) -> Result<(), String> {
+    let off = if now < not_before {
+        format!("{} s before the start", not_before - now)
+    } else if now > not_after {
+        format!("{} s after the end", now - not_after)
+    } else {
+        return Ok(());
+    };
+    Err(format!("the clock of this host is {off} of the issued certificate: correct it, or that of the controller"))
 }
 
 async fn client(security: Security, at: &Endpoint) -> Result<EnrolmentClient<Channel>, AttemptError> {
@@ -277,5 +293,12 @@ mod tests {
         let hostile = Status::unavailable(format!("\x1b[2J{}", "x".repeat(10_000)));
         let AttemptError::Retryable(why) = classify(&hostile) else { panic!("others may answer") };
         assert!(why.len() < 300 && !why.contains(char::is_control), "{why}");
+    }
+
+    #[test]
+    fn rejects_a_certificate_that_is_not_valid_by_the_own_clock() {
+        assert_eq!(check_clock(100, 200, 100), Ok(()));
+        assert!(check_clock(100, 200, 40).unwrap_err().contains("60 s before the start"));
+        assert!(check_clock(100, 200, 201).unwrap_err().contains("1 s after the end"));
     }
 }

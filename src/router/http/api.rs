@@ -66,18 +66,24 @@ fn is_local(authority: &str) -> bool {
 /// The checks of `/readyz`. A router is ready as soon as it holds a saved list, even if no controller is reachable: its
 /// data plane can work with that.
 pub(super) fn checks(status: &watch::Receiver<AgentStatus>) -> Vec<Check> {
-    let check = |name, holds: fn(&AgentStatus) -> bool, reason: &'static str| {
+    let check = |name, run: fn(&AgentStatus) -> Result<(), String>| {
         let status = status.clone();
-        Check::new(name, move || if holds(&status.borrow()) { Ok(()) } else { Err(reason.to_owned()) })
+        Check::new(name, move || run(&status.borrow()))
     };
-    vec![
-        check("list", |status| status.held.is_some(), "no list was ever received: check the seeds and the network"),
-        check(
-            "saved",
-            |status| status.saved,
-            "the list is held in memory only: free space, or repair the data directory",
-        ),
-    ]
+    vec![check("list", holds_list), check("saved", is_saved)]
+}
+
+fn holds_list(status: &AgentStatus) -> Result<(), String> {
+    if status.held.is_some() {
+        return Ok(());
+    }
+    let failures: String = status.failures.iter().map(|(at, why)| format!("; {at}: {why}")).collect();
+    Err(format!("no list was ever received: check the seeds and the network{failures}"))
+}
+
+fn is_saved(status: &AgentStatus) -> Result<(), String> {
+    let reason = "the list is held in memory only: free space, or repair the data directory";
+    if status.saved { Ok(()) } else { Err(reason.to_owned()) }
 }
 
 async fn show_status(State(followed): State<Followed>) -> Json<AgentStatus> {

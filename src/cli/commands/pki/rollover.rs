@@ -60,6 +60,10 @@ pub(super) fn begin(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resul
          3. when all of them are in use:\n     pilothouse pki renew --dir {dir} --issuer {roles} --drop-old",
         who_trusts(kind)
     ));
+    if kind == RoleKind::Controller {
+        console
+            .note("existing join tokens stop working at step 2: create new ones once controllers trust both issuers");
+    }
     Ok(ExitStatus::Done)
 }
 

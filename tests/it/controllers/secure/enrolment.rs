@@ -348,7 +348,7 @@ async fn impostor_never_receives_the_secret() {
     let living = token.controllers.clone();
     let both = stranger.controllers() + &pki.controllers();
     for (issuers, why) in [
-        (stranger.controllers(), "another cluster made this token"),
+        (stranger.controllers(), "or the issuer was replaced since; create a new token"),
         (pki.controllers(), "invalid peer certificate"),
         (both, "invalid peer certificate"),
         ("nothing".to_owned(), "another cluster made this token"),

@@ -220,6 +220,8 @@ async fn renewal_keeps_the_identity_and_is_refused_for_banned_routers() {
         .await
         .unwrap_err();
     assert_eq!((unusable.code(), reason_of(&unusable)), (Code::InvalidArgument, Some("invalid")), "{unusable}");
+    let audit = entries(cluster.admin_of(1).await).await;
+    assert!(audit[1].iter().any(|fact| fact.starts_with("refused: ")), "{audit:?}");
 
     let banned = RouterId::new("edge-1").unwrap();
     cluster.admin_of(0).await.ban(&banned).await.unwrap();
