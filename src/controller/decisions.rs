@@ -1,6 +1,8 @@
 //! Decisions of operators that a leader writes to the log: bans, tokens, a reset of the time, and a handover of its own
 //! leadership.
 
+use std::time::Duration;
+
 use futures::{StreamExt, TryStreamExt};
 
 use super::leader::{Leader, unproposed};
@@ -15,6 +17,8 @@ use pilothouse_rpc::errors::AdminError;
 
 /// Deletions of one request that are written at the same time, so that they share syncs.
 const FORGOTTEN_AT_ONCE: usize = 64;
+/// Longest wait until a new cluster has written its identity and the builds of its members.
+const BUILDS_KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Hands leadership to a controller, by default to the voter that has caught up the furthest. Returns the new leader.
 pub(super) async fn transfer(leader: &Leader, to: Option<ControllerId>) -> Result<ControllerId, AdminError> {
@@ -49,7 +53,10 @@ pub(super) async fn forget_all(leader: &Leader, routers: Vec<RouterId>, ban: boo
 }
 
 async fn forget_confirmed(leader: &Leader, router: RouterId, ban: bool) -> Result<bool, AdminError> {
-    leader.node().read(|state| if ban { state.judge_ban(&router) } else { Ok(()) })?;
+    if ban {
+        await_known_builds(leader).await?;
+        leader.node().read(|state| state.judge_ban(&router))?;
+    }
     let (known, banned) = leader
         .node()
         .read(|state| (state.routers.contains_key(&router), state.banned.contains(&router)));
@@ -57,6 +64,14 @@ async fn forget_confirmed(leader: &Leader, router: RouterId, ban: bool) -> Resul
         return Ok(false);
     }
     decide(leader, if ban { Change::Ban(router) } else { Change::Forget(router) }).await
+}
+
+/// Bans and tokens need level 2. A member that cannot read such an entry would stop.
+async fn await_known_builds(leader: &Leader) -> Result<(), AdminError> {
+    let check = || leader.node().read(|state| state.require_known_builds(FeatureLevel::TWO));
+    let mut status = leader.node().status();
+    let _ = tokio::time::timeout(BUILDS_KNOWN_WITHIN, status.wait_for(|_| check().is_ok())).await;
+    Ok(check()?)
 }
 
 /// Lifts the ban of a router. Returns whether it was banned.
@@ -91,6 +106,7 @@ async fn decide(leader: &Leader, change: Change) -> Result<bool, AdminError> {
 /// Writes a token, and returns when it expires.
 pub(super) async fn write_token(leader: &Leader, token: Token) -> Result<u64, AdminError> {
     leader.confirm().await?;
+    await_known_builds(leader).await?;
     if token.uses.is_some() {
         leader.node().read(|state| state.require_level(FeatureLevel::SIX))?;
     }

@@ -20,7 +20,7 @@ use super::sessions::Sessions;
 use super::tasks::Tasks;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::{CAUGHT_UP_LAG_ENTRIES_MAX, Current, Plan, Refusal, Request, Step, plan};
-use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_proto::admin;
 use pilothouse_raft::{ChangeError, Node};
 use pilothouse_rpc::client;
@@ -30,6 +30,8 @@ use pilothouse_rpc::list_codec;
 
 /// Longest wait for a learner that makes no progress, if the operator asked to wait until it has caught up.
 pub(super) const CATCH_UP_WITHIN: Duration = Duration::from_secs(60);
+/// Longest wait for a restart at new addresses, if the operator asked to wait. No other change runs meanwhile.
+const MOVED_WITHIN: Duration = Duration::from_secs(300);
 /// Longest wait for the signatures of the current list before a member leaves.
 const ENDORSED_WITHIN: Duration = Duration::from_secs(10);
 /// Longest wait for the response of a changed voter, before the failure tolerance is reported without it.
@@ -98,7 +100,7 @@ impl MembershipChanges {
         let (_, plan) = change.prepare(asked).await?;
         let (now, present) = (self.leader.node().read(membership), self.leader.present());
         Ok(admin::ChangePlan {
-            steps: plan.steps.iter().map(describe).collect(),
+            steps: plan.steps.iter().map(|step| describe(step, change.absent(&plan))).collect(),
             failure_tolerance_before: tolerance(&now, &present),
             failure_tolerance_after: tolerance(plan.memberships.last().unwrap_or(&now), &present),
         })
@@ -310,18 +312,9 @@ impl MembershipChange<'_> {
     /// Runs the steps of a plan. If the first step hands leadership over, returns the new leader, which does the rest.
     async fn run_steps(&self, plan: Plan) -> Result<Option<ControllerId>, AdminError> {
         let mut precondition = plan.precondition;
-        // Waiting for a leaving controller that does not respond would be in vain.
-        let absent = plan.steps.iter().find_map(|step| match step {
-            Step::RemoveLearner(id) if !self.responds(*id) => Some(*id),
-            _ => None,
-        });
+        let absent = self.absent(&plan);
         for step in &plan.steps {
-            let what = match step {
-                Step::AwaitApplied(id) if Some(*id) == absent => {
-                    format!("controller {id} does not respond; it learns of this when it returns")
-                }
-                step => describe(step),
-            };
+            let what = describe(step, absent);
             self.reporter.report(what.clone()).await;
             match step {
                 Step::HandOver { to } => {
@@ -342,12 +335,34 @@ impl MembershipChange<'_> {
                         let endorsed = self.changes.endorsing.until_endorsed(ENDORSED_WITHIN).await;
                         endorsed.map_err(|reason| AdminError::StepFailed { step: what.clone(), reason })?;
                     }
-                    let done = self.node().execute_step(step, precondition).await;
+                    let done = self.execute(step, precondition).await;
                     precondition = done.map_err(|why| failed(&what, &why))?;
                 }
             }
         }
         Ok(None)
+    }
+
+    /// Repeats the confirmation of new addresses while the operator waits for it.
+    async fn execute(&self, step: &Step, precondition: LogPosition) -> Result<LogPosition, ChangeError> {
+        let deadline = Instant::now() + MOVED_WITHIN;
+        let waits = || self.wait && !self.reporter.0.is_closed() && Instant::now() < deadline;
+        loop {
+            match self.node().execute_step(step, precondition).await {
+                Err(ChangeError::Unconfirmed { id, at, .. }) if waits() && self.node().status().borrow().leads() => {
+                    self.reporter.report(format!("waiting for controller {id} to listen at {at}")).await;
+                }
+                done => return done,
+            }
+        }
+    }
+
+    /// The leaving controller if it does not respond, so that waiting for it would be in vain.
+    fn absent(&self, plan: &Plan) -> Option<ControllerId> {
+        plan.steps.iter().find_map(|step| match step {
+            Step::RemoveLearner(id) if !self.responds(*id) => Some(*id),
+            _ => None,
+        })
     }
 
     fn responds(&self, id: ControllerId) -> bool {
@@ -416,12 +431,15 @@ fn subject(request: &Request) -> ControllerId {
     }
 }
 
-fn describe(step: &Step) -> String {
+fn describe(step: &Step, absent: Option<ControllerId>) -> String {
     let ids = |ids: &BTreeSet<ControllerId>| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     match step {
         Step::HandOver { to } => format!("handing leadership to controller {to}"),
         Step::AddLearner(member) => format!("adding {} as learner {}", member.name, member.id),
         Step::SetVoters(voters) => format!("changing the voters to {}", ids(voters)),
+        Step::AwaitApplied(id) if Some(*id) == absent => {
+            format!("controller {id} does not respond; it learns of this when it returns")
+        }
         Step::AwaitApplied(id) => format!("waiting until controller {id} has applied this"),
         Step::ReplaceMember(member) => format!("changing the record of controller {}", member.id),
         Step::ConfirmAddresses { id, .. } => format!("making sure that controller {id} is at its new addresses"),

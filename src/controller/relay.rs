@@ -188,6 +188,10 @@ impl Relay for RelayService {
         if !self.node().read(|state| state.accepts_removal_notice(own, by)) {
             return Err(Status::permission_denied("only a member can report a removal"));
         }
+        // If the report is true all the same, the leader falls silent, and `removal` asks the voters.
+        if self.node().live_leader().is_some_and(|leader| leader != by) {
+            return Err(Status::permission_denied("this controller hears another leader"));
+        }
         tracing::info!(%by, "a peer reported that this controller was removed from the cluster");
         self.serving.remove();
         Ok(Response::new(RemovedResponse {}))

@@ -111,6 +111,7 @@ async fn change(node: &Node, members: Changing, last: LogPosition) -> Result<Log
     let raft = node.running().map_err(|reason| ChangeError::NotRunning { reason })?;
     let guard = Precondition::LastMembershipLogId { last_membership_log_id: Some(log_id_at(last)) };
     let request = ChangeMembershipRequest::<TypeConfig>::new(members, true).with_preconditions([guard]);
+    let _changing = node.inner.changing.read().await;
     let task = node.runtime().spawn(async move { raft.change_membership_with_payload(request).await });
     let deadline = Duration::from_millis(CHANGE_MS_MAX);
     match tokio::time::timeout(deadline, task).await {

@@ -9,12 +9,14 @@
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::{ChangeMembers, ServerState};
+use openraft::raft::ChangeMembershipRequest;
+use openraft::{ChangeMembers, Precondition, ServerState};
 use tokio::time::Instant;
 
 use super::network::discovery;
 use super::node::Node;
 use super::node_inner::RaftHandle;
+use super::types::TypeConfig;
 use pilothouse_domain::command::Change;
 use pilothouse_domain::controller_list::ClusterIdentity;
 use pilothouse_domain::feature::FeatureLevel;
@@ -24,8 +26,6 @@ use pilothouse_domain::membership::Member;
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the leader asks all members what their builds support.
 const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(5);
-/// A change that this leader began counts as interrupted if it is still joint after this time.
-const JOINT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new cluster waits for initial members that do not respond, before it starts at the oldest feature level.
 const INITIAL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest time to commit one entry.
@@ -36,8 +36,6 @@ const ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 struct Term {
     number: u64,
     founding_since: Option<Instant>,
-    joint_since: Option<Instant>,
-    inherited_checked: bool,
     announced_at: Option<Instant>,
     checkpoint_at: Option<Instant>,
 }
@@ -69,7 +67,7 @@ pub(super) async fn run(node: Node, raft: RaftHandle) {
 }
 
 async fn round(node: &Node, raft: &RaftHandle, term: &mut Term) {
-    finish_joint(raft, term).await;
+    finish_joint(node, raft, term).await;
     // From here on, the applied state includes everything that earlier leaders committed.
     if node.read_barrier(ENTRY_TIMEOUT).await.is_err() {
         return;
@@ -88,21 +86,17 @@ async fn round(node: &Node, raft: &RaftHandle, term: &mut Term) {
     }
 }
 
-/// At the start of a term, a joint change can only be that of an earlier leader.
-async fn finish_joint(raft: &RaftHandle, term: &mut Term) {
-    let joint = raft.metrics().borrow_watched().membership_config.get_joint_config().len() > 1;
-    if !joint {
-        // A joint change from now on is this leader's own, and gets time to finish.
-        term.joint_since = None;
-        term.inherited_checked = true;
-        return;
-    }
-    let since = *term.joint_since.get_or_insert_with(Instant::now);
-    if term.inherited_checked && since.elapsed() < JOINT_TIMEOUT {
+/// Finishes a joint change unless a caller still waits for it, whose own second entry would then fail.
+async fn finish_joint(node: &Node, raft: &RaftHandle, term: &Term) {
+    let membership = raft.metrics().borrow_watched().membership_config.clone();
+    if membership.get_joint_config().len() < 2 || node.inner.changing.try_write().is_err() {
         return;
     }
     tracing::warn!(term = term.number, "finishing a membership change that was left in its joint phase");
-    let change = raft.change_membership(ChangeMembers::AddVoterIds([].into()), true);
+    // The metrics may lag behind a change that has just ended.
+    let guard = Precondition::LastMembershipLogId { last_membership_log_id: *membership.log_id() };
+    let request = ChangeMembershipRequest::<TypeConfig>::new(ChangeMembers::AddVoterIds([].into()), true);
+    let change = raft.change_membership_with_payload(request.with_preconditions([guard]));
     match tokio::time::timeout(ENTRY_TIMEOUT, change).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::warn!(%error, "cannot finish the membership change yet; retrying"),
@@ -153,39 +147,41 @@ fn members(node: &Node) -> Vec<Member> {
     })
 }
 
+/// Asks all members at once, so that the timeouts of unreachable ones do not add up.
 async fn announce(node: &Node) {
-    for member in members(node) {
-        let own = node.me().id == Some(member.id);
-        let record = if own {
-            Ok(node.record())
-        } else {
-            discovery::identify_any(node.dialer(), member.id, &member.peer).await
-        };
-        node.inner
-            .disk_space
-            .record(member.id, record.as_ref().ok().and_then(|record| record.free_bytes));
-        // The next round asks again.
-        let Ok(record) = record else { continue };
-        // Neither a copy of the member's directory nor an outdated start may be announced.
-        if !own && node.check_record(&member, &record).is_err() {
-            continue;
-        }
-        if !own {
-            node.links().record_timing(member.id, record.timing);
-        }
-        let announcement = record.announcement_at(member.id, node.read(|state| state.level));
-        let known = node.read(|state| state.announcements.get(&member.id) == Some(&announcement));
-        if known || record.incarnation != member.incarnation {
-            continue;
-        }
-        // The state machine would reject it as well, at the cost of one log entry per round.
-        if let Err(refusal) = node.read(|state| state.judge_announcement(&announcement)) {
-            tracing::warn!(%refusal, controller = member.id.get(), "cannot announce the build of a controller");
-            continue;
-        }
-        if let Err(error) = node.propose(Change::Announce(announcement)).await {
-            tracing::debug!(%error, controller = member.id.get(), "cannot announce the build of a controller yet");
-            return;
-        }
+    futures::future::join_all(members(node).into_iter().map(|member| announce_member(node, member))).await;
+}
+
+async fn announce_member(node: &Node, member: Member) {
+    let own = node.me().id == Some(member.id);
+    let record = if own {
+        Ok(node.record())
+    } else {
+        discovery::identify_any(node.dialer(), member.id, &member.peer).await
+    };
+    node.inner
+        .disk_space
+        .record(member.id, record.as_ref().ok().and_then(|record| record.free_bytes));
+    // The next round asks again.
+    let Ok(record) = record else { return };
+    // Neither a copy of the member's directory nor an outdated start may be announced.
+    if !own && node.check_record(&member, &record).is_err() {
+        return;
+    }
+    if !own {
+        node.links().record_timing(member.id, record.timing);
+    }
+    let announcement = record.announcement_at(member.id, node.read(|state| state.level));
+    let known = node.read(|state| state.announcements.get(&member.id) == Some(&announcement));
+    if known || record.incarnation != member.incarnation {
+        return;
+    }
+    // The state machine would reject it as well, at the cost of one log entry per round.
+    if let Err(refusal) = node.read(|state| state.judge_announcement(&announcement)) {
+        tracing::warn!(%refusal, controller = member.id.get(), "cannot announce the build of a controller");
+        return;
+    }
+    if let Err(error) = node.propose(Change::Announce(announcement)).await {
+        tracing::debug!(%error, controller = member.id.get(), "cannot announce the build of a controller yet");
     }
 }

@@ -51,6 +51,8 @@ pub(super) struct NodeInner {
     pub(super) disk_space: MemberDisks,
     pub(super) proposal_latency: Latency,
     pub(super) trials: Arc<Semaphore>,
+    /// Held for reading by each caller that waits for a membership change.
+    pub(super) changing: tokio::sync::RwLock<()>,
     /// Log and state machine, until Raft starts and takes them.
     pub(super) parts: tokio::sync::Mutex<Option<(LogStore, StateMachine)>>,
     pub(super) raft: OnceLock<(RaftHandle, Arc<ChannelPool>)>,
@@ -83,6 +85,7 @@ impl NodeInner {
             disk_space: MemberDisks::default(),
             proposal_latency: Latency::default(),
             trials: Arc::new(Semaphore::new(TRIALS_MAX)),
+            changing: tokio::sync::RwLock::default(),
             parts: tokio::sync::Mutex::new(Some((log, machine))),
             raft: OnceLock::new(),
             fatal: watch::Sender::default(),

@@ -293,7 +293,7 @@ async fn run_blocking<T: Send + 'static>(
     }
 }
 
-/// Reports a storage failure, after which the content of the disk is unknown.
+/// Reports a snapshot that cannot be written, read or decoded, which ends the process.
 fn raised(on_fatal: &OnFatal, error: snapshot::Error) -> io::Error {
     if !matches!(error, snapshot::Error::NothingApplied) {
         on_fatal.raise(&error);

@@ -25,7 +25,7 @@ impl OnFatal {
     #[must_use]
     pub fn exit_after(last: impl Fn() + Send + Sync + 'static) -> Self {
         Self::call(move |error| {
-            tracing::error!(error = %error, "stopping: the disk can no longer be relied on");
+            tracing::error!(error = %error, "stopping: cannot read or write the log or a snapshot");
             last();
             std::process::exit(FATAL_EXIT_CODE);
         })

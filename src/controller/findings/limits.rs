@@ -16,6 +16,9 @@ use pilothouse_raft::PINNED_BYTES_MAX;
 
 /// A backup is overdue after this many intervals.
 const BACKUPS_MISSED: u32 = 2;
+/// Most bytes that the files of the log should have beyond its entries. sled stops collecting garbage after one error,
+/// and reports it to no caller. Twice the largest log, whose space sled keeps for a while after a purge.
+const LOG_GARBAGE_BYTES_MAX: u64 = 2 * PINNED_BYTES_MAX;
 
 /// A name, the number in use, its limit, and the remedy.
 pub(crate) type Usage = (&'static str, u64, u64, &'static str);
@@ -49,6 +52,12 @@ pub(crate) fn usage(sessions: &Sessions) -> Vec<Usage> {
             "add a learner, then run `pilothouse cluster rebalance`",
         ),
         ("log_bytes", node.log_bytes(), PINNED_BYTES_MAX, "a member lags, or snapshots fail: run `pilothouse check`"),
+        (
+            "log_garbage_bytes",
+            node.log_file_bytes().saturating_sub(node.log_bytes()),
+            LOG_GARBAGE_BYTES_MAX,
+            "if it keeps growing, garbage collection has stopped: restart this controller",
+        ),
     ];
     replicated
         .map(|(what, used, limit, hint)| (what, used as u64, limit as u64, hint))

@@ -162,6 +162,21 @@ impl ClusterState {
         }
     }
 
+    /// Checks that the cluster is founded and all builds are known, before a leader proposes an entry that raises the
+    /// level by itself. Applying the entry does not check this, because all builds must apply it in the same way.
+    ///
+    /// # Errors
+    /// Returns a [`CommandRefusal`] that names what is unknown.
+    pub fn require_known_builds(&self, level: FeatureLevel) -> Result<(), CommandRefusal> {
+        let (Some(current), Some(applied)) = (self.level, &self.membership) else {
+            return Err(CommandRefusal::NoLevel { level });
+        };
+        match applied.membership.members().find(|member| !self.announcements.contains_key(&member.id)) {
+            Some(member) if current < level => Err(CommandRefusal::CannotRead { controller: member.id, level }),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether every member's build reads this level. Members that have not announced their build are assumed to run
     /// the same build as this controller.
     pub(super) fn all_read(&self, level: FeatureLevel) -> bool {

@@ -316,3 +316,14 @@ fn revocations_begin_with_the_first_ban_or_removal() {
     state.apply_membership(LogPosition { term: 1, index: 9 }, membership(&[&[1, 2]], &[]));
     assert!(state.revocations().retired);
 }
+
+#[test]
+fn first_ban_or_token_needs_a_founded_cluster_with_known_builds() {
+    let level = FeatureLevel::TWO;
+    assert_eq!(ClusterState::default().require_known_builds(level), Err(CommandRefusal::NoLevel { level }));
+    assert_eq!(three([2, 2, 2]).require_known_builds(level), Ok(()));
+    let mut state = three([2, 2, 0]);
+    assert_eq!(state.require_known_builds(level), Err(CommandRefusal::CannotRead { controller: id(3), level }));
+    state.level = Some(level);
+    assert_eq!(state.require_known_builds(level), Ok(()));
+}

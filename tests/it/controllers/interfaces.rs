@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use pilothouse::controller::listeners::AdminSocket;
 use pilothouse::controller::{ControllerError, Parts};
 use pilothouse::net::connect_to;
-use pilothouse::proto::admin::{Readdress, change_request::Change};
-use pilothouse::rpc::client::AdminClient;
+use pilothouse::proto::admin::{ChangeRequest, Readdress, change_request::Change};
+use pilothouse::rpc::client::{AdminClient, ClientError};
 use pilothouse::tls::Security;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
@@ -43,6 +43,7 @@ async fn probes_name_their_checks_and_metrics_count_events() {
         "pilothouse_raft_leader 1",
         "pilothouse_raft_leads 1",
         "pilothouse_raft_term 1",
+        "pilothouse_limit_max{limit=\"log_garbage_bytes\"} 2147483648",
         "pilothouse_sessions 1",
         "pilothouse_list_epoch 1",
         "pilothouse_registrations_total{effect=\"new\"} 1",
@@ -141,32 +142,43 @@ async fn wrong_new_address_keeps_the_old_ones() {
     let cluster = Cluster::of(3).await;
     let new = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let url = |address: SocketAddr| format!("http://{address}");
-    let readdress = async |readdress: Readdress| cluster.change(1, Change::Readdress(readdress)).await;
-    let peer = async |to: SocketAddr| readdress(Readdress { id: 2, peer: vec![url(to)], ..Default::default() }).await;
+    let start = async |readdress, wait| {
+        let request = ChangeRequest { change: Some(Change::Readdress(readdress)), wait, ..Default::default() };
+        cluster.admin_of(1).await.change(request).await.unwrap()
+    };
+    let readdress = async |readdress| {
+        let mut progress = start(readdress, false).await;
+        while !progress.next().await?.unwrap().done {}
+        Ok::<_, ClientError>(())
+    };
+    let peer = |to| Readdress { id: 2, peer: vec![url(to)], ..Default::default() };
     let peers = async || {
         let status = cluster.controllers[0].admin_client().await.status().await.unwrap();
         status.members.into_iter().find(|member| member.id == 2).unwrap().peer
     };
     let both = vec![url(cluster.controllers[1].peer), url(new)];
 
-    // Nothing listens at the new address.
-    let refused = peer(new).await.unwrap_err().to_string();
-    assert!(refused.contains(&url(new)) && refused.contains("stay beside"), "{refused}");
-    assert_eq!(peers().await, both);
-
-    // Another controller listens there.
+    // Another controller listens at the new address.
     let other = pass_on(new, cluster.controllers[2].peer).await;
-    let refused = peer(new).await.unwrap_err().to_string();
-    assert!(refused.contains(&url(new)) && refused.contains("controller-3"), "{refused}");
+    let refused = readdress(peer(new)).await.unwrap_err().to_string();
+    assert!(
+        refused.contains(&url(new)) && refused.contains("controller-3") && refused.contains("stay beside"),
+        "{refused}"
+    );
     assert_eq!(peers().await, both);
     other.abort();
     let _ = other.await;
 
-    // The member itself listens there: the same command succeeds, and so does the way back.
+    // Nothing listens there, and the operator waits.
+    let mut progress = start(peer(new), true).await;
+    while !progress.next().await.unwrap().unwrap().message.contains("to listen at") {}
+    assert_eq!(peers().await, both);
+
+    // The member itself listens there: the command succeeds, and so does the way back.
     let _it = pass_on(new, cluster.controllers[1].peer).await;
-    assert!(peer(new).await.unwrap().done);
+    while !progress.next().await.unwrap().unwrap().done {}
     assert_eq!(peers().await, [url(new)]);
-    assert!(peer(cluster.controllers[1].peer).await.unwrap().done);
+    readdress(peer(cluster.controllers[1].peer)).await.unwrap();
     assert_eq!(peers().await, [url(cluster.controllers[1].peer)]);
 
     // A router address has to accept connections at least.

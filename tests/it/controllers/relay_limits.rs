@@ -162,3 +162,13 @@ async fn events_come_from_a_controller_that_is_not_isolated() {
     let missing: Vec<_> = events.not_asked.iter().map(|gap| gap.controller).collect();
     assert_eq!(missing, [isolated.id().unwrap().get()]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_cannot_report_a_removal_while_there_is_a_leader() {
+    let cluster = Cluster::of(2).await;
+    let leader = cluster.leader().await;
+    let (mut relay, header) = relay(&cluster, 1 - leader, leader);
+    let refused = relay.removed(RemovedRequest { header }).await.unwrap_err();
+    assert!(refused.message().contains("another leader"), "{refused}");
+    assert!(!cluster.controllers[leader].running().is_removed());
+}
