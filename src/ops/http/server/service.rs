@@ -1,5 +1,6 @@
 //! The routes of the HTTP server, as an axum router.
 
+use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,8 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 
@@ -71,15 +74,28 @@ async fn readyz(State(checks): State<Arc<[Check]>>, RawQuery(query): RawQuery) -
     }
 }
 
+/// The quality that `Accept` or `Accept-Encoding` gives to a name; 0 if the name is absent.
+fn quality(accept: &str, name: &str) -> f32 {
+    let ranges = accept.split(',').filter(|range| range.trim().starts_with(name));
+    let stated = |range: &str| range.split(';').find_map(|part| part.trim().strip_prefix("q=")?.parse().ok());
+    ranges.map(|range| stated(range).unwrap_or(1.0)).fold(0.0, f32::max)
+}
+
 /// Whether a scraper names OpenMetrics in `Accept`, with no lower quality than the classic text format.
 fn prefers_open_metrics(accept: &str) -> bool {
-    let quality = |format: &str| {
-        let ranges = accept.split(',').filter(|range| range.trim().starts_with(format));
-        let stated = |range: &str| range.split(';').find_map(|part| part.trim().strip_prefix("q=")?.parse().ok());
-        ranges.map(|range| stated(range).unwrap_or(1.0)).fold(0.0, f32::max)
-    };
-    let open = quality("application/openmetrics-text");
-    open > 0.0 && open >= quality("text/plain")
+    let open = quality(accept, "application/openmetrics-text");
+    open > 0.0 && open >= quality(accept, "text/plain")
+}
+
+/// Compresses a body if the request accepts gzip.
+fn compressed(body: String, request: &HeaderMap) -> Response {
+    let accepted = request.get(header::ACCEPT_ENCODING).and_then(|accepted| accepted.to_str().ok());
+    if accepted.is_none_or(|accepted| quality(accepted, "gzip") <= 0.0) {
+        return body.into_response();
+    }
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    let bytes = encoder.write_all(body.as_bytes()).and_then(|()| encoder.finish());
+    ([(header::CONTENT_ENCODING, "gzip")], bytes.expect("writing to memory cannot fail")).into_response()
 }
 
 async fn metrics(State(registry): State<Arc<Registry>>, headers: HeaderMap) -> Response {
@@ -93,7 +109,10 @@ async fn metrics(State(registry): State<Arc<Registry>>, headers: HeaderMap) -> R
         prometheus_text::encode(&mut body, &registry).map(|()| CLASSIC_TEXT)
     };
     match encoded {
-        Ok(format) => ([(header::CONTENT_TYPE, format), (header::VARY, "accept")], body).into_response(),
+        Ok(format) => {
+            ([(header::CONTENT_TYPE, format), (header::VARY, "accept, accept-encoding")], compressed(body, &headers))
+                .into_response()
+        }
         Err(error) => {
             tracing::error!(%error, "could not encode the metrics; report this, with the version");
             StatusCode::INTERNAL_SERVER_ERROR.into_response()
@@ -105,4 +124,26 @@ async fn within(deadline: Duration, request: Request, next: Next) -> Response {
     tokio::time::timeout(deadline, next.run(request))
         .await
         .unwrap_or_else(|_| (StatusCode::SERVICE_UNAVAILABLE, "not answered in time\n").into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn compresses_metrics_only_for_scrapers_that_accept_gzip() {
+        let scrape = |encodings| {
+            let headers = [(header::ACCEPT, OPEN_METRICS), (header::ACCEPT_ENCODING, encodings)];
+            metrics(
+                State(Arc::default()),
+                headers.into_iter().map(|(name, value)| (name, value.parse().unwrap())).collect(),
+            )
+        };
+        assert!(!scrape("br, gzip;q=0").await.headers().contains_key(header::CONTENT_ENCODING));
+        let (head, body) = scrape("br, gzip").await.into_parts();
+        assert_eq!(head.headers[header::CONTENT_ENCODING], "gzip");
+        assert_eq!(head.headers[header::CONTENT_TYPE], OPEN_METRICS);
+        let bytes = axum::body::to_bytes(body, BODY_BYTES_MAX).await.unwrap();
+        assert_eq!(std::io::read_to_string(flate2::read::GzDecoder::new(&bytes[..])).unwrap(), "# EOF\n");
+    }
 }
