@@ -49,6 +49,14 @@ impl Action {
             RequestedChange::Change(request) => match request {
                 Request::Add(member) => about("add_controller", &member.id, "add"),
                 Request::Promote(id) => about("promote_controller", id, "promote"),
+                Request::PromoteAll(first, others) => {
+                    let others: String = others.iter().map(|id| format!(", {id}")).collect();
+                    Self::new(
+                        "promote_controller",
+                        format!("controller {first}"),
+                        format!("promote controllers {first}{others}"),
+                    )
+                }
                 Request::Demote(id) => about("demote_controller", id, "demote"),
                 Request::Remove(id) => about("remove_controller", id, "remove"),
                 Request::SetZone(id, _) => about("set_zone", id, "change the zone of"),

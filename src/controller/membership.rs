@@ -224,6 +224,13 @@ impl MembershipChange<'_> {
         if let Some(next) = self.run_steps(plan).await? {
             return Ok(End::HandedOver(next));
         }
+        let voters = self.node().read(membership).voters().len();
+        if !promoted(&request).is_empty() && voters.is_multiple_of(2) {
+            let fewer = voters.saturating_sub(1);
+            self.reporter
+                .report(format!("{voters} voters tolerate no more failures than {fewer}: aim for an odd number"))
+                .await;
+        }
         let id = subject(&request);
         if self.wait && matches!(request, Request::Add(_)) {
             *turn = None;
@@ -244,8 +251,10 @@ impl MembershipChange<'_> {
             }
             RequestedChange::Change(request) => request,
         };
-        if let (Request::Promote(id), true) = (&request, self.wait) {
-            self.await_caught_up(*id).await?;
+        if self.wait {
+            for id in promoted(&request) {
+                self.await_caught_up(id).await?;
+            }
         }
         let plan = self.plan(&request)?;
         if let (Request::Remove(id), false) = (&request, self.may_strand) {
@@ -420,10 +429,19 @@ fn added_but(id: ControllerId, why: AdminError) -> AdminError {
     }
 }
 
+fn promoted(request: &Request) -> Vec<ControllerId> {
+    match request {
+        Request::Promote(id) => vec![*id],
+        Request::PromoteAll(first, others) => [first].into_iter().chain(others).copied().collect(),
+        _ => Vec::new(),
+    }
+}
+
 fn subject(request: &Request) -> ControllerId {
     match request {
         Request::Add(member) => member.id,
         Request::Promote(id)
+        | Request::PromoteAll(id, _)
         | Request::Demote(id)
         | Request::Remove(id)
         | Request::SetZone(id, _)

@@ -32,10 +32,11 @@ pub enum ClusterCommand {
         #[command(flatten)]
         change: Change,
     },
-    /// Make a learner a voter
+    /// Make learners voters, all in one change
     Promote {
-        /// Id of the controller
-        id: ControllerId,
+        /// Ids of the controllers
+        #[arg(value_name = "ID", required = true)]
+        ids: Vec<ControllerId>,
         /// How to carry out the change.
         #[command(flatten)]
         change: Change,

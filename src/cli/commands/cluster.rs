@@ -11,7 +11,7 @@ use crate::render::json;
 use crate::signals;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_proto::admin::{AddMember, DrainRequest, Readdress, ResetTimeResponse, change_request};
+use pilothouse_proto::admin::{AddMember, DrainRequest, Learners, Readdress, ResetTimeResponse, change_request};
 
 const INTERRUPTED: &str = "error: interrupted: the controllers continue a change that has started\n\
     hint: `pilothouse cluster status` shows its progress";
@@ -28,7 +28,13 @@ pub(super) async fn dispatch(command: ClusterCommand, console: Console) -> Resul
         ClusterCommand::Add { peer, change } => {
             make("add", Wire::Add(AddMember { peer: peer.to_string() }), change, console).await
         }
-        ClusterCommand::Promote { id, change } => make("promote", Wire::Promote(id.get()), change, console).await,
+        ClusterCommand::Promote { ids, change } => {
+            let wire = match ids[..] {
+                [id] => Wire::Promote(id.get()),
+                _ => Wire::PromoteAll(Learners { ids: ids.iter().map(|id| id.get()).collect() }),
+            };
+            make("promote", wire, change, console).await
+        }
         ClusterCommand::Demote { id, change } => make("demote", Wire::Demote(id.get()), change, console).await,
         ClusterCommand::Remove { id, leaving, change } => membership::remove(id, &leaving, &change, console).await,
         ClusterCommand::Replace { id, peer, leaving, change } => {

@@ -141,6 +141,10 @@ async fn run(
     console: Console,
 ) -> Result<MembershipChange, Failure> {
     let deadline = change.reach.deadline_or(if change.wait { WAIT_MAX } else { CHANGE_MAX });
+    let promoted = match &asked.change {
+        Some(Wire::PromoteAll(learners)) => learners.ids.clone(),
+        _ => Vec::new(),
+    };
     let request = ChangeRequest { wait: change.wait, ..asked };
     let progress = Progress::begin(console, &format!("{name} …"));
     let done = within(deadline, async {
@@ -148,7 +152,8 @@ async fn run(
         while let Some(step) = steps.next().await? {
             if step.done {
                 let (member, failure_tolerance) = (step.member, step.failure_tolerance);
-                return Ok(MembershipChange { change: name, member, failure_tolerance });
+                let others = promoted.into_iter().filter(|id| *id != member).collect();
+                return Ok(MembershipChange { change: name, member, others, failure_tolerance });
             }
             progress.step(&step.message);
         }

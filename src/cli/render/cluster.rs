@@ -236,6 +236,9 @@ pub struct MembershipChange {
     /// `add`, `promote`, `demote`, `remove` or `readdress`.
     pub change: &'static str,
     pub member: u64,
+    /// Learners that were promoted together with `member`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<u64>,
     /// Number of voters that may fail after the change.
     pub failure_tolerance: u32,
 }
@@ -247,6 +250,10 @@ pub fn changed(changed: &MembershipChange) -> String {
         "add" => format!(
             "controller {member} was added as a learner; `pilothouse cluster promote {member}` makes it a voter"
         ),
+        "promote" if !changed.others.is_empty() => {
+            let others: String = changed.others.iter().map(|id| format!(", {id}")).collect();
+            format!("controllers {member}{others} are now voters")
+        }
         "promote" => format!("controller {member} is now a voter"),
         "demote" => format!("controller {member} is now a learner"),
         "remove" => format!("controller {member} was removed; its id is never used again"),
@@ -372,7 +379,7 @@ mod tests {
 
     #[test]
     fn a_removal_lists_the_remaining_manual_steps() {
-        let text = |change| changed(&MembershipChange { change, member: 3, failure_tolerance: 0 });
+        let text = |change| changed(&MembershipChange { change, member: 3, others: Vec::new(), failure_tolerance: 0 });
         assert!(text("remove").ends_with("\nstop its process; remove it from endpoints and seeds\n"));
         assert!(text("demote").ends_with("\nfailure tolerance: 0\n"));
     }

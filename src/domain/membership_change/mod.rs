@@ -30,6 +30,8 @@ pub enum Request {
     Add(Member),
     /// Makes a learner a voter. It must have caught up with the log.
     Promote(ControllerId),
+    /// Makes a learner and further ones voters in one change, so that one voter becomes three without being two.
+    PromoteAll(ControllerId, BTreeSet<ControllerId>),
     /// Makes a voter a learner.
     Demote(ControllerId),
     /// Removes a member. Its id is never used again.
@@ -130,7 +132,8 @@ pub fn plan(current: &Current<'_>, request: &Request, judge: &Judge<'_>) -> Resu
     }
     let (steps, memberships) = match request {
         Request::Add(member) => add(current, member)?,
-        Request::Promote(id) => promote(current, *id)?,
+        Request::Promote(id) => promote(current, [id])?,
+        Request::PromoteAll(first, others) => promote(current, [first].into_iter().chain(others))?,
         Request::Demote(id) => demote(current, *id)?,
         Request::Remove(id) => remove(current, *id)?,
         Request::SetZone(id, zone) => {
@@ -168,14 +171,17 @@ fn add(current: &Current<'_>, member: &Member) -> Result<Steps, Refusal> {
     Ok((vec![Step::AddLearner(member.clone())], vec![current.membership.with_member(member.clone())]))
 }
 
-fn promote(current: &Current<'_>, id: ControllerId) -> Result<Steps, Refusal> {
-    let mut voters = voters_of(current, id)?;
-    if !voters.insert(id) {
-        return Err(Refusal::AlreadyVoter { id });
-    }
-    let lag_entries = current.lag_entries.get(&id).copied();
-    if !current.live.contains(&id) || lag_entries.is_none_or(|lag| lag > CAUGHT_UP_LAG_ENTRIES_MAX) {
-        return Err(Refusal::NotCaughtUp { id, lag_entries });
+fn promote<'a>(current: &Current<'_>, ids: impl IntoIterator<Item = &'a ControllerId>) -> Result<Steps, Refusal> {
+    let mut voters = current.membership.voters();
+    for &id in ids {
+        current.membership.member(id).ok_or(Refusal::NotAMember { id })?;
+        if !voters.insert(id) {
+            return Err(Refusal::AlreadyVoter { id });
+        }
+        let lag_entries = current.lag_entries.get(&id).copied();
+        if !current.live.contains(&id) || lag_entries.is_none_or(|lag| lag > CAUGHT_UP_LAG_ENTRIES_MAX) {
+            return Err(Refusal::NotCaughtUp { id, lag_entries });
+        }
     }
     let memberships = change_voters(current, &voters);
     Ok((vec![Step::SetVoters(voters)], memberships))
@@ -370,5 +376,21 @@ mod tests {
         let zone = Some(Zone::new("north").unwrap());
         let made = plan(&current, &Request::SetZone(id(1), zone.clone()), &|_| Ok(())).unwrap();
         assert_eq!(made.steps, [Step::ReplaceMember(Member { zone, ..member(1) })]);
+    }
+
+    #[test]
+    fn promotes_several_learners_in_one_change_or_none() {
+        let current = Current {
+            membership: &membership(&[&[1]], &[2, 3, 4]),
+            position: LogPosition { term: 1, index: 9 },
+            identity: &identity(),
+            used_ids: &ids(&[1, 2, 3, 4]),
+            leader: id(1),
+            live: &ids(&[1, 2, 3]),
+            lag_entries: &[(id(2), 0), (id(3), 0)].into(),
+        };
+        let with = |other| plan(&current, &Request::PromoteAll(id(2), ids(&[other])), &|_| Ok(()));
+        assert_eq!(with(3).unwrap().steps, [Step::SetVoters(ids(&[1, 2, 3]))]);
+        assert_eq!(with(4), Err(Refusal::NotCaughtUp { id: id(4), lag_entries: None }));
     }
 }

@@ -1,5 +1,7 @@
 //! Converts requests for membership changes.
 
+use std::collections::BTreeSet;
+
 use super::InvalidRequest;
 use crate::session::TEXT_CHARS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
@@ -24,6 +26,11 @@ pub fn from_wire(request: wire::ChangeRequest) -> Result<RequestedChange, Invali
     Ok(match change {
         Change::Add(add) => RequestedChange::Add { peer: endpoint(&add.peer)? },
         Change::Promote(id) => RequestedChange::Change(Request::Promote(controller(id)?)),
+        Change::PromoteAll(learners) => {
+            let mut ids = learners.ids.into_iter().map(controller).collect::<Result<BTreeSet<_>, _>>()?;
+            let first = ids.pop_first().ok_or(InvalidRequest::ControllerId)?;
+            RequestedChange::Change(Request::PromoteAll(first, ids))
+        }
         Change::Demote(id) => RequestedChange::Change(Request::Demote(controller(id)?)),
         Change::Remove(id) => RequestedChange::Change(Request::Remove(controller(id)?)),
         Change::Readdress(readdress) => RequestedChange::Change(Request::Readdress {

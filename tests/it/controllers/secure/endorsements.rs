@@ -211,3 +211,20 @@ async fn cluster_shrinks_to_one_voter_only_from_a_saved_list() {
     let refused = cluster.change(leader, Change::Demote(second)).await.unwrap_err();
     assert!(refused.to_string().contains("lacks signatures or is not saved"), "{refused}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn router_follows_from_one_voter_to_three_in_one_change() {
+    let (mut cluster, data) = (Cluster::secure(1).await, TempDir::new().unwrap());
+    let router = Watched::start(&cluster, &data, "edge-1", &[0]).await;
+    for name in ["controller-2", "controller-3"] {
+        let newcomer = cluster.newcomer(name).await;
+        let peer = cluster.at(cluster.controllers[newcomer].peer).to_string();
+        change(&cluster, 0, Change::Add(AddMember { peer })).await;
+    }
+    cluster
+        .run(0, "cluster promote 2 3 --wait")
+        .await
+        .is(0, "controllers 2, 3 are now voters");
+    router.is_current(&cluster, 0).await;
+    router.agent.stop().await;
+}
