@@ -50,10 +50,8 @@ pub fn stop_requested() -> io::Result<CancellationToken> {
                 _ = interrupt.recv() => SIGINT,
                 _ = terminate.recv() => SIGTERM,
             };
-            if last
-                .replace((number, Instant::now()))
-                .is_some_and(|(same, at)| same == number && at.elapsed() < SAME_WITHIN)
-            {
+            let now = (number, Instant::now());
+            if last.replace(now).is_some_and(|before| is_repetition(before, now)) {
                 continue;
             }
             if first.is_cancelled() {
@@ -66,6 +64,10 @@ pub fn stop_requested() -> io::Result<CancellationToken> {
         }
     });
     Ok(stop)
+}
+
+fn is_repetition((first, then): (i32, Instant), (second, now): (i32, Instant)) -> bool {
+    first == second && now - then < SAME_WITHIN
 }
 
 /// At each SIGHUP, puts the log filter into effect that `configured` returns. An invalid configuration changes nothing.
@@ -101,4 +103,16 @@ pub fn explain_interruption(message: &'static str, console: Console) -> io::Resu
         std::process::exit(ExitStatus::Failed.code().into());
     });
     waiting.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn same_signal_within_half_a_second_counts_once() {
+        let then = Instant::now();
+        let repeats = |(number, ms)| is_repetition((SIGTERM, then), (number, then + Duration::from_millis(ms)));
+        assert_eq!([(SIGTERM, 1), (SIGINT, 1), (SIGTERM, 500)].map(repeats), [true, false, false]);
+    }
 }

@@ -23,7 +23,11 @@ const SOMAXCONN: &str = "/proc/sys/net/core/somaxconn";
 
 /// Whether the system lets fewer connections wait than [`BACKLOG`]; `None` also if it does not report its cap.
 pub fn backlog_shortage() -> Option<Finding> {
-    let limit = fs::read_to_string(SOMAXCONN).ok()?.trim().parse().ok()?;
+    shortage(&fs::read_to_string(SOMAXCONN).ok()?)
+}
+
+fn shortage(somaxconn: &str) -> Option<Finding> {
+    let limit = somaxconn.trim().parse().ok()?;
     (limit < BACKLOG).then_some(Finding::BacklogShort { limit })
 }
 
@@ -138,5 +142,10 @@ mod tests {
         assert!(path.exists());
         drop(second);
         assert!(!path.exists());
+    }
+
+    #[test]
+    fn reports_a_system_that_caps_the_backlog() {
+        assert_eq!(["128\n", "4096\n", ""].map(shortage), [Some(Finding::BacklogShort { limit: 128 }), None, None]);
     }
 }

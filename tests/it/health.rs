@@ -94,9 +94,11 @@ async fn router_without_a_list_is_unhealthy_with_a_reason() {
     eventually("it names what is missing", SOON, || async {
         let answer = health(&["--config", &config]).await;
         let right = answer.code == 1 && answer.err.contains("is not ready") && answer.err.contains("[-] list failed");
-        expect(right, || answer.err)
+        expect(right && answer.err.contains(&format!("{dead}: ")), || answer.err)
     })
     .await;
+    let checked = crate::cli::pilothouse(&["router", "check", "--config", &config]);
+    assert!(checked.out.contains(&format!("{dead}, last attempt: ")), "{checked:?}");
     let alive = health(&["--config", &config, "--alive"]).await;
     assert_eq!(alive.code, 0, "it is alive, and a restart would not help: {}", alive.err);
 }

@@ -58,6 +58,11 @@ async fn controller_removed_while_down_learns_of_its_removal() {
     let id = (gone + 1).to_string();
     fleet.controllers[gone].1.kill().await;
     fleet.settled(2).await;
+    eventually("the plan does not wait for it", SOON, || async {
+        let plan = fleet.cli(&["cluster", "remove", "--dry-run", &id]).await;
+        expect(plan.out.contains("does not respond"), || format!("{plan:?}"))
+    })
+    .await;
     let removed = fleet.cli(&["cluster", "remove", "--yes", &id]).await;
     assert_eq!(removed.code, 0, "{removed:?}");
     fleet.controllers[gone].1.run();

@@ -27,6 +27,7 @@ type Change = fn(&mut ControllerFile);
 /// A change to a valid configuration, the key that it makes invalid, and a part of the remedy.
 const FOUNDER_RULES: &[(Change, &str, &str)] = &[
     (|f| f.name = None, "name", "name = "),
+    (|f| f.drain_s = Some(0), "drain_s", "use 1 to"),
     (|f| f.name = Some("a b".into()), "name", "A-Z"),
     (|f| f.name = Some("other".into()), "name", "one name in both places"),
     (|f| f.data_dir = None, "data_dir", "only this controller"),

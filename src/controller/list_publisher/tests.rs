@@ -213,3 +213,10 @@ fn limits_and_releases_the_superseded_sessions_of_one_router() {
     drop(subscriptions);
     assert!(publisher.occupied() == 0 && publisher.lock().leaving_by_router.is_empty());
 }
+
+#[test]
+fn drain_time_limits_the_spread_of_farewells() {
+    let (publisher, _) = publisher(Codec::default());
+    let _watchers: Vec<_> = (0..4_000).map(|_| publisher.subscribe_watcher(None).unwrap()).collect();
+    assert_eq!([1, 15].map(|drain_s| publisher.drain(Duration::from_secs(drain_s)).as_secs()), [1, 2]);
+}

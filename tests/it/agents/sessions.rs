@@ -180,6 +180,8 @@ async fn outputs_follow_the_list_and_are_retried_after_a_failure() {
     let agent = Agent::start(file.validate().unwrap(), parts()).await.unwrap();
     becomes(&agent, "it holds the list", |status| holds(status, "1.5")).await;
     assert!(!json_file.exists(), "its directory is not there yet");
+    let is_stale = || agent.events().active_conditions().iter().any(|one| one.event.code() == "output_stale");
+    eventually("the output is reported", SOON, || async { expect(is_stale(), String::new) }).await;
     std::fs::create_dir(dir.path().join("out")).unwrap();
     let written = async |version: &str| {
         eventually("the outputs follow", SOON, || async {
@@ -195,6 +197,7 @@ async fn outputs_follow_the_list_and_are_retried_after_a_failure() {
     written("1.5").await;
     controller.offers(offer(2, CLUSTER, 6, &[(1, &controller.endpoint)]));
     written("1.6").await;
+    assert!(!is_stale());
 }
 
 #[tokio::test]

@@ -230,6 +230,11 @@ async fn registrations_stop_before_a_members_disk_is_full() {
             .then_some(())
     };
     eventually("the leader reports it", async || lasts(&events)).await;
+    let own = controller.running().events();
+    eventually("the member warns", async || {
+        own.active_conditions().into_iter().find(|kept| kept.event.code() == "disk_low")
+    })
+    .await;
 
     *full.lock().unwrap() = None;
     eventually("registrations are accepted again", async || {
