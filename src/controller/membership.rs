@@ -358,8 +358,12 @@ impl MembershipChange<'_> {
         let waits = || self.wait && !self.reporter.0.is_closed() && Instant::now() < deadline;
         loop {
             match self.node().execute_step(step, precondition).await {
-                Err(ChangeError::Unconfirmed { id, at, .. }) if waits() && self.node().status().borrow().leads() => {
-                    self.reporter.report(format!("waiting for controller {id} to listen at {at}")).await;
+                Err(ChangeError::Unconfirmed { id, at, reason })
+                    if waits() && self.node().status().borrow().leads() =>
+                {
+                    self.reporter
+                        .report(format!("waiting for controller {id} to listen at {at}: {reason}"))
+                        .await;
                 }
                 done => return done,
             }

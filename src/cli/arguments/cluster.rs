@@ -34,7 +34,7 @@ pub enum ClusterCommand {
     },
     /// Make learners voters, all in one change
     Promote {
-        /// Ids of the controllers
+        /// Ids of the controllers; only one while any controller runs version 0.4
         #[arg(value_name = "ID", required = true)]
         ids: Vec<ControllerId>,
         /// How to carry out the change.

@@ -105,7 +105,8 @@ pub(super) async fn router_api(config: &Path, path: &str) -> Result<serde_json::
     serde_json::from_str(&body).map_err(unknown)
 }
 
-/// The latest error of each address that a running router could not use; `None` if the router does not respond.
+/// The latest error of each address that a running router could not use; `None` if the router does not respond,
+/// or has a session: then the errors may be old.
 pub(super) async fn router_failures(http: &HttpListen) -> Option<BTreeMap<String, String>> {
     let place = match http {
         HttpListen::Tcp(address) => Place::Router { at: format!("http://{address}").parse().ok()? },
@@ -113,6 +114,9 @@ pub(super) async fn router_failures(http: &HttpListen) -> Option<BTreeMap<String
     };
     let (_, body) = tokio::time::timeout(FAILURES_WITHIN, probe(&place, "/api/v1/status")).await.ok()?.ok()?;
     let mut status: serde_json::Value = serde_json::from_str(&body).ok()?;
+    if status.get("sessions")?.as_array()?.iter().any(|session| session["state"] != "connecting") {
+        return None;
+    }
     serde_json::from_value(status.get_mut("failures")?.take()).ok()
 }
 

@@ -20,15 +20,21 @@ const NOT_KEYS: [&str; 8] = [
     "PILOTHOUSE_TARGET",
 ];
 
-/// Reads all `PILOTHOUSE_…` variables of this process. An empty one counts as unset.
+/// Variables whose empty value switches off what the file has switched on.
+const EMPTY_MEANS_OFF: [&str; 4] = ["ALERTS__URL", "BACKUP__AFTER_SAVE", "OUTPUT__JSON_FILE", "OUTPUT__ON_CHANGE"];
+
+/// Reads all `PILOTHOUSE_…` variables of this process. Most empty ones count as unset.
 pub fn variables() -> Result<Vec<(String, String)>, LoadError> {
     let ours = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
-    ours.filter(|(name, value)| name.starts_with(PREFIX) && !value.is_empty())
-        .map(|(variable, value)| match value.into_string() {
-            Ok(value) => Ok((variable, value)),
-            Err(_) => Err(LoadError::NotUnicode { variable }),
-        })
-        .collect()
+    ours.filter(|(name, value)| {
+        name.strip_prefix(PREFIX)
+            .is_some_and(|key| !value.is_empty() || EMPTY_MEANS_OFF.contains(&key))
+    })
+    .map(|(variable, value)| match value.into_string() {
+        Ok(value) => Ok((variable, value)),
+        Err(_) => Err(LoadError::NotUnicode { variable }),
+    })
+    .collect()
 }
 
 /// The key that a variable sets, or `None` if it is not a configuration variable.
