@@ -103,22 +103,22 @@ fn allowed_roles(path: &str) -> [bool; 5] {
 }
 
 /// Calls an RPC with an empty message.
-async fn call(channel: Channel, path: &str) -> Result<(), Status> {
+async fn call(channel: Channel, path: &str, within: Duration) -> Result<(), Status> {
     let mut grpc = tonic::client::Grpc::new(channel);
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
     let path: PathAndQuery = path.parse().unwrap();
     let calling = grpc.unary(Request::new(()), path, codec);
-    tokio::time::timeout(CALL_MAX, calling)
+    tokio::time::timeout(within, calling)
         .await
         .unwrap_or(Ok(tonic::Response::new(())))
         .map(drop)
 }
 
 /// Whether a call reached its service.
-async fn is_accepted(channel: Result<Channel, String>, path: &str) -> bool {
+async fn is_accepted(channel: Result<Channel, String>, path: &str, within: Duration) -> bool {
     let Ok(channel) = channel else { return false };
-    match call(channel, path).await {
+    match call(channel, path, within).await {
         Ok(()) => true,
         Err(status) => match reason_of(&status) {
             Some("no_certificate" | "wrong_role" | "unknown_rpc" | "not_a_member") => false,
@@ -153,7 +153,9 @@ async fn every_rpc_accepts_only_its_roles() {
                 // The admin port requires the certificate of an admin or a controller before any call.
                 let barred = port == controller.admin && matches!(caller.role(), None | Some(Role::Router(_)));
                 let expected = meant && !barred;
-                let came = is_accepted(channel(&cluster, security.clone(), port).await, &path).await;
+                // Silence counts as acceptance, so a refusal must have time to arrive.
+                let within = if expected { CALL_MAX } else { crate::support::SOON };
+                let came = is_accepted(channel(&cluster, security.clone(), port).await, &path, within).await;
                 assert_eq!(came, expected, "{caller} calls {path} on {port}");
                 call_count += 1;
             }
@@ -162,8 +164,12 @@ async fn every_rpc_accepts_only_its_roles() {
     assert!(call_count >= 100, "only {call_count} calls were made");
     // A service exists only on its own port.
     let admin = pki.security("admin/alice");
-    let elsewhere =
-        call(channel(&cluster, admin, controller.router).await.unwrap(), "/pilothouse.admin.v1.Admin/Status").await;
+    let elsewhere = call(
+        channel(&cluster, admin, controller.router).await.unwrap(),
+        "/pilothouse.admin.v1.Admin/Status",
+        crate::support::SOON,
+    )
+    .await;
     assert_eq!(elsewhere.unwrap_err().code(), Code::Unimplemented);
 }
 
