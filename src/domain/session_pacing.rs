@@ -7,8 +7,9 @@
 pub const HEARTBEAT_MS_MIN: u32 = 1_000;
 /// Longest heartbeat interval, in milliseconds.
 pub const HEARTBEAT_MS_MAX: u32 = 10_000;
-/// Reconnects per second that a controller can serve with two busy cores, including TLS handshake and registration.
-pub const RETURNING_PER_SECOND: u32 = 2_000;
+/// Reconnects per second that a controller asks for. Each takes a core a millisecond, including TLS handshake and
+/// registration, so two cores keep a third of their time for other work.
+pub const RETURNING_PER_SECOND: u32 = 1_250;
 /// Longest period over which reconnects are spread, in milliseconds.
 pub const RECONNECT_SPREAD_MS_MAX: u32 = 10_000;
 
@@ -22,7 +23,7 @@ pub fn heartbeat_ms(sessions: usize) -> u32 {
 #[must_use]
 pub fn reconnect_spread_ms(sessions: usize) -> u32 {
     let sessions = u32::try_from(sessions).unwrap_or(u32::MAX);
-    (sessions / (RETURNING_PER_SECOND / 1_000)).min(RECONNECT_SPREAD_MS_MAX)
+    (sessions.saturating_mul(1_000) / RETURNING_PER_SECOND).min(RECONNECT_SPREAD_MS_MAX)
 }
 
 #[cfg(test)]
@@ -33,6 +34,6 @@ mod tests {
     fn intervals_grow_with_the_number_of_sessions() {
         let paces =
             [0, 1_000, 5_000, 10_000, usize::MAX].map(|count| (heartbeat_ms(count), reconnect_spread_ms(count)));
-        assert_eq!(paces, [(1_000, 0), (1_000, 500), (5_000, 2_500), (10_000, 5_000), (10_000, 10_000)]);
+        assert_eq!(paces, [(1_000, 0), (1_000, 800), (5_000, 4_000), (10_000, 8_000), (10_000, 10_000)]);
     }
 }

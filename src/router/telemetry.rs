@@ -70,7 +70,10 @@ pub(super) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
-        text.push_str(&format!(": {cause}"));
+        // Some errors already end with their cause.
+        if !text.ends_with(&cause.to_string()) {
+            text.push_str(&format!(": {cause}"));
+        }
         source = cause.source();
     }
     text

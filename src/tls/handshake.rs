@@ -83,12 +83,18 @@ fn server_config(
         roles: listener.roles(),
         mandatory: listener.mandatory(),
     };
-    let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
+    // As strong as the key exchange, and processors have instructions for its hash, which most lack for SHA-384.
+    let mut provider = CryptoProvider::clone(provider);
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+    let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(Arc::new(clients))
         .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(Arc::clone(key))));
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
+    config.ignore_client_order = true;
     config.alpn_protocols = listener.protocols();
     Ok(Arc::new(config))
 }

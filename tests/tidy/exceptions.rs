@@ -1,8 +1,7 @@
 //! Exceptions to the rules. A test fails if one is no longer needed.
 
 /// Rule, path and reason.
-pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[(
-    "sleeping-test",
-    "tests/timing/storms.rs",
-    "it simulates many routers and an attacker, whose actions take time",
-)];
+pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
+    ("sleeping-test", "tests/timing/storms.rs", "it simulates many routers and an attacker, whose actions take time"),
+    ("sleeping-test", "tests/timing/lean_router.rs", "it pauses between attempts, like a real router"),
+];

@@ -43,20 +43,30 @@ pub(super) struct Controller {
     /// Ids and credentials of honest routers: enough that none of them connects often.
     honest: Vec<(String, Security)>,
     router: u16,
+    /// The other members, with their router ports.
+    pub(super) others: Vec<(u16, Unit)>,
     _folder: tempfile::TempDir,
 }
 
 impl Controller {
     pub(super) async fn start() -> Self {
+        Self::first_of(1).await
+    }
+
+    pub(super) async fn first_of(size: usize) -> Self {
         let (folder, pki) = (tempfile::tempdir().unwrap(), Pki::new());
-        let ports = Ports::free();
-        let peers = [format!("https://127.0.0.1:{}", ports.peer)];
-        let tls = format!("dir = {:?}", pki.directory("controller/1"));
-        let config = founder(folder.path(), 1, &peers, ports, &tls);
-        let unit = Unit::start("controller", folder.path(), "controller-1", &config);
+        let ports: Vec<_> = (0..size).map(|_| Ports::free()).collect();
+        let peers: Vec<_> = ports.iter().map(|ports| format!("https://127.0.0.1:{}", ports.peer)).collect();
+        let mut others = Vec::new();
+        for (id, ports) in (1..).zip(ports) {
+            let tls = format!("dir = {:?}", pki.directory(&format!("controller/{id}")));
+            let config = founder(folder.path(), id, &peers, ports, &tls);
+            others.push((ports.router, Unit::start("controller", folder.path(), &format!("controller-{id}"), &config)));
+        }
+        let (router, unit) = others.remove(0);
         let honest = (0..CALLS).map(|number| format!("honest-{number}"));
         let honest = honest.map(|id| (id.clone(), pki.security(&format!("router/{id}")))).collect();
-        let controller = Self { unit, pki, honest, router: ports.router, _folder: folder };
+        let controller = Self { unit, pki, honest, router, others, _folder: folder };
         eventually("the controller serves", SOON, || async { controller.fresh(0).await }).await;
         controller
     }

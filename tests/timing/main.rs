@@ -6,6 +6,7 @@
 mod alerts;
 mod endorsed;
 mod floods;
+mod lean_router;
 mod saves;
 mod storms;
 
@@ -19,6 +20,10 @@ use crate::support::probe::Probe;
 #[allow(dead_code, reason = "shared with the integration tests, which use all of it")]
 #[path = "../it/support/mod.rs"]
 mod support;
+
+#[allow(dead_code, reason = "shared with the benchmark, which uses all of it")]
+#[path = "../bench/client/src/http2.rs"]
+mod http2;
 
 /// Held by the running test.
 static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());

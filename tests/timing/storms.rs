@@ -1,30 +1,31 @@
-//! Many routers lose their controller at the same moment. All of them reconnect soon after its restart, over new TLS
-//! connections, and all have a session again after a pause.
+//! Many routers lose their controller at the same moment, because it stands still, restarts, or ends. All of them soon
+//! have a session again. Most are lean ones; a few real agents are among them.
 //!
 //! `PILOTHOUSE_ROUTERS=10000 cargo test --release --test timing storms -- --nocapture` tests the promised size.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::net::connect_to;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
-use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::proto::router::{ControllerMessage, Hello, RouterHeartbeat, RouterMessage};
-use pilothouse::router::{Connector, TcpConnector};
-use pilothouse::tls::Security;
-use tokio::sync::mpsc;
+use pilothouse::domain::session_pacing::heartbeat_ms;
+use pilothouse::router::config::RouterFile;
+use pilothouse::router::status::SessionState;
+use pilothouse::router::{Agent, Parts};
+use pilothouse::tls::{Security, TlsFile};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::floods::Controller;
+use super::lean_router::{Counts, LeanRouter};
 use crate::support::{SOON, eventually, expect};
 
+/// One real agent for this many lean routers. It has a session with each controller.
+const ROUTERS_PER_AGENT: usize = 150;
 /// Default number of routers.
 const ROUTERS: usize = 300;
 /// How long the controller is paused, and how long with many routers.
@@ -32,177 +33,175 @@ const STILL: Duration = Duration::from_secs(5);
 const MANY_STILL: Duration = Duration::from_secs(15);
 /// Longest time until all routers have reconnected.
 const BACK_WITHIN: Duration = Duration::from_secs(10);
-/// The same for many routers, which take most of the processors that they share with the controller.
-const MANY_BACK_WITHIN: Duration = Duration::from_secs(60);
-/// Timeout of a connection attempt, like that of our routers.
-const DIAL: Duration = Duration::from_secs(2);
+
 /// Connections that an attacker without a certificate opens each second.
 const FLOOD_PER_SECOND: u32 = 2_000;
 /// Longest delay of honest routers during that flood.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// Counters for all routers.
-#[derive(Default)]
-struct Counts {
-    open: AtomicUsize,
-    /// Sessions opened so far.
-    opened: AtomicUsize,
-    failed: AtomicUsize,
-}
-
-/// A minimal router with the timing of the protocol: it answers heartbeats, disconnects after ten missed ones, and
-/// reconnects within the time that the controller sets.
-struct Router {
-    id: String,
-    security: Security,
+struct Routers {
+    lean: usize,
     counts: Arc<Counts>,
+    /// Where the lean ones connect.
+    ports: watch::Sender<Vec<u16>>,
+    agents: Vec<Agent>,
+    _folder: tempfile::TempDir,
 }
 
-impl Router {
-    async fn run(self, to: Endpoint) {
-        let (mut spread, mut pause) = (Duration::ZERO, Duration::from_millis(200));
-        loop {
-            let before = self.counts.opened.load(Ordering::Relaxed);
-            let stayed = self.session(&to, &mut spread).await;
-            if stayed.is_err() && before == self.counts.opened.load(Ordering::Relaxed) {
-                self.counts.failed.fetch_add(1, Ordering::Relaxed);
-            }
-            let longest = if stayed.is_ok() {
-                spread.max(Duration::from_millis(200))
-            } else {
-                pause
+impl Routers {
+    async fn start(lean: usize, controller: &Controller) -> Self {
+        let (counts, ports) = (Arc::<Counts>::default(), watch::Sender::new(vec![controller.endpoint().port()]));
+        let (folder, mut agents) = (tempfile::tempdir().unwrap(), Vec::new());
+        for id in (0..lean / ROUTERS_PER_AGENT).map(|number| format!("agent-{number}")) {
+            let file = RouterFile {
+                data_dir: Some(folder.path().join(&id)),
+                seeds: vec![controller.endpoint().to_string()],
+                sessions: Some(3),
+                tls: TlsFile {
+                    dir: Some(controller.pki.directory(&format!("router/{id}"))),
+                    ..TlsFile::default()
+                },
+                id: Some(id),
+                ..RouterFile::default()
             };
-            pause = if stayed.is_ok() {
-                Duration::from_millis(200)
-            } else {
-                (pause * 2).min(Duration::from_secs(5))
-            };
-            sleep(longest.mul_f64(rand::random())).await;
+            agents.push(Agent::start(file.validate().unwrap(), Parts::default()).await.unwrap());
+        }
+        for number in 0..lean {
+            let router = LeanRouter::new(format!("router-{number}"), &controller.pki, Arc::clone(&counts));
+            tokio::spawn(router.run(ports.subscribe()));
+        }
+        Self { lean, counts, ports, agents, _folder: folder }
+    }
+
+    fn sessions_of_agents(&self) -> usize {
+        let sessions = self.agents.iter().flat_map(|agent| agent.status().borrow().sessions.clone());
+        sessions.filter(|session| session.state != SessionState::Connecting).count()
+    }
+
+    async fn served_by(&self, controllers: usize) {
+        eventually("every router is served", SOON * 2, async || {
+            expect(self.counts.served.load(Relaxed) == self.lean, || format!("{:?}", self.counts))?;
+            let open = self.sessions_of_agents();
+            expect(open == self.agents.len() * controllers, || format!("agents have {open} sessions"))
+        })
+        .await;
+    }
+
+    /// Waits until heartbeats have told all routers how to reconnect, and forgets earlier failures.
+    async fn settle(&self) {
+        sleep(Duration::from_millis(heartbeat_ms(self.lean).into()) * 5 / 4).await;
+        for failures in [&self.counts.rejected, &self.counts.refused, &self.counts.timed_out, &self.counts.wasted] {
+            failures.store(0, Relaxed);
         }
     }
 
-    /// Runs one session until it ends. An error means that none was opened.
-    async fn session(&self, to: &Endpoint, spread: &mut Duration) -> Result<(), String> {
-        let connected = TcpConnector(self.security.clone()).connect(to.clone(), DIAL).await;
-        let channel = connected.map_err(|error| error.reason)?.channel;
-        let (outgoing, messages) = mpsc::channel(8);
-        let say = |kind| RouterMessage { kind: Some(kind) };
-        let hello = Hello {
-            router_id: self.id.clone(),
-            protocol_min: 2,
-            protocol_max: 2,
-            capabilities: vec!["paced".to_owned()],
-            ..Hello::default()
-        };
-        outgoing.try_send(say(FromRouter::Hello(hello))).unwrap();
-        let mut client = RouterControlClient::new(channel);
-        let opening = timeout(SOON, client.session(ReceiverStream::new(messages))).await;
-        let mut incoming = opening.map_err(|why| why.to_string())?.map_err(|why| why.to_string())?.into_inner();
-        let mut heartbeat = match timeout(SOON, incoming.message()).await {
-            Ok(Ok(Some(ControllerMessage { kind: Some(Kind::Welcome(welcome)) }))) => welcome.heartbeat_ms,
-            other => return Err(format!("{other:?}")),
-        };
-        self.counts.opened.fetch_add(1, Ordering::Relaxed);
-        self.counts.open.fetch_add(1, Ordering::Relaxed);
-        let patience = |heartbeat_ms: u32| Duration::from_millis(u64::from(heartbeat_ms) * 10).min(SOON);
-        while let Ok(Ok(Some(ControllerMessage { kind }))) = timeout(patience(heartbeat), incoming.message()).await {
-            if let Some(Kind::Heartbeat(told)) = kind {
-                (heartbeat, *spread) = (told.heartbeat_ms, Duration::from_millis(told.reconnect_spread_ms.into()));
-                let _ = outgoing.try_send(say(FromRouter::Heartbeat(RouterHeartbeat::default())));
-            }
-        }
-        self.counts.open.fetch_sub(1, Ordering::Relaxed);
-        Ok(())
+    /// Whether all are back in time, without a lost handshake.
+    async fn are_back(&self, after: &str, began: Instant, controllers: usize) -> bool {
+        // They have to notice the loss first.
+        sleep(Duration::from_millis(500)).await;
+        self.served_by(controllers).await;
+        println!("{after}, all are served within {:.1?}: {:?}", began.elapsed(), self.counts);
+        began.elapsed() < BACK_WITHIN && self.counts.wasted.load(Relaxed) + self.counts.timed_out.load(Relaxed) == 0
     }
 }
 
-async fn all_open(counts: &Counts, routers: usize, within: Duration) -> Duration {
-    let began = Instant::now();
-    eventually("every router has a session", within, || async {
-        let open = counts.open.load(Ordering::Relaxed);
-        expect(open == routers, || format!("{open} of {routers}"))
-    })
-    .await;
-    began.elapsed()
+/// Connects from another address than the routers, and sends these bytes.
+async fn begin_handshake(port: u16, bytes: &[u8]) -> std::io::Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind(([127, 0, 0, 2], 0).into())?;
+    let mut stream = socket.connect(([127, 0, 0, 1], port).into()).await?;
+    stream.write_all(bytes).await?;
+    Ok(stream)
 }
 
-/// Opens idle connections at the rate of the flood.
-async fn flood(to: Endpoint, stop: CancellationToken) {
-    let at = format!("127.0.0.1:{}", to.port()).parse().unwrap();
+/// The first message of a real handshake. It contains no certificate, and can be replayed.
+async fn client_hello(security: &Security) -> Vec<u8> {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let to = format!("https://{}", listener.local_addr().unwrap()).parse().unwrap();
+    let mut hello = Vec::with_capacity(4_096);
+    let _ = tokio::join!(security.dial(&to), async { listener.accept().await?.0.read_buf(&mut hello).await });
+    hello
+}
+
+/// Opens connections at the rate of the flood. Each sends these bytes and then waits.
+async fn flood(port: u16, bytes: Arc<[u8]>, stop: CancellationToken) {
     let (mut open, began, mut made) = (JoinSet::new(), Instant::now(), 0_u32);
     while !stop.is_cancelled() {
         let due = (began.elapsed().as_secs_f64() * f64::from(FLOOD_PER_SECOND)) as u32;
         for _ in made..due {
-            open.spawn(async move {
-                if let Ok(stream) = connect_to(at).await {
-                    sleep(SOON).await;
-                    drop(stream);
-                }
-            });
+            let bytes = Arc::clone(&bytes);
+            open.spawn(async move { begin_handshake(port, &bytes).await?.read_to_end(&mut Vec::new()).await });
         }
         made = due;
         while open.try_join_next().is_some() {}
         sleep(Duration::from_millis(5)).await;
     }
-    println!("{made} idle connections in {:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_routers_reconnect_soon_after_their_controller_restarts() {
+async fn all_routers_are_back_soon_after_they_lose_their_controller() {
     let _alone = crate::ALONE.lock().await;
-    let routers = std::env::var("PILOTHOUSE_ROUTERS").map_or(ROUTERS, |count| count.parse().unwrap());
-    let (still, back_within) = if routers > ROUTERS {
-        (MANY_STILL, MANY_BACK_WITHIN)
-    } else {
-        (STILL, BACK_WITHIN)
-    };
-    let mut controller = Controller::start().await;
-    let (counts, trust) = (Arc::new(Counts::default()), controller.pki.security("router/router-0"));
-    let mut fleet = JoinSet::new();
-    for number in 0..routers {
-        let id = format!("router-{number}");
-        let security = controller.pki.like(&trust, &format!("router/{id}"));
-        fleet.spawn(Router { id, security, counts: counts.clone() }.run(controller.endpoint()));
-    }
-    let first = all_open(&counts, routers, SOON * 12).await;
-    println!(
-        "{routers} routers: all have a session after {first:?}; the controller has {} KiB",
-        controller.memory_kib()
-    );
+    pilothouse::ops::descriptors::raise_limit().unwrap();
+    let count = std::env::var("PILOTHOUSE_ROUTERS").map_or(ROUTERS, |count| count.parse().unwrap());
+    let mut controller = Controller::first_of(3).await;
+    let routers = Routers::start(count, &controller).await;
+    routers.served_by(3).await;
+    println!("with {count} sessions, the controller has {} KiB: {:?}", controller.memory_kib(), routers.counts);
 
-    // Wait until heartbeats have told the routers how to reconnect.
-    sleep(Duration::from_millis(u64::from(pilothouse::domain::session_pacing::heartbeat_ms(routers)) * 2)).await;
-    let opened = counts.opened.load(Ordering::Relaxed);
+    routers.settle().await;
     controller.unit.process().signal(Signal::SIGSTOP);
-    sleep(still).await;
+    sleep(if count > ROUTERS { MANY_STILL } else { STILL }).await;
+    assert_eq!(routers.sessions_of_agents(), routers.agents.len() * 3, "agents outlast the pause");
     controller.unit.process().signal(Signal::SIGCONT);
-    let back = all_open(&counts, routers, back_within).await;
-    let anew = counts.opened.load(Ordering::Relaxed) - opened;
-    println!("after a pause of {still:?}, all have a session within {back:?}, {anew} of them a new one");
+    let paused = routers.are_back("after a pause", Instant::now(), 3).await;
 
-    let failed = counts.failed.load(Ordering::Relaxed);
+    routers.settle().await;
     controller.unit.kill().await;
     controller.unit.run();
-    eventually("the controller serves again", SOON, || async { controller.fresh(0).await }).await;
-    let back = all_open(&counts, routers, back_within).await;
-    let failed = counts.failed.load(Ordering::Relaxed) - failed;
-    let used = controller.processor_time();
-    println!(
-        "after a restart, all have reconnected within {back:?}; {failed} attempts failed; the controller used {used:?} \
-         of processor time"
-    );
+    let restarted = routers.are_back("after a restart", Instant::now(), 3).await;
+    println!("that took the controller {:?} of processor time", controller.processor_time());
 
-    let stop = CancellationToken::new();
-    let flooding = tokio::spawn(flood(controller.endpoint(), stop.clone()));
-    let mut longest = Duration::ZERO;
-    for honest in 1..40 {
-        let began = Instant::now();
-        controller.fresh(honest).await.unwrap();
-        longest = longest.max(began.elapsed());
-        sleep(Duration::from_millis(50)).await;
+    withstands_floods(&controller, &client_hello(&controller.pki.security("router/any")).await).await;
+
+    routers.settle().await;
+    routers
+        .ports
+        .send_modify(|ports| ports.extend(controller.others.iter().map(|(port, _)| port)));
+    let began = Instant::now();
+    controller.unit.kill().await;
+    let moved = routers.are_back("without the controller", began, 2).await;
+    assert!(paused && restarted && moved);
+}
+
+async fn withstands_floods(controller: &Controller, hello: &[u8]) {
+    for bytes in [&[], &hello[..1], hello] {
+        let stop = CancellationToken::new();
+        let flooding = tokio::spawn(flood(controller.endpoint().port(), bytes.into(), stop.clone()));
+        let (mut longest, end) = (Duration::ZERO, Instant::now() + Duration::from_secs(3));
+        for honest in (1..60).take_while(|_| Instant::now() < end) {
+            let began = Instant::now();
+            controller.fresh(honest).await.unwrap();
+            longest = longest.max(began.elapsed());
+            sleep(Duration::from_millis(50)).await;
+        }
+        stop.cancel();
+        flooding.await.unwrap();
+        println!("in a flood of {} bytes each, a router waited at most {longest:?} for its list", bytes.len());
+        assert!(longest < DELAY_MAX, "{longest:?}");
     }
-    stop.cancel();
-    flooding.await.unwrap();
-    println!("during a flood, a router waited at most {longest:?} for a connection and its list");
-    assert!(longest < DELAY_MAX, "{longest:?}");
+}
+
+#[tokio::test]
+async fn client_that_gave_up_in_the_backlog_gets_no_handshake() {
+    let _alone = crate::ALONE.lock().await;
+    let mut controller = Controller::start().await;
+    let hello = client_hello(&controller.pki.security("router/router-0")).await;
+    controller.unit.process().signal(Signal::SIGSTOP);
+    // A process stops a moment after the signal.
+    sleep(Duration::from_millis(200)).await;
+    let mut waits = begin_handshake(controller.endpoint().port(), &hello).await.unwrap();
+    let mut left = begin_handshake(controller.endpoint().port(), &hello).await.unwrap();
+    left.shutdown().await.unwrap();
+    controller.unit.process().signal(Signal::SIGCONT);
+    assert!(waits.read_u8().await.is_ok() && left.read_u8().await.is_err());
 }

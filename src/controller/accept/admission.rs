@@ -1,27 +1,21 @@
-//! Decides which handshake runs next. A handshake costs a core about a millisecond, so only some run at a time, and the
+//! Decides which handshake runs next. A handshake costs a core about a millisecond, so only some begin at a time, and the
 //! others wait in order of arrival. Each source address has its own queue, and the queues take turns: a source that
-//! floods delays only itself. A connection that would wait longer than clients do is rejected at once, before any work
-//! is done for it.
+//! floods delays only itself. A connection that has waited half as long as clients do is rejected, before any work is done
+//! for it. Rejecting it at once would only bring it back sooner.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Most handshakes that run at the same time. With a round trip of 200 ms, they still allow 1,280 per second.
-pub const HANDSHAKES_MAX: usize = 256;
-/// Most connections that wait for their handshake.
-pub const WAITING_MAX: usize = 8_192;
+/// Most handshakes that begin in one round of the runtime's tasks. The rounds thus stay short however many clients come,
+/// and what has begun is finished soon.
+pub const HANDSHAKES_MAX: usize = 32;
 /// Longest wait for a handshake: clients try an address for two seconds in all.
 pub const WAITS_MAX: Duration = Duration::from_secs(1);
-
-/// Longest handshake while others wait. A client has given up by then, or delays it on purpose.
-pub const HANDSHAKE_CROWDED_WITHIN: Duration = Duration::from_secs(2);
-/// How often a handshake checks whether others wait.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The source of a connection: an IPv4 address, or an IPv6 /64 network, which belongs to one customer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,57 +31,38 @@ impl From<Option<IpAddr>> for Source {
     }
 }
 
-/// The queues of all sources. Pure: `now` is a duration since any fixed moment.
+/// The queues of all sources. Pure.
 #[derive(Debug)]
 struct Queues<T> {
     free: usize,
     queues: BTreeMap<Source, VecDeque<T>>,
     /// Sources that have a queue, the next one first.
     order: VecDeque<Source>,
-    waiting: usize,
-    /// Recent time between two admissions while connections waited.
-    gap: Duration,
-    last: Option<Duration>,
 }
 
 impl<T> Queues<T> {
     const fn new(free: usize) -> Self {
-        Self {
-            free,
-            queues: BTreeMap::new(),
-            order: VecDeque::new(),
-            waiting: 0,
-            gap: Duration::ZERO,
-            last: None,
-        }
+        Self { free, queues: BTreeMap::new(), order: VecDeque::new() }
     }
 
-    /// Admits a connection, lets it wait, or rejects it because it would wait too long.
+    /// Admits a connection, or lets it wait.
     fn arrive(&mut self, source: Source, who: T) -> Arrival {
-        if self.free > 0 && self.waiting == 0 {
+        if self.free > 0 {
             self.free -= 1;
             return Arrival::Admitted;
         }
-        let ahead = self.queues.get(&source).map_or(0, VecDeque::len);
-        // For each connection ahead in its own queue, every other queue has a turn, too.
-        let queues = self.order.len() + usize::from(ahead == 0);
-        let before = u32::try_from((ahead + 1).saturating_mul(queues)).unwrap_or(u32::MAX);
-        if self.waiting >= WAITING_MAX || self.gap.saturating_mul(before) > WAITS_MAX {
-            return Arrival::Refused;
-        }
-        if ahead == 0 {
+        let queue = self.queues.entry(source).or_default();
+        if queue.is_empty() {
             self.order.push_back(source);
         }
-        self.queues.entry(source).or_default().push_back(who);
-        self.waiting += 1;
+        queue.push_back(who);
         Arrival::Waits
     }
 
-    /// Ends a handshake and returns the next connection. If none waits, its place becomes free.
-    fn leave(&mut self, now: Duration) -> Option<T> {
+    /// Ends a turn and returns the next connection. If none waits, its place becomes free.
+    fn leave(&mut self) -> Option<T> {
         let Some(source) = self.order.pop_front() else {
             self.free += 1;
-            self.last = None;
             return None;
         };
         let next = self.queues.get_mut(&source).and_then(VecDeque::pop_front);
@@ -95,10 +70,6 @@ impl<T> Queues<T> {
             self.order.push_back(source);
         } else {
             self.queues.remove(&source);
-        }
-        self.waiting -= usize::from(next.is_some());
-        if let Some(last) = self.last.replace(now) {
-            self.gap = (self.gap * 15 + now.saturating_sub(last)) / 16;
         }
         next
     }
@@ -108,50 +79,29 @@ impl<T> Queues<T> {
 enum Arrival {
     Admitted,
     Waits,
-    Refused,
 }
 
 /// The handshakes of one port.
 #[derive(Debug, Clone)]
-pub(super) struct Admission(Arc<Shared>);
-
-#[derive(Debug)]
-struct Shared {
-    began: Instant,
-    queues: Mutex<Queues<oneshot::Sender<Turn>>>,
-}
+pub(super) struct Admission(Arc<Mutex<Queues<oneshot::Sender<Turn>>>>);
 
 impl Admission {
     pub(super) fn new(at_work: usize) -> Self {
-        Self(Arc::new(Shared { began: Instant::now(), queues: Mutex::new(Queues::new(at_work)) }))
+        Self(Arc::new(Mutex::new(Queues::new(at_work))))
     }
 
-    /// Waits for a turn; `None` if that would take too long.
+    /// Waits for a turn; `None` if that takes too long.
     pub(super) async fn turn(&self, source: Source) -> Option<Turn> {
         let (admit, admitted) = oneshot::channel();
-        match self.lock().arrive(source, admit) {
-            Arrival::Admitted => return Some(Turn(Some(self.clone()))),
-            Arrival::Refused => return None,
-            Arrival::Waits => {}
+        if self.0.lock().arrive(source, admit) == Arrival::Admitted {
+            return Some(Turn(Some(self.clone())));
         }
         // A connection that gives up is skipped.
-        tokio::time::timeout(WAITS_MAX * 2, admitted).await.ok()?.ok()
-    }
-
-    /// Returns once a handshake that began now has to make way for others.
-    pub(super) async fn crowded(&self) {
-        tokio::time::sleep(HANDSHAKE_CROWDED_WITHIN).await;
-        while self.lock().waiting == 0 {
-            tokio::time::sleep(CHECK_EVERY).await;
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queues<oneshot::Sender<Turn>>> {
-        self.0.queues.lock()
+        tokio::time::timeout(WAITS_MAX, admitted).await.ok()?.ok()
     }
 
     fn next(&self) {
-        while let Some(next) = { self.lock().leave(self.0.began.elapsed()) } {
+        while let Some(next) = { self.0.lock().leave() } {
             match next.send(Turn(Some(self.clone()))) {
                 Ok(()) => return,
                 // The receiver is gone and returned its turn, which goes to the next one.
@@ -161,7 +111,7 @@ impl Admission {
     }
 }
 
-/// A running handshake. Dropping it starts the next one.
+/// The right to begin a handshake. Dropping it passes it on.
 #[derive(Debug)]
 pub(super) struct Turn(Option<Admission>);
 
@@ -188,26 +138,16 @@ mod tests {
         for (from, who) in [(1, 'b'), (1, 'c'), (1, 'd'), (2, 'x')] {
             assert_eq!(queues.arrive(source(from), who), Arrival::Waits);
         }
-        let next: String = (0..5).filter_map(|_| queues.leave(Duration::ZERO)).collect();
+        let next: String = (0..5).filter_map(|_| queues.leave()).collect();
         assert_eq!(next, "bxcd");
         assert_eq!(queues.arrive(source(3), 'z'), Arrival::Admitted, "the place is free again");
     }
 
-    #[test]
-    fn rejects_a_source_with_a_long_queue_but_not_a_quiet_one() {
-        let mut queues = Queues::new(1);
-        queues.arrive(source(1), 0);
-        (1..=100).for_each(|who| _ = queues.arrive(source(1), who));
-        for millis in (0..).step_by(100).take(60) {
-            queues.leave(Duration::from_millis(millis));
-        }
-        assert_eq!(queues.arrive(source(1), 101), Arrival::Refused, "40 wait, and each takes 100 ms");
-        assert_eq!(queues.arrive(source(2), 102), Arrival::Waits);
-        let (mut left, before) = (0, queues.waiting);
-        while queues.leave(Duration::ZERO).is_some() {
-            left += 1;
-        }
-        assert_eq!((left, queues.waiting), (before, 0));
+    #[tokio::test(start_paused = true)]
+    async fn rejects_a_connection_before_its_client_gives_up() {
+        let (admission, began) = (Admission::new(0), tokio::time::Instant::now());
+        assert!(admission.turn(source(1)).await.is_none());
+        assert!(began.elapsed() <= pilothouse_net::ADDRESS_TIMEOUT / 2);
     }
 
     #[test]

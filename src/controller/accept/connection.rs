@@ -13,7 +13,7 @@ use tokio::time::{Sleep, sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::transport::server::Connected;
 
-use super::open::Entry;
+use super::open::{Entry, Stage};
 use super::{Anonymous, Limits};
 use crate::call_limits::{ANONYMOUS_CALLS, CALLS_PER_CONNECTION, CallLimits, ConnectionInfo};
 use pilothouse_domain::access::Caller;
@@ -42,6 +42,12 @@ struct Allowance {
 impl<Io> Connection<Io> {
     pub(super) fn new(io: Io, caller: Caller, entry: Entry, limits: &Limits) -> Self {
         entry.identify(&caller);
+        // The limit for each identity bounds those with a certificate, so no flood has to displace them.
+        if caller.bearer().is_some() {
+            entry.settle()
+        } else {
+            entry.enter_stage(Stage::Silent)
+        }
         let allow = |limits: Anonymous| Allowance { end: Box::pin(sleep(limits.age)), bytes: limits.bytes };
         Self {
             io,
@@ -114,7 +120,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
         let bytes = buf.filled().len() - before;
         if bytes > 0 {
             if self.silent.take().is_some() {
-                self.entry.spoke();
+                self.entry.settle();
             }
             if let Some(allowance) = &mut self.allowance {
                 allowance.bytes = allowance.bytes.saturating_sub(bytes);

@@ -9,9 +9,9 @@
 //! | `open` | the open connections, and which of them is closed to make room |
 //! | `connection` | one connection as a byte stream |
 //!
-//! A flood of silent connections closes the oldest silent one of the source that has most, never one that has sent
-//! something. A real client sends its first bytes within milliseconds, and a flood would have to renew itself faster
-//! than that to keep clients out.
+//! A flood of silent connections closes the oldest silent one of the source that has most, never an active one. A
+//! real client sends its first bytes within milliseconds, and a flood would have to renew itself faster than that to keep
+//! clients out. Unfinished handshakes are limited likewise, but displace only each other.
 
 pub mod admission;
 mod connection;
@@ -21,19 +21,20 @@ use std::future::Future;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures::Stream;
 use prometheus_client::metrics::counter::Counter;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, unconstrained};
 use tokio::time::sleep;
 
 use self::admission::Admission;
 pub use self::connection::Connection;
-use self::open::{Entry, Open};
+use self::open::{Entry, Open, Stage};
 use pilothouse_domain::access::{Bearer, Caller};
 use pilothouse_domain::rate_limit::Rate;
 use pilothouse_ops::{LogThrottle, descriptors};
@@ -47,6 +48,9 @@ pub const TAKEN_WITHIN: Duration = Duration::from_secs(20);
 pub const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
 /// Most connections of one port that have sent nothing yet. One more closes the oldest of the source that has most.
 pub const SILENT_CONNECTIONS_MAX: usize = 512;
+/// The same for handshakes that wait for their turn, and for those that wait for their peer: a second of a flood of 2,000
+/// connections per second.
+pub const UNFINISHED_HANDSHAKES_MAX: usize = 2_048;
 /// Most connections of one identity to one port. One more closes the oldest.
 pub const CONNECTIONS_PER_IDENTITY_MAX: usize = 32;
 /// How often a router may connect: 16 times at once, then 4 times per second.
@@ -75,6 +79,8 @@ pub struct Limits {
     /// Most of them that have sent nothing yet.
     pub silent: usize,
     pub handshakes: usize,
+    /// Most handshakes that wait for their turn, and most that wait for their peer.
+    pub unfinished: usize,
     pub per_identity: usize,
     pub handshake: Duration,
     /// Longest time from the handshake to the first bytes.
@@ -110,6 +116,7 @@ impl Limits {
                 SILENT_CONNECTIONS_MAX
             },
             handshakes: admission::HANDSHAKES_MAX,
+            unfinished: UNFINISHED_HANDSHAKES_MAX,
             per_identity: CONNECTIONS_PER_IDENTITY_MAX,
             handshake: HANDSHAKE_WITHIN,
             first_bytes: FIRST_BYTES_WITHIN,
@@ -216,13 +223,15 @@ struct Incoming<L: Listen, G: Gate> {
 impl<L: Listen, G: Gate<From = L::Io>> Incoming<L, G> {
     async fn next(&mut self) -> Connection<G::Io> {
         loop {
+            // Only accepting counts against this task's share of a busy runtime. Otherwise clients would wait in the
+            // backlog, where admission cannot see how long.
             tokio::select! {
-                Some(opened) = self.opening.join_next() => {
+                Some(opened) = unconstrained(self.opening.join_next()) => {
                     if let Ok(Some(connection)) = opened {
                         return connection;
                     }
                 }
-                Ok(place) = self.connections.places.clone().acquire_owned(), if self.waiting.is_some() => {
+                Ok(place) = unconstrained(self.connections.places.clone().acquire_owned()), if self.waiting.is_some() => {
                     if let Some(io) = self.waiting.take() {
                         let entry = self.connections.open.enter(place, G::source(&io).into());
                         let (gate, connections) = (self.gate.clone(), self.connections.clone());
@@ -272,20 +281,24 @@ impl Connections {
             Ok(Err(why)) => return Some(Ok(Err(why))),
             Err(silent) => return Some(Err(silent)),
         };
-        entry.spoke();
-        let Some(_turn) = self.admission.turn(entry.source()).await else {
+        entry.enter_stage(Stage::Queued);
+        let Some(turn) = self.admission.turn(entry.source()).await else {
             self.rejections.log(Kind::Crowded, &"too many handshakes are waiting");
             return None;
         };
-        let opened = tokio::select! {
-            opened = tokio::time::timeout(self.limits.handshake, gate.open(io)) => opened,
-            () = self.admission.crowded() => {
-                self.rejections.log(Kind::Crowded, &"its handshake was slow while others waited");
-                return None;
-            }
-        };
-        entry.is_silent();
-        Some(opened)
+        let mut opening = std::pin::pin!(tokio::time::timeout(self.limits.handshake, gate.open(io)));
+        entry.enter_stage(Stage::Unfinished);
+        // No work is spent on a connection that was displaced at the last moment.
+        if entry.closed().is_cancelled() {
+            return None;
+        }
+        // The turn covers the response to what the peer has sent, but no wait for the peer, who may be far or hostile.
+        if let Poll::Ready(opened) = futures::poll!(&mut opening) {
+            return Some(opened);
+        }
+        tokio::task::yield_now().await;
+        drop(turn);
+        Some(opening.await)
     }
 
     async fn open<G: Gate>(&self, gate: G, io: G::From, entry: Entry) -> Option<Connection<G::Io>> {
@@ -413,6 +426,10 @@ impl Gate for Secured {
     }
 
     async fn open(&self, io: TcpStream) -> io::Result<(pilothouse_tls::Stream, Caller)> {
+        // A client that gave up in the backlog or in the queue is not worth a signature.
+        if self.0.store().is_some() && io.ready(Interest::READABLE).await?.is_read_closed() {
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer left before its handshake"));
+        }
         self.0.accept(self.1, io).await
     }
 }

@@ -28,20 +28,32 @@ pub(super) struct Open {
 struct Registry {
     next: u64,
     handles: BTreeMap<u64, Handle>,
-    silent: Silent,
+    /// By [`Stage`].
+    stages: [Displaceable; 3],
     anonymous: BTreeSet<u64>,
     identities: BTreeMap<Bearer, BTreeSet<u64>>,
 }
 
-/// Connections that have sent nothing, by source address.
+/// What a new connection waits for. Each stage has its own limit, so that a burst of arrivals displaces no handshake.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Stage {
+    /// The peer's first bytes; or its first request, if it has no certificate.
+    Silent,
+    /// The turn of its handshake.
+    Queued,
+    /// The peer's part of the handshake.
+    Unfinished,
+}
+
+/// The connections in one stage, by source address.
 #[derive(Debug, Default)]
-struct Silent {
-    /// Ordered by the start of the silence: a higher key is later.
+struct Displaceable {
+    /// Ordered by the start of the stage: a higher key is later.
     by_source: BTreeMap<Source, BTreeMap<u64, u64>>,
     count: usize,
 }
 
-impl Silent {
+impl Displaceable {
     fn insert(&mut self, source: Source, since: u64, number: u64) {
         self.count += usize::from(self.by_source.entry(source).or_default().insert(since, number).is_none());
     }
@@ -67,23 +79,30 @@ impl Silent {
 struct Handle {
     close: CancellationToken,
     caller: Option<Caller>,
-    silent_since: u64,
+    since: u64,
 }
 
 impl Registry {
-    fn spoke(&mut self, source: Source, number: u64) {
+    fn settle(&mut self, source: Source, number: u64) {
         if let Some(handle) = self.handles.get(&number) {
-            self.silent.remove(source, handle.silent_since);
+            self.stages.iter_mut().for_each(|stage| stage.remove(source, handle.since));
         }
     }
 
-    fn keep_silent(&mut self, source: Source, number: u64, most: usize) {
+    fn enter_stage(&mut self, stage: Stage, source: Source, number: u64, limits: &Limits) {
+        self.settle(source, number);
+        let most = if matches!(stage, Stage::Silent) {
+            limits.silent
+        } else {
+            limits.unfinished
+        };
         let since = self.next;
         self.next += 1;
         let Some(handle) = self.handles.get_mut(&number) else { return };
-        handle.silent_since = since;
-        self.silent.insert(source, since, number);
-        let oldest = if self.silent.count > most { self.silent.pop() } else { None };
+        handle.since = since;
+        let all = &mut self.stages[stage as usize];
+        all.insert(source, since, number);
+        let oldest = if all.count > most { all.pop() } else { None };
         self.cancel(oldest);
     }
 
@@ -127,17 +146,15 @@ impl Open {
         let number = registry.next;
         registry.next += 1;
         let close = CancellationToken::new();
-        registry
-            .handles
-            .insert(number, Handle { close: close.clone(), caller: None, silent_since: 0 });
-        registry.keep_silent(source, number, self.limits.silent);
+        registry.handles.insert(number, Handle { close: close.clone(), caller: None, since: 0 });
+        registry.enter_stage(Stage::Silent, source, number, &self.limits);
         Entry { open: Arc::clone(self), number, source, close, _place: place }
     }
 
-    /// Closes a silent connection, if there is one.
+    /// Closes a connection of the fullest stage, where a flood would be.
     pub(super) fn make_room(&self) {
         let mut registry = self.lock();
-        let oldest = registry.silent.pop();
+        let oldest = registry.stages.iter_mut().max_by_key(|stage| stage.count).and_then(Displaceable::pop);
         registry.cancel(oldest);
     }
 
@@ -202,21 +219,20 @@ impl Entry {
         self.source
     }
 
-    /// The peer has sent something.
-    pub(super) fn spoke(&self) {
-        self.open.lock().spoke(self.source, self.number);
+    /// From now on, no new connection displaces this one.
+    pub(super) fn settle(&self) {
+        self.open.lock().settle(self.source, self.number);
     }
 
-    /// The handshake is over, and the peer has sent nothing since.
-    pub(super) fn is_silent(&self) {
-        self.open.lock().keep_silent(self.source, self.number, self.open.limits.silent);
+    pub(super) fn enter_stage(&self, stage: Stage) {
+        self.open.lock().enter_stage(stage, self.source, self.number, &self.open.limits);
     }
 }
 
 impl Drop for Entry {
     fn drop(&mut self) {
         let mut registry = self.open.lock();
-        registry.spoke(self.source, self.number);
+        registry.settle(self.source, self.number);
         registry.anonymous.remove(&self.number);
         let caller = registry.handles.remove(&self.number).and_then(|handle| handle.caller);
         let Some(bearer) = caller.and_then(|caller| caller.bearer()) else { return };

@@ -295,16 +295,46 @@ async fn silent_connections_occupy_no_handshake() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_handshake_makes_way_for_others() {
+async fn a_slow_handshake_makes_way_and_is_closed_only_in_a_flood() {
     let (to, made) = listener();
-    let limits = Limits { handshakes: 1, handshake: Duration::from_secs(60), ..Limits::of(8) };
+    let limits = Limits {
+        handshakes: 1,
+        silent: 2,
+        unfinished: 2,
+        handshake: Duration::from_secs(60),
+        ..Limits::of(8)
+    };
     let connections = Connections::new(limits, Counter::default());
     let incoming = connections.incoming(made, TestGate(None));
     let task = tokio::spawn(async move { std::pin::pin!(incoming).next().await.map(drop) });
-    let began = tokio::time::Instant::now();
+    let stays_open = async |slow: &mut DuplexStream, time| tokio::time::timeout(time, slow.read_u8()).await.is_err();
+    let mut slow = dial(&to).await;
+    assert!(stays_open(&mut slow, Duration::from_millis(1)).await);
+    soon(through(&connections, router("edge-1"))).await;
+    let _silent = (through(&connections, Caller::Plain).await, through(&connections, Caller::Plain).await);
+    assert!(stays_open(&mut slow, HANDSHAKE_WITHIN).await);
+    let _flood = (dial(&to).await, dial(&to).await);
+    assert!(!stays_open(&mut slow, HANDSHAKE_WITHIN).await);
+    task.abort();
+}
+
+#[tokio::test]
+async fn no_flood_displaces_a_finished_handshake() {
+    let connections = Connections::new(Limits { silent: 1, ..Limits::of(8) }, Counter::default());
+    let (_here, mut verified) = through(&connections, router("edge-1")).await;
+    let _flood = (through(&connections, Caller::Plain).await, through(&connections, Caller::Plain).await);
+    assert!(!is_closed(&mut verified).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_handshakes_make_room_on_a_full_port() {
+    let (to, made) = listener();
+    let connections =
+        Connections::new(Limits { silent: 2, handshake: Duration::MAX, ..Limits::of(2) }, Counter::default());
+    let incoming = connections.incoming(made, TestGate(None));
+    let task = tokio::spawn(async move { std::pin::pin!(incoming).next().await.map(drop) });
     let (mut first, _second) = (dial(&to).await, dial(&to).await);
-    assert_eq!(first.read(&mut [0]).await.unwrap(), 0);
-    let within = admission::HANDSHAKE_CROWDED_WITHIN;
-    assert!((within..2 * within).contains(&began.elapsed()), "{:?}", began.elapsed());
+    assert!(tokio::time::timeout(HANDSHAKE_WITHIN, first.read_u8()).await.is_err());
+    soon(through(&connections, router("edge-1"))).await;
     task.abort();
 }

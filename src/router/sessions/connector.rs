@@ -15,8 +15,9 @@ use pilothouse_tls::Security;
 
 /// Interval of HTTP/2 pings on an idle connection. They detect a lost connection even if heartbeats do not.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
-/// Close the connection if a ping is unanswered for this long.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Close the connection if a ping is unanswered for this long. A controller that stands still for less keeps a large
+/// fleet, which would otherwise return with a handshake for each router.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Connects to controllers.
 pub trait Connector: Send + Sync + 'static {

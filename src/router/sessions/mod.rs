@@ -46,6 +46,7 @@ use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::ids::{ControllerId, RouterId, Zone};
 use pilothouse_domain::negotiation::Incompatible;
 use pilothouse_domain::retry;
+use pilothouse_domain::session_pacing::RECONNECT_SPREAD_MS_MAX;
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::KeyedLogThrottle;
 use pilothouse_ops::events::Event;
@@ -151,6 +152,7 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
             Some(live) => Ok(live),
             None => find(&context, Requirement::Any).await,
         };
+        let mut least = context.timing.retry.base / 4;
         let pause = match live {
             Err(requested) => {
                 log_no_controller(&context, attempt);
@@ -174,6 +176,8 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
                         retry::delay(context.timing.superseded, superseded - 1, (context.random)())
                     }
                     End::Over { retry_after } => {
+                        // A new list reaches all routers at once, and must not undo their spread.
+                        least = least.max(retry_after.min(Duration::from_millis(RECONNECT_SPREAD_MS_MAX.into())));
                         retry_after.max(retry::delay(context.timing.retry, attempt, (context.random)()))
                     }
                 }
@@ -185,7 +189,7 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
             () = tokio::time::sleep(pause.min(context.timing.pause_max())) => {}
             // New candidates end the pause early, but not before a minimum, so that frequent changes cannot cause a
             // busy loop.
-            () = candidates_changed(&mut known, context.timing.retry.base / 4) => {}
+            () = candidates_changed(&mut known, least) => {}
         }
     }
 }

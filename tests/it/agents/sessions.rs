@@ -229,3 +229,20 @@ async fn single_controller_cannot_withhold_newer_lists() {
     becomes(&agent, "it adopts the newer list", |status| holds(status, "1.9")).await;
     becomes(&agent, "it stays on the same controller", |status| open(status) == [1]).await;
 }
+
+#[tokio::test]
+async fn new_list_does_not_cut_the_reconnect_spread_short() {
+    let dir = tempfile::tempdir().unwrap();
+    let [lost, other] = pair().await;
+    let timing = Timing { stable: Duration::ZERO, ..TIMING };
+    let parts = Parts { timing, random: std::sync::Arc::new(|| u32::MAX), ..parts() };
+    lost.says(Kind::Heartbeat(ControllerHeartbeat { reconnect_spread_ms: 1_500, ..Default::default() }));
+    let agent = Agent::start(config(dir.path(), &[&lost.endpoint], 2), parts).await.unwrap();
+    becomes(&agent, "it is connected to both", |status| open(status).len() == 2).await;
+    let (began, dials) = (Instant::now(), lost.dials());
+    lost.closes();
+    becomes(&agent, "it notices", |status| open(status) == [2]).await;
+    other.offers(offer(2, CLUSTER, 9, &[(1, &lost.endpoint), (2, &other.endpoint)]));
+    becomes(&agent, "it returns", |_| lost.dials() > dials).await;
+    assert!(began.elapsed() >= Duration::from_millis(1_400), "{:?}", began.elapsed());
+}

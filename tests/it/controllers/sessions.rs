@@ -414,3 +414,17 @@ async fn withholds(codec: Codec) {
     assert_eq!(refused.reason, "not_ready");
     assert!(refused.retry_after_ms > 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_beyond_the_burst_are_read_slowly() {
+    let cluster = Cluster::of(1).await;
+    let (mut session, _) = Session::welcomed(cluster.controllers[0].router, hello("edge-1", 1)).await;
+    session.adopt().await;
+    let began = std::time::Instant::now();
+    for _ in 0..260 {
+        session.say(Says::Ack(Ack::default())).await;
+    }
+    session.say(Says::Hello(hello("edge-1", 1))).await;
+    session.refused().await;
+    assert!(began.elapsed() > Duration::from_secs(1), "{:?}", began.elapsed());
+}

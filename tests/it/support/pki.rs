@@ -165,9 +165,9 @@ impl Pki {
         )
     }
 
-    /// Another identity with the trust of an existing one; its certificate and key are in memory only.
+    /// The certificate chain and the key of a new identity, as PEM and without files.
     #[allow(dead_code, reason = "for the tests of time alone")]
-    pub(crate) fn like(&self, one: &Security, role: &str) -> Security {
+    pub(crate) fn chain_and_key(&self, role: &str) -> (String, String) {
         let principal = principal(role);
         let made = make_request(&principal).unwrap();
         let request = Request::from_der(&made.request_der).unwrap();
@@ -176,7 +176,7 @@ impl Pki {
         let issuers = self.issuers.lock().unwrap();
         let issuer = issuers.iter().find(|issuer| issuer.kind() == kind).unwrap();
         let chain = issuer.sign(&request, &leaf).unwrap();
-        Security::Tls(one.store().unwrap().with_identity(&chain, &made.key).unwrap())
+        (chain, made.key.pem().to_owned())
     }
 
     /// The current issuer.

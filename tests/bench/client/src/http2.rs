@@ -35,10 +35,10 @@ pub(crate) enum Event {
 }
 
 /// A connection for calls of one method.
-pub(crate) struct Connection {
-    socket: TcpStream,
-    /// The header block of every call. It uses no dynamic table, so it is always the same.
-    headers: Vec<u8>,
+pub(crate) struct Connection<S = TcpStream> {
+    socket: S,
+    /// The header block of the next calls. It uses no dynamic table, so it can be reused.
+    pub(crate) headers: Vec<u8>,
     next_stream: u32,
     input: Vec<u8>,
     output: Vec<u8>,
@@ -50,19 +50,24 @@ impl Connection {
     pub(crate) async fn open(server: SocketAddr, path: &str) -> io::Result<Self> {
         let socket = TcpSocket::new_v4()?.connect(server).await?;
         socket.set_nodelay(true)?;
+        Ok(Self::over(socket, &server.to_string(), path))
+    }
+}
+
+impl<S: AsyncReadExt + AsyncWriteExt + Unpin> Connection<S> {
+    pub(crate) fn over(socket: S, authority: &str, path: &str) -> Self {
         let mut output = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         let initial_window_size = [&[0, 4], &WINDOW_BYTES.to_be_bytes()[..]].concat();
         frame(&mut output, SETTINGS, 0, 0, &initial_window_size);
         frame(&mut output, WINDOW_UPDATE, 0, 0, &WINDOW_BYTES.to_be_bytes());
-        let headers = headers(&server.to_string(), path);
-        Ok(Self {
+        Self {
             socket,
-            headers,
+            headers: headers(authority, path),
             next_stream: 1,
             input: Vec::new(),
             output,
             partial: HashMap::new(),
-        })
+        }
     }
 
     /// Queues a call with its first message, and returns its stream. `is_last`: the client sends no other message.
@@ -161,7 +166,7 @@ fn frame(output: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8])
 }
 
 /// The header block of a call, with indices of HPACK's static table.
-fn headers(authority: &str, path: &str) -> Vec<u8> {
+pub(crate) fn headers(authority: &str, path: &str) -> Vec<u8> {
     const METHOD_POST: u8 = 0x83;
     const SCHEME_HTTP: u8 = 0x86;
     let mut block = vec![METHOD_POST, SCHEME_HTTP];
