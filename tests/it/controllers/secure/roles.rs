@@ -105,7 +105,7 @@ fn allowed_roles(path: &str) -> [bool; 5] {
 /// Calls an RPC with an empty message.
 async fn call(channel: Channel, path: &str, within: Duration) -> Result<(), Status> {
     let mut grpc = tonic::client::Grpc::new(channel);
-    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    grpc.ready().await.map_err(|error| Status::cancelled(error.to_string()))?;
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
     let path: PathAndQuery = path.parse().unwrap();
     let calling = grpc.unary(Request::new(()), path, codec);
