@@ -316,6 +316,9 @@ async fn all_take_part(nodes: &Nodes) {
 async fn member_rejoins_after_a_forged_vote_for_its_leader() {
     let nodes = Nodes::found(3).await;
     let (leader, misled) = (nodes.leader().await, nodes.followers().await[0]);
+    // With a complete log, it could end this by winning an election.
+    nodes.cut(misled);
+    nodes.controllers[leader].node().propose(registrations("edge", 1, 0)).await.unwrap();
     let (status, voted_for) = (nodes.controllers[leader].status(), nodes.controllers[leader].id().get());
     let request = VoteRequest {
         header: Some(nodes.header(leader, misled)),
@@ -327,6 +330,7 @@ async fn member_rejoins_after_a_forged_vote_for_its_leader() {
         .await
         .unwrap();
     assert!(client.vote(request).await.unwrap().into_inner().granted);
+    nodes.heal(misled);
     follows_again(&nodes, misled).await;
 }
 
