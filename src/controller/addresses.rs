@@ -10,6 +10,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 
+use super::leader::Leader;
+use super::maintenance::{membership, tolerance};
 use super::serving::{Serving, Stage};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
@@ -58,9 +60,9 @@ impl AddressCheck {
     }
 
     /// Checks the addresses until the controller stops.
-    pub(super) async fn follow(self) {
+    pub(super) async fn follow(self, leader: Leader) {
         tokio::time::sleep(FIRST_AFTER).await;
-        let (mut lists, mut before) = (self.node().lists(), None);
+        let (mut lists, mut before, mut handed_over) = (self.node().lists(), None, false);
         loop {
             lists.borrow_and_update();
             let found = if self.serving.stage() >= Stage::Draining {
@@ -70,6 +72,10 @@ impl AddressCheck {
             };
             let lasts = found.is_some() && found == before;
             *self.found.lock() = found.clone().filter(|_| lasts);
+            // Only once, so that leadership does not circle among members that have all moved.
+            if !handed_over && matches!(self.finding(), Some(Finding::AddressDiffers { .. })) {
+                handed_over = hand_over(&leader).await;
+            }
             let pause = if found.is_some() { AGAIN_AFTER } else { TRY_EVERY };
             before = found;
             // Check at once when the membership changes.
@@ -107,6 +113,17 @@ impl AddressCheck {
             .dial_expecting(at, ANSWERS_WITHIN, pilothouse_tls::expect_controller(Some(me)));
         tokio::time::timeout(ANSWERS_WITHIN, dialed).await.is_ok_and(|dialed| dialed.is_ok())
     }
+}
+
+/// A controller that has moved still reaches the others and can win an election, but they cannot forward anything to it,
+/// not even its new addresses. Returns whether it has left the lead to them, which needs a majority without it.
+async fn hand_over(leader: &Leader) -> bool {
+    let node = leader.node();
+    let leads = node.status().borrow().leads();
+    let is_spare = leads && tolerance(&node.read(membership), &leader.present()) > 0;
+    let Some(to) = leader.successor().filter(|_| is_spare) else { return false };
+    tracing::warn!(%to, "this controller is not at its listed addresses: transferring leadership");
+    node.transfer_leadership(to).await.is_ok()
 }
 
 fn judge(me: ControllerId, kinds: &[Kind]) -> Option<Finding> {
