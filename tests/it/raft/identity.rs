@@ -340,7 +340,26 @@ async fn member_rejoins_after_a_forged_leader_of_the_same_term() {
     let (leader, followers) = (nodes.leader().await, nodes.followers().await);
     let (leads, misled) = (&nodes.controllers[leader], followers[0]);
     nodes.cut(misled);
-    let vote = Some(Vote { term: leads.status().term + 1, voted_for: leads.id().get(), committed: true });
+    forge_leadership(&nodes, leader, leads.status().term + 1, misled).await;
+    leads.node().transfer_leadership(nodes.controllers[followers[1]].id()).await.unwrap();
+    nodes.heal(misled);
+    follows_again(&nodes, misled).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_takes_no_term_on_the_word_of_one_member() {
+    let nodes = Nodes::found(3).await;
+    let (leader, misled) = (nodes.leader().await, nodes.followers().await[0]);
+    let forged = nodes.controllers[leader].status().term + 9;
+    forge_leadership(&nodes, leader, forged, misled).await;
+    follows_again(&nodes, misled).await;
+    let term = || nodes.controllers[misled].status().term;
+    eventually("there was an election", SOON, async || expect(term() > forged, || term().to_string())).await;
+}
+
+/// Tells one member that `leader` leads in this term.
+async fn forge_leadership(nodes: &Nodes, leader: usize, term: u64, misled: usize) {
+    let vote = Some(Vote { term, voted_for: nodes.controllers[leader].id().get(), committed: true });
     let append = AppendRequest { header: Some(nodes.header(leader, misled)), vote, ..AppendRequest::default() };
     let mut client = RaftPeerClient::connect(format!("http://{}", nodes.controllers[misled].peer))
         .await
@@ -353,9 +372,6 @@ async fn member_rejoins_after_a_forged_leader_of_the_same_term() {
         .message()
         .await
         .unwrap();
-    leads.node().transfer_leadership(nodes.controllers[followers[1]].id()).await.unwrap();
-    nodes.heal(misled);
-    follows_again(&nodes, misled).await;
 }
 
 async fn follows_again(nodes: &Nodes, member: usize) {
