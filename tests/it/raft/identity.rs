@@ -331,7 +331,10 @@ async fn member_rejoins_after_a_forged_vote_for_its_leader() {
         .unwrap();
     assert!(client.vote(request).await.unwrap().into_inner().granted);
     nodes.heal(misled);
-    follows_again(&nodes, misled).await;
+    nodes.caught_up(misled, leader).await;
+    // With debug assertions, openraft would end the leader instead of ignoring the vote.
+    let term = || nodes.controllers[leader].status().term;
+    eventually("it is in a later term", SOON, async || expect(term() > status.term + 9, || term().to_string())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
