@@ -32,7 +32,6 @@ use crate::support::pki::Pki;
 const TIMING: Timing = Timing::DEFAULT;
 /// Ours gives up after ten heartbeats, or after this time.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-const REFUSED: io::ErrorKind = io::ErrorKind::PermissionDenied;
 const SESSION: &str = "/pilothouse.router.v1.RouterControl/Session";
 const REGISTER: &str = "/pilothouse.router.v1.RouterControl/Register";
 
@@ -114,10 +113,12 @@ impl LeanRouter {
                     self.counts.served.fetch_sub(1, Relaxed);
                     return Some(());
                 }
-                if end.is_err_and(|why| why.kind() == REFUSED) {
-                    &self.counts.refused
-                } else {
-                    &self.counts.wasted
+                match end {
+                    Ok(()) => &self.counts.refused,
+                    Err(why) => {
+                        println!("{}: {why}", self.id);
+                        &self.counts.wasted
+                    }
                 }
             }
             Ok(Err(why)) if why.kind() == io::ErrorKind::ConnectionRefused => return None,
@@ -128,6 +129,7 @@ impl LeanRouter {
         None
     }
 
+    /// Returns `Ok` if the controller ends the session with a message or a status.
     async fn session(&mut self, mut connection: Connection<TlsStream<TcpStream>>) -> io::Result<()> {
         let say = |kind| RouterMessage { kind: Some(kind) }.encode_to_vec();
         let (router_id, capabilities) = (self.id.clone(), vec!["paced".to_owned()]);
@@ -157,7 +159,7 @@ impl LeanRouter {
                             held = Some(HeldVersion { cluster_id, version, digest: update.digest, rank: ack.rank });
                             connection.message(session, &say(FromRouter::Ack(ack)), false);
                         }
-                        Some(Kind::Refused(_)) => return Err(REFUSED.into()),
+                        Some(Kind::Refused(_)) => return Ok(()),
                         Some(Kind::Heartbeat(told)) => {
                             patience = (TIMING.heartbeat_of(told.heartbeat_ms) * 10).min(SILENCE_MAX);
                             self.spread = TIMING.spread_of(told.reconnect_spread_ms);

@@ -131,6 +131,8 @@ impl<S: AsyncReadExt + AsyncWriteExt + Unpin> Connection<S> {
                 let echoed = if kind == PING { payload } else { &[] };
                 frame(&mut self.output, kind, ACK, 0, echoed);
             }
+            // A server that ends a call before the client resets it without an error (RFC 9113, section 8.1).
+            RST_STREAM if payload == [0; 4] => {}
             RST_STREAM => return Err(io::Error::other(format!("the server reset a call: {payload:?}"))),
             GOAWAY => {
                 let reason = String::from_utf8_lossy(payload.get(8..).unwrap_or_default()).into_owned();
