@@ -34,8 +34,8 @@ const MANY_STILL: Duration = Duration::from_secs(15);
 /// Longest time until all routers have reconnected.
 const BACK_WITHIN: Duration = Duration::from_secs(10);
 
-/// Connections that an attacker without a certificate opens each second.
-const FLOOD_PER_SECOND: u32 = 2_000;
+/// Connections that an attacker without a certificate opens each second. Each costs a debug build five times as much.
+const FLOOD_PER_SECOND: u32 = if cfg!(debug_assertions) { 400 } else { 2_000 };
 /// Longest delay of honest routers during that flood.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
