@@ -55,9 +55,15 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let totals = Mutex::new(Counts::from([("violations".to_owned(), 0)]));
     let failed = || totals.lock().unwrap()["violations"] > 0;
     let next = || seeds.lock().unwrap().next().filter(|_| !(arguments.fail_fast && failed()));
+    // The gate runs these modes side by side, with the same seeds.
+    let mode = match (arguments.twice, arguments.choices.real) {
+        (true, _) => "twice-",
+        (_, true) => "real-",
+        _ => "",
+    };
     let work = |core| {
         while let Some(seed) = next() {
-            let log = Path::new(OUTPUT).join(format!("{seed}.log"));
+            let log = Path::new(OUTPUT).join(format!("{mode}{seed}.log"));
             let result = check(arguments, &kernel, seed, core, &log);
             match &result {
                 Ok(_) if first == last => println!("log: {}", log.display()),
