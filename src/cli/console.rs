@@ -17,6 +17,19 @@ pub enum Tone {
     Doubtful,
 }
 
+/// How results are laid out.
+#[derive(Debug, Clone, Copy)]
+pub struct Style {
+    pub colour: bool,
+    /// Most characters in a line of a table.
+    pub columns: usize,
+}
+
+impl Style {
+    /// For pipes and files, whose readers expect one line for each row.
+    pub const PLAIN: Self = Self { colour: false, columns: usize::MAX };
+}
+
 #[derive(Debug, Clone, Copy)]
 pub struct Console {
     out_colour: bool,
@@ -33,8 +46,12 @@ impl Console {
         Self { out_colour: out && !unwanted, err_colour: err && !unwanted, err_terminal: err }
     }
 
-    pub fn out_colour(&self) -> bool {
-        self.out_colour
+    /// The style of stdout. It reads the width each time, because a window may be resized during `--watch`.
+    pub fn style(&self) -> Style {
+        Style {
+            colour: self.out_colour,
+            columns: terminal_columns().unwrap_or(Style::PLAIN.columns),
+        }
     }
 
     pub fn err_colour(&self) -> bool {
@@ -70,6 +87,14 @@ impl Console {
     pub fn err_paint(&self, tone: Tone, text: &str) -> String {
         paint(self.err_colour, tone, text)
     }
+}
+
+/// The width of stdout if it is a terminal. `COLUMNS` overrides what the terminal reports.
+fn terminal_columns() -> Option<usize> {
+    let terminal = Some(io::stdout()).filter(IsTerminal::is_terminal)?;
+    let stated = std::env::var("COLUMNS").ok().and_then(|text| text.parse().ok());
+    let reported = || terminal_size::terminal_size_of(terminal).map(|(width, _)| width.0.into());
+    stated.filter(|columns| *columns > 0).or_else(reported)
 }
 
 /// Whether the reader of a pipe, or the terminal, is gone.

@@ -28,7 +28,7 @@ pub(super) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitS
     let view = Settings { role: role.as_str(), settings };
     console.data(&match (show.output.output, show.origin) {
         (Output::Json, _) => json(&view),
-        (Output::Table, true) => with_origins(&view, console.out_colour()),
+        (Output::Table, true) => with_origins(&view, console.style()),
         (Output::Table, false) => plain(&view),
     })?;
     Ok(ExitStatus::Done)

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::arguments::{ConformanceCommand, LiarConformance, ReportForm, RouterConformance};
 use crate::authority_dir::AuthorityDir;
-use crate::console::{Console, Tone};
+use crate::console::{Console, Style, Tone};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render::conformance::table;
@@ -63,7 +63,7 @@ async fn liar(asked: &LiarConformance, console: Console) -> Result<ExitStatus, F
     let report = report.map_err(|why| {
         Failure::new(&why).hint("this must be the router address of one of the cluster's controllers")
     })?;
-    console.data(&table(&report, console.out_colour()))?;
+    console.data(&table(&report, console.style()))?;
     let all = report.conforms() && report.count(Outcome::Skipped) == 0;
     Ok(if all { ExitStatus::Done } else { ExitStatus::Failed })
 }
@@ -76,9 +76,9 @@ async fn router(asked: &RouterConformance, console: Console) -> Result<ExitStatu
     let report = pilothouse_conformance::run(&settings, |progress| print_progress(&console, &progress, waiting))
         .await
         .map_err(|why| Failure::new(&why).hint(why.hint()))?;
-    let shown = table(&report, console.out_colour());
+    let shown = table(&report, console.style());
     let written = match asked.report {
-        ReportForm::Text => table(&report, false),
+        ReportForm::Text => table(&report, Style::PLAIN),
         ReportForm::Junit => report.junit(),
     };
     match &asked.out {

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use super::reach::{ANSWER_MAX, connect, request, within};
 use super::{check, events, fleet, status};
 use crate::arguments::{DebugCommand, Output, Reach};
-use crate::console::Console;
+use crate::console::{Console, Style};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::logging;
@@ -83,7 +83,7 @@ impl Bundle {
         bundle.add("status.json", Ok(json(&status_json(&status))));
         bundle.add(
             "checks.txt",
-            Ok(check::of_cluster(reach).await.text(false) + &check::of_routers(reach).await.text(false)),
+            Ok(check::of_cluster(reach).await.text(Style::PLAIN) + &check::of_routers(reach).await.text(Style::PLAIN)),
         );
         bundle.add("events.json", events.map(|events| json(&as_json(&merge(events, Severity::Info)))));
         bundle.add("routers.json", fleet::count(&RouterFilter::default(), reach).await.map(|summary| json(&summary)));

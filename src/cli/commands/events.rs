@@ -41,7 +41,7 @@ pub(super) async fn dispatch(arguments: EventsArguments, console: Console) -> Re
     merged.events.retain(|event| shown.is_new(event) && is_wanted(event, &arguments));
     console.data(&match arguments.reach.output.output {
         Output::Json => json(&as_json(&merged)),
-        Output::Table => table(&merged.events, console.out_colour()),
+        Output::Table => table(&merged.events, console.style()),
     })?;
     if merged.events.is_empty() && arguments.reach.output.output == Output::Table {
         console.note("the controllers have no such events");
@@ -96,10 +96,10 @@ async fn follow(mut stream: Stream, arguments: &EventsArguments, console: Consol
 
 /// Prints events as they arrive; returns false once stdout is closed.
 fn print(merged: &Events, arguments: &EventsArguments, console: Console) -> Result<bool, Failure> {
-    let colour = console.out_colour();
+    let style = console.style();
     let lines = merged.events.iter().map(|event| match arguments.reach.output.output {
         Output::Json => json_line(&event_json(event)),
-        Output::Table => line(event, colour),
+        Output::Table => line(event, style),
     });
     Ok(console.more_data(&lines.collect::<String>())?)
 }

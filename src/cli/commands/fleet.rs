@@ -6,7 +6,7 @@ use super::reach::{CHANGE_MAX, REPEAT_EVERY, request};
 use super::recovering::confirm;
 use super::staleness;
 use crate::arguments::{Filter, Output, Reach, Targets};
-use crate::console::Console;
+use crate::console::{Console, Style};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::progress::Progress;
@@ -87,8 +87,8 @@ pub(super) fn print(found: &ListRoutersResponse, reach: &Reach, console: Console
     staleness::warn(&View::of(found), console);
     console.data(&match reach.output.output {
         Output::Json => json(&list_json(found)),
-        Output::Table if reach.output.wide => wide_list(&found.routers, console.out_colour()),
-        Output::Table => list(&found.routers, console.out_colour()),
+        Output::Table if reach.output.wide => wide_list(&found.routers, console.style()),
+        Output::Table => list(&found.routers, console.style()),
     })?;
     match found.routers.last() {
         None if reach.output.output == Output::Table => console.note("no such router is registered"),
@@ -105,14 +105,14 @@ pub(super) async fn count(filter: &RouterFilter, reach: &Reach) -> Result<Router
 
 pub(super) fn print_counts(
     summary: &RouterSummary,
-    table: fn(&RouterSummary, bool) -> String,
+    table: fn(&RouterSummary, Style) -> String,
     reach: &Reach,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
     staleness::warn(&View::of(summary), console);
     console.data(&match reach.output.output {
         Output::Json => json(summary),
-        Output::Table => table(summary, console.out_colour()),
+        Output::Table => table(summary, console.style()),
     })?;
     staleness::warn_of_gaps(&summary.unreachable, console);
     Ok(ExitStatus::Done)

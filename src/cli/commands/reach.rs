@@ -91,7 +91,7 @@ pub(super) async fn repeat(
     if !watch {
         return show().await;
     }
-    while console.more_data(if console.out_colour() { CLEAR_SCREEN } else { "" })? {
+    while console.more_data(if console.style().colour { CLEAR_SCREEN } else { "" })? {
         if let Err(failure) = show().await {
             console.note(failure.rendered(str::to_owned).trim_end());
         }

@@ -19,7 +19,7 @@ pub(super) async fn recover(asked: ControllerRecover, console: Console) -> Resul
             let (id, state) = survey(data_dir).map_err(Failure::of)?;
             found.push((data_dir.as_path(), id, state));
         }
-        console.data(&snapshot::survey(found, console.out_colour()))?;
+        console.data(&snapshot::survey(found, console.style()))?;
         console.note("recover the first one, which has the most complete state");
         return Ok(ExitStatus::Done);
     }

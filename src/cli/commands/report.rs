@@ -12,7 +12,7 @@ pub(super) fn report(findings: &Findings, format: Option<OutputFlag>, console: C
     console.data(&match format {
         Some(OutputFlag { junit: true, .. }) => findings.junit(),
         Some(OutputFlag { output: Output::Json, .. }) => json(findings),
-        _ => findings.text(console.out_colour()),
+        _ => findings.text(console.style()),
     })?;
     match findings.failures().count() {
         0 => Ok(ExitStatus::Done),

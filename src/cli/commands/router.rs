@@ -56,7 +56,7 @@ pub(super) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitS
             let inspection = inspect(&config.data_dir).map_err(anyhow::Error::from)?;
             console.data(&match output.output {
                 Output::Json => json(&inspection),
-                Output::Table => held::list(&inspection, console.out_colour()),
+                Output::Table => held::list(&inspection, console.style()),
             })?;
         }
         RouterCommand::Trust { cluster, reset_floor, flags } => {

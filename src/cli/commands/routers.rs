@@ -102,9 +102,9 @@ async fn show_one(id: &RouterId, live: bool, reach: &Reach, console: Console) ->
     };
     console.data(&match (reach.output.output, diagnosis) {
         (Output::Json, diagnosis) => json(&show_json(&found, router, diagnosis)),
-        (Output::Table, None) => show(router),
+        (Output::Table, None) => show(router, console.style()),
         (Output::Table, Some(diagnosis)) => {
-            show(router) + "\n" + &render::fleet::diagnosis(&diagnosis, console.out_colour())
+            show(router, console.style()) + "\n" + &render::fleet::diagnosis(&diagnosis, console.style())
         }
     })?;
     Ok(ExitStatus::Done)
@@ -151,7 +151,7 @@ async fn trust_reset(
             let routers: Vec<_> = asked.iter().map(router_json).collect();
             json(&serde_json::json!({ "routers": routers, "unreachable": answer.unreachable }))
         }
-        Output::Table => list(&asked, console.out_colour()),
+        Output::Table => list(&asked, console.style()),
     })?;
     if behind == 0 {
         return Ok(ExitStatus::Done);

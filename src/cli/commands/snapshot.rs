@@ -44,7 +44,7 @@ async fn save(asked: SnapshotSave, console: Console) -> Result<ExitStatus, Failu
         download(&mut client, stale, &mut saving, &progress).await?;
         progress.so_far("checking the snapshot".to_owned());
         let (saved, state) = saving.complete().map_err(Failure::of)?;
-        Ok(Some(table(&saved, &state)))
+        Ok(Some(table(&saved, &state, console.style())))
     };
     let saved = within(reach.deadline_or(SAVE_MAX), saving).await?;
     drop(progress);
@@ -134,7 +134,7 @@ fn inspect(path: &Path, output: Output, console: Console) -> Result<ExitStatus, 
     let (file, state) = state_in(path).map_err(Failure::of)?;
     console.data(&match output {
         Output::Json => json(&as_json(&file, &state)),
-        Output::Table => table(&file, &state),
+        Output::Table => table(&file, &state, console.style()),
     })?;
     if output == Output::Table {
         console.note(KEPT_BESIDE);

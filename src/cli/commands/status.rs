@@ -61,7 +61,7 @@ async fn show_router(file: &Path, reach: &Reach, console: Console) -> Result<Exi
     }
     console.data(&match reach.output.output {
         Output::Json => json(&own),
-        Output::Table => daemon::router(&own),
+        Output::Table => daemon::router(&own, console.style()),
     })?;
     Ok(ExitStatus::Done)
 }
@@ -70,7 +70,7 @@ async fn show_controller(reach: &Reach, console: Console) -> Result<ExitStatus, 
     let own = request(reach, async |mut client| client.inspect(InspectRequest::default()).await).await?;
     console.data(&match reach.output.output {
         Output::Json => json(&own),
-        Output::Table => daemon::controller(&own),
+        Output::Table => daemon::controller(&own, console.style()),
     })?;
     Ok(ExitStatus::Done)
 }
@@ -121,7 +121,7 @@ async fn show_views(reach: &Reach, console: Console) -> Result<ExitStatus, Failu
         Output::Json => {
             json(&serde_json::json!({ "disagree": topics, "views": Vec::from_iter(views.iter().map(view)) }))
         }
-        Output::Table => daemon::views(&views, console.out_colour()),
+        Output::Table => daemon::views(&views, console.style()),
     })?;
     let problem = match topics.as_slice() {
         [] if views.iter().all(|(_, own)| own.is_ok()) => return Ok(ExitStatus::Done),
@@ -142,9 +142,9 @@ async fn show_status(reach: &Reach, console: Console) -> Result<ExitStatus, Fail
     console.data(&match reach.output.output {
         Output::Json => json(&status_json(&answer)),
         Output::Table if reach.output.wide => {
-            status(&answer, console.out_colour()) + "\n" + &members(&answer, console.out_colour())
+            status(&answer, console.style()) + "\n" + &members(&answer, console.style())
         }
-        Output::Table => status(&answer, console.out_colour()),
+        Output::Table => status(&answer, console.style()),
     })?;
     staleness::check(&view)?;
     if answer.leader > 0 {
@@ -160,7 +160,7 @@ pub(super) async fn show_members(reach: &Reach, console: Console) -> Result<Exit
     staleness::warn(&view, console);
     console.data(&match reach.output.output {
         Output::Json => json(&members_json(&answer)),
-        Output::Table => members(&answer, console.out_colour()),
+        Output::Table => members(&answer, console.style()),
     })?;
     staleness::check(&view).map(|()| ExitStatus::Done)
 }

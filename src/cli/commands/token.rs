@@ -21,7 +21,7 @@ pub(super) async fn dispatch(command: TokenCommand, console: Console) -> Result<
             staleness::warn(&view, console);
             console.data(&match reach.output.output {
                 Output::Json => json(&serde_json::json!({ "tokens": found.tokens, "view": view })),
-                Output::Table => tokens(&found.tokens, console.out_colour()),
+                Output::Table => tokens(&found.tokens, console.style()),
             })?;
             Ok(ExitStatus::Done)
         }

@@ -47,7 +47,7 @@ async fn show(
     staleness::warn(&View::of(&shown), console);
     console.data(&match reach.output.output {
         Output::Json => json(&as_json(&shown)),
-        Output::Table => upgrade(&shown, console.out_colour()),
+        Output::Table => upgrade(&shown, console.style()),
     })?;
     Ok(shown)
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::RESTART_DELAY;
 use super::layout::{Layout, Unit};
 use super::view::Offers;
-use crate::console::Tone;
+use crate::console::{Style, Tone};
 use crate::render::table::Table;
 use pilothouse_tls::config;
 
@@ -28,7 +28,7 @@ pub(crate) fn listeners(layout: &Layout) -> String {
     } else {
         "without TLS".to_owned()
     };
-    format!("{}\nall ports on 127.0.0.1, {how}\n", table.render(false))
+    format!("{}\nall ports on 127.0.0.1, {how}\n", table.render(Style::PLAIN))
 }
 
 /// Suggests commands to try. `program` is the name with which the user started this program.

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::listed;
 use super::table::facts;
+use crate::console::Style;
 use pilothouse_domain::timing::{Profile, Timing};
 
 /// Timeouts of a cluster with the default profile.
@@ -44,16 +45,19 @@ pub struct BenchReport {
 }
 
 #[must_use]
-pub fn table(report: &BenchReport) -> String {
+pub fn table(report: &BenchReport, style: Style) -> String {
     let BenchReport { clients, seconds, operations, ops_per_second, p50_ms, p99_ms, max_ms, .. } = report;
     let failures: Vec<_> = report.failures.iter().map(|(reason, count)| format!("{reason} ({count})")).collect();
-    facts(&[
-        ("clients", clients.to_string()),
-        ("operations", format!("{operations} in {seconds} s, {ops_per_second} per second")),
-        ("latency", format!("median {p50_ms} ms, 99 % within {p99_ms} ms, longest {max_ms} ms")),
-        ("failures", listed(&failures)),
-        ("verdict", report.verdict.clone()),
-    ])
+    facts(
+        style,
+        &[
+            ("clients", clients.to_string()),
+            ("operations", format!("{operations} in {seconds} s, {ops_per_second} per second")),
+            ("latency", format!("median {p50_ms} ms, 99 % within {p99_ms} ms, longest {max_ms} ms")),
+            ("failures", listed(&failures)),
+            ("verdict", report.verdict.clone()),
+        ],
+    )
 }
 
 /// What the numbers mean for an operator.
@@ -145,7 +149,7 @@ mod tests {
     #[test]
     fn table_groups_failures_by_reason() {
         let failures = [("no_leader".to_owned(), 3), ("too_fast".to_owned(), 1)].into();
-        let shown = table(&BenchReport { failures, ..report(Operation::Register, 4, 5, 1.5) });
+        let shown = table(&BenchReport { failures, ..report(Operation::Register, 4, 5, 1.5) }, Style::PLAIN);
         assert!(shown.contains("failures    no_leader (3), too_fast (1)\n"), "{shown}");
         assert!(shown.contains("operations  5 in 10 s, 0.5 per second\n"), "{shown}");
     }

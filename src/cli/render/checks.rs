@@ -2,7 +2,8 @@
 
 use serde::Serialize;
 
-use crate::console::{Tone, paint};
+use super::table::fold;
+use crate::console::{Style, Tone, paint};
 use pilothouse_conformance::xml_escaped;
 use pilothouse_domain::text::is_unprintable;
 
@@ -65,7 +66,7 @@ impl Findings {
     }
 
     #[must_use]
-    pub fn text(&self, colour: bool) -> String {
+    pub fn text(&self, style: Style) -> String {
         let width = self.checks.iter().map(|line| line.check.len()).max().unwrap_or(0);
         let line = |Line { check, result, finding, hint }: &Line| {
             let (tone, result) = match result {
@@ -76,9 +77,9 @@ impl Findings {
             let hint = if hint.is_empty() {
                 String::new()
             } else {
-                format!("      {:width$}  hint: {hint}\n", "")
+                fold(style, &format!("      {:width$}  ", ""), &format!("hint: {hint}")) + "\n"
             };
-            paint(colour, tone, &format!("{result:4}  {check:width$}  {finding}")) + "\n" + &hint
+            paint(style.colour, tone, &fold(style, &format!("{result:4}  {check:width$}  "), finding)) + "\n" + &hint
         };
         self.checks.iter().map(line).collect()
     }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::table::{Table, facts};
 use super::view::View;
 use super::{ago, known, listed, or_hyphen};
-use crate::console::Tone;
+use crate::console::{Style, Tone};
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::transfer::Transfer;
@@ -128,8 +128,8 @@ fn tone(member: &MemberStatus) -> Tone {
 }
 
 #[must_use]
-pub fn status(answer: &StatusResponse, colour: bool) -> String {
-    let (view, voters, members) = (View::of(answer), voters(answer), by_id(answer));
+pub fn status(answer: &StatusResponse, style: Style) -> String {
+    let (voters, members) = (voters(answer), by_id(answer));
     let name_of = |id: u64| members.iter().find(|member| member.id == id).map_or("?", |member| &member.name);
     let leader = match answer.leader {
         0 => "none".to_owned(),
@@ -138,17 +138,6 @@ pub fn status(answer: &StatusResponse, colour: bool) -> String {
     let shown_voters = match answer.voter_sets.as_slice() {
         [before, after] => format!("{} -> {} (change in progress)", listed(&before.ids), listed(&after.ids)),
         _ => listed(&voters.iter().collect::<Vec<_>>()),
-    };
-    let tolerance = match answer.failure_tolerance {
-        0 if voters.is_empty() => "0".to_owned(),
-        0 if view.is_outside() => "unknown to this controller".to_owned(),
-        0 if answer.leader == 0 => format!("0 (no leader, {}; routers keep their lists)", write_blocker(answer)),
-        0 if !view.current && view.respondent != Respondent::Unstated.as_str() => {
-            "unknown: the leader did not respond".to_owned()
-        }
-        0 => "0 (the cluster stops when one more voter fails)".to_owned(),
-        1 => "1 (the cluster survives the failure of one voter)".to_owned(),
-        many => format!("{many} (the cluster survives the failure of {many} voters)"),
     };
     let answered_by = match answer.answered_by {
         0 => "a controller without an id".to_owned(),
@@ -160,18 +149,21 @@ pub fn status(answer: &StatusResponse, colour: bool) -> String {
     };
     let id = ClusterId::from_slice(&answer.cluster_id);
     let list = ListVersion::from_wire(answer.epoch, answer.list_index);
-    let mut text = facts(&[
-        ("cluster", id.map_or_else(|| "not formed yet".into(), |id| id.to_string())),
-        ("epoch", answer.epoch.to_string()),
-        ("list version", list.map_or_else(|| "unknown".into(), |version| version.to_string())),
-        ("leader", leader),
-        ("voters", shown_voters),
-        ("failure tolerance", tolerance),
-        ("routers", routers),
-        ("feature level", answer.feature_level.to_string()),
-        ("answered by", answered_by),
-        ("next free id", or_hyphen(known(&answer.next_id))),
-    ]);
+    let mut text = facts(
+        style,
+        &[
+            ("cluster", id.map_or_else(|| "not formed yet".into(), |id| id.to_string())),
+            ("epoch", answer.epoch.to_string()),
+            ("list version", list.map_or_else(|| "unknown".into(), |version| version.to_string())),
+            ("leader", leader),
+            ("voters", shown_voters),
+            ("failure tolerance", tolerance(answer)),
+            ("routers", routers),
+            ("feature level", answer.feature_level.to_string()),
+            ("answered by", answered_by),
+            ("next free id", or_hyphen(known(&answer.next_id))),
+        ],
+    );
     if members.is_empty() {
         return text;
     }
@@ -194,7 +186,22 @@ pub fn status(answer: &StatusResponse, colour: bool) -> String {
         table.row(tone(member), cells);
     }
     text.push('\n');
-    text + &table.render(colour) + &transfers(&members)
+    text + &table.render(style) + &transfers(&members)
+}
+
+fn tolerance(answer: &StatusResponse) -> String {
+    let view = View::of(answer);
+    match answer.failure_tolerance {
+        0 if voters(answer).is_empty() => "0".to_owned(),
+        0 if view.is_outside() => "unknown to this controller".to_owned(),
+        0 if answer.leader == 0 => format!("0 (no leader, {}; routers keep their lists)", write_blocker(answer)),
+        0 if !view.current && view.respondent != Respondent::Unstated.as_str() => {
+            "unknown: the leader did not respond".to_owned()
+        }
+        0 => "0 (the cluster stops when one more voter fails)".to_owned(),
+        1 => "1 (the cluster survives the failure of one voter)".to_owned(),
+        many => format!("{many} (the cluster survives the failure of {many} voters)"),
+    }
 }
 
 /// One line for each member that is receiving a snapshot.
@@ -209,7 +216,7 @@ fn transfers(members: &[&MemberStatus]) -> String {
 }
 
 #[must_use]
-pub fn members(answer: &StatusResponse, colour: bool) -> String {
+pub fn members(answer: &StatusResponse, style: Style) -> String {
     let mut table = Table::new(&["ID", "NAME", "ROLE", "STATE", "PEER", "ROUTER", "ADMIN"]);
     for member in by_id(answer) {
         let cells = vec![
@@ -227,7 +234,7 @@ pub fn members(answer: &StatusResponse, colour: bool) -> String {
         table.column("ZONE", by_id(answer).iter().map(|member| or_hyphen(known(&member.zone))));
     }
     let next = known(&answer.next_id).map_or_else(String::new, |id| format!("\nnext free id: {id}\n"));
-    table.render(colour) + &next
+    table.render(style) + &next
 }
 
 /// A completed membership change, as `cluster add -o json` and the other changes print it.
@@ -331,7 +338,7 @@ mod tests {
 
     #[test]
     fn formats_the_status_for_people() {
-        golden("status.txt", &status(&answer(), false));
+        golden("status.txt", &status(&answer(), Style::PLAIN));
     }
 
     #[test]
@@ -339,13 +346,13 @@ mod tests {
         let mut answer = answer();
         let transfer = admin::Transfer { received_bytes: 41, total_bytes: 100, bytes_per_second: 125_000 };
         answer.members[0].transfer = Some(transfer);
-        let text = status(&answer, false);
+        let text = status(&answer, Style::PLAIN);
         assert!(text.ends_with("\n\ncontroller 4 receives a snapshot: 41 %, 1.0 Mbit/s\n"), "{text}");
     }
 
     #[test]
     fn formats_members_for_people() {
-        golden("members.txt", &members(&answer(), false));
+        golden("members.txt", &members(&answer(), Style::PLAIN));
     }
 
     #[test]
@@ -360,7 +367,7 @@ mod tests {
         for absent in ["leader", "cluster_id", "list_version", "next_id"] {
             assert!(value[absent].is_null(), "{absent}");
         }
-        let text = status(&blank, false);
+        let text = status(&blank, Style::PLAIN);
         assert!(text.contains("not formed yet") && text.contains("none"), "{text}");
     }
 
@@ -373,7 +380,7 @@ mod tests {
         };
         assert_eq!(write_blocker(&of(["up", "unreachable", "unreachable"])), "no quorum: 1 of 3 voters is up");
         assert_eq!(write_blocker(&of(["up", "unknown", "unreachable"])), "an election is pending");
-        let text = status(&of(["up", "down", "down"]), false);
+        let text = status(&of(["up", "down", "down"]), Style::PLAIN);
         assert!(text.contains("0 (no leader, no quorum: 1 of 3 voters is up; "), "{text}");
     }
 
@@ -389,14 +396,14 @@ mod tests {
         let mut answer = answer();
         answer.voter_sets.push(VoterSet { ids: vec![1, 2, 4] });
         assert_eq!(voters(&answer), BTreeSet::from([1, 2, 3, 4]));
-        assert!(status(&answer, false).contains("1, 2, 3 -> 1, 2, 4 (change in progress)"));
+        assert!(status(&answer, Style::PLAIN).contains("1, 2, 3 -> 1, 2, 4 (change in progress)"));
     }
 
     #[test]
     fn remote_text_cannot_break_a_table_row() {
         let mut answer = answer();
         answer.members[0].name = "evil\n\x1b[31mred".into();
-        let text = status(&answer, false);
+        let text = status(&answer, Style::PLAIN);
         assert!(!text.contains('\x1b') && text.contains("evil  [31mred"), "{text}");
     }
 }

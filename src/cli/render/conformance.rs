@@ -1,11 +1,11 @@
 //! Output of `conformance router`, with one line per case.
 
 use super::table::{Table, facts};
-use crate::console::Tone;
+use crate::console::{Style, Tone};
 use pilothouse_conformance::{Outcome, Report};
 
 #[must_use]
-pub fn table(report: &Report, colour: bool) -> String {
+pub fn table(report: &Report, style: Style) -> String {
     let mut findings = Table::new(&["CASE", "OUTCOME", "EXPECTED", "SEEN"]);
     for finding in &report.findings {
         let tone = match finding.outcome {
@@ -18,10 +18,13 @@ pub fn table(report: &Report, colour: bool) -> String {
     }
     let counted = [Outcome::Pass, Outcome::Fail, Outcome::Skipped, Outcome::NotApplicable]
         .map(|outcome| format!("{} {}", report.count(outcome), outcome.as_str().to_lowercase()));
-    let head = facts(&[
-        ("router", format!("{} ({})", report.router, report.software)),
-        ("speaks", report.speaks.to_owned()),
-        ("cases", counted.join(", ")),
-    ]);
-    format!("{head}\n{}", findings.render(colour))
+    let head = facts(
+        style,
+        &[
+            ("router", format!("{} ({})", report.router, report.software)),
+            ("speaks", report.speaks.to_owned()),
+            ("cases", counted.join(", ")),
+        ],
+    );
+    format!("{head}\n{}", findings.render(style))
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::events::rfc3339;
 use super::table::{Table, facts};
 use super::{known, listed, or_hyphen};
-use crate::console::Tone;
+use crate::console::{Style, Tone};
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::Inspection;
 
@@ -15,7 +15,7 @@ use pilothouse_proto::admin::Inspection;
 pub type Asked = (String, Result<Inspection, String>);
 
 #[must_use]
-pub fn controller(own: &Inspection) -> String {
+pub fn controller(own: &Inspection, style: Style) -> String {
     let expires = own
         .certificates
         .iter()
@@ -34,12 +34,12 @@ pub fn controller(own: &Inspection) -> String {
         ),
         ("log level", own.log_filter.clone()),
     ];
-    with_lacks(lines, unready.chain(conditions).collect())
+    with_problems(style, lines, unready.chain(conditions).collect())
 }
 
 /// The status of a router's HTTP API, with its `conditions`.
 #[must_use]
-pub fn router(own: &Value) -> String {
+pub fn router(own: &Value, style: Style) -> String {
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
     let each = |name: &str| own[name].as_array().into_iter().flatten();
     let sessions: Vec<_> = each("sessions")
@@ -58,15 +58,15 @@ pub fn router(own: &Value) -> String {
         ("sessions", listed(&sessions)),
         ("registered", if own["registered"] == true { "yes" } else { "not since its start" }.to_owned()),
     ];
-    with_lacks(lines, conditions.chain(failures).collect())
+    with_problems(style, lines, conditions.chain(failures).collect())
 }
 
-fn with_lacks(mut lines: Vec<(&str, String)>, lacks: Vec<String>) -> String {
-    if lacks.is_empty() {
+fn with_problems(style: Style, mut lines: Vec<(&str, String)>, problems: Vec<String>) -> String {
+    if problems.is_empty() {
         lines.push(("problems", "none".to_owned()));
     }
-    lines.extend(lacks.into_iter().map(|lack| ("problem", lack.replace(is_unprintable, " "))));
-    facts(&lines)
+    lines.extend(problems.into_iter().map(|problem| ("problem", problem.replace(is_unprintable, " "))));
+    facts(style, &lines)
 }
 
 /// What the controllers that responded do not agree on.
@@ -84,7 +84,7 @@ pub fn disagreements(asked: &[Asked]) -> Vec<&'static str> {
 }
 
 #[must_use]
-pub fn views(asked: &[Asked], colour: bool) -> String {
+pub fn views(asked: &[Asked], style: Style) -> String {
     let (mut table, mut silent) =
         (Table::new(&["ASKED", "ID", "CLUSTER", "LEADER", "TERM", "APPLIED", "LIST"]), String::new());
     for (whom, own) in asked {
@@ -108,5 +108,5 @@ pub fn views(asked: &[Asked], colour: bool) -> String {
             Err(why) => silent += &format!("{whom}: {why}\n"),
         }
     }
-    table.render(colour) + &silent
+    table.render(style) + &silent
 }

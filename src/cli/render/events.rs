@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::table::Table;
-use crate::console::{Tone, paint};
+use crate::console::{Style, Tone, paint};
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_ops::events::{AUDIT, CLUSTER, Phase, Severity};
 use pilothouse_proto::admin::{self, NotAsked};
@@ -126,7 +126,7 @@ pub fn merge(responses: Vec<admin::EventsResponse>, least: Severity) -> Events {
 
 /// Formats events as a table; empty if there are none.
 #[must_use]
-pub fn table(events: &[Event], colour: bool) -> String {
+pub fn table(events: &[Event], style: Style) -> String {
     if events.is_empty() {
         return String::new();
     }
@@ -136,12 +136,12 @@ pub fn table(events: &[Event], colour: bool) -> String {
         let cells = [rfc3339(told.at_ms), told.severity.clone(), event.who(), event.what(), told.hint.clone()];
         table.row(event.tone(), cells.into());
     }
-    table.render(colour)
+    table.render(style)
 }
 
 /// Formats one event of `--follow`. Its columns are not aligned, because later events are not known yet.
 #[must_use]
-pub fn line(event: &Event, colour: bool) -> String {
+pub fn line(event: &Event, style: Style) -> String {
     let ReportedEvent { at_ms, severity, hint, .. } = &event.told;
     let text = format!("{}  {severity:7}  {}  {}", rfc3339(*at_ms), event.who(), event.what());
     let hint = if event.is_over() || hint.is_empty() {
@@ -149,7 +149,7 @@ pub fn line(event: &Event, colour: bool) -> String {
     } else {
         format!("  (hint: {hint})")
     };
-    paint(colour, event.tone(), &(text + &hint).replace(is_unprintable, " ")) + "\n"
+    paint(style.colour, event.tone(), &(text + &hint).replace(is_unprintable, " ")) + "\n"
 }
 
 pub(super) fn rfc3339(at_ms: u64) -> String {
@@ -190,9 +190,9 @@ mod tests {
     #[test]
     fn merges_events_in_order_of_time() {
         let merged = merge(responses(), Severity::Info);
-        golden("events.txt", &table(&merged.events, false));
+        golden("events.txt", &table(&merged.events, Style::PLAIN));
         golden("events.json", &json(&as_json(&merged)));
-        assert_eq!(table(&[], false), "");
+        assert_eq!(table(&[], Style::PLAIN), "");
     }
 
     #[test]
@@ -212,11 +212,11 @@ mod tests {
     fn a_followed_event_is_always_one_line() {
         let merged = merge(responses(), Severity::Info);
         for event in &merged.events {
-            assert_eq!(line(event, false).matches('\n').count(), 1);
+            assert_eq!(line(event, Style::PLAIN).matches('\n').count(), 1);
             assert_eq!(json_line(&event_json(event)).matches('\n').count(), 1);
         }
         assert_eq!(
-            line(&merged.events[0], false),
+            line(&merged.events[0], Style::PLAIN),
             "2023-11-14T22:13:21Z  error    router edge-1 (reported by 2)  adopted a list in memory only: the disk is \
              full  (hint: free space)\n"
         );

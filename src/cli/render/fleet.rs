@@ -3,7 +3,7 @@
 use super::events::rfc3339;
 use super::table::Table;
 use super::{known, listed, or_hyphen};
-use crate::console::Tone;
+use crate::console::{Style, Tone};
 use pilothouse_proto::admin::{RouterGroup, RouterSummary, TokenStatus};
 use pilothouse_proto::router::Diagnosis;
 
@@ -15,21 +15,21 @@ pub fn spread(summary: &RouterSummary) -> String {
 }
 
 #[must_use]
-pub fn convergence(summary: &RouterSummary, colour: bool) -> String {
-    groups(summary, &[], colour)
+pub fn convergence(summary: &RouterSummary, style: Style) -> String {
+    groups(summary, &[], style)
 }
 
 #[must_use]
-pub fn summary(summary: &RouterSummary, colour: bool) -> String {
+pub fn summary(summary: &RouterSummary, style: Style) -> String {
     let RouterSummary { by_source, by_software, by_protocol, by_controller, .. } = summary;
     groups(
         summary,
         &[("source", by_source), ("version", by_software), ("protocol", by_protocol), ("controller", by_controller)],
-        colour,
+        style,
     )
 }
 
-fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], colour: bool) -> String {
+fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], style: Style) -> String {
     let mut table = Table::new(&["BY", "VALUE", "ROUTERS", "FOR EXAMPLE"]);
     for (by, groups) in [("state", &summary.by_state), ("list", &summary.by_list), ("refusal", &summary.by_refusal)]
         .iter()
@@ -41,11 +41,11 @@ fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], colour: b
             table.row(tone, vec![(*by).to_owned(), name, count.to_string(), listed(examples)]);
         }
     }
-    format!("{}\n\n{}", spread(summary), table.render(colour))
+    format!("{}\n\n{}", spread(summary), table.render(style))
 }
 
 #[must_use]
-pub fn diagnosis(diagnosis: &Diagnosis, colour: bool) -> String {
+pub fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
     let mut table = Table::new(&["CANDIDATE", "CONTROLLER", "KNOWN FROM", "SESSION", "LAST FAILURE"]);
     for one in &diagnosis.candidates {
         let cells = vec![
@@ -57,14 +57,14 @@ pub fn diagnosis(diagnosis: &Diagnosis, colour: bool) -> String {
         ];
         table.row(if one.failure.is_empty() { Tone::Plain } else { Tone::Doubtful }, cells);
     }
-    table.render(colour)
+    table.render(style)
 }
 
 #[must_use]
-pub fn tokens(tokens: &[TokenStatus], colour: bool) -> String {
+pub fn tokens(tokens: &[TokenStatus], style: Style) -> String {
     let mut table = Table::new(&["ID", "FOR", "USED", "EXPIRES"]);
     for TokenStatus { id, routers, uses, used, expires_ms } in tokens {
         table.row(Tone::Plain, vec![id.clone(), routers.clone(), format!("{used} of {uses}"), rfc3339(*expires_ms)]);
     }
-    table.render(colour)
+    table.render(style)
 }

@@ -3,25 +3,28 @@
 use super::listed;
 use super::routers::endorsement;
 use super::table::{Table, facts};
-use crate::console::Tone;
+use crate::console::{Style, Tone};
 use pilothouse_router::list_store::{FileState, FileView, Inspection};
 
 /// Formats the list in use and the state of each file.
 #[must_use]
-pub fn list(inspection: &Inspection, colour: bool) -> String {
+pub fn list(inspection: &Inspection, style: Style) -> String {
     let in_use = inspection.in_use();
     let version = in_use.map(|held| held.list.version().to_string());
     let cluster = inspection.cluster.map(|cluster| cluster.to_string());
     let floor = inspection.floor.map(|floor| floor.to_string());
-    let mut text = facts(&[
-        ("data directory", inspection.data_dir.display().to_string()),
-        ("cluster", cluster.unwrap_or_else(|| "none yet".into())),
-        ("list", version.unwrap_or_else(|| "none: only the configured seeds are known".into())),
-        ("endorsed", in_use.map_or_else(|| "-".into(), |held| endorsement(held.rank.as_str(), &held.signers))),
-        ("floor", floor.unwrap_or_else(|| "none".into())),
-        ("retired controllers", listed(&inspection.retired)),
-        ("set aside", listed(&inspection.set_aside)),
-    ]);
+    let mut text = facts(
+        style,
+        &[
+            ("data directory", inspection.data_dir.display().to_string()),
+            ("cluster", cluster.unwrap_or_else(|| "none yet".into())),
+            ("list", version.unwrap_or_else(|| "none: only the configured seeds are known".into())),
+            ("endorsed", in_use.map_or_else(|| "-".into(), |held| endorsement(held.rank.as_str(), &held.signers))),
+            ("floor", floor.unwrap_or_else(|| "none".into())),
+            ("retired controllers", listed(&inspection.retired)),
+            ("set aside", listed(&inspection.set_aside)),
+        ],
+    );
     if let Some(held) = in_use {
         let mut controllers = Table::new(&["ID", "NAME", "ROLE", "ENDPOINTS"]);
         for controller in held.list.controllers() {
@@ -33,7 +36,7 @@ pub fn list(inspection: &Inspection, colour: bool) -> String {
             ];
             controllers.row(Tone::Plain, cells);
         }
-        text = text + "\n" + &controllers.render(colour);
+        text = text + "\n" + &controllers.render(style);
     }
     let mut files = Table::new(&["FILE", "STATE"]);
     for file in &inspection.lists {
@@ -41,7 +44,7 @@ pub fn list(inspection: &Inspection, colour: bool) -> String {
     }
     files.row(tone(&inspection.floor_file), vec![inspection.floor_file.name.into(), state(&inspection.floor_file)]);
     files.row(tone(&inspection.reserve), vec![inspection.reserve.name.into(), state(&inspection.reserve)]);
-    text + "\n" + &files.render(colour)
+    text + "\n" + &files.render(style)
 }
 
 fn tone<T>(file: &FileView<T>) -> Tone {

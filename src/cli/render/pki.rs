@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::table::Table;
-use crate::console::Tone;
+use crate::console::{Style, Tone};
 use pilothouse_tls::authority::CertificateInfo;
 
 /// Certificates that expire within this many days are highlighted.
@@ -76,7 +76,7 @@ pub fn instant(at: OffsetDateTime) -> String {
 }
 
 #[must_use]
-pub fn show(certificates: &Certificates, colour: bool) -> String {
+pub fn show(certificates: &Certificates, style: Style) -> String {
     let mut table = Table::new(&["FILE", "IDENTITY", "CA", "ISSUER", "FROM", "UNTIL", "DAYS LEFT", "SHA256"]);
     for shown in &certificates.certificates {
         let left = if shown.days_left < 0 {
@@ -96,7 +96,7 @@ pub fn show(certificates: &Certificates, colour: bool) -> String {
         ];
         table.row(shown.tone(), cells);
     }
-    table.render(colour)
+    table.render(style)
 }
 
 #[cfg(test)]
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn formats_certificates_for_people() {
-        golden("pki.txt", &show(&certificates(), false));
+        golden("pki.txt", &show(&certificates(), Style::PLAIN));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::table::{Table, facts};
 use super::view::View;
 use super::{ago, known, listed, or_hyphen};
-use crate::console::Tone;
+use crate::console::{Style, Tone};
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::{ListRoutersResponse, RouterStatus};
 use pilothouse_proto::router::Diagnosis;
@@ -90,17 +90,17 @@ pub fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
 }
 
 #[must_use]
-pub fn list(routers: &[RouterStatus], colour: bool) -> String {
-    table(routers).render(colour)
+pub fn list(routers: &[RouterStatus], style: Style) -> String {
+    table(routers).render(style)
 }
 
 /// The same with all columns.
 #[must_use]
-pub fn wide_list(routers: &[RouterStatus], colour: bool) -> String {
+pub fn wide_list(routers: &[RouterStatus], style: Style) -> String {
     let mut table = table(routers);
     table.column("ENDORSED", routers.iter().map(|router| or_hyphen(known(&router.rank))));
     table.column("LABELS", routers.iter().map(labels));
-    table.render(colour)
+    table.render(style)
 }
 
 fn labels(router: &RouterStatus) -> String {
@@ -131,21 +131,24 @@ fn table(routers: &[RouterStatus]) -> Table {
 }
 
 #[must_use]
-pub fn show(router: &RouterStatus) -> String {
-    let shown = facts(&[
-        ("router", router.id.clone()),
-        ("registered", registered(router).into()),
-        ("version", or_hyphen(known(&router.software_version))),
-        ("protocol", or_hyphen(known(&router.protocol))),
-        ("held list", held(router)),
-        ("endorsed", or_hyphen(known(&router.rank).map(|rank| endorsement(rank, &router.signers)))),
-        ("source of the list", or_hyphen(known(&router.source))),
-        ("sessions on", listed(&router.controllers)),
-        ("has reached", listed(&router.reached_controllers)),
-        ("last heard", ago(router.last_heard_ms)),
-        ("last refusal", or_hyphen(known(&router.last_refusal))),
-        ("labels", labels(router)),
-    ]);
+pub fn show(router: &RouterStatus, style: Style) -> String {
+    let shown = facts(
+        style,
+        &[
+            ("router", router.id.clone()),
+            ("registered", registered(router).into()),
+            ("version", or_hyphen(known(&router.software_version))),
+            ("protocol", or_hyphen(known(&router.protocol))),
+            ("held list", held(router)),
+            ("endorsed", or_hyphen(known(&router.rank).map(|rank| endorsement(rank, &router.signers)))),
+            ("source of the list", or_hyphen(known(&router.source))),
+            ("sessions on", listed(&router.controllers)),
+            ("has reached", listed(&router.reached_controllers)),
+            ("last heard", ago(router.last_heard_ms)),
+            ("last refusal", or_hyphen(known(&router.last_refusal))),
+            ("labels", labels(router)),
+        ],
+    );
     shown.lines().map(|line| line.replace(is_unprintable, " ") + "\n").collect()
 }
 
@@ -188,8 +191,8 @@ mod tests {
 
     #[test]
     fn formats_routers_for_people() {
-        golden("routers.txt", &list(&answers(), false));
-        golden("router.txt", &show(&answers()[0]));
+        golden("routers.txt", &list(&answers(), Style::PLAIN));
+        golden("router.txt", &show(&answers()[0], Style::PLAIN));
     }
 
     #[test]

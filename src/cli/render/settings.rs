@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::table::Table;
 use super::value::toml_text;
 use crate::config_layers::Setting;
-use crate::console::Tone;
+use crate::console::{Style, Tone};
 
 /// The effective values, as `config show -o json` prints them.
 #[derive(Debug, Serialize)]
@@ -28,10 +28,10 @@ pub fn plain(settings: &Settings) -> String {
 }
 
 #[must_use]
-pub fn with_origins(settings: &Settings, colour: bool) -> String {
+pub fn with_origins(settings: &Settings, style: Style) -> String {
     let mut table = Table::new(&["KEY", "VALUE", "ORIGIN"]);
     for Setting { key, value, origin } in &settings.settings {
         table.row(Tone::Plain, vec![key.clone(), toml_text(value), origin.to_string()]);
     }
-    table.render(colour)
+    table.render(style)
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::table::{Table, facts};
-use crate::console::Tone;
+use crate::console::{Style, Tone};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_storage::SnapshotFile;
@@ -42,21 +42,24 @@ pub fn summary(file: &SnapshotFile, state: &ClusterState) -> String {
 }
 
 #[must_use]
-pub fn table(file: &SnapshotFile, state: &ClusterState) -> String {
+pub fn table(file: &SnapshotFile, state: &ClusterState, style: Style) -> String {
     let (cluster, epoch) = identity(state);
     let names: Vec<_> = members(state).iter().map(|member| format!("{} {}", member.id, member.name)).collect();
-    facts(&[
-        ("cluster", cluster),
-        ("epoch", epoch.to_string()),
-        ("up to", position(state)),
-        ("feature level", state.level.map_or_else(|| "none".to_owned(), |level| level.to_string())),
-        ("members", names.join(", ")),
-        ("routers", state.routers.len().to_string()),
-        ("banned", state.banned.len().to_string()),
-        ("tokens", state.tokens.len().to_string()),
-        ("size", format!("{} bytes", file.length_bytes())),
-        ("sha256", hex(&file.sha256())),
-    ])
+    facts(
+        style,
+        &[
+            ("cluster", cluster),
+            ("epoch", epoch.to_string()),
+            ("up to", position(state)),
+            ("feature level", state.level.map_or_else(|| "none".to_owned(), |level| level.to_string())),
+            ("members", names.join(", ")),
+            ("routers", state.routers.len().to_string()),
+            ("banned", state.banned.len().to_string()),
+            ("tokens", state.tokens.len().to_string()),
+            ("size", format!("{} bytes", file.length_bytes())),
+            ("sha256", hex(&file.sha256())),
+        ],
+    )
 }
 
 #[must_use]
@@ -83,7 +86,7 @@ pub fn as_json(file: &SnapshotFile, state: &ClusterState) -> Value {
 
 /// Formats the states of several data directories, the most advanced first.
 #[must_use]
-pub fn survey(mut found: Vec<(&Path, Option<ControllerId>, ClusterState)>, colour: bool) -> String {
+pub fn survey(mut found: Vec<(&Path, Option<ControllerId>, ClusterState)>, style: Style) -> String {
     found
         .sort_by_key(|(_, _, state)| std::cmp::Reverse((state.identity.map(|identity| identity.epoch), state.applied)));
     let mut rows = Table::new(&["ID", "EPOCH", "LAST ENTRY", "MEMBERS", "ROUTERS", "CLUSTER", "DIRECTORY"]);
@@ -101,7 +104,7 @@ pub fn survey(mut found: Vec<(&Path, Option<ControllerId>, ClusterState)>, colou
         ];
         rows.row(Tone::Plain, cells);
     }
-    rows.render(colour)
+    rows.render(style)
 }
 
 fn hex(bytes: &[u8]) -> String {

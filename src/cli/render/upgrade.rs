@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::table::{Table, facts};
 use super::view::View;
 use super::{known, listed, or_hyphen};
-use crate::console::Tone;
+use crate::console::{Style, Tone};
 use pilothouse_proto::admin::{UpgradePlan, UpgradeResponse};
 
 /// State of an upgrade, as `cluster upgrade status -o json` prints it.
@@ -96,7 +96,7 @@ fn soaking(answer: &UpgradeResponse) -> String {
 }
 
 #[must_use]
-pub fn upgrade(answer: &UpgradeResponse, colour: bool) -> String {
+pub fn upgrade(answer: &UpgradeResponse, style: Style) -> String {
     let target = match is_finalized(answer) {
         true => format!("{} (finalized)", answer.target),
         false => format!("{} (not finalized: a downgrade is still possible)", answer.target),
@@ -105,16 +105,19 @@ pub fn upgrade(answer: &UpgradeResponse, colour: bool) -> String {
         let speaks = range(kind.protocol_min, kind.protocol_max);
         format!("{} run {} (protocol {speaks})", kind.count, kind.software_version)
     });
-    let mut text = facts(&[
-        ("feature level", answer.feature_level.to_string()),
-        ("newest level", target),
-        ("finalized", soaking(answer)),
-        ("routers", listed(&routers.collect::<Vec<_>>())),
-    ]);
+    let mut text = facts(
+        style,
+        &[
+            ("feature level", answer.feature_level.to_string()),
+            ("newest level", target),
+            ("finalized", soaking(answer)),
+            ("routers", listed(&routers.collect::<Vec<_>>())),
+        ],
+    );
     text.push('\n');
-    text += &controllers(answer, colour);
+    text += &controllers(answer, style);
     if let Some(plan) = &answer.plan {
-        text += &planned(plan, answer.target, colour);
+        text += &planned(plan, answer.target, style);
     }
     for blocker in &answer.blockers {
         text += &format!("\nblocked: {}\n  hint: {}\n", blocker.message, blocker.hint);
@@ -125,7 +128,7 @@ pub fn upgrade(answer: &UpgradeResponse, colour: bool) -> String {
     text
 }
 
-fn controllers(answer: &UpgradeResponse, colour: bool) -> String {
+fn controllers(answer: &UpgradeResponse, style: Style) -> String {
     let mut table =
         Table::new(&["ID", "NAME", "LEADER", "STATE", "VERSION", "READS LEVELS", "PROTOCOLS", "REPLICATED STATE"]);
     for build in &answer.builds {
@@ -151,10 +154,10 @@ fn controllers(answer: &UpgradeResponse, colour: bool) -> String {
         ];
         table.row(tone, cells);
     }
-    table.render(colour)
+    table.render(style)
 }
 
-fn planned(plan: &UpgradePlan, level: u32, colour: bool) -> String {
+fn planned(plan: &UpgradePlan, level: u32, style: Style) -> String {
     let mut text = format!("\nraising the feature level to {level}\n");
     let now = range(plan.protocol_min, plan.protocol_max);
     let then = range(plan.protocol_min_then, plan.protocol_max_then);
@@ -162,11 +165,14 @@ fn planned(plan: &UpgradePlan, level: u32, colour: bool) -> String {
         true => format!("{now} (unchanged)"),
         false => format!("{then} instead of {now}"),
     };
-    text += &facts(&[
-        ("router protocols", protocols),
-        ("routers refused", plan.refused.to_string()),
-        ("routers that change", plan.changed.to_string()),
-    ]);
+    text += &facts(
+        style,
+        &[
+            ("router protocols", protocols),
+            ("routers refused", plan.refused.to_string()),
+            ("routers that change", plan.changed.to_string()),
+        ],
+    );
     if !plan.routers.is_empty() {
         let mut table = Table::new(&["ROUTER", "VERSION", "PROTOCOL"]);
         for router in &plan.routers {
@@ -178,7 +184,7 @@ fn planned(plan: &UpgradePlan, level: u32, colour: bool) -> String {
             table.row(tone, vec![router.id.clone(), router.software_version.clone(), change]);
         }
         text.push('\n');
-        text += &table.render(colour);
+        text += &table.render(style);
     }
     let mut table = Table::new(&["CONTROLLER", "TRIAL ON A COPY OF ITS STATE"]);
     for trial in &plan.trials {
@@ -189,7 +195,7 @@ fn planned(plan: &UpgradePlan, level: u32, colour: bool) -> String {
         table.row(tone, vec![trial.id.to_string(), outcome]);
     }
     text.push('\n');
-    text + &table.render(colour)
+    text + &table.render(style)
 }
 
 #[cfg(test)]
@@ -270,8 +276,8 @@ mod tests {
 
     #[test]
     fn formats_an_upgrade_for_people_and_as_json() {
-        golden("upgrade.txt", &upgrade(&answer(), false));
-        golden("upgrade-plan.txt", &upgrade(&planned(), false));
+        golden("upgrade.txt", &upgrade(&answer(), Style::PLAIN));
+        golden("upgrade-plan.txt", &upgrade(&planned(), Style::PLAIN));
         golden("upgrade.json", &json(&as_json(&planned())));
     }
 

@@ -68,7 +68,7 @@ async fn run(operation: Operation, asked: &BenchLoad, delete: bool, console: Con
     let report = report(operation, asked.clients, &measured, took);
     let printed = console.data(&match asked.reach.output.output {
         Output::Json => json(&report),
-        Output::Table => table(&report),
+        Output::Table => table(&report, console.style()),
     });
     if delete {
         let _progress = Progress::begin(console, "deleting the registered routers");

@@ -218,6 +218,7 @@ pub(super) fn routers(summary: &RouterSummary) -> Findings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::console::Style;
     use crate::render::golden;
     use pilothouse_proto::admin::{Build, Certificate, Inspection, Probe};
 
@@ -254,7 +255,7 @@ mod tests {
         };
         let findings =
             controllers(&status, &UpgradeResponse { builds, ..Default::default() }, &[(String::new(), Ok(own))], 100);
-        golden("check.txt", &findings.text(false));
+        golden("check.txt", &findings.text(Style::PLAIN));
         golden("check.xml", &findings.junit());
     }
 
@@ -279,6 +280,6 @@ mod tests {
             unreachable: vec![3],
             ..RouterSummary::default()
         };
-        golden("check-routers.txt", &routers(&summary).text(false));
+        golden("check-routers.txt", &routers(&summary).text(Style::PLAIN));
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn show(asked: &PkiShow, console: Console) -> Result<ExitStatus, Fail
     }
     console.data(&match asked.output.output {
         Output::Json => json(&found),
-        Output::Table => table(&found, console.out_colour()),
+        Output::Table => table(&found, console.style()),
     })?;
     Ok(ExitStatus::Done)
 }
