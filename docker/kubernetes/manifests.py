@@ -1,4 +1,4 @@
-"""Reads rendered manifests for `check.py` and `rehearse.py`: the pods of a workload, their names, environment and
+"""Reads rendered manifests for `check.py`: the pods of a workload, their names, environment and
 Services. Needs PyYAML. """
 
 import copy
