@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use strum::VariantArray as _;
+
 use crate::failure::Failure;
 use pilothouse_domain::principal::{RoleKind, TrustDomain};
 use pilothouse_tls::authority::{
@@ -36,15 +38,16 @@ impl AuthorityDir<'_> {
 
     /// Creates the first issuers; fails if a file exists.
     pub(super) fn found(&self, domain: &TrustDomain, valid: ValidityPeriod) -> Result<Vec<Issuer>, Failure> {
-        let files = RoleKind::ALL
-            .into_iter()
+        let files = RoleKind::VARIANTS
+            .iter()
+            .copied()
             .flat_map(|kind| [self.certificate(kind), self.key(kind), self.bundle(kind)]);
         refuse_existing(
             &files.collect::<Vec<_>>(),
             "replace an issuer with `pilothouse pki renew --issuer`, or choose another directory with --dir",
         )?;
         make_authority(self.0)?;
-        let made = RoleKind::ALL.into_iter().map(|kind| {
+        let made = RoleKind::VARIANTS.iter().copied().map(|kind| {
             let issuer = Issuer::create(domain, kind, valid).map_err(Failure::of)?;
             self.put_issuer(&issuer)?;
             write_certificates(&self.bundle(kind), &issuer.certificate_pem()).map_err(Failure::of)?;
@@ -98,7 +101,7 @@ impl AuthorityDir<'_> {
     /// controllers.
     pub(super) fn copy_trust(&self, kind: RoleKind, out: &Path) -> Result<(), Failure> {
         let trusted: &[RoleKind] = match kind {
-            RoleKind::Controller => &RoleKind::ALL,
+            RoleKind::Controller => RoleKind::VARIANTS,
             RoleKind::Router | RoleKind::Admin => &[RoleKind::Controller],
         };
         for kind in trusted {

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 /// The exit codes. They are stable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::VariantArray)]
 pub enum ExitStatus {
     Done,
     Failed,
@@ -11,8 +11,6 @@ pub enum ExitStatus {
 }
 
 impl ExitStatus {
-    pub const ALL: [Self; 3] = [Self::Done, Self::Failed, Self::Usage];
-
     /// The number that the shell gets.
     #[must_use]
     pub const fn code(self) -> u8 {

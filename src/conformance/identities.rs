@@ -26,7 +26,6 @@ pub(super) enum Signature {
     OwnAgain,
     /// The same controller, under the id of the second one.
     OwnAsSecond,
-    /// The second controller.
     Second,
     /// The second controller, with a certificate of an untrusted issuer.
     SecondForeign,

@@ -18,6 +18,7 @@ mod traces;
 mod validation;
 
 pub use backup::{BACKUP_EVERY_MAX, BACKUP_EVERY_MIN, BACKUPS_MAX, BackupConfig, BackupFile};
+pub use pilothouse_raft::InitialMember;
 pub use traces::{TracesConfig, TracesFile};
 
 /// Default listen address of each service.
@@ -163,13 +164,6 @@ pub enum Bootstrap {
     },
     /// It waits until an operator adds it.
     Join,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InitialMember {
-    pub id: ControllerId,
-    pub name: ControllerName,
-    pub peer: Endpoint,
 }
 
 /// Listen addresses of its services. Port 0 lets the system choose.

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use pilothouse_domain::ids::RouterId;
@@ -36,7 +36,7 @@ const ROUTER: &str = "router ";
 /// Events that this controller keeps besides its own, and the rate limits for reports of routers.
 #[derive(Debug)]
 pub(super) struct EventFeed {
-    kept: Mutex<Kept>,
+    kept: Mutex<FeedState>,
     reported: Notify,
     began: Instant,
     /// One for each Alertmanager.
@@ -44,7 +44,7 @@ pub(super) struct EventFeed {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct FeedState {
     archive: Archive,
     each: KeyedLimiter<RouterId>,
     all: Bucket,
@@ -54,26 +54,22 @@ impl EventFeed {
     /// Starts with the events that the previous process saved.
     pub(super) fn new(archive: Archive, alerts: Vec<AlertSource>) -> Self {
         let each = KeyedLimiter::new(REPORTS_PER_ROUTER, ROUTERS_PACED_MAX);
-        let kept = Mutex::new(Kept { archive, each, all: Bucket::default() });
+        let kept = Mutex::new(FeedState { archive, each, all: Bucket::default() });
         Self { kept, reported: Notify::new(), began: Instant::now(), alerts }
     }
 
     pub(super) fn read<T>(&self, f: impl FnOnce(&Archive) -> T) -> T {
-        f(&self.lock().archive)
+        f(&self.kept.lock().archive)
     }
 
     /// Adds an event to the archive.
     pub(super) fn keep(&self, section: Section, event: EventRecord) {
-        self.lock().archive.add(section, event);
+        self.kept.lock().archive.add(section, event);
     }
 
     /// Returns once routers have reported events since the last call.
     pub(super) async fn reported(&self) {
         self.reported.notified().await;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock()
     }
 
     /// Accepts a report from the router whose session delivered it. Returns the last accepted event number. Returns
@@ -83,7 +79,7 @@ impl EventFeed {
         let now_ms = millis(self.began.elapsed());
         let events = reported(report, &source_of(router), since_1970());
         let last = events.iter().map(|event| event.number).max()?;
-        let mut kept = self.lock();
+        let mut kept = self.kept.lock();
         kept.each.take(router, now_ms).ok()?;
         if kept.all.take(REPORTS_OF_ALL, now_ms).is_err() {
             kept.each.give_back(router);

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pilothouse_domain::timing::millis;
 use tokio::sync::Semaphore;
 
-use super::sessions::{Gathered, Seen, Sessions};
+use super::sessions::{Gathered, RouterPresence, Sessions};
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::controller_list::{Digest, ListVersion};
 use pilothouse_domain::ids::RouterId;
@@ -161,13 +161,14 @@ impl AllRouters {
         // Operators delete routers by their silence, so time that a controller cannot account for does not count.
         let registered_ms = record.map(|record| self.now_ms.saturating_sub(record.updated_ms));
         let silent_ms = seen
-            .and_then(Seen::silent_ms)
+            .and_then(RouterPresence::silent_ms)
             .into_iter()
             .chain(registered_ms)
             .fold(self.remembers_ms, u64::min);
         let exists = record.is_some() || banned || !live.is_empty();
         // A watch reports no list, so its router shows as disconnected. It must not be selected for that.
-        let is_mistaken = filter.state == RouterState::Disconnected.as_str() && seen.is_some_and(Seen::is_connected);
+        let is_mistaken =
+            filter.state == RouterState::Disconnected.as_str() && seen.is_some_and(RouterPresence::is_connected);
         (exists && !is_mistaken && matches(filter, &router, silent_ms)).then_some(router)
     }
 

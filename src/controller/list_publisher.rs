@@ -12,7 +12,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use pilothouse_domain::negotiation::ProtocolVersion;
 use tokio::sync::watch;
 
@@ -179,7 +179,7 @@ impl ListPublisher {
 
     /// The ended session of the named router, or all of them if `only` is empty, and for how long they are complete.
     pub(crate) fn departures(&self, only: &str) -> (Vec<Arc<LiveSession>>, Duration) {
-        let departures = &self.lock().departures;
+        let departures = &self.occupancy.lock().departures;
         let session = |(_, session): &(_, Arc<LiveSession>)| session.clone();
         let sessions = match RouterId::new(only) {
             Ok(router) => departures.sessions.get(&router).map(session).into_iter().collect(),
@@ -190,7 +190,7 @@ impl ListPublisher {
 
     /// The routers that have a watch here.
     pub(crate) fn watching(&self) -> Vec<String> {
-        self.lock().watches.keys().map(ToString::to_string).collect()
+        self.occupancy.lock().watches.keys().map(ToString::to_string).collect()
     }
 
     /// Ends every session and accepts no new one.
@@ -203,7 +203,7 @@ impl ListPublisher {
     /// Ends the sessions gradually and accepts no new one. Returns over how long their ends are spread: at most
     /// `longest`.
     pub fn drain(&self, longest: Duration) -> Duration {
-        let sessions = u32::try_from(self.lock().taken()).unwrap_or(u32::MAX);
+        let sessions = u32::try_from(self.occupancy.lock().taken()).unwrap_or(u32::MAX);
         let spread = FAREWELL_SPREAD_PER_SESSION.saturating_mul(sessions).min(longest);
         self.close(Farewell::Draining { spread });
         spread
@@ -230,7 +230,7 @@ impl ListPublisher {
     pub fn subscribe(self: &Arc<Self>, session: Arc<LiveSession>) -> Result<Subscription, NotServing> {
         let router = session.router.clone();
         let older = {
-            let mut occupancy = self.lock();
+            let mut occupancy = self.occupancy.lock();
             self.check_room(&occupancy)?;
             if occupancy.sessions.contains_key(&router) {
                 occupancy.add_leaving(&router)?;
@@ -263,7 +263,7 @@ impl ListPublisher {
     /// [`NotServing`] when the publisher is closing or full, or when this router has too many superseded sessions.
     pub fn subscribe_outdated(self: &Arc<Self>, session: Arc<LiveSession>) -> Result<Subscription, NotServing> {
         {
-            let mut occupancy = self.lock();
+            let mut occupancy = self.occupancy.lock();
             self.check_room(&occupancy)?;
             occupancy.add_leaving(&session.router)?;
             self.count(&occupancy);
@@ -277,7 +277,7 @@ impl ListPublisher {
     /// # Errors
     /// [`NotServing`] when the publisher is closing or full, or when this router has reached its limit of watches.
     pub fn subscribe_watcher(self: &Arc<Self>, router: Option<&RouterId>) -> Result<Subscription, NotServing> {
-        let mut occupancy = self.lock();
+        let mut occupancy = self.occupancy.lock();
         self.check_room(&occupancy)?;
         if let Some(router) = router {
             let watches = occupancy.watches.entry(router.clone()).or_default();
@@ -295,7 +295,7 @@ impl ListPublisher {
     /// The live sessions, ordered by router.
     #[must_use]
     pub fn sessions(&self) -> Vec<Arc<LiveSession>> {
-        self.lock().sessions.values().cloned().collect()
+        self.occupancy.lock().sessions.values().cloned().collect()
     }
 
     /// How many routers hold a newer list than the published one, and the newest version among them.
@@ -303,7 +303,7 @@ impl ListPublisher {
     pub fn ahead(&self) -> (usize, Option<ListVersion>) {
         let Some(newest) = self.newest() else { return (0, None) };
         let newest = newest.held().held_version();
-        let versions: Vec<_> = self.lock().sessions.values().filter_map(|live| live.held()).collect();
+        let versions: Vec<_> = self.occupancy.lock().sessions.values().filter_map(|live| live.held()).collect();
         let ahead: Vec<_> = versions.into_iter().filter(|held| held.is_ahead_of(&newest)).collect();
         (ahead.len(), ahead.iter().map(|held| held.version).max())
     }
@@ -331,7 +331,7 @@ impl ListPublisher {
 
     #[must_use]
     pub fn session_of(&self, router: &RouterId) -> Option<Arc<LiveSession>> {
-        self.lock().sessions.get(router).cloned()
+        self.occupancy.lock().sessions.get(router).cloned()
     }
 
     /// Number of sessions and watchers, including superseded sessions that have not ended yet.
@@ -342,12 +342,12 @@ impl ListPublisher {
 
     #[must_use]
     pub fn session_count(&self) -> usize {
-        self.lock().sessions.len()
+        self.occupancy.lock().sessions.len()
     }
 
     #[must_use]
     pub fn has_session(&self, router: &RouterId) -> bool {
-        self.lock().sessions.contains_key(router)
+        self.occupancy.lock().sessions.contains_key(router)
     }
 
     /// Counts and reports a list that a router rejected.
@@ -387,10 +387,6 @@ impl ListPublisher {
         self.metrics.sessions_and_watchers(occupancy.sessions.len(), occupancy.watchers);
         self.occupied.send_replace(occupancy.taken());
     }
-
-    fn lock(&self) -> MutexGuard<'_, Occupancy> {
-        self.occupancy.lock()
-    }
 }
 
 /// Asks routers to use another controller, at a pace that it can take. Returns over how long the requests are spread.
@@ -418,7 +414,7 @@ enum SlotOwner {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut occupancy = self.publisher.lock();
+        let mut occupancy = self.publisher.occupancy.lock();
         match &self.owner {
             SlotOwner::Watcher(router) => {
                 occupancy.watchers -= 1;

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use pilothouse_domain::ids::{RouterId, TokenId};
 use pilothouse_domain::rate_limit::{Bucket, KeyedLimiter, Rate, RateLimited};
@@ -57,27 +57,27 @@ impl Default for RateLimits {
 
 impl RateLimits {
     pub(super) fn registration(&self, router: &RouterId) -> Result<(), RateLimited> {
-        lock(&self.registrations).take(router, self.now_ms())
+        self.registrations.lock().take(router, self.now_ms())
     }
 
     pub(super) fn session(&self, router: &RouterId) -> Result<(), RateLimited> {
-        lock(&self.sessions).take(router, self.now_ms())
+        self.sessions.lock().take(router, self.now_ms())
     }
 
     pub(super) fn renewal(&self, router: &RouterId) -> Result<(), RateLimited> {
-        lock(&self.renewals).take(router, self.now_ms())
+        self.renewals.lock().take(router, self.now_ms())
     }
 
     /// Whether a refused renewal gets an audit entry, which costs a write to the disk.
     pub(super) fn audits_refused_renewal(&self, router: &RouterId) -> bool {
-        lock(&self.refused_renewals).take(router, self.now_ms()).is_ok()
+        self.refused_renewals.lock().take(router, self.now_ms()).is_ok()
     }
 
     /// Admits or rejects an enrolment. It counts as failed until [`RateLimits::enrolment_did_not_fail`] is called;
     /// otherwise many concurrent attempts could exceed the limit.
     pub(super) fn enrolment(&self, token: TokenId, known: bool) -> Result<(), RateLimited> {
         let now_ms = self.now_ms();
-        let mut failed = lock(&self.failed);
+        let mut failed = self.failed.lock();
         if !known {
             // Unknown tokens are unbounded, so they share one bucket and cannot starve valid ones.
             return failed.of_unknown.take(FAILED_ENROLMENTS, now_ms);
@@ -87,7 +87,7 @@ impl RateLimits {
 
     /// Takes back the failure of an enrolment that succeeded, or that failed for another reason than the token.
     pub(super) fn enrolment_did_not_fail(&self, token: TokenId, known: bool) {
-        let mut failed = lock(&self.failed);
+        let mut failed = self.failed.lock();
         if known {
             failed.of_token.give_back(&token);
         } else {
@@ -98,10 +98,6 @@ impl RateLimits {
     fn now_ms(&self) -> u64 {
         millis(self.began.elapsed())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ pub struct Plan {
     /// The controller that continues.
     pub member: Member,
     /// The state with which it continues.
-    pub anew: ClusterState,
+    pub recovered: ClusterState,
     data_dir: PathBuf,
     /// Whether the previous data directory is kept.
     keeps: bool,
@@ -125,11 +125,11 @@ pub async fn plan_recovery(config: &ControllerConfig) -> Result<Plan, RecoveryEr
     if 2 * live_voters > voters.len() {
         return Err(RecoveryError::Answering(live));
     }
-    let anew = recovered_state(from.clone(), survivor(member.clone(), before))?;
-    Ok(Plan { from, member, anew, data_dir, keeps: true, _directory: Some(directory) })
+    let recovered = recovered_state(from.clone(), survivor(member.clone(), before))?;
+    Ok(Plan { from, member, recovered, data_dir, keeps: true, _directory: Some(directory) })
 }
 
-/// Plans to begin anew from a snapshot, on a controller without data.
+/// Plans to start a new epoch from a snapshot, on a controller without data.
 ///
 /// # Errors
 /// [`RecoveryError`]; [`RecoveryError::Answering`] while any member in the snapshot responds, unless `despite_answers`.
@@ -148,12 +148,12 @@ pub async fn plan_restore(
     }
     let id = own_id(config)?.unwrap_or_else(|| next_id(&from.used_ids));
     let member = member(config, id, None)?;
-    let anew = recovered_state(from.clone(), survivor(member.clone(), None))?;
+    let recovered = recovered_state(from.clone(), survivor(member.clone(), None))?;
     let live = others_that_answer(config, &from, id).await?;
     if !live.is_empty() && !despite_answers {
         return Err(RecoveryError::Answering(live));
     }
-    Ok(Plan { from, member, anew, data_dir, keeps: false, _directory: directory })
+    Ok(Plan { from, member, recovered, data_dir, keeps: false, _directory: directory })
 }
 
 impl Plan {
@@ -162,7 +162,7 @@ impl Plan {
     /// # Errors
     /// [`RecoveryError`]; the old one is then still in its place.
     pub async fn carry_out(self) -> Result<Recovered, RecoveryError> {
-        let Self { from, member, anew, data_dir, keeps, .. } = &self;
+        let Self { from, member, recovered, data_dir, keeps, .. } = &self;
         let made = replacement::beside(data_dir, MADE);
         let failed = |source| RecoveryError::Replace { path: data_dir.clone(), source };
         if made.exists() {
@@ -170,7 +170,7 @@ impl Plan {
             std::fs::remove_dir_all(&made).map_err(failed)?;
         }
         let making = async {
-            make_directory(&made, member.incarnation, member.id, anew).await?;
+            make_directory(&made, member.incarnation, member.id, recovered).await?;
             from.membership
                 .as_ref()
                 .map_or(Ok(()), |before| recovery::save_former(&made, &before.membership))
@@ -183,7 +183,7 @@ impl Plan {
         let names = (since_1970().as_secs()..).map(|time| replacement::beside(data_dir, &format!("{KEPT}-{time}")));
         let kept = if *keeps { names.into_iter().find(free) } else { None };
         replacement::replace(&made, data_dir, kept.as_deref()).map_err(failed)?;
-        Ok(Recovered { id: member.id, state: self.anew, kept })
+        Ok(Recovered { id: member.id, state: self.recovered, kept })
     }
 }
 

@@ -22,13 +22,13 @@ pub(super) const GATHER_WITHIN: Duration = Duration::from_secs(1);
 
 /// What the controllers know about the sessions of one router, each with the id of its controller.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct RouterPresence {
     pub(super) live: Vec<(u64, LiveSession)>,
     pub(super) ended: Vec<(u64, LiveSession)>,
     pub(super) watches: Vec<u64>,
 }
 
-impl Seen {
+impl RouterPresence {
     pub(super) const fn is_connected(&self) -> bool {
         !self.live.is_empty() || !self.watches.is_empty()
     }
@@ -53,7 +53,7 @@ impl Seen {
 
 #[derive(Debug, Default)]
 pub(super) struct Gathered {
-    pub(super) routers: BTreeMap<RouterId, Seen>,
+    pub(super) routers: BTreeMap<RouterId, RouterPresence>,
     pub(super) unreachable: Vec<ControllerId>,
     /// For how long each member knows all of its sessions; `None` if it does not say.
     pub(super) remembers_ms: BTreeMap<ControllerId, Option<u64>>,

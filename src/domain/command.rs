@@ -178,21 +178,16 @@ pub enum Registered {
 /// Why a registration is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
+#[allow(missing_docs, reason = "most fields are explained by their names")]
 pub enum RegistrationRefusal {
     /// A delayed message: a newer registration was already applied.
     #[error("router {router} has a newer registration: this one was delayed and is ignored")]
     #[strum(serialize = "stale_registration")]
-    Stale {
-        /// The router.
-        router: RouterId,
-    },
+    Stale { router: RouterId },
     /// The router used the same boot id and sequence number with other content.
     #[error("router {router} has already used this sequence number for another registration")]
     #[strum(serialize = "registration_conflict")]
-    Conflict {
-        /// The router.
-        router: RouterId,
-    },
+    Conflict { router: RouterId },
     /// The cluster has the maximum number of routers.
     #[error(
         "the cluster already holds {limit} routers, which is its limit: forget some with `pilothouse routers forget`"
@@ -205,7 +200,6 @@ pub enum RegistrationRefusal {
     /// A part of the registration exceeds its limit.
     #[error("{what} of router {router} is over its limit of {limit}")]
     OverLimit {
-        /// The router.
         router: RouterId,
         /// The part that is too large.
         what: &'static str,
@@ -214,10 +208,7 @@ pub enum RegistrationRefusal {
     },
     /// An operator banned the router.
     #[error("router {router} is banned from the cluster")]
-    Banned {
-        /// The router.
-        router: RouterId,
-    },
+    Banned { router: RouterId },
 }
 
 impl RegistrationRefusal {

@@ -6,6 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use strum::VariantArray as _;
 
 use super::ids::{AdminId, ControllerId, InvalidId, RouterId};
 
@@ -71,7 +72,7 @@ impl From<TrustDomain> for String {
 }
 
 /// Kind of a certificate's owner. Its text is the path segment in an identity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display, strum::VariantArray)]
 #[strum(serialize_all = "lowercase")]
 pub enum RoleKind {
     /// A member of the cluster, or a controller that is joining.
@@ -82,16 +83,15 @@ pub enum RoleKind {
     Admin,
 }
 
-impl RoleKind {
-    /// All of them.
-    pub const ALL: [Self; 3] = [Self::Controller, Self::Router, Self::Admin];
-}
-
 impl FromStr for RoleKind {
     type Err = InvalidPrincipal;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Self::ALL.into_iter().find(|kind| kind.to_string() == text).ok_or(InvalidPrincipal::Role)
+        Self::VARIANTS
+            .iter()
+            .copied()
+            .find(|kind| kind.to_string() == text)
+            .ok_or(InvalidPrincipal::Role)
     }
 }
 

@@ -112,12 +112,12 @@ mod tests {
     #[test]
     fn survivor_continues_in_a_later_epoch_without_the_other_members() {
         for (now_s, epoch) in [(0, 6), (1_800_000_000, 1_800_000_000)] {
-            let anew = recovered_state(state(), survivor(2, Some(2), now_s)).unwrap();
-            let ListState::Known(list) = anew.list().unwrap() else { panic!("it has a list") };
+            let recovered = recovered_state(state(), survivor(2, Some(2), now_s)).unwrap();
+            let ListState::Known(list) = recovered.list().unwrap() else { panic!("it has a list") };
             assert_eq!(list.version().to_string(), format!("{epoch}.42"));
             assert_eq!(list.controllers().iter().map(|one| one.id.get()).collect::<Vec<_>>(), [2]);
             assert_eq!(list.retired().iter().map(|id| id.get()).collect::<Vec<_>>(), [1, 3]);
-            assert_eq!((list.predecessor(), anew.applied), (None, Some(LogPosition { term: 4, index: 41 })));
+            assert_eq!((list.predecessor(), recovered.applied), (None, Some(LogPosition { term: 4, index: 41 })));
         }
     }
 

@@ -2,7 +2,9 @@
 
 use std::fmt;
 use std::str::FromStr;
+
 use std::time::Duration;
+use strum::VariantArray as _;
 
 /// Raft's timeouts. All members of a cluster must use the same ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,8 +41,8 @@ impl fmt::Display for Timing {
     }
 }
 
-/// Timeouts for a kind of network.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, strum::IntoStaticStr)]
+/// Timeouts for a kind of network, the fastest first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "lowercase")]
 pub enum Profile {
     /// Controllers in one region, with round trips up to 50 ms. A leader that crashes is replaced after about
@@ -53,9 +55,6 @@ pub enum Profile {
 }
 
 impl Profile {
-    /// All profiles, the fastest first.
-    pub const ALL: [Self; 2] = [Self::Local, Self::Far];
-
     /// The profile's name in the configuration.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -74,8 +73,9 @@ impl Profile {
     /// The fastest profile that tolerates this round trip, or `None` if there is none.
     #[must_use]
     pub fn for_round_trip(round_trip_ms: u64) -> Option<Self> {
-        Self::ALL
-            .into_iter()
+        Self::VARIANTS
+            .iter()
+            .copied()
             .find(|profile| round_trip_ms <= profile.timing().round_trip_ms_max())
     }
 }
@@ -89,7 +89,11 @@ impl FromStr for Profile {
     type Err = UnknownProfile;
 
     fn from_str(name: &str) -> Result<Self, UnknownProfile> {
-        Self::ALL.into_iter().find(|profile| profile.as_str() == name).ok_or(UnknownProfile)
+        Self::VARIANTS
+            .iter()
+            .copied()
+            .find(|profile| profile.as_str() == name)
+            .ok_or(UnknownProfile)
     }
 }
 
@@ -121,7 +125,7 @@ mod tests {
 
     #[test]
     fn each_profile_tolerates_the_documented_round_trips() {
-        assert_eq!(Profile::ALL.map(|profile| profile.timing().round_trip_ms_max()), [50, 300]);
+        assert_eq!([Profile::Local, Profile::Far].map(|profile| profile.timing().round_trip_ms_max()), [50, 300]);
         let needed = [0, 50, 51, 130, 300, 301].map(Profile::for_round_trip);
         let (local, far) = (Some(Profile::Local), Some(Profile::Far));
         assert_eq!(needed, [local, local, far, far, far, None]);
@@ -129,14 +133,14 @@ mod tests {
 
     #[test]
     fn announces_the_profiles_that_version_0_3_knows() {
-        let announced = Profile::ALL.map(|profile| profile.timing().announced().to_string());
+        let announced = [Profile::Local, Profile::Far].map(|profile| profile.timing().announced().to_string());
         let known = ["heartbeat 100 ms, election 500 to 1000 ms", "heartbeat 600 ms, election 1800 to 3000 ms"];
         assert_eq!(announced, known);
     }
 
     #[test]
     fn profile_is_parsed_from_its_name() {
-        assert!(Profile::ALL.iter().all(|profile| profile.as_str().parse() == Ok(*profile)));
+        assert!(Profile::VARIANTS.iter().all(|profile| profile.as_str().parse() == Ok(*profile)));
         assert_eq!("near".parse::<Profile>(), Err(UnknownProfile));
     }
 

@@ -168,6 +168,18 @@ impl TokenRefusal {
         }
     }
 
+    /// The refusal that a client can infer from a [`Self::public_code`].
+    #[must_use]
+    pub fn from_public_code(code: &str) -> Option<Self> {
+        Self::from_code(code).or_else(|| (code == Self::Unknown.public_code()).then_some(Self::Unknown))
+    }
+
+    /// Whether another attempt with the same token is refused too, by every controller.
+    #[must_use]
+    pub const fn is_final(self) -> bool {
+        !matches!(self, Self::Full | Self::NotAllUpgraded)
+    }
+
     /// The message that the client receives.
     #[must_use]
     pub fn public_message(self) -> String {

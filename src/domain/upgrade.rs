@@ -25,17 +25,14 @@ pub struct MemberObservation {
 /// A reason why the feature level cannot be raised now.
 #[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "snake_case")]
+#[allow(missing_docs, reason = "most fields are explained by their names")]
 pub enum Blocker {
     /// A membership change is in progress.
     JointChange,
     /// A member does not respond, so the build that it will run next is unknown.
-    Down {
-        /// The member.
-        controller: ControllerId,
-    },
+    Down { controller: ControllerId },
     /// A member runs a build that cannot read the level.
     CannotRead {
-        /// The member.
         controller: ControllerId,
         /// Version of its build.
         version: String,
@@ -46,23 +43,18 @@ pub enum Blocker {
     },
     /// The log does not contain the announcement of a member's current build yet. The leader writes it within seconds.
     NotAnnounced {
-        /// The member.
         controller: ControllerId,
         /// Version of the build that it runs.
         version: String,
     },
     /// A member's state differs from that of the observing controller.
     StateDiffers {
-        /// The member.
         controller: ControllerId,
         /// Log index at which the states were compared.
         index: u64,
     },
     /// A member's state could not be compared yet.
-    NotCompared {
-        /// The member.
-        controller: ControllerId,
-    },
+    NotCompared { controller: ControllerId },
 }
 
 impl Blocker {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::snapshot_transfers::SnapshotTransfers;
@@ -81,7 +81,7 @@ impl Links {
         let typical = |(member, link): (&ControllerId, &mut Link)| {
             Some(RoundTrip { member: *member, typical_ms: link.typical_ms(now)? })
         };
-        self.lock().iter_mut().filter_map(typical).collect()
+        self.observed.lock().iter_mut().filter_map(typical).collect()
     }
 
     /// Timing settings of all members that sent them recently.
@@ -95,11 +95,11 @@ impl Links {
             let (at, timing) = link.timing?;
             is_recent(at, now).then_some((*member, timing))
         };
-        self.lock().iter().filter_map(stated).collect()
+        self.observed.lock().iter().filter_map(stated).collect()
     }
 
     fn observe(&self, now: Instant, member: ControllerId, what: impl FnOnce(&mut Link)) {
-        let mut links = self.lock();
+        let mut links = self.observed.lock();
         if links.len() >= LINKS_MAX && !links.contains_key(&member) {
             links.retain(|_, link| link.is_recent(now));
         }
@@ -107,10 +107,6 @@ impl Links {
         if links.len() < LINKS_MAX || links.contains_key(&member) {
             what(links.entry(member).or_default());
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ControllerId, Link>> {
-        self.observed.lock()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Precision of the measured log size.
 const MARK_EVERY_BYTES: u64 = 1024 * 1024;
@@ -22,7 +22,7 @@ struct Sizes {
 impl LogSizes {
     /// Adds an appended entry. A replaced entry counts twice, so the size is an upper bound.
     pub(super) fn appended(&self, index: u64, bytes: usize) {
-        let mut sizes = self.lock();
+        let mut sizes = self.inner.lock();
         let before = sizes.total;
         // The log was truncated: marks stay in the order of their indexes.
         while sizes.marks.back().is_some_and(|(marked, _)| *marked >= index) {
@@ -36,17 +36,13 @@ impl LogSizes {
 
     /// Size of the entries after `index`, at most [`MARK_EVERY_BYTES`] too large. Forgets marks before `purged`.
     pub(super) fn after(&self, index: u64, purged: Option<u64>) -> u64 {
-        let mut sizes = self.lock();
+        let mut sizes = self.inner.lock();
         while sizes.marks.get(1).is_some_and(|(next, _)| Some(*next) <= purged) {
             sizes.marks.pop_front();
         }
         let place = sizes.marks.partition_point(|(marked, _)| *marked <= index.saturating_add(1));
         let before = sizes.marks.get(place.saturating_sub(1)).map_or(sizes.total, |(_, before)| *before);
         sizes.total - before
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Sizes> {
-        self.inner.lock()
     }
 }
 
@@ -69,8 +65,8 @@ mod tests {
         for index in [100, 450, 700, 999] {
             assert!(sizes.after(index, None) >= (999 - index) * entry as u64, "{index}, after a truncation");
         }
-        let all = sizes.lock().marks.len();
+        let all = sizes.inner.lock().marks.len();
         sizes.after(999, Some(500));
-        assert!(sizes.lock().marks.len() <= all / 2 + 1);
+        assert!(sizes.inner.lock().marks.len() <= all / 2 + 1);
     }
 }

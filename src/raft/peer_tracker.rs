@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::identity::PeerRejected;
@@ -64,7 +64,7 @@ impl PeerTracker {
         announced: Option<Start>,
         now: Instant,
     ) -> Result<(), PeerRejected> {
-        let mut peers = self.lock();
+        let mut peers = self.peers.lock();
         match peers.get_mut(&id) {
             Some(peer) if peer.has_lost => Err(peer.reject(PeerRejected::OlderCopy { id }, now)),
             Some(peer) => peer.check(id, sent, announced, now),
@@ -82,7 +82,7 @@ impl PeerTracker {
         announced: Option<Start>,
         now: Instant,
     ) -> Result<(), PeerRejected> {
-        let mut peers = self.lock();
+        let mut peers = self.peers.lock();
         let peer = peers.entry(id).or_default();
         peer.check(id, sent, announced, now)?;
         peer.start = sent.map(|sent| sent.start).or(peer.start);
@@ -92,7 +92,7 @@ impl PeerTracker {
 
     /// Records that a member acknowledged the log up to `index` to this controller, the leader of `term`.
     pub(super) fn acknowledged(&self, id: ControllerId, term: u64, index: u64, committed: Option<u64>) {
-        let mut peers = self.lock();
+        let mut peers = self.peers.lock();
         let peer = peers.entry(id).or_default();
         peer.has_lost = peer.has_lost && peer.acknowledged.has_lost(term, index.saturating_add(1));
         peer.acknowledged.matched(term, index, committed);
@@ -107,7 +107,7 @@ impl PeerTracker {
         index: u64,
         now: Instant,
     ) -> Result<(), PeerRejected> {
-        let mut peers = self.lock();
+        let mut peers = self.peers.lock();
         let peer = peers.entry(id).or_default();
         if !peer.acknowledged.has_lost(term, index) {
             return Ok(());
@@ -118,7 +118,7 @@ impl PeerTracker {
 
     /// Rejects the vote of a member that lost entries: it may have lost votes too, and voted twice.
     pub(super) fn check_vote(&self, id: ControllerId) -> Result<(), PeerRejected> {
-        let has_lost = self.lock().get(&id).is_some_and(|peer| peer.has_lost);
+        let has_lost = self.peers.lock().get(&id).is_some_and(|peer| peer.has_lost);
         if has_lost { Err(PeerRejected::OlderCopy { id }) } else { Ok(()) }
     }
 
@@ -129,13 +129,13 @@ impl PeerTracker {
             let reported = now.duration_since(last) < REJECTED_FOR && now.duration_since(first) >= REPORT_DELAY;
             reported.then_some(RejectedMember { controller: *id, beside_original })
         };
-        self.lock().iter().filter_map(rejected).collect()
+        self.peers.lock().iter().filter_map(rejected).collect()
     }
 
     /// Whether a message of this member was rejected recently.
     pub(super) fn is_rejected(&self, id: ControllerId, now: Instant) -> bool {
         let recent = |peer: &Peer| peer.rejected.is_some_and(|(_, last)| now.duration_since(last) < REJECTED_FOR);
-        self.lock().get(&id).is_some_and(recent)
+        self.peers.lock().get(&id).is_some_and(recent)
     }
 
     /// Records that the log of this leader contradicts entries committed here.
@@ -149,10 +149,6 @@ impl PeerTracker {
         conflicting
             .filter(|(_, at)| now.duration_since(*at) < REJECTED_FOR)
             .map(|(leader, _)| leader)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ControllerId, Peer>> {
-        self.peers.lock()
     }
 }
 

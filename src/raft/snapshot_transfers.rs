@@ -30,7 +30,7 @@ impl SnapshotTransfers {
     /// Progress of the snapshot to a member; `None` if none is being sent.
     #[must_use]
     pub fn to(&self, member: ControllerId) -> Option<Transfer> {
-        let running = self.lock();
+        let running = self.running.lock();
         let Running { started, resumed_bytes, received_bytes, total_bytes } = running.get(&member)?;
         let milliseconds = millis(started.elapsed()).max(1);
         let bytes_per_second = received_bytes.saturating_sub(*resumed_bytes).saturating_mul(1_000) / milliseconds;
@@ -45,7 +45,7 @@ impl SnapshotTransfers {
             received_bytes: resumed_bytes,
             total_bytes,
         };
-        self.lock().insert(member, transfer);
+        self.running.lock().insert(member, transfer);
         Reporter { transfers: self, member }
     }
 
@@ -58,10 +58,6 @@ impl SnapshotTransfers {
     /// The lowest index whose following entries must be kept.
     pub(super) fn pinned(&self) -> Option<u64> {
         self.pins().iter().min().copied()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ControllerId, Running>> {
-        self.running.lock()
     }
 
     fn pins(&self) -> MutexGuard<'_, Vec<u64>> {
@@ -95,7 +91,7 @@ pub(super) struct Reporter<'t> {
 impl Reporter<'_> {
     /// Updates how many bytes the member has.
     pub(super) fn received(&self, bytes: u64) {
-        if let Some(transfer) = self.transfers.lock().get_mut(&self.member) {
+        if let Some(transfer) = self.transfers.running.lock().get_mut(&self.member) {
             transfer.received_bytes = bytes;
         }
     }
@@ -103,7 +99,7 @@ impl Reporter<'_> {
 
 impl Drop for Reporter<'_> {
     fn drop(&mut self) {
-        self.transfers.lock().remove(&self.member);
+        self.transfers.running.lock().remove(&self.member);
     }
 }
 

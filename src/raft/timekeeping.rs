@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use pilothouse_domain::clocks::{CLOCK_OFF_MS, FOLLOWED_MS_MAX, OwnClock, Reading, clocks_off, followed_ms, shown_ms};
@@ -61,7 +61,7 @@ impl Timekeeping {
     pub fn now_ms(&self) -> u64 {
         let now_ms = self.steady_ms();
         let own_ms = offset_ms(self.shown_ms(), now_ms);
-        let mut readings = self.lock();
+        let mut readings = self.readings.lock();
         let held_ms = readings.own.look(own_ms, now_ms);
         let others_ms: Vec<i64> = readings.recent().map(|(_, reading)| reading.offset_ms).collect();
         shown_ms(followed_ms(own_ms, held_ms, &others_ms), now_ms)
@@ -83,7 +83,7 @@ impl Timekeeping {
         }
         let then_ms = self.steady_ms().saturating_sub(uncertainty_ms);
         let reading = Reading { offset_ms: offset_ms(shows_ms, then_ms), uncertainty_ms };
-        let mut readings = self.lock();
+        let mut readings = self.readings.lock();
         let better = |(at, known): &(Instant, Reading)| {
             known.uncertainty_ms < reading.uncertainty_ms
                 && at.elapsed() < PRECISE_READING_KEPT_FOR
@@ -105,7 +105,7 @@ impl Timekeeping {
     pub fn skewed(&self, own: ControllerId) -> Vec<(ControllerId, i64)> {
         let now_ms = self.steady_ms();
         let own_ms = offset_ms(self.shown_ms(), now_ms);
-        let mut readings = self.lock();
+        let mut readings = self.readings.lock();
         let held_ms = readings.own.look(own_ms, now_ms);
         let mut clocks: BTreeMap<_, _> = readings.recent().collect();
         // Without other clocks, this one is compared with its own past, to detect jumps.
@@ -125,7 +125,7 @@ impl Timekeeping {
     #[must_use]
     pub fn ahead_s(&self, replicated_ms: u64) -> Option<u64> {
         let by_ms = i64::try_from(replicated_ms.saturating_sub(self.now_ms())).unwrap_or(i64::MAX);
-        let mut readings = self.lock();
+        let mut readings = self.readings.lock();
         let by_s = Some(by_ms / 1_000).filter(|_| by_ms > FOLLOWED_MS_MAX + CLOCK_OFF_MS);
         readings.ahead_s = by_s.map(|by_s| steady(readings.ahead_s, by_s));
         readings.ahead_s.map(i64::unsigned_abs)
@@ -134,10 +134,6 @@ impl Timekeeping {
     /// Milliseconds of a monotonic clock.
     fn steady_ms(&self) -> u64 {
         millis(self.started.elapsed())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Readings> {
-        self.readings.lock()
     }
 }
 

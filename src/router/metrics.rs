@@ -5,6 +5,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use strum::VariantArray as _;
 
 use super::status::{AgentStatus, SessionState, Source};
 
@@ -128,7 +129,7 @@ impl Metrics {
 
     /// Sets the gauges from a status.
     pub(super) fn observe(&self, status: &AgentStatus) {
-        for source in Source::ALL {
+        for &source in Source::VARIANTS {
             let here = i64::from(source == status.source);
             self.source.get_or_create(&SourceLabel { source: source.as_str() }).set(here);
         }

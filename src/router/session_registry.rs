@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -93,7 +93,7 @@ impl SessionRegistry {
 
     /// Controllers of the router's cluster with an open session.
     pub fn reached(&self) -> impl Iterator<Item = ControllerId> + use<> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let reached: BTreeSet<_> = inner
             .entries
             .values()
@@ -106,7 +106,7 @@ impl SessionRegistry {
     /// Whether a member of the held list responds, or may be about to. A member that is being connected to counts until
     /// an attempt has failed, and then not before it responds again. A member without leader contact does not count.
     pub fn member_answers(&self, is_member: impl Fn(Option<ClusterId>, ControllerId) -> bool) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.entries.values().any(|entry| match entry.answered {
             Some(Answered { cut_off: true, .. }) => false,
             Some(Answered { by: ControllerIdentity { id: Some(id), cluster, .. }, .. }) => is_member(cluster, id),
@@ -118,7 +118,7 @@ impl SessionRegistry {
     /// Input for the next choice of a candidate.
     #[must_use]
     pub fn circumstances(&self) -> Circumstances {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let now = Instant::now();
         // An operator who replaces a lost cluster points the seeds at the new one.
         let is_cut_off = inner
@@ -139,7 +139,7 @@ impl SessionRegistry {
     /// Reserves a candidate for one session. Returns `None` if another session uses its controller or endpoint.
     #[must_use]
     pub fn reserve(self: &Arc<Self>, candidate: &Candidate) -> Option<Reservation> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let taken = |entry: &Entry| {
             entry.candidate.endpoint == candidate.endpoint
                 || candidate.controller.is_some_and(|controller| entry.occupies() == Some(controller))
@@ -159,7 +159,7 @@ impl SessionRegistry {
 
     /// Counts a failed session or attempt at this endpoint, so that others are tried first.
     pub fn failed(&self, endpoint: &Endpoint) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.failures.len() >= REMEMBERED_MAX && !inner.failures.contains_key(endpoint) {
             inner.failures.clear();
         }
@@ -170,7 +170,7 @@ impl SessionRegistry {
     /// Records that no controller could be reached at this endpoint, and counts it as a failure.
     pub fn mark_unreachable(&self, endpoint: &Endpoint) {
         self.failed(endpoint);
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.unreachable.len() >= REMEMBERED_MAX {
             inner.unreachable.clear();
         }
@@ -180,12 +180,12 @@ impl SessionRegistry {
     /// Whether the last connection attempt to this endpoint failed.
     #[must_use]
     pub fn is_unreachable(&self, endpoint: &Endpoint) -> bool {
-        self.lock().unreachable.contains(endpoint)
+        self.inner.lock().unreachable.contains(endpoint)
     }
 
     fn answered(&self, number: u64, by: ControllerIdentity) {
         let id = by.id.filter(|_| !by.foreign);
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let order = inner.next;
         inner.next += 1;
         // The controller ends the older of two sessions of one router. End it here as well, or its end would look as if
@@ -211,19 +211,19 @@ impl SessionRegistry {
     }
 
     fn leader_contact(&self, number: u64, age: Duration) {
-        if let Some(answered) = self.lock().entries.get_mut(&number).and_then(|entry| entry.answered.as_mut()) {
+        if let Some(answered) = self.inner.lock().entries.get_mut(&number).and_then(|entry| entry.answered.as_mut()) {
             answered.cut_off = age > LEADER_UNHEARD_MAX;
         }
     }
 
     fn release(&self, number: u64) {
-        self.lock().entries.remove(&number);
+        self.inner.lock().entries.remove(&number);
         self.publish_status();
     }
 
     /// Updates the router's status. The oldest open session is the active one.
     fn publish_status(&self) {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let mut entries: Vec<_> = inner.entries.values().collect();
         entries.sort_by_key(|entry| entry.answered.map_or(u64::MAX, |answered| answered.order));
         let sessions = entries.iter().enumerate().map(|(place, entry)| SessionStatus {
@@ -239,10 +239,6 @@ impl SessionRegistry {
         });
         let sessions = sessions.collect();
         self.telemetry.update(|status| status.sessions = sessions);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
     }
 }
 

@@ -72,7 +72,6 @@ impl SideTasks {
     }
 }
 
-/// The message of a panic.
 pub(super) fn panic_message(fault: JoinError) -> String {
     let Ok(payload) = fault.try_into_panic() else { return "cancelled".to_owned() };
     let literal = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());

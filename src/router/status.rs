@@ -13,7 +13,7 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId, RouterId};
 
 /// Origin of the list in use.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, strum::IntoStaticStr)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, strum::IntoStaticStr, strum::VariantArray)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
 pub enum Source {
@@ -26,9 +26,6 @@ pub enum Source {
 }
 
 impl Source {
-    /// All sources, best first.
-    pub const ALL: [Self; 3] = [Self::Newest, Self::Previous, Self::Seeds];
-
     /// Stable name, in metrics and heartbeats.
     #[must_use]
     pub fn as_str(self) -> &'static str {

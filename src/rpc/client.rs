@@ -350,8 +350,8 @@ async fn dial(security: &Security, whom: Option<ControllerId>, target: &Target) 
             });
             // tonic uses plain text here, because the connector adds TLS if needed.
             let endpoint = tonic::transport::Endpoint::from_shared(endpoint.plain().to_string());
-            let endpoint = endpoint.map_err(|e| chain(&e))?;
-            endpoint.connect_with_connector(connector).await.map_err(|e| chain(&e))
+            let endpoint = endpoint.map_err(|e| root_cause(&e))?;
+            endpoint.connect_with_connector(connector).await.map_err(|e| root_cause(&e))
         }
         Target::Socket(path) => {
             let path = path.clone();
@@ -361,7 +361,7 @@ async fn dial(security: &Security, whom: Option<ControllerId>, target: &Target) 
             });
             // The connector ignores this address.
             let endpoint = tonic::transport::Endpoint::from_static("http://localhost");
-            endpoint.connect_with_connector(connector).await.map_err(|e| chain(&e))
+            endpoint.connect_with_connector(connector).await.map_err(|e| root_cause(&e))
         }
     }
 }
@@ -370,7 +370,7 @@ async fn dial(security: &Security, whom: Option<ControllerId>, target: &Target) 
 async fn alive(channel: Channel) -> Result<Channel, String> {
     let mut client = HealthClient::new(channel.clone());
     match tokio::time::timeout(ALIVE_WITHIN, client.check(HealthCheckRequest::default())).await {
-        Ok(Err(status)) if lost(&status) => Err(chain(&status)),
+        Ok(Err(status)) if lost(&status) => Err(root_cause(&status)),
         Ok(_) => Ok(channel),
         Err(_) => Err(format!("it accepts connections, but does not respond within {ALIVE_WITHIN:?}")),
     }
@@ -402,7 +402,7 @@ fn refused(at: Target, status: &Status) -> ClientError {
 }
 
 /// Returns the innermost cause, because transport errors have no useful message themselves.
-fn chain(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;

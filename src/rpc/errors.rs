@@ -31,6 +31,14 @@ pub enum NotServing {
     TooManyWatches { limit: usize },
 }
 
+/// Why the first message does not open a session.
+#[derive(Debug, Clone, Copy, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub enum BadHello {
+    Invalid,
+    NoHello,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegisterError {
     #[error(transparent)]

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use pilothouse_domain::acceptance::HeldVersion;
@@ -144,16 +144,16 @@ impl LiveSession {
     }
 
     pub fn facts(&self) -> Facts {
-        self.lock().clone()
+        self.facts.lock().clone()
     }
 
     pub fn held(&self) -> Option<HeldVersion> {
-        self.lock().held
+        self.facts.lock().held
     }
 
     /// Updates the state after a message of the router.
     pub fn hear(&self, update: impl FnOnce(&mut Facts)) {
-        let mut facts = self.lock();
+        let mut facts = self.facts.lock();
         facts.heard = Instant::now();
         update(&mut facts);
     }
@@ -161,7 +161,7 @@ impl LiveSession {
     /// Time since the router's last message.
     #[must_use]
     pub fn silence(&self) -> Duration {
-        self.lock().heard.elapsed()
+        self.facts.lock().heard.elapsed()
     }
 
     /// Ends the session. Returns whether it was not ending before; the first reason is the one that the router
@@ -202,10 +202,6 @@ impl LiveSession {
     pub async fn requests(&self) -> Requests {
         self.requested.notified().await;
         std::mem::take(&mut self.requests.lock())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Facts> {
-        self.facts.lock()
     }
 }
 

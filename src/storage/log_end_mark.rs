@@ -47,7 +47,7 @@ impl LogEndMark {
 
     /// Rejects a log that ends at `last`, purged entries included, if it had reached further.
     pub(super) fn check(&self, last: Option<u64>) -> Result<(), LogError> {
-        match self.lock().marked {
+        match self.state.lock().marked {
             Some(marked) if last.is_none_or(|last| last < marked) => {
                 Err(LogError::Shortened { marked, last: last.unwrap_or(0) })
             }
@@ -58,12 +58,12 @@ impl LogEndMark {
     /// How often the log was truncated. Read before a sync and passed to [`LogEndMark::synced`]: if the log was
     /// truncated in between, the end that the sync covered may be gone.
     pub(super) fn truncations(&self) -> u64 {
-        self.lock().truncations
+        self.state.lock().truncations
     }
 
     /// The log is durable up to `last`. Updates the mark if it is due; if that fails, the mark only stays older.
     pub(super) fn synced(&self, last: u64, truncations: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let due = state.truncations == truncations && state.written.is_none_or(|at| at.elapsed() >= MARK_EVERY);
         if due && state.marked.is_none_or(|marked| marked < last) {
             self.write(&mut state, last);
@@ -72,7 +72,7 @@ impl LogEndMark {
 
     /// The log is closed and ends at `last`.
     pub(super) fn closed(&self, last: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.marked != Some(last) {
             self.write(&mut state, last);
         }
@@ -80,7 +80,7 @@ impl LogEndMark {
 
     /// Lowers the mark. Called before the log is truncated behind `last`, so that the mark is never ahead.
     pub(super) fn lower(&self, last: Option<u64>) -> Result<(), LogError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.truncations += 1;
         if state.marked.is_none_or(|marked| last.is_some_and(|last| marked <= last)) {
             return Ok(());
@@ -100,10 +100,6 @@ impl LogEndMark {
             Err(error) => tracing::debug!(%error, "cannot update the end mark of the log"),
         }
         state.written = Some(Instant::now());
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 

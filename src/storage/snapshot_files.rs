@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::free_space::SNAPSHOT_LEAVES_BYTES;
 use super::snapshot_file::{FRAME_BYTES, failed};
@@ -31,13 +31,13 @@ pub struct SnapshotFiles {
 struct Inner {
     directory: PathBuf,
     free_space: FreeSpace,
-    kept: Mutex<Kept>,
+    kept: Mutex<Generations>,
     /// Numbers the incomplete files.
     partials: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Generations {
     newest: Option<SnapshotFile>,
     /// Position of the second newest.
     older: Option<LogPosition>,
@@ -58,19 +58,19 @@ impl SnapshotFiles {
         let newest = newest_valid(directory)?;
         let complete = list(directory, COMPLETE)?;
         let older = complete.iter().rev().skip(1).find_map(|path| position_of(path));
-        let kept = Mutex::new(Kept { newest, older });
+        let kept = Mutex::new(Generations { newest, older });
         let inner = Inner { directory: directory.to_path_buf(), free_space, kept, partials: 0.into() };
         Ok(Self { inner: Arc::new(inner) })
     }
 
     pub fn newest(&self) -> Option<SnapshotFile> {
-        self.lock().newest.clone()
+        self.inner.kept.lock().newest.clone()
     }
 
     /// Position of the second newest snapshot, which is used if the newest one is damaged. The log must be kept from
     /// there on.
     pub fn fallback(&self) -> Option<LogPosition> {
-        self.lock().older
+        self.inner.kept.lock().older
     }
 
     /// Starts a snapshot that covers the log up to `position`. It needs at least as much disk space as the newest one;
@@ -80,7 +80,7 @@ impl SnapshotFiles {
         let free_bytes = free_space
             .free_bytes(directory)
             .map_err(failed("determine the free space for a", directory))?;
-        let newest_bytes = self.lock().newest.as_ref().map_or(FRAME_BYTES, SnapshotFile::length_bytes);
+        let newest_bytes = self.inner.kept.lock().newest.as_ref().map_or(FRAME_BYTES, SnapshotFile::length_bytes);
         let needed_bytes = SNAPSHOT_LEAVES_BYTES.saturating_add(newest_bytes);
         if free_bytes < needed_bytes {
             return Err(SnapshotError::DiskFull { path: directory.clone(), free_bytes, needed_bytes });
@@ -107,7 +107,7 @@ impl SnapshotFiles {
         fs::rename(ours.path(), &path).map_err(failed("publish", &path))?;
         disk::sync_parent(&path).map_err(failed("sync the directory of", &path))?;
         let installed = ours.renamed(path);
-        let mut kept = self.lock();
+        let mut kept = self.inner.kept.lock();
         let before = kept.newest.as_ref().map(SnapshotFile::position);
         if before.is_none_or(|before| before <= installed.position()) {
             if before != Some(installed.position()) {
@@ -133,10 +133,6 @@ impl SnapshotFiles {
     fn partial_path(&self) -> PathBuf {
         let number = self.inner.partials.fetch_add(1, Ordering::Relaxed);
         self.inner.directory.join(format!("{number}.{PARTIAL}"))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Kept> {
-        self.inner.kept.lock()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use pilothouse_ops::Latency;
 
@@ -51,10 +51,10 @@ impl SyncWatch {
     /// speed of the disk.
     pub(super) fn time<T>(&self, sync: impl FnOnce() -> T, disk_full: impl FnOnce(&T) -> bool) -> T {
         let started = Instant::now();
-        self.lock().started = Some(started);
+        self.state.lock().started = Some(started);
         let result = sync();
         let disk_full = disk_full(&result);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.started = None;
         state.disk_full = disk_full;
         if !disk_full {
@@ -69,13 +69,13 @@ impl SyncWatch {
 
     /// Runs other disk work. It can hang like an fsync, but is not part of the median.
     pub(super) fn watch(&self, work: impl FnOnce()) {
-        self.lock().started = Some(Instant::now());
+        self.state.lock().started = Some(Instant::now());
         work();
-        self.lock().started = None;
+        self.state.lock().started = None;
     }
 
     pub(super) fn times(&self) -> SyncTimes {
-        let state = self.lock();
+        let state = self.state.lock();
         let mut recent: Vec<_> = state.recent.iter().copied().collect();
         recent.sort_unstable();
         SyncTimes {
@@ -83,10 +83,6 @@ impl SyncWatch {
             in_progress: state.started.map(|started| started.elapsed()),
             disk_full: state.disk_full,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 

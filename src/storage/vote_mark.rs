@@ -18,7 +18,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message as _;
 
 use super::error::engine;
@@ -68,7 +68,7 @@ impl VoteMark {
 
     /// Rejects a log whose vote `held` is older than the acknowledged one.
     pub(super) fn check(&self, held: Option<StoredVote>) -> Result<(), LogError> {
-        let mut votes = self.lock();
+        let mut votes = self.votes.lock();
         if let Some(marked) = votes.marked.filter(|marked| held.is_none_or(|held| !held.covers(*marked))) {
             return Err(LogError::VoteLost { marked, held });
         }
@@ -78,29 +78,25 @@ impl VoteMark {
 
     /// The engine has stored this vote, but not synced it yet.
     pub(super) fn saved(&self, vote: StoredVote) {
-        self.lock().saved = Some(vote);
+        self.votes.lock().saved = Some(vote);
     }
 
     /// The vote to mark once it is durable. Read before a sync, which does not cover later votes.
     pub(super) fn unmarked(&self) -> Option<StoredVote> {
-        let votes = self.lock();
+        let votes = self.votes.lock();
         votes.saved.filter(|saved| votes.marked != Some(*saved))
     }
 
     /// The engine has synced this vote. Once this returns, the mark covers it, even if a concurrent sync wrote the
     /// mark.
     pub(super) fn synced(&self, vote: StoredVote) -> Result<(), LogError> {
-        let mut votes = self.lock();
+        let mut votes = self.votes.lock();
         if votes.marked.is_some_and(|marked| marked.covers(vote)) {
             return Ok(());
         }
         disk::replace(&self.path, vote.encode().as_bytes()).map_err(engine("write the vote mark of the log"))?;
         votes.marked = Some(vote);
         Ok(())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Votes> {
-        self.votes.lock()
     }
 }
 

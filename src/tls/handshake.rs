@@ -7,13 +7,14 @@ use rustls::crypto::CryptoProvider;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
+use strum::VariantArray as _;
 
 use super::certificate::read_leaf;
 use super::verify::{ClientVerifier, ServerTrust, ServerVerifier, TrustAnchors};
 use pilothouse_domain::principal::RoleKind;
 
 /// A listening port. It decides which roles may connect, and whether they need a certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::VariantArray)]
 pub enum ListenerKind {
     /// Raft and other traffic between controllers.
     Peer,
@@ -26,8 +27,6 @@ pub enum ListenerKind {
 }
 
 impl ListenerKind {
-    const ALL: [Self; 4] = [Self::Peer, Self::Router, Self::Admin, Self::Http];
-
     const fn roles(self) -> &'static [RoleKind] {
         match self {
             Self::Peer => &[RoleKind::Controller],
@@ -52,7 +51,8 @@ impl ListenerKind {
 /// Built once for each set of credentials, because every handshake needs one of them.
 #[derive(Clone)]
 pub(super) struct HandshakeConfigs {
-    pub(super) servers: [Arc<ServerConfig>; ListenerKind::ALL.len()],
+    /// In the order of [`ListenerKind`].
+    pub(super) servers: Vec<Arc<ServerConfig>>,
     pub(super) client: Arc<ClientConfig>,
     pub(super) http_client: Arc<ClientConfig>,
 }
@@ -64,10 +64,10 @@ impl HandshakeConfigs {
         key: &Arc<CertifiedKey>,
     ) -> Result<Self, rustls::Error> {
         let server = |listener| server_config(provider, anchors, key, listener);
-        let [peer, router, admin, http] = ListenerKind::ALL.map(server);
+        let servers = ListenerKind::VARIANTS.iter().copied().map(server).collect::<Result<_, _>>()?;
         let client = client_config(provider, anchors, key)?;
         let http_client = Arc::new(http_client_config(&client));
-        Ok(Self { servers: [peer?, router?, admin?, http?], client, http_client })
+        Ok(Self { servers, client, http_client })
     }
 }
 

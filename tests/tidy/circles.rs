@@ -130,7 +130,7 @@ fn no_files_import_each_other_in_a_circle() {
 }
 
 #[test]
-fn circle_is_found_through_other_files_but_not_through_ancestors_and_tests() {
+fn finds_indirect_circles_but_ignores_ancestors_and_tests() {
     let sources = [
         ("src/a/lib.rs", "mod one; mod two; mod three; mod state;"),
         ("src/a/one.rs", "use super::{three, two::{self, Two}};"),

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use strum::VariantArray as _;
 
 use super::OutputFlag;
 use crate::lifetimes::ISSUER_DAYS;
@@ -156,8 +157,9 @@ fn count() -> clap::builder::RangedU64ValueParser<u64> {
 }
 
 fn role_of_plural(text: &str) -> Result<RoleKind, &'static str> {
-    RoleKind::ALL
-        .into_iter()
+    RoleKind::VARIANTS
+        .iter()
+        .copied()
         .find(|kind| plural(*kind) == text)
         .ok_or("give controllers, routers or admins")
 }

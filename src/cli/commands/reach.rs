@@ -51,7 +51,7 @@ impl Written for OperatorFile {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Found {
+struct Destination {
     endpoints: Vec<Endpoint>,
     socket: Option<PathBuf>,
     tls: Option<TlsConfig>,
@@ -59,7 +59,7 @@ struct Found {
 
 /// Connects to the first controller that responds.
 pub(super) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
-    let Found { endpoints, socket, tls } = find(reach, Path::new(ADMIN_SOCKET))?;
+    let Destination { endpoints, socket, tls } = find(reach, Path::new(ADMIN_SOCKET))?;
     let security = match (tls, endpoints.is_empty()) {
         (Some(tls), _) => tls.open().map_err(|why| Failure::new(why.to_string()))?,
         // Only the socket is left, which needs no certificate.
@@ -124,10 +124,10 @@ pub(super) async fn within<T>(
     })
 }
 
-fn find(reach: &Reach, socket: &Path) -> Result<Found, Failure> {
+fn find(reach: &Reach, socket: &Path) -> Result<Destination, Failure> {
     let mut found = match &reach.config {
         Some(path) => from_file(path)?,
-        None => Found { socket: socket.exists().then(|| socket.to_owned()), ..Found::default() },
+        None => Destination { socket: socket.exists().then(|| socket.to_owned()), ..Destination::default() },
     };
     if !reach.endpoints.is_empty() {
         found.endpoints.clone_from(&reach.endpoints);
@@ -162,7 +162,7 @@ fn resolve(file: TlsFile) -> Result<Option<TlsConfig>, Failure> {
 }
 
 /// Reads a client configuration, or else the configuration of a controller.
-fn from_file(path: &Path) -> Result<Found, Failure> {
+fn from_file(path: &Path) -> Result<Destination, Failure> {
     let layers = Layers { file: Some(path.to_owned()), ..Layers::default() };
     match load::<OperatorFile>(&layers) {
         Ok(file) => {
@@ -171,14 +171,14 @@ fn from_file(path: &Path) -> Result<Found, Failure> {
                     .map_err(|why| Failure::new(format!("{}: endpoints: {text:?} {why}", path.display())))
             });
             let endpoints: Vec<_> = parsed.collect::<Result<_, _>>()?;
-            Ok(Found { endpoints, socket: None, tls: resolve(file.written.tls)? })
+            Ok(Destination { endpoints, socket: None, tls: resolve(file.written.tls)? })
         }
         Err(LoadError::UnknownKey { .. }) => from_controller(&load::<ControllerFile>(&layers)?.written, path),
         Err(other) => Err(other.into()),
     }
 }
 
-fn from_controller(file: &ControllerFile, path: &Path) -> Result<Found, Failure> {
+fn from_controller(file: &ControllerFile, path: &Path) -> Result<Destination, Failure> {
     let listen = file.listen.admin.as_deref().unwrap_or_default();
     let address: SocketAddr = listen
         .parse()
@@ -199,7 +199,7 @@ fn from_controller(file: &ControllerFile, path: &Path) -> Result<Found, Failure>
         .parse()
         .map_err(|why| Failure::new(format!("{}: listen.admin: {why}", path.display())))?;
     let socket = file.admin_socket.clone().filter(|socket| socket.exists());
-    Ok(Found { endpoints: vec![endpoint], socket, tls })
+    Ok(Destination { endpoints: vec![endpoint], socket, tls })
 }
 
 #[cfg(test)]
@@ -219,7 +219,7 @@ mod tests {
         }
     }
 
-    fn shown(found: Result<Found, Failure>) -> String {
+    fn shown(found: Result<Destination, Failure>) -> String {
         match found {
             Ok(found) => {
                 let endpoints: Vec<_> = found.endpoints.iter().map(Endpoint::to_string).collect();

@@ -18,7 +18,6 @@ use pilothouse_tls::authority::{LeafSpec, ValidityPeriod};
 use pilothouse_tls::config::file_names::CERTIFICATE;
 use pilothouse_tls::{ControllerTlsFile, Security, TlsFile};
 
-/// Trust domain of all demos.
 const TRUST_DOMAIN: &str = "demo.pilothouse";
 /// Name of the operator, whose certificate the demo and its user share.
 const ADMIN: &str = "demo";

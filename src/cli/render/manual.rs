@@ -5,6 +5,7 @@
 use clap::{Arg, Command, CommandFactory};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
+use strum::VariantArray as _;
 use time::Date;
 
 use crate::arguments::{ADMIN_SOCKET, Arguments};
@@ -69,7 +70,7 @@ fn page(command: &Command, parent: Option<&Command>, date: &str) -> Page {
 fn closing_sections(command: &Command, parent: Option<&Command>) -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["EXIT STATUS"]);
-    for status in ExitStatus::ALL {
+    for &status in ExitStatus::VARIANTS {
         entry(&mut roff, &status.code().to_string(), status.meaning());
     }
     roff.control("SH", ["ENVIRONMENT"]);
@@ -189,7 +190,7 @@ mod tests {
     #[test]
     fn help_and_pages_list_the_same_exit_codes() {
         let help = Arguments::command().get_after_help().expect("it has one").to_string();
-        for status in ExitStatus::ALL {
+        for &status in ExitStatus::VARIANTS {
             let first = status.meaning().split([';', '.']).next().expect("a word").to_lowercase();
             assert!(help.contains(&format!("{} {first}", status.code())), "{status:?}: {help}");
         }

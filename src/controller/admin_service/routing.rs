@@ -32,8 +32,8 @@ fn text<'r, T>(request: &'r Request<T>, name: &str) -> Option<&'r str> {
 /// caller may state one.
 pub(super) fn origin<T>(request: &Request<T>) -> Origin {
     let (caller, hops) = (caller(request.extensions()), hops(request));
-    let believed = matches!(caller, Caller::Plain) || matches!(caller.role(), Some(Role::Controller(_)));
-    let said = |name| text(request, name).filter(|_| believed && hops > 0);
+    let trusted = matches!(caller, Caller::Plain) || matches!(caller.role(), Some(Role::Controller(_)));
+    let said = |name| text(request, name).filter(|_| trusted && hops > 0);
     let operator = said(OPERATOR_METADATA).map_or_else(|| caller.to_string(), |name| excerpt(name, TEXT_CHARS_MAX));
     Origin { hops, operator, through: said(THROUGH_METADATA).and_then(|id| id.parse().ok()) }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
 use pilothouse_raft::recovery::Copy;
@@ -22,11 +22,11 @@ type Name = [u8; 16];
 #[derive(Debug)]
 pub(super) struct Copies {
     places: Arc<Semaphore>,
-    kept: Mutex<BTreeMap<Name, Kept>>,
+    kept: Mutex<BTreeMap<Name, StoredCopy>>,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct StoredCopy {
     copy: Copy,
     /// How many readers resumed the copy. Only the latest one decides when it is removed.
     reads: u64,
@@ -53,7 +53,7 @@ impl Copies {
     pub(super) fn reserve(&self) -> Result<OwnedSemaphorePermit, AdminError> {
         let free = || self.places.clone().try_acquire_owned();
         let place = free().or_else(|full| {
-            let mut copies = self.lock();
+            let mut copies = self.kept.lock();
             let waiting = copies.iter().find(|(_, kept)| !kept.in_use).map(|(name, _)| *name);
             copies.remove(&waiting.ok_or(full)?);
             free()
@@ -64,15 +64,16 @@ impl Copies {
     /// Keeps a new copy for its first reader.
     pub(super) fn begin(&self, place: OwnedSemaphorePermit, copy: Copy) -> Reader {
         let name = rand::random();
-        self.lock()
-            .insert(name, Kept { copy: copy.clone(), reads: 0, in_use: true, _place: place });
+        self.kept
+            .lock()
+            .insert(name, StoredCopy { copy: copy.clone(), reads: 0, in_use: true, _place: place });
         Reader { name, copy, read: 0 }
     }
 
     /// Adds a reader to a kept copy.
     pub(super) fn resume(&self, name: &[u8]) -> Result<Reader, AdminError> {
         let name = Name::try_from(name).map_err(|_| AdminError::CopyGone)?;
-        let mut copies = self.lock();
+        let mut copies = self.kept.lock();
         let kept = copies.get_mut(&name).ok_or(AdminError::CopyGone)?;
         (kept.reads, kept.in_use) = (kept.reads + 1, true);
         Ok(Reader { name, copy: kept.copy.clone(), read: kept.reads })
@@ -80,20 +81,16 @@ impl Copies {
 
     /// The reader is done or lost its connection: from now on the copy waits.
     pub(super) fn rest(&self, reader: &Reader) {
-        if let Some(kept) = self.lock().get_mut(&reader.name).filter(|kept| kept.reads == reader.read) {
+        if let Some(kept) = self.kept.lock().get_mut(&reader.name).filter(|kept| kept.reads == reader.read) {
             kept.in_use = false;
         }
     }
 
     /// Removes the copy, unless another reader came after this one.
     pub(super) fn remove(&self, reader: &Reader) {
-        let mut copies = self.lock();
+        let mut copies = self.kept.lock();
         if copies.get(&reader.name).is_some_and(|kept| kept.reads == reader.read) {
             copies.remove(&reader.name);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Name, Kept>> {
-        self.kept.lock()
     }
 }

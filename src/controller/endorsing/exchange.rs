@@ -44,7 +44,7 @@ impl Endorsing {
             }
             let published = self.is_published();
             if published {
-                self.lock().expire(&store);
+                self.gathered.lock().expire(&store);
             }
             let pause = if !self.endorses() || taken && published {
                 EXCHANGE_EVERY
@@ -65,14 +65,14 @@ impl Endorsing {
 
     fn own_endorsement(&self) -> Option<(Digest, Option<Endorsement>)> {
         let me = self.node.me().id?;
-        let gathered = self.lock();
+        let gathered = self.gathered.lock();
         Some((gathered.derived()?.digest, gathered.of(me).map(endorsement_to_wire)))
     }
 
     /// Whether the newest applied list is published.
     fn is_published(&self) -> bool {
         let published = self.publisher.newest().map(|newest| newest.held().digest);
-        published.is_some() && published == self.lock().derived().map(|derived| derived.digest)
+        published.is_some() && published == self.gathered.lock().derived().map(|derived| derived.digest)
     }
 
     /// Sends this controller's endorsement to every other one, and accepts theirs. Returns whether all have it now.
@@ -105,7 +105,11 @@ impl Endorsing {
     fn bridge(&self) -> Vec<EndorsedList> {
         let Some(published) = self.publisher.newest() else { return Vec::new() };
         let me = self.node.me().id;
-        let is_sole_voter = self.lock().derived().is_some_and(|derived| derived.list.voters().into_iter().eq(me));
+        let is_sole_voter = self
+            .gathered
+            .lock()
+            .derived()
+            .is_some_and(|derived| derived.list.voters().into_iter().eq(me));
         // The leaving voter signs only if it has a list in which it votes, and may have lost that in a crash.
         let waits = is_sole_voter && !self.is_published() && published.bridge().is_empty();
         published
@@ -141,16 +145,16 @@ impl Endorsing {
         };
         self.take_bridge(store, &request.bridge);
         let listed = request.list.as_ref().and_then(|digest| digest_from_wire(digest).ok().flatten());
-        let derived = self.lock().derived().map(|derived| derived.digest);
+        let derived = self.gathered.lock().derived().map(|derived| derived.digest);
         if let (Some(listed), Some(own)) = (listed, &request.own) {
             if Some(listed) == derived {
                 self.take(store, Some(by), [own].into_iter());
             } else if let Some(early) = endorsement_from_wire(own) {
-                self.lock().take_early(by, listed, early);
+                self.gathered.lock().take_early(by, listed, early);
             }
         }
         let endorsements = if derived.is_some() && derived == listed {
-            self.lock().endorsements()
+            self.gathered.lock().endorsements()
         } else {
             Vec::new()
         };
@@ -167,7 +171,7 @@ impl Endorsing {
         sender: Option<ControllerId>,
         endorsements: impl Iterator<Item = &'a Endorsement>,
     ) {
-        let mut gathered = self.lock();
+        let mut gathered = self.gathered.lock();
         let endorsements = endorsements.filter_map(endorsement_from_wire);
         let taken = endorsements.filter(|one| gathered.take(sender, one.clone(), store)).count();
         drop(gathered);

@@ -73,14 +73,14 @@ impl Endorsing {
         let version = newest.held().list.version();
         let lists = newest.bridge().iter().map(|before| to_wire(before)).chain([to_wire(&newest)]);
         let payload = EndorsedLists { lists: lists.collect() }.encode_to_vec();
-        if self.lock().is_saved(&payload) {
+        if self.gathered.lock().is_saved(&payload) {
             return;
         }
         let (file, written) = (self.file.clone(), payload.clone());
         let saved = tokio::task::spawn_blocking(move || file.save(&written)).await;
         match saved.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic())) {
             Ok(()) => {
-                self.lock().saved(payload);
+                self.gathered.lock().saved(payload);
                 self.saved.send_replace(Some(version));
             }
             Err(error) => {

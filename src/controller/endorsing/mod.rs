@@ -15,7 +15,7 @@ mod keeping;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use self::gathered::Gathered;
@@ -73,10 +73,6 @@ impl Endorsing {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Gathered> {
-        self.gathered.lock()
-    }
-
     fn gathered_more(&self) {
         self.changes.send_modify(|changes| *changes += 1);
     }
@@ -84,7 +80,7 @@ impl Endorsing {
     /// Signs the derived list with the certificate in use, unless that was done.
     fn sign(&self, store: &CredentialStore, me: ControllerId) {
         let material = store.current();
-        let mut gathered = self.lock();
+        let mut gathered = self.gathered.lock();
         let Some(derived) = gathered.derived() else { return };
         let signed = gathered
             .of(me)
@@ -174,7 +170,7 @@ impl Endorsing {
             return;
         }
         // A controller that does not sign still has to ask the others for their signatures.
-        if self.lock().derive(list, store) {
+        if self.gathered.lock().derive(list, store) {
             // After a restart, the saved signature of a voter that has left cannot be collected again.
             if let Some(saved) = published.as_ref().filter(|published| *published.held().list == *list) {
                 self.take(store, None, keeping::to_wire(saved).endorsements.iter());
@@ -187,7 +183,7 @@ impl Endorsing {
             self.sign(store, me);
         }
         let (signers, endorsements) = {
-            let gathered = self.lock();
+            let gathered = self.gathered.lock();
             (gathered.signers(), gathered.endorsements())
         };
         if is_enough(list, held, &signers) {

@@ -152,7 +152,7 @@ fn a_newer_session_of_a_router_ends_the_older_one() {
     drop(first);
     assert!(Arc::ptr_eq(&publisher.sessions()[0], &newer), "the newer session stays");
     drop(second);
-    assert_eq!((publisher.session_count(), publisher.lock().taken()), (0, 0));
+    assert_eq!((publisher.session_count(), publisher.occupancy.lock().taken()), (0, 0));
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn limits_and_releases_the_watches_of_one_router() {
     subscriptions.pop();
     assert!(publisher.subscribe_watcher(Some(&one)).is_ok());
     drop(subscriptions);
-    assert!(publisher.lock().watches.is_empty(), "only routers that watch are tracked");
+    assert!(publisher.occupancy.lock().watches.is_empty(), "only routers that watch are tracked");
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn limits_and_releases_the_superseded_sessions_of_one_router() {
     subscriptions.remove(0);
     assert!(open().is_ok());
     drop(subscriptions);
-    assert!(publisher.occupied() == 0 && publisher.lock().leaving_by_router.is_empty());
+    assert!(publisher.occupied() == 0 && publisher.occupancy.lock().leaving_by_router.is_empty());
 }
 
 #[test]

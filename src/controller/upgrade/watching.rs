@@ -69,14 +69,15 @@ impl Soak {
 
     /// Soak time so far in milliseconds; `None` if the level is blocked or was not checked yet.
     pub(super) fn so_far_ms(&self, level: FeatureLevel) -> Option<u64> {
-        self.lock()
+        self.possible
+            .lock()
             .filter(|(soaking, _)| *soaking == level)
             .map(|(_, since)| millis(since.elapsed()))
     }
 
     /// Records that nothing blocks this level now, and returns whether it has soaked long enough.
     fn advance(&self, level: FeatureLevel, now: Instant) -> bool {
-        let mut possible = self.lock();
+        let mut possible = self.possible.lock();
         let since = match *possible {
             Some((soaking, since)) if soaking == level => since,
             _ => possible.insert((level, now)).1,
@@ -85,11 +86,7 @@ impl Soak {
     }
 
     fn reset(&self) {
-        *self.lock() = None;
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<(FeatureLevel, Instant)>> {
-        self.possible.lock()
+        *self.possible.lock() = None;
     }
 }
 

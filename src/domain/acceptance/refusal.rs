@@ -22,6 +22,7 @@ pub const LATE_WITHIN: Duration = Duration::from_secs(10);
     derive(strum::EnumString, strum::IntoStaticStr, strum::VariantNames),
     strum(serialize_all = "snake_case")
 )]
+#[allow(missing_docs, reason = "most fields are explained by their names")]
 pub enum Refusal {
     /// The bytes cannot be decoded.
     #[error("the offer cannot be decoded: {detail}")]
@@ -62,33 +63,20 @@ pub enum Refusal {
     Stale {
         /// The highest version that was ever adopted.
         floor: ListVersion,
-        /// The offered version.
         offered: ListVersion,
     },
     /// The list has the version of an adopted one, but other content.
     #[error("the offer has version {version}, like the held list, but different content")]
-    Conflict {
-        /// The offered version.
-        version: ListVersion,
-    },
+    Conflict { version: ListVersion },
     /// The list has the epoch of an adopted one, but comes from another recovery.
     #[error("the offer has epoch {}, like the held list, but comes from another recovery", version.epoch)]
-    RecoveryConflict {
-        /// The offered version.
-        version: ListVersion,
-    },
+    RecoveryConflict { version: ListVersion },
     /// The sender is not in the held list, and a controller of that list responds.
     #[error("the offer comes from {from}, which is not in the held list, although members of that list answer")]
-    Outsider {
-        /// The sender.
-        from: Offerer,
-    },
+    Outsider { from: Offerer },
     /// The sender was removed from the cluster.
     #[error("the offer comes from controller {from}, which was removed from the cluster")]
-    Retired {
-        /// The sender.
-        from: ControllerId,
-    },
+    Retired { from: ControllerId },
     /// The list has a lower rank than one that was already adopted.
     #[error(
         "version {version} is signed by {}, but needs the signatures of a majority of its voters, at least {needed} \
@@ -96,7 +84,6 @@ pub enum Refusal {
         listed(.signers)
     )]
     Unendorsed {
-        /// The offered version.
         version: ListVersion,
         /// Controllers whose signatures are valid.
         signers: Vec<ControllerId>,
@@ -107,22 +94,13 @@ pub enum Refusal {
     },
     /// An unsigned list says that its own sender was removed.
     #[error("the offer comes from controller {from} and says that this controller was removed")]
-    RetiresOfferer {
-        /// The sender.
-        from: ControllerId,
-    },
+    RetiresOfferer { from: ControllerId },
     /// The version of an unsigned list is so high that later lists could be rejected.
     #[error("the offer has version {version}, which is too far ahead to be one of this cluster")]
-    TooFarAhead {
-        /// The offered version.
-        version: ListVersion,
-    },
+    TooFarAhead { version: ListVersion },
     /// A controller offers new lists more often than a cluster changes.
     #[error("controller lists of {from} change too often")]
-    TooOften {
-        /// The sender.
-        from: Offerer,
-    },
+    TooOften { from: Offerer },
     /// A protocol 1 offer has more than [`HINTS_MAX`] new addresses.
     #[error("the offer has {count} addresses that the held list does not contain, the limit is {HINTS_MAX}")]
     HintsFull {

@@ -7,6 +7,7 @@ use crate::ids::{ControllerId, ControllerName, InvalidId};
 /// Why a controller list is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "snake_case")]
+#[allow(missing_docs, reason = "most fields are explained by their names")]
 pub enum Defect {
     /// The list has no controllers. A list like that once cut off a whole fleet of routers.
     #[error("the list contains no controller")]
@@ -28,46 +29,29 @@ pub enum Defect {
     NoId,
     /// Two controllers have the same id.
     #[error("the list names controller {id} twice")]
-    DuplicateController {
-        /// The id.
-        id: ControllerId,
-    },
+    DuplicateController { id: ControllerId },
     /// Two controllers have the same name.
     #[error("the list gives the name {name} to two controllers")]
-    DuplicateName {
-        /// The name.
-        name: ControllerName,
-    },
+    DuplicateName { name: ControllerName },
     /// The name of a controller is malformed.
     #[error("controller {id} has an unusable name: {reason}")]
     BadName {
-        /// The controller.
         id: ControllerId,
         /// What is wrong with the name.
         reason: InvalidId,
     },
     /// The role is missing, or this build does not know it.
     #[error("controller {id} has no role, or one that this version does not know")]
-    NoRole {
-        /// The controller.
-        id: ControllerId,
-    },
+    NoRole { id: ControllerId },
     /// The incarnation is missing.
     #[error("controller {id} has no incarnation")]
-    NoIncarnation {
-        /// The controller.
-        id: ControllerId,
-    },
+    NoIncarnation { id: ControllerId },
     /// A controller has no endpoint, so routers could not connect to it.
     #[error("controller {id} has no endpoint")]
-    NoEndpoints {
-        /// The controller.
-        id: ControllerId,
-    },
+    NoEndpoints { id: ControllerId },
     /// A controller has more than [`ENDPOINTS_PER_CONTROLLER_MAX`] endpoints.
     #[error("controller {id} has {count} endpoints, the limit is {ENDPOINTS_PER_CONTROLLER_MAX}")]
     TooManyEndpoints {
-        /// The controller.
         id: ControllerId,
         /// Number of endpoints.
         count: usize,
@@ -75,38 +59,25 @@ pub enum Defect {
     /// An endpoint is malformed.
     #[error("an endpoint of controller {id} {reason}")]
     BadEndpoint {
-        /// The controller.
         id: ControllerId,
         /// What is wrong with the endpoint.
         reason: InvalidEndpoint,
     },
     /// An endpoint occurs twice, in one controller or in two.
     #[error("the list contains the endpoint {endpoint} twice")]
-    DuplicateEndpoint {
-        /// The endpoint.
-        endpoint: Endpoint,
-    },
+    DuplicateEndpoint { endpoint: Endpoint },
     /// A controller has more than `KEYS_PER_CONTROLLER_MAX` keys, or one that is larger than `KEY_BYTES_MAX`.
     #[error("controller {id} has too many keys, or one that is too large")]
-    TooManyKeys {
-        /// The controller.
-        id: ControllerId,
-    },
+    TooManyKeys { id: ControllerId },
     /// A controller is listed both as a member and as removed.
     #[error("the list names controller {id} both as a member and as retired")]
-    RetiredListed {
-        /// The controller.
-        id: ControllerId,
-    },
+    RetiredListed { id: ControllerId },
     /// There is no voter set, or one of them is empty.
     #[error("the list has no voters")]
     NoVoters,
     /// A voter is not listed, or the role of a controller contradicts the voter sets.
     #[error("the voter sets of the list contradict the role of controller {id}")]
-    RoleMismatch {
-        /// The controller.
-        id: ControllerId,
-    },
+    RoleMismatch { id: ControllerId },
     /// The list has more than [`VOTER_SETS_MAX`] voter sets.
     #[error("the list has {count} sets of voters, the limit is {VOTER_SETS_MAX}")]
     TooManyVoterSets {

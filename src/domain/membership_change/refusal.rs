@@ -10,25 +10,17 @@ use crate::membership::MEMBER_ID_MAX;
 /// Why a membership change is rejected. Nothing was proposed then.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
+#[allow(missing_docs, reason = "most fields are explained by their names")]
 pub enum Refusal {
     /// The controller is not a member.
     #[error("controller {id} is not a member")]
-    NotAMember {
-        /// The controller.
-        id: ControllerId,
-    },
+    NotAMember { id: ControllerId },
     /// The id belongs to a present or former member.
     #[error("controller id {id} was used before and is never used again")]
-    IdUsed {
-        /// The id.
-        id: ControllerId,
-    },
+    IdUsed { id: ControllerId },
     /// The id is above [`MEMBER_ID_MAX`].
     #[error("controller id {id} is too high for a new member, the limit is {MEMBER_ID_MAX}")]
-    IdTooHigh {
-        /// The id.
-        id: ControllerId,
-    },
+    IdTooHigh { id: ControllerId },
     /// A member already uses this data directory.
     #[error("that controller is already a member, as controller {id}")]
     AlreadyMember {
@@ -38,7 +30,6 @@ pub enum Refusal {
     /// Another member has the name.
     #[error("the name {name} is taken by controller {by}")]
     NameTaken {
-        /// The name.
         name: ControllerName,
         /// The member with that name.
         by: ControllerId,
@@ -46,7 +37,6 @@ pub enum Refusal {
     /// Another member has the endpoint, or the record contains it twice.
     #[error("the endpoint {endpoint} is taken by controller {by}")]
     EndpointTaken {
-        /// The endpoint.
         endpoint: Endpoint,
         /// The member with that endpoint.
         by: ControllerId,
@@ -54,7 +44,6 @@ pub enum Refusal {
     /// The record has no address of this kind.
     #[error("controller {id} would have no {kind} address")]
     NoEndpoint {
-        /// The controller.
         id: ControllerId,
         /// `peer`, `router` or `admin`.
         kind: &'static str,
@@ -62,7 +51,6 @@ pub enum Refusal {
     /// The record has more than [`ENDPOINTS_PER_CONTROLLER_MAX`] addresses of one kind.
     #[error("controller {id} would have {count} {kind} addresses, the limit is {ENDPOINTS_PER_CONTROLLER_MAX}")]
     TooManyEndpoints {
-        /// The controller.
         id: ControllerId,
         /// `peer`, `router` or `admin`.
         kind: &'static str,
@@ -71,33 +59,23 @@ pub enum Refusal {
     },
     /// The controller is already a voter.
     #[error("controller {id} is already a voter")]
-    AlreadyVoter {
-        /// The controller.
-        id: ControllerId,
-    },
+    AlreadyVoter { id: ControllerId },
     /// The controller is already a learner.
     #[error("controller {id} is already a learner")]
-    AlreadyLearner {
-        /// The controller.
-        id: ControllerId,
-    },
+    AlreadyLearner { id: ControllerId },
     /// The learner has not caught up with the log.
     #[error(
         "controller {id} lags by {} entries, {CAUGHT_UP_LAG_ENTRIES_MAX} is the limit for a promotion",
         lag_entries.map_or_else(|| "an unknown number of".to_owned(), |lag| lag.to_string())
     )]
     NotCaughtUp {
-        /// The controller.
         id: ControllerId,
         /// Number of missing log entries; `None` if the leader does not know it.
         lag_entries: Option<u64>,
     },
     /// The controller is the only voter.
     #[error("controller {id} is the last voter: a cluster without voters can never write again")]
-    LastVoter {
-        /// The controller.
-        id: ControllerId,
-    },
+    LastVoter { id: ControllerId },
     /// Too few voters of the new membership are live and have caught up.
     #[error("the change needs {needed} voters that are live and caught up, but only {live} are: writes would stop")]
     LosesQuorum {
@@ -120,10 +98,7 @@ pub enum Refusal {
     TooManyControllers,
     /// The member already has the requested addresses.
     #[error("controller {id} already has these addresses")]
-    NothingToChange {
-        /// The controller.
-        id: ControllerId,
-    },
+    NothingToChange { id: ControllerId },
     /// The new membership would produce an invalid controller list.
     #[error("the change would produce an invalid controller list: {0}")]
     DefectiveList(#[from] Defect),

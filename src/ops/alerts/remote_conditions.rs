@@ -5,6 +5,17 @@
 //! change; these stay active until one is missing. A router also reports the start and end of a condition as events,
 //! but the end may reach another controller. So a condition known only from its start is active for as long as the
 //! alert of an event.
+//!
+//! When a router moves, its alerts are handed over. Each cell is the next state, by the [`RouterLocation`]:
+//!
+//! | state    | `Here`   | `Away`   | `Away` after [`AWAY_MAX`] | `Elsewhere` | `Forgotten` |
+//! |----------|----------|----------|---------------------------|-------------|-------------|
+//! | serving  | serving  | waiting  | waiting                   | released    | released    |
+//! | waiting  | serving  | waiting  | released                  | released    | released    |
+//! | released | released | released | released                  | released    | released    |
+//!
+//! This controller sends the alerts while it is serving or waiting. It releases them without resolving them, because the
+//! next controller may send the same ones. In every state, it is serving again once the router sends its conditions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,9 +42,9 @@ pub const AWAY_MAX: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RouterLocation {
-    /// To this controller, which receives its active conditions.
+    /// Connected to this controller, which receives its active conditions.
     Here,
-    /// To another controller, which sends its alerts.
+    /// Connected to another controller, which sends its alerts.
     Elsewhere,
     /// Nowhere, as far as this controller knows.
     Away,
@@ -95,16 +106,18 @@ impl RemoteConditions {
     }
 
     pub(super) fn set_location(&mut self, source: &str, at: RouterLocation, now_ms: u64) {
-        let since_ms = match at {
-            RouterLocation::Away => *self.away.entry(source.to_owned()).or_insert(now_ms),
-            RouterLocation::Here | RouterLocation::Elsewhere | RouterLocation::Forgotten => {
-                self.away.remove(source);
-                now_ms
+        match at {
+            RouterLocation::Here => _ = self.away.remove(source),
+            RouterLocation::Away => {
+                let since_ms = *self.away.entry(source.to_owned()).or_insert(now_ms);
+                if now_ms.saturating_sub(since_ms) >= millis(AWAY_MAX) {
+                    self.release(|name, _| name.0 == source);
+                }
             }
-        };
-        let too_long = now_ms.saturating_sub(since_ms) >= millis(AWAY_MAX);
-        if too_long || matches!(at, RouterLocation::Elsewhere | RouterLocation::Forgotten) {
-            self.release(|name, _| name.0 == source);
+            RouterLocation::Elsewhere | RouterLocation::Forgotten => {
+                self.away.remove(source);
+                self.release(|name, _| name.0 == source);
+            }
         }
     }
 
@@ -283,6 +296,30 @@ mod tests {
     }
 
     #[test]
+    fn hands_alerts_over_as_the_table_of_states_says() {
+        use RouterLocation::{Away, Elsewhere, Forgotten, Here};
+        let state = |conditions: &mut RemoteConditions, now_ms| match conditions.take(now_ms) {
+            (active, released) if active.is_empty() && released.len() == 1 => "released",
+            (active, _) if active.is_empty() => "resolved",
+            _ if conditions.away.is_empty() => "serving",
+            _ => "waiting",
+        };
+        let columns = [(Here, 1), (Away, AWAY_MS - 1), (Away, AWAY_MS), (Elsewhere, 1), (Forgotten, 1)];
+        for (from, first) in [("serving", Here), ("waiting", Away), ("released", Elsewhere)] {
+            let (_, row) = include_str!("remote_conditions.rs").split_once(&format!("//! | {from}")).unwrap();
+            for ((at, now_ms), next) in columns.into_iter().zip(row.split('|').skip(1)) {
+                let mut conditions = RemoteConditions::default();
+                conditions.replace("a", vec![record("a", "full")], 0);
+                conditions.set_location("a", first, 0);
+                conditions.set_location("a", at, now_ms);
+                assert_eq!(state(&mut conditions, now_ms), next.trim(), "{from}, then {at:?} at {now_ms}");
+                conditions.replace("a", vec![record("a", "full")], now_ms);
+                assert_eq!(state(&mut conditions, now_ms), "serving");
+            }
+        }
+    }
+
+    #[test]
     fn releases_conditions_of_routers_that_left_or_are_away_for_long() {
         for at in [RouterLocation::Elsewhere, RouterLocation::Forgotten] {
             let mut conditions = RemoteConditions::default();
@@ -297,7 +334,7 @@ mod tests {
         conditions.set_location("a", RouterLocation::Away, 10);
         conditions.set_location("a", RouterLocation::Away, 9 + AWAY_MS);
         assert_eq!(active(&mut conditions, 9 + AWAY_MS), ["a"]);
-        // The router reconnected in between, so its time without a session starts anew.
+        // The router reconnected in between, so its time without a session starts again.
         conditions.replace("a", vec![record("a", "full")], 9 + AWAY_MS);
         conditions.set_location("a", RouterLocation::Away, 9 + AWAY_MS);
         conditions.set_location("a", RouterLocation::Away, 10 + AWAY_MS);

@@ -118,7 +118,6 @@ pub enum Event {
     #[error("controller {controller} ({name}) was demoted: it no longer votes")]
     #[strum(message = "no action needed: controllers and routers learn of it automatically")]
     ControllerDemoted { controller: ControllerId, name: ControllerName, index: u64 },
-    /// A controller was removed.
     #[error("controller {controller} ({name}) was removed")]
     #[strum(message = "stop its process; its data directory is no longer needed")]
     ControllerRemoved { controller: ControllerId, name: ControllerName, index: u64 },

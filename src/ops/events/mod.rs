@@ -26,7 +26,7 @@ mod subject;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -96,7 +96,7 @@ impl Events {
         let kind = event.kind();
         self.counted.get_or_create(&EventLabels { kind: kind.as_str() }).inc();
         let number = {
-            let mut ring = self.lock();
+            let mut ring = self.ring.lock();
             let number = ring.raise(event.clone(), since_1970());
             self.lasting
                 .get_or_create(&EventLabels { kind: kind.as_str() })
@@ -111,7 +111,7 @@ impl Events {
     /// Logs and keeps the end of a condition. Does nothing if the condition is not active.
     pub fn resolve(&self, kind: Kind, subject: &Subject) {
         let over = {
-            let mut ring = self.lock();
+            let mut ring = self.ring.lock();
             let over = ring.resolve(kind, subject, since_1970());
             self.lasting
                 .get_or_create(&EventLabels { kind: kind.as_str() })
@@ -133,13 +133,13 @@ impl Events {
     /// The events after a number, oldest first, as far as they are kept.
     #[must_use]
     pub fn after(&self, number: u64) -> Page {
-        self.lock().after(number)
+        self.ring.lock().after(number)
     }
 
     /// The active conditions, with the time at which each started.
     #[must_use]
     pub fn active_conditions(&self) -> Vec<NumberedEvent> {
-        self.lock().active_conditions()
+        self.ring.lock().active_conditions()
     }
 
     /// Identifies this start of the process, to which the event numbers belong.
@@ -177,10 +177,6 @@ impl Events {
             *newest = number.max(*newest);
             rises
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, EventRing> {
-        self.ring.lock()
     }
 }
 

@@ -22,6 +22,7 @@ use super::sessions::{Connector, MESSAGE_BYTES_MAX, TEXT_CHARS_MAX, TcpConnector
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::{Principal, Role, RoleKind};
 use pilothouse_domain::text::excerpt;
+use pilothouse_domain::token::TokenRefusal;
 use pilothouse_proto::enrolment::enrolment_client::EnrolmentClient;
 use pilothouse_proto::enrolment::{EnrollRequest, TrustRequest};
 use pilothouse_rpc::join_token::JoinToken;
@@ -237,7 +238,7 @@ fn classify(status: &Status) -> AttemptError {
     let limited = |text: &str| excerpt(text, TEXT_CHARS_MAX);
     let (message, hint) = (limited(&message), limited(&hint));
     let is_final = |code, reason: &str| match code {
-        Code::PermissionDenied => reason.starts_with("token_") || reason == "banned",
+        Code::PermissionDenied => TokenRefusal::from_public_code(reason).is_some_and(TokenRefusal::is_final),
         code => code == Code::InvalidArgument,
     };
     match (status.code(), reason_of(status).map(limited)) {
@@ -257,7 +258,6 @@ fn classify(status: &Status) -> AttemptError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pilothouse_domain::token::TokenRefusal;
     use pilothouse_rpc::errors::EnrolmentError;
     use pilothouse_rpc::errors::NotServing;
 

@@ -290,8 +290,8 @@ impl Keeper {
         self.state.held.retired.clone_from(&self.state.trust.retired);
         let mut verdict = acceptance::decide(&self.state.held, &offer);
         let reset = update.reset_trust && self.trust_resets && matches!(verdict, Verdict::Refuse(_));
-        if reset && let Some(anew) = self.decide_without_history(&offer) {
-            verdict = anew;
+        if reset && let Some(fresh) = self.decide_without_history(&offer) {
+            verdict = fresh;
         }
         match verdict {
             Verdict::Adopt(held)

@@ -17,7 +17,7 @@ use crate::status::AgentStatus;
 use pilothouse_domain::ids::{ClusterId, RouterId};
 use pilothouse_ops::events::{Events, Kind, Severity};
 
-struct Kept {
+struct Fixture {
     keeper: Keeper,
     handle: KeeperHandle,
     telemetry: Telemetry,
@@ -25,12 +25,12 @@ struct Kept {
     registry: Registry,
 }
 
-fn kept(dir: &std::path::Path, disk: Arc<dyn Disk>) -> Kept {
+fn kept(dir: &std::path::Path, disk: Arc<dyn Disk>) -> Fixture {
     kept_after(PublishedState::default(), dir, disk)
 }
 
 /// A keeper that continues after another one in the same process.
-fn kept_after(published: PublishedState, dir: &std::path::Path, disk: Arc<dyn Disk>) -> Kept {
+fn kept_after(published: PublishedState, dir: &std::path::Path, disk: Arc<dyn Disk>) -> Fixture {
     let mut registry = Registry::default();
     let events = Events::new(&mut registry);
     let metrics = Metrics::new(&mut registry);
@@ -44,7 +44,7 @@ fn kept_after(published: PublishedState, dir: &std::path::Path, disk: Arc<dyn Di
         (SessionRegistry::new(telemetry.clone()), Verifier::default()),
         Arc::new(|| 0),
     );
-    Kept { keeper, handle, telemetry, published, registry }
+    Fixture { keeper, handle, telemetry, published, registry }
 }
 
 fn from(controller: u64) -> SessionPeer {
@@ -56,11 +56,11 @@ fn from(controller: u64) -> SessionPeer {
     }
 }
 
-async fn offered(kept: &mut Kept, update: ListUpdate) -> Answer {
+async fn offered(kept: &mut Fixture, update: ListUpdate) -> Answer {
     kept.keeper.judge(update, from(1)).await
 }
 
-fn lasting(kept: &Kept) -> Vec<Kind> {
+fn lasting(kept: &Fixture) -> Vec<Kind> {
     kept.telemetry
         .events
         .active_conditions()
@@ -69,7 +69,7 @@ fn lasting(kept: &Kept) -> Vec<Kind> {
         .collect()
 }
 
-fn held_version(kept: &Kept) -> Option<String> {
+fn held_version(kept: &Fixture) -> Option<String> {
     kept.published.lists.borrow().as_ref().map(|held| held.list.version().to_string())
 }
 
@@ -240,7 +240,7 @@ async fn resolves_fallback_conditions_once_the_newest_list_is_confirmed() {
     offered(&mut second, update(&newest)).await;
     assert_eq!(lasting(&second), [], "the newest list is held again");
 
-    let fall_back = |kept: &Kept| {
+    let fall_back = |kept: &Fixture| {
         kept.telemetry
             .events
             .raise(Event::FellBack { to: "reserve", message: "no response".into() });
@@ -267,7 +267,7 @@ async fn refuses_an_offer_that_was_just_overtaken_without_a_warning() {
     let answer = offered(&mut first, older.clone()).await;
     assert!(matches!(&answer, Answer::Nack { refusal, late: true } if refusal.code() == "stale"), "{answer:?}");
     assert_eq!(first.telemetry.status().borrow().offers.refused["stale"], 1, "it is counted");
-    let last = |kept: &Kept| kept.telemetry.events.kept().last().unwrap().event.clone();
+    let last = |kept: &Fixture| kept.telemetry.events.kept().last().unwrap().event.clone();
     assert!(matches!(last(&first), Event::OfferRefused { late: true, .. }));
     assert_eq!(last(&first).severity(), Severity::Info);
     drop(first);
@@ -344,7 +344,7 @@ async fn controller_of_another_cluster_is_not_a_member() {
     assert!(matches!(&answer, Answer::Nack { refusal, .. } if refusal.code() == "outsider"), "{answer:?}");
 }
 
-fn claimed(kept: &Kept, controller: u64, tier: Tier) -> Reservation {
+fn claimed(kept: &Fixture, controller: u64, tier: Tier) -> Reservation {
     let endpoint = from(controller).endpoint;
     kept.keeper
         .registry
@@ -386,7 +386,7 @@ async fn member_of_the_previous_list_does_not_clear_the_reserve() {
 #[tokio::test]
 async fn liveness_probe_responds_only_while_the_keeper_runs() {
     let dir = tempfile::tempdir().unwrap();
-    let Kept { keeper, handle, .. } = kept(dir.path(), Arc::new(HostDisk));
+    let Fixture { keeper, handle, .. } = kept(dir.path(), Arc::new(HostDisk));
     let probe = handle.liveness_probe();
     assert!(futures::poll!(Box::pin(probe.responds())).is_pending(), "the keeper does not run yet");
     let running = tokio::spawn(keeper.run());
@@ -463,7 +463,7 @@ async fn rejects_an_older_list_after_a_restart_without_the_saved_list() {
 #[tokio::test]
 async fn newer_list_wins_when_two_offers_arrive_together() {
     let dir = tempfile::tempdir().unwrap();
-    let Kept { keeper, handle, published, .. } = kept(dir.path(), Arc::new(HostDisk));
+    let Fixture { keeper, handle, published, .. } = kept(dir.path(), Arc::new(HostDisk));
     let newer = list_of(CLUSTER, 9, &[1, 2, 3]);
     let _first = handle.offer(update(&newer), from(1)).await;
     let _second = handle.offer(update(&list_of(CLUSTER, 5, &[1, 2, 3])), from(2)).await;

@@ -17,7 +17,6 @@ use pilothouse_domain::ids::ClusterId;
 const MAGIC: &[u8; 8] = b"PLTHROUT";
 /// The format version that this build writes, and the newest that it reads.
 const FORMAT: u16 = 1;
-/// Length of the header.
 const HEADER_BYTES: usize = 20;
 /// Largest file that is read. Several times a list at its size limit, and a limit for foreign files.
 pub(super) const FILE_BYTES_MAX: u64 = 1024 * 1024;

@@ -28,7 +28,6 @@ pub const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 /// Capacity of the queue of messages to a controller: responses, a heartbeat and events.
 const OUTGOING_MESSAGES_MAX: usize = 8;
 
-/// An open session.
 pub(super) struct OpenSession {
     pub(super) reservation: Reservation,
     pub(super) peer: SessionPeer,

@@ -50,7 +50,7 @@ use pilothouse_domain::session_pacing::RECONNECT_SPREAD_MS_MAX;
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::KeyedLogThrottle;
 use pilothouse_ops::events::Event;
-use pilothouse_rpc::errors::NotServing;
+use pilothouse_rpc::errors::{BadHello, NotServing};
 
 /// What all sessions of a router share.
 pub struct Context {
@@ -258,7 +258,7 @@ fn log_no_controller(context: &Context, attempt: u32) {
 
 /// Maps a controller's reason to a fixed set, so that a controller cannot create any number of metric labels.
 fn known_reason(reason: &str) -> &'static str {
-    let known = Incompatible::VARIANTS.iter().chain(NotServing::VARIANTS).chain(&["invalid", "no_hello"]);
+    let known = Incompatible::VARIANTS.iter().chain(NotServing::VARIANTS).chain(BadHello::VARIANTS);
     known.copied().find(|known| *known == reason).unwrap_or("other")
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{InvalidRequest, registration};
-use crate::errors::NotServing;
+use crate::errors::{BadHello, NotServing};
 use crate::list_codec::{digest_to_wire, held_from_wire, list_version_to_wire};
 use crate::session::{DIAGNOSED_CANDIDATES_MAX, Facts, Farewell, LiveSession, REACHED_MAX, TEXT_CHARS_MAX};
 use crate::session::{LeaderView, ServingInfo};
@@ -91,14 +91,14 @@ pub fn incompatible(why: &Incompatible, served: ProtocolRange) -> Kind {
 /// Rejects a session because of an invalid first message.
 #[must_use]
 pub fn invalid(why: &str, hint: &str) -> Kind {
-    Kind::Refused(refused("invalid", why.to_owned(), hint, None))
+    Kind::Refused(refused(BadHello::Invalid.into(), why.to_owned(), hint, None))
 }
 
 /// Rejects a session because the first message did not arrive in time.
 #[must_use]
 pub fn hello_missing(waited: Duration) -> Kind {
     let message = format!("no hello arrived within {} s", waited.as_secs());
-    Kind::Refused(refused("no_hello", message, "send Hello as the first message of a session", None))
+    Kind::Refused(refused(BadHello::NoHello.into(), message, "send Hello as the first message of a session", None))
 }
 
 /// Rejects a session because the controller does not serve the router now.

@@ -12,6 +12,7 @@ use rcgen::{
     KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
 };
 use rustls::pki_types::CertificateDer;
+use strum::VariantArray as _;
 use time::OffsetDateTime;
 use x509_parser::certificate::X509Certificate;
 
@@ -244,8 +245,9 @@ fn scope(certificate: &X509Certificate<'_>) -> Result<(TrustDomain, RoleKind), &
     certificate.verify_signature(None).map_err(|_| "it is not signed with its own key")?;
     let units: Vec<_> = certificate.subject().iter_organizational_unit().collect();
     let [unit] = units.as_slice() else { return Err("it does not name one role") };
-    let kind = RoleKind::ALL
-        .into_iter()
+    let kind = RoleKind::VARIANTS
+        .iter()
+        .copied()
         .find(|kind| unit.as_str().is_ok_and(|unit| unit == plural(*kind)));
     let uris = uris(certificate).unwrap_or_default();
     let [uri] = uris.as_slice() else { return Err("it does not name one trust domain") };

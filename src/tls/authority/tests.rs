@@ -8,6 +8,7 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use strum::VariantArray as _;
 
 use super::certificate_info::certificates;
 use super::*;
@@ -58,7 +59,7 @@ fn accepted_as_server(chain: &str, trusted: &Issuer, name: &str) -> bool {
 
 #[test]
 fn an_issuer_can_be_opened_again_and_knows_its_scope() {
-    for kind in RoleKind::ALL {
+    for &kind in RoleKind::VARIANTS {
         let made = issuer(kind);
         let opened = Issuer::open(&made.certificate_pem(), &made.key_pem()).unwrap();
         assert_eq!((opened.kind(), opened.trust_domain()), (kind, &domain("example.org")));

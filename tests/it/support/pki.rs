@@ -10,6 +10,7 @@ use pilothouse::tls::authority::{
 };
 use pilothouse::tls::config::file_names;
 use pilothouse::tls::{CredentialFiles, CredentialStore, Security};
+use strum::VariantArray as _;
 use tempfile::TempDir;
 
 /// The trust domain of all certificates.
@@ -39,7 +40,7 @@ pub(crate) fn principal(role: &str) -> Principal {
 
 impl Pki {
     pub(crate) fn new() -> Self {
-        let issuers = RoleKind::ALL.map(new_issuer).into();
+        let issuers = RoleKind::VARIANTS.iter().copied().map(new_issuer).collect();
         Self {
             folder: TempDir::new().unwrap(),
             issuers: Mutex::new(issuers),
@@ -97,7 +98,7 @@ impl Pki {
 
     /// Writes the currently trusted issuers into a directory.
     pub(crate) fn trust(&self, directory: &Path) {
-        for kind in RoleKind::ALL {
+        for &kind in RoleKind::VARIANTS {
             let text = self.trusted(kind);
             write_certificates(&directory.join(format!("ca-{}.pem", plural(kind))), &text).unwrap();
         }

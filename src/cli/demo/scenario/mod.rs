@@ -21,7 +21,6 @@ use rolling_upgrade::Binaries;
 /// Number of controllers in all scenarios. One may fail, and each router can have a session with all of them.
 pub(crate) const CONTROLLERS: u16 = 3;
 
-/// The scenarios.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Scenario {
     /// An empty controller list reaches one of our routers, and one without its safety checks

@@ -10,6 +10,7 @@ use pilothouse::ops::events::Events;
 use pilothouse::proto::router::router_control_client::RouterControlClient;
 use pilothouse::router::status::{AgentStatus, SessionState};
 use pilothouse::router::{Agent, Parts, Timing};
+use strum::VariantArray as _;
 use tempfile::TempDir;
 
 use super::super::cluster::{Cluster, eventually};
@@ -108,7 +109,7 @@ async fn issuer_rollover_in_three_steps_disconnects_no_router() {
     fleet
         .roll("both issuers are trusted", || {
             let pki = fleet.cluster.pki.as_ref().unwrap();
-            RoleKind::ALL.into_iter().for_each(|kind| pki.replace_issuer(kind));
+            RoleKind::VARIANTS.iter().copied().for_each(|kind| pki.replace_issuer(kind));
             pki.directories().iter().for_each(|directory| pki.trust(directory));
         })
         .await;

@@ -131,17 +131,17 @@ impl Scenario<'_> {
         let unit = Unit::Controller(SURVIVOR);
         let obeyed = self.demo.children.stop(unit).await?;
         anyhow::ensure!(obeyed, "{unit} had to be killed");
-        self.begin_anew(SURVIVOR, &["recover", "--yes"]).await
+        self.start_new_epoch(SURVIVOR, &["recover", "--yes"]).await
     }
 
     async fn restore(&mut self, backup: &Path) -> anyhow::Result<()> {
         self.prepare(RESTORED)?;
-        self.begin_anew(RESTORED, &["restore", "--yes", "--from", &backup.to_string_lossy()])
+        self.start_new_epoch(RESTORED, &["restore", "--yes", "--from", &backup.to_string_lossy()])
             .await
     }
 
     /// Runs a recovery command for a stopped controller, starts the controller, and waits until it leads.
-    async fn begin_anew(&mut self, number: u16, command: &[&str]) -> anyhow::Result<()> {
+    async fn start_new_epoch(&mut self, number: u16, command: &[&str]) -> anyhow::Result<()> {
         let unit = Unit::Controller(number);
         let said = self.demo.children.run_command(&self.demo.layout, unit, command).await?;
         self.report(&format!("pilothouse controller {}: {said}", command[0]))?;
