@@ -18,20 +18,37 @@
 //! | crate | what it is |
 //! |---|---|
 //! | [`domain`] | every decision, as a plain function: list, membership, acceptance, negotiation, state |
-//! | [`storage`] | the only module that knows sled: log, votes, format marker, snapshot files |
-//! | [`raft`] | the only module that knows openraft: log store, state machine, peer protocol |
+//! | [`storage`] | the only crate that knows sled: log, votes, format marker, snapshot files |
+//! | [`raft`] | the only crate that knows openraft: log store, state machine, peer protocol |
 //! | [`rpc`] | clients, wire <-> domain, errors |
 //! | [`net`] | from a host name to a connection: look-ups, last good addresses, staggered attempts |
-//! | [`tls`] | the only module that knows rustls and X.509: identities, verification, reload, a small authority |
+//! | [`tls`] | the only crate that knows rustls and X.509: identities, verification, reload, a small authority |
 //! | [`controller`] | the controller daemon: store -> raft -> services -> drain |
 //! | [`router`] | the router agent: its sessions with controllers, and the list that it holds and saves |
-//! | [`conformance`] | a hostile controller that tries routers; its own server, known to the command line only |
-//! | [`ops`] | HTTP, metrics, events, alerts, liveness, files and what a service manager is told |
+//! | [`conformance`] | a hostile controller that tests routers; its own server, known to the command line only |
+//! | [`ops`] | HTTP, metrics, events, alerts, liveness, files and notifications for systemd |
 //! | [`cli`] | commands and their rendering |
 //! | [`guide`] | pages for operators: `pilothouse help TOPIC` prints them |
 //! | [`proto`] | generated messages; nothing by hand |
 //!
-//! Where it differs from the plan, and why:
+//! # Where a change goes
+//!
+//! **A new reason to refuse a list**
+//!
+//! - variant and hint: `src/domain/acceptance/refusal.rs`; the check: `src/domain/acceptance/mod.rs`
+//! - examples: `src/domain/fixtures/refusals.rs`, `tests/data/transcripts/offers.txt`
+//! - its code, for other routers: `proto/README.md`
+//!
+//! **A new admin call**
+//!
+//! - messages: `proto/admin.proto`, recorded in `tests/data/wire.txt`
+//! - permission: `src/domain/access.rs`; handler: `src/controller/admin_service.rs`; client: `src/rpc/client.rs`
+//! - command: one file each in `src/cli/arguments` and `src/cli/commands`
+//! - tests that list all calls: `tests/it/controllers/secure/roles.rs`, `tests/it/operator_commands/scripted.rs`
+//!
+//! **A new metric**: `src/controller/metrics.rs` or `src/router/metrics.rs`, and the code that updates it.
+//!
+//! # Decisions that may surprise
 //!
 //! - A controller with a wiped directory or a duplicate id cannot tell at its start that it was a member. So it does not exit: it
 //!   stays blank, the members reject it, and it logs every ten seconds what to do.

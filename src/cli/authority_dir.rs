@@ -159,7 +159,7 @@ fn bundle_name(kind: RoleKind) -> String {
 
 pub(super) fn refuse_existing(paths: &[PathBuf], hint: &str) -> Result<(), Failure> {
     match paths.iter().find(|path| path.symlink_metadata().is_ok()) {
-        Some(path) => Err(Failure::new(format!("{} exists already", path.display())).hint(hint)),
+        Some(path) => Err(Failure::new(format!("{} already exists", path.display())).hint(hint)),
         None => Ok(()),
     }
 }

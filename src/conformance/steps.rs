@@ -88,7 +88,9 @@ impl Harness {
 
     /// Offers a list once and waits for the reply.
     pub(super) async fn offer_once(&mut self, session: u64, offer: &Offer, within: Duration) -> Reply {
-        let Some(nonce) = self.send(session, offer) else { return Reply::Ended("it takes no messages".to_owned()) };
+        let Some(nonce) = self.send(session, offer) else {
+            return Reply::Ended("the router does not read messages".to_owned());
+        };
         let within = if self.dialect() == Dialect::Structured {
             within
         } else {

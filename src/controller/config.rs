@@ -47,7 +47,7 @@ pub struct ControllerFile {
     pub id: Option<u64>,
     /// Directory of the log, votes and snapshots.
     pub data_dir: Option<PathBuf>,
-    /// The controllers that found the cluster; the same list on all of them.
+    /// The controllers that form the new cluster; the same list on all of them.
     pub initial_members: Option<Vec<InitialMemberFile>>,
     /// Whether this controller waits, blank, until `pilothouse cluster add` adds it.
     pub join: Option<bool>,

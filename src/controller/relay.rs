@@ -190,7 +190,7 @@ impl Relay for RelayService {
         }
         // If the report is true all the same, the leader falls silent, and `removal` asks the voters.
         if self.node().live_leader().is_some_and(|leader| leader != by) {
-            return Err(Status::permission_denied("this controller hears another leader"));
+            return Err(Status::permission_denied("this controller follows another leader"));
         }
         tracing::info!(%by, "a peer reported that this controller was removed from the cluster");
         self.serving.remove();

@@ -104,7 +104,7 @@ fn authority_is_created_once_with_private_keys() {
 
     let before = read(&authority.dir.join("issuer-admins-key.pem"));
     let again = authority.refused(1, "init", &["--trust-domain", "example.org"]);
-    assert!(again.contains("issuer-controllers.pem exists already") && again.contains("\nhint: "), "{again}");
+    assert!(again.contains("issuer-controllers.pem already exists") && again.contains("\nhint: "), "{again}");
     assert_eq!(read(&authority.dir.join("issuer-admins-key.pem")), before);
     for wrong in [&["--trust-domain", "Not A Domain"][..], &["--trust-domain", "x", "--days", "0"], &[]] {
         authority.refused(2, "init", wrong);
@@ -166,7 +166,7 @@ fn never_overwrites_files_and_rejects_invalid_identities() {
     authority.done("issue", &["router", "edge-1"]);
     let key = read(&authority.issued("router-edge-1").join("key.pem"));
     let again = authority.refused(1, "issue", &["router", "edge-1"]);
-    assert!(again.contains("certificate.pem exists already") && again.contains("pki renew"), "{again}");
+    assert!(again.contains("certificate.pem already exists") && again.contains("pki renew"), "{again}");
     assert_eq!(read(&authority.issued("router-edge-1").join("key.pem")), key);
 
     for (code, arguments) in [

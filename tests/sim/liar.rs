@@ -35,7 +35,7 @@ struct Liar {
     role: String,
     me: IdentifyResponse,
     term: u64,
-    /// Whether it also sends entries and commits them. Raft believes those, so only routers are protected then.
+    /// Whether it also sends entries and commits them. Raft accepts those, so only routers are protected then.
     forges_entries: bool,
 }
 

@@ -1,45 +1,52 @@
-//! Checks that sentences use the nouns of the field (caller, peer, leader, operator) instead of words that leave readers guessing.
+//! Checks that sentences use the nouns and verbs of the field instead of words that leave readers guessing.
 
-use super::source::{document, texts};
+use super::source::{Source, document, texts};
 
-/// Words in two parts, so that this file does not contain them.
-const VAGUE: [(&str, &str); 4] = [("who", "ever"), ("some", "body"), ("every", "body"), ("no", "body")];
+/// Vague phrases, with what to write instead.
+const VAGUE: &[(&[&str], &str)] = &[
+    (&["whoever", "somebody", "anybody", "everybody", "nobody"], "name the caller, peer, router or operator"),
+    (&["so many", "what is meant"], "name the number or the thing"),
+    (&["is told", "are told"], "is notified, receives"),
+    (&["believe", "believes", "believed"], "trust, accept"),
+    (&["that is none", "which is none"], "malformed, unknown"),
+    (&["in the way"], "blocks"),
+    (&["has not what"], "lacks"),
+    (&["for the case that"], "in case"),
+    (&["exists already"], "already exists"),
+    (&["anew"], "again"),
+];
 
-/// Offsets of all occurrences of a whole word.
-fn words<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
-    let part = |c: char| c.is_alphanumeric() || c == '_';
-    text.match_indices(word).map(|(at, _)| at).filter(move |at| {
-        let (before, after) = (text[..*at].chars().next_back(), text[at + word.len()..].chars().next());
-        !before.is_some_and(part) && !after.is_some_and(part)
-    })
+/// Whether the line contains the phrase outside of longer words and of names with hyphens.
+fn contains(line: &str, phrase: &str) -> bool {
+    let joins = |c: char| c.is_alphanumeric() || c == '_' || c == '-';
+    line.match_indices(phrase)
+        .any(|(at, _)| !line[..at].ends_with(joins) && !line[at + phrase.len()..].starts_with(joins))
 }
 
-/// Lines with such a word, as `path:line: text`. In names, for example of a conformance case, a hyphen precedes it.
-fn vague(path: &str, text: &str) -> Vec<String> {
-    let lower = text.to_lowercase();
-    let found = VAGUE.iter().flat_map(|(begin, end)| {
-        let word = format!("{begin}{end}");
-        let places: Vec<_> = words(&lower, &word).collect();
-        places
-            .into_iter()
-            .filter(|at| !lower[..*at].ends_with('-') && !lower[at + word.len()..].starts_with('-'))
-            .collect::<Vec<_>>()
-    });
-    found.map(|at| format!("{path}:{}", lower[..at].matches('\n').count() + 1)).collect()
+/// The vague phrases of a file, each with its line and the advice.
+fn vague(source: &Source) -> Vec<String> {
+    let (text, mut found) = (source.text.to_lowercase(), Vec::new());
+    for (phrases, advice) in VAGUE {
+        for phrase in phrases.iter().filter(|phrase| text.contains(**phrase)) {
+            let lines = (1..).zip(text.lines()).filter(|(_, line)| contains(line, phrase));
+            found.extend(lines.map(|(number, _)| format!("{}:{number}: {phrase} -> {advice}", source.path)));
+        }
+    }
+    found
 }
 
 #[test]
-fn sentences_say_who_is_meant() {
-    let mut sources = texts(&["src", "proto", "tests", "docker", ".ci"], |_| true);
+fn sentences_use_the_words_of_the_field() {
+    let mut sources = texts(&["src", "proto", "tests", "docker", ".ci", ".cargo"], |_| true);
     assert!(sources.len() > 500, "only {} files were found", sources.len());
-    sources.push(super::source::Source::new("README.md", &document("README.md")));
-    let found: Vec<String> = sources.iter().flat_map(|source| vague(&source.path, &source.text)).collect();
-    assert!(found.is_empty(), "name the caller, peer, router or operator that is meant:\n{}", found.join("\n"));
+    sources.retain(|source| source.path != file!() && !source.path.starts_with("docker/packages/licences/"));
+    sources.extend(["README.md", "Cargo.toml", ".clippy.toml"].map(|path| Source::new(path, &document(path))));
+    let found: Vec<String> = sources.iter().flat_map(vague).collect();
+    assert!(found.is_empty(), "reword these:\n{}", found.join("\n"));
 }
 
 #[test]
 fn only_whole_words_outside_of_names_are_vague() {
-    let [(begin, end), ..] = VAGUE;
-    assert_eq!(vague("a", &format!("x\nfor {begin}{end} asks")), ["a:2"]);
-    assert_eq!(vague("a", &format!("removes-{begin}{end}, {begin}{end}s")), Vec::<String>::new());
+    assert_eq!(vague(&Source::new("a", "x\nIn the way.")), ["a:2: in the way -> blocks"]);
+    assert_eq!(vague(&Source::new("a", "removes-everybody, also many")), [""; 0]);
 }

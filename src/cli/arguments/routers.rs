@@ -85,7 +85,7 @@ pub enum RoutersCommand {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Refuse a router on all controllers, until its ban is lifted or it enrols anew, and delete it from the registry
+    /// Refuse a router on all controllers, until its ban is lifted or it enrolls again, and delete it from the registry
     Ban {
         /// Which routers.
         #[command(flatten)]

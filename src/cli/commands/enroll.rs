@@ -76,7 +76,7 @@ pub(super) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
         Enrolment::Complete => {
             still_good(&identity::certificate(&places.tls_dir))?;
             console.note(&format!(
-                "{} exists already: only the list is fetched, and the token is not used",
+                "{} already exists: only the list is fetched, and the token is not used",
                 identity::certificate(&places.tls_dir).display()
             ));
             Vec::new()
@@ -84,7 +84,7 @@ pub(super) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
     };
     let file = router_file(&token, &places, &seeds);
     if seeds.is_empty() && places.config.exists() {
-        console.note(&format!("{} exists already and stays unchanged", places.config.display()));
+        console.note(&format!("{} already exists and stays unchanged", places.config.display()));
     } else {
         write_new(&places.config, &text(&file)?)?;
     }
@@ -102,14 +102,14 @@ fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool, Failu
         None => return Ok(false),
         Some(Some(owner)) if owner.role.kind() == RoleKind::Router => owner,
         Some(_) => {
-            return Err(Failure::new(format!("{} exists already and does not belong to a router", path.display()))
+            return Err(Failure::new(format!("{} already exists and does not belong to a router", path.display()))
                 .hint("choose another directory with --tls-dir"));
         }
     };
     let until = until(&path)?;
     let end = if until > now() { "valid until" } else { "expired at" };
     let until_text = instant(until);
-    console.note(&format!("{} exists already: {owner}, {end} {until_text}; skipping the enrollment", path.display()));
+    console.note(&format!("{} already exists: {owner}, {end} {until_text}; skipping the enrollment", path.display()));
     if !config.exists() {
         console.note(&format!("{} is missing: create it, unless variables configure the router", config.display()));
     }
@@ -230,7 +230,7 @@ fn still_good(certificate: &Path) -> Result<(), Failure> {
     if until > now() {
         return Ok(());
     }
-    Err(Failure::new(format!("{} exists already and expired at {}", certificate.display(), instant(until)))
+    Err(Failure::new(format!("{} already exists and expired at {}", certificate.display(), instant(until)))
         .hint("move it and key.pem away, and repeat the command to get a new key and certificate"))
 }
 

@@ -36,7 +36,7 @@ pub(super) fn join(asked: &ControllerJoin, console: Console) -> Result<ExitStatu
         Enrolment::Requested(made) => made,
         Enrolment::Complete => {
             let certificate = identity::certificate(&tls_dir);
-            return Err(Failure::new(format!("{} exists already: it is that of {principal}", certificate.display()))
+            return Err(Failure::new(format!("{} already exists: it is that of {principal}", certificate.display()))
                 .hint("start it with `pilothouse controller run`, or choose another directory with --tls-dir"));
         }
     };

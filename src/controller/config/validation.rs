@@ -122,7 +122,7 @@ fn bootstrap(
             problems.add(
                 "join",
                 "is set beside initial_members",
-                "keep initial_members on the controllers that found the cluster, and join = true on every later one",
+                "keep initial_members on the controllers that first form the cluster, and join = true on every later one",
             );
             None
         }

@@ -164,7 +164,7 @@ impl Refusal {
                     .into()
             }
             Self::HintsFull { .. } => {
-                "the held list stays in use; find out why the sender offers so many, or upgrade it so that it offers \
+                "the held list stays in use; find out why the sender offers these addresses, or upgrade it so that it offers \
                  the structured list"
                     .into()
             }

@@ -88,7 +88,7 @@ impl Controller {
         Self::start_at(TcpListener::bind("127.0.0.1:0").await.unwrap(), id, manner)
     }
 
-    /// The same, on a listener that exists already.
+    /// The same, on a listener that already exists.
     pub(super) fn start_at(listener: TcpListener, id: u64, manner: Manner) -> Self {
         let endpoint = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
         let state = Arc::new(State::default());

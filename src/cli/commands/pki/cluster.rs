@@ -36,7 +36,7 @@ pub(super) fn cluster(asked: &PkiCluster, console: Console) -> Result<ExitStatus
         let out = asked.out.join(&identity.name);
         // The certificate is written last, so the directory is complete if it exists.
         if out.join(CERTIFICATE).exists() {
-            console.note(&format!("{} exists already and stays unchanged", out.display()));
+            console.note(&format!("{} already exists and stays unchanged", out.display()));
         } else {
             issue(asked, &authority, &identity, &out, console)?;
         }

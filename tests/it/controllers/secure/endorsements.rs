@@ -121,7 +121,7 @@ async fn lists_stay_signed_while_certificates_and_issuers_change() {
         pki.issue(&format!("controller/{id}"));
     }
     for controller in 0..3 {
-        eventually("the list is signed anew by the new certificates", async || {
+        eventually("the list is signed again by the new certificates", async || {
             let now = signed_by(controller);
             (now.len() == 3 && now.is_disjoint(&before)).then_some(())
         })

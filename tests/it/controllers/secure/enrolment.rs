@@ -195,7 +195,7 @@ async fn token_works_again_after_a_lost_answer_but_for_no_other_host() {
     fs::write(third.config(), "# mine").unwrap();
     let answer = third.enroll(&other, &[]).await;
     assert_eq!(answer.code, 1);
-    assert!(answer.err.contains("router.toml exists already"), "{}", answer.err);
+    assert!(answer.err.contains("router.toml already exists"), "{}", answer.err);
     let moved = third.at("other.toml").display().to_string();
     assert_eq!(third.enroll(&other, &["--config-out", &moved]).await.code, 0, "the token is still unused");
 }

@@ -104,7 +104,7 @@ async fn controller_joins_with_a_certificate_for_an_unused_id() {
     }
     let again = host.join("2");
     assert_eq!(again.code, 1);
-    assert!(again.err.contains("controller.toml exists already"), "{}", again.err);
+    assert!(again.err.contains("controller.toml already exists"), "{}", again.err);
     let wrong = host.issue(&authority, "3");
     assert_eq!(wrong.code, 1);
     assert!(wrong.err.contains("requests \"spiffe://test.example/controller/2\""), "{}", wrong.err);
@@ -126,5 +126,5 @@ async fn controller_joins_with_a_certificate_for_an_unused_id() {
     fs::remove_file(reused.at("controller.toml")).unwrap();
     let complete = reused.join("2");
     assert_eq!(complete.code, 1);
-    assert!(complete.err.contains("certificate.pem exists already"), "{}", complete.err);
+    assert!(complete.err.contains("certificate.pem already exists"), "{}", complete.err);
 }
