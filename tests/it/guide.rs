@@ -116,36 +116,45 @@ async fn commands_of_the_recovery_guide_work() {
     assert!(guide.blocks.is_empty(), "never run: {:?}", guide.blocks);
 }
 
-/// The README's own commands, typed as they stand: with its ports, and this build instead of a new one.
+/// The commands of a page between two headings, as a script.
+fn script_of(page: &str, from: &str, to: &str) -> String {
+    let part = page.split_once(from).unwrap().1.split_once(to).unwrap().0;
+    let commands = |block: &str| match block.split_once('\n').unwrap() {
+        ("sh", commands) => commands.to_owned(),
+        _ => block.replace("\\\n", "").split("\n$ ").skip(1).map(checked).collect(),
+    };
+    part.split("```").skip(1).step_by(2).map(commands).collect()
+}
+
+/// The command of an example with output. It must succeed, or fail with the hint that the example shows.
+fn checked(example: &str) -> String {
+    let command = example.lines().next().unwrap();
+    match example.lines().find(|line| line.starts_with("hint: ")) {
+        Some(hint) => format!("{command} 2> refusal && exit 1\ncat refusal\ngrep -qF '{hint}' refusal\n"),
+        None => format!("{command}\n"),
+    }
+}
+
+/// The commands are typed as they stand: with their ports, and this build instead of a new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_controllers_by_hand_work_as_the_readme_says() {
-    let readme = include_str!("../../README.md");
-    let section = readme
-        .split_once("## Three controllers by hand")
-        .unwrap()
-        .1
-        .split_once("\n## ")
-        .unwrap()
-        .0;
-    let blocks: Vec<_> = section.split("```sh\n").skip(1).map(|block| block.split_once("```").unwrap().0).collect();
-    let mut script = format!("trap 'kill $(jobs -p); wait' EXIT\n{}", blocks.concat());
-    // A reader types more slowly than a cluster forms, and leaves the router running.
+async fn commands_of_the_readme_and_the_operations_guide_work() {
+    let mut script = script_of(include_str!("../../README.md"), "## Three controllers by hand", "\n## ");
+    // A reader types more slowly than a cluster forms.
     let waits = [
         ("cargo build --release && export PATH=\"$PWD/target/release:$PATH\"", ""),
         (
             "\npilothouse cluster status",
             "\nuntil pilothouse cluster status | grep '^failure tolerance  1'; do sleep 0.2; done",
         ),
-        (
-            "pilothouse router run --config edge-1.toml",
-            "pilothouse router run --config edge-1.toml 2> edge-1.log &\n\
-             until pilothouse routers list | grep '^edge-1 .* newest'; do sleep 0.2; done",
-        ),
+        ("edge-1.log &", "edge-1.log &\nuntil pilothouse routers list | grep '^edge-1 .* newest'; do sleep 0.2; done"),
     ];
     for (typed, run) in waits {
         assert_eq!(script.matches(typed).count(), 1, "{typed}");
         script = script.replace(typed, run);
     }
+    let operations = script_of(include_str!("../../src/guide/operations.md"), "# Operate", "## Measure a cluster")
+        .replace("4.log &", "4.log &\nuntil (: < /dev/tcp/127.0.0.1/7044); do sleep 0.1; done");
+    let script = format!("trap 'kill $(jobs -p) || true; wait' EXIT\n{script}{operations}");
     let folder = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
     let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
