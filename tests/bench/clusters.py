@@ -1,26 +1,30 @@
-"""Clusters of three members on loopback, with default settings, plain text and empty data folders."""
+"""Clusters of three members on loopback, with empty data folders. Settings are the defaults unless stated."""
 
 import os
 import signal
 import socket
+import ssl
 import subprocess
 import time
+import urllib.error
 import urllib.request
 
 # Below the ports that the kernel gives to outgoing connections.
 PORTS = range(21000, 32000)
 READY_S_MAX = 60
-METRICS_S_MAX = 2
+# A member of etcd responds only after it has caught up.
+METRICS_S_MAX = 60
 # After an election or a start, until members are idle.
-SETTLE_S = 1
-POLL_S = 0.1
+SETTLE_S = 0.3
+POLL_S = 0.05
+DIES_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL", "--"]
 
 STARTED = []
 
 
 def start(command, **options):
     """Starts a process that `kill_all` ends. The kernel ends it if this program is killed."""
-    command = ["setpriv", "--pdeathsig", "KILL", "--", *map(str, command)]
+    command = [*DIES_WITH_PARENT, *map(str, command)]
     process = subprocess.Popen(command, start_new_session=True, **options)
     STARTED.append(process)
     return process
@@ -40,11 +44,21 @@ def kill_all():
 
 def output(command, seconds_max, **options):
     """Runs a command and returns what it prints. Fails if it fails or needs more time."""
-    process = start(command, stdout=subprocess.PIPE, text=True, **options)
+    process = start(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, **options)
     text, _ = process.communicate(timeout=seconds_max)
     if process.returncode:
         raise subprocess.CalledProcessError(process.returncode, " ".join(map(str, command)))
     return text
+
+
+def wait_until(condition, what, seconds_max=READY_S_MAX):
+    """Returns the first true value of `condition`."""
+    deadline = time.monotonic() + seconds_max
+    while not (value := condition()):
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"waited {seconds_max} s for {what}")
+        time.sleep(POLL_S)
+    return value
 
 
 def free_ports(count):
@@ -64,76 +78,144 @@ def free_ports(count):
 
 
 class Cluster:
-    """A running cluster. Members are numbered from 0; each has a log beside the folder."""
+    """Members are numbered from 0; each has a log beside the folder."""
 
     MEMBERS = range(3)
+    LEARNER = 3
 
     def __init__(self, program, client, folder):
         self.program, self.client, self.folder = program, client, folder
-        ports = iter(free_ports(len(self.MEMBERS) * len(self.PORT_NAMES)))
-        self.ports = [{name: next(ports) for name in self.PORT_NAMES} for _ in self.MEMBERS]
+        self.system = self.NAME.lower()
+        ports = iter(free_ports((self.LEARNER + 1) * len(self.PORT_NAMES)))
+        self.ports = [{name: next(ports) for name in self.PORT_NAMES} for _ in range(self.LEARNER + 1)]
         self.processes = {}
+        # For the members that start next: flags of etcd, or lines of the table `raft` of Pilothouse.
+        self.settings = []
+        self.scheme, self.authority, self.tls = "http", "plain", None
         os.makedirs(folder)
+
+    def use_tls(self):
+        """Call it before the start. Only Pilothouse follows it: it is compared with etcd in plain text."""
+
+    def launch(self, settings=()):
+        """Starts or restarts all members, and returns the leader when they are ready."""
+        self.settings = settings
+        self.kill(*self.processes)
         for member in self.MEMBERS:
             self.start(member)
-        self.wait_until_ready()
+        return self.wait_until_ready()
 
-    def start(self, member):
-        with open(f"{self.folder}-{member}.log", "ab") as log:
-            command = self.command(member)
-            self.processes[member] = start(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+    def start(self, member, wrapper=()):
+        self.processes[member] = self.start_logged(member, [*wrapper, *self.command(member)])
 
-    def kill(self, member):
-        kill(self.processes[member])
+    def start_logged(self, name, command):
+        with open(f"{self.folder}-{name}.log", "ab") as log:
+            return start(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def start_traced(self, member, delay_ms=0):
+        """Starts a member under strace, which records its syncs and may delay them. It stops no other system call."""
+        delay = [f"--inject=fsync,fdatasync:delay_exit={delay_ms}ms"] if delay_ms else []
+        trace = ["--trace=fsync,fdatasync", "--signal=none", f"--output={self.folder}/{member}.syncs"]
+        self.start(member, ["strace", "--follow-forks", "--seccomp-bpf", *trace, *delay, *DIES_WITH_PARENT])
+
+    def syncs(self, member):
+        """How many syncs a traced member has begun."""
+        return (self.folder / f"{member}.syncs").read_text().count("sync(")
+
+    def kill(self, *members):
+        for member in members:
+            kill(self.processes[member])
+
+    def others(self, member):
+        return [other for other in self.MEMBERS if other != member]
 
     def address(self, member, port):
         return f"127.0.0.1:{self.ports[member][port]}"
+
+    def url(self, member, port):
+        return f"{self.scheme}://{self.address(member, port)}"
 
     def addresses(self, members):
         """Where clients connect, as an argument of the client program."""
         return ",".join(self.address(member, self.CLIENT_PORT) for member in members)
 
+    def followed(self, member):
+        """Where followers connect."""
+        return self.addresses([member])
+
+    def admin(self, member):
+        return self.address(member, self.ADMIN_PORT)
+
     def call(self, operation):
-        """The name of this system's write or read in the client program."""
-        return f"{self.NAME.lower()}-{operation}"
+        """The name of an operation of this system in the client program."""
+        return f"{self.system}-{operation}"
 
     def wait_for(self, operation, members, record):
         """Returns when a write or read has succeeded on one of the members. It starts with this record."""
         output([self.client, "first", self.call(operation), self.addresses(members), record], READY_S_MAX)
 
     def wait_until_ready(self):
+        """Returns the leader when all members serve clients."""
         for member in self.MEMBERS:
-            self.wait_for("write", [member], time.time_ns())
+            self.wait_for_member(member)
         time.sleep(SETTLE_S)
+        return self.leader()
+
+    def wait_for_member(self, member):
+        self.wait_for("write", [member], time.time_ns())
+
+    def metric(self, member, name):
+        """The sum over all labels; 0 if the member does not listen yet."""
+        url = f"{self.url(member, self.METRICS_PORT)}/metrics"
+        try:
+            with urllib.request.urlopen(url, timeout=METRICS_S_MAX, context=self.tls) as response:
+                lines = response.read().decode().splitlines()
+        except urllib.error.URLError as error:
+            if isinstance(error.reason, ConnectionRefusedError):
+                return 0
+            raise
+        return sum(float(line.split()[-1]) for line in lines if line.startswith((name + " ", name + "{")))
 
     def leader(self):
         """Waits for a leader and returns its number."""
-        deadline = time.monotonic() + READY_S_MAX
-        while time.monotonic() < deadline:
-            for member in self.MEMBERS:
-                url = f"http://{self.address(member, self.METRICS_PORT)}/metrics"
-                with urllib.request.urlopen(url, timeout=METRICS_S_MAX) as response:
-                    if self.leader_metric(member) in response.read().decode().splitlines():
-                        return member
-            time.sleep(POLL_S)
-        raise TimeoutError(f"{self.NAME} has no leader")
+        return wait_until(lambda: [member for member in self.MEMBERS if self.metric(member, self.LEADS)], "a leader")[0]
+
+    def transfer(self, leader, to):
+        output([self.client, "transfer", self.system, self.admin(leader), self.addresses([to]), to + 1], READY_S_MAX)
+
+    def add_learner(self, leader):
+        peer = self.address(self.LEARNER, "peer")
+        output([self.client, "add-learner", self.system, self.admin(leader), peer], READY_S_MAX)
 
 
 class Etcd(Cluster):
     NAME = "etcd"
     PORT_NAMES = ["client", "peer"]
     CLIENT_PORT = ADMIN_PORT = METRICS_PORT = "client"
+    LEADS = "etcd_server_is_leader"
+    ELECTIONS = "etcd_server_leader_changes_seen_total"
+    APPLIED = "etcd_server_proposals_applied_total"
+    SNAPSHOT_TAKEN = "etcd_debugging_snap_save_total_duration_seconds_count"
+    SNAPSHOT_RECEIVED = "etcd_network_snapshot_receive_success"
+    # The heartbeat and the lease of Pilothouse's profile `local`.
+    SAME_TIMEOUTS = ["--heartbeat-interval=100", "--election-timeout=500"]
+    # An entry is one write.
+    FREQUENT_SNAPSHOTS = ["--snapshot-count=10000"]
+    # Otherwise it refuses a learner in the first five seconds.
+    ACCEPTS_LEARNER = ["--strict-reconfig-check=false"]
 
-    def leader_metric(self, _):
-        return "etcd_server_is_leader 1"
+    def add_learner(self, leader):
+        super().add_learner(leader)
+        self.start(self.LEARNER)
 
     def command(self, member):
-        client, peer = (f"http://{self.address(member, port)}" for port in self.PORT_NAMES)
-        peers = ",".join(f"{other}=http://{self.address(other, 'peer')}" for other in self.MEMBERS)
+        client, peer = (self.url(member, port) for port in self.PORT_NAMES)
+        peers = ",".join(f"{other}={self.url(other, 'peer')}" for other in {*self.MEMBERS, member})
         return [
             self.program, "--name", member, "--data-dir", f"{self.folder}/{member}", "--initial-cluster", peers,
+            "--initial-cluster-state", "existing" if member == self.LEARNER else "new",
             "--listen-client-urls", client, "--advertise-client-urls", client,
-            "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+            "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, *self.settings,
         ]
 
 
@@ -141,35 +223,80 @@ class Pilothouse(Cluster):
     NAME = "Pilothouse"
     PORT_NAMES = ["peer", "router", "admin", "http"]
     CLIENT_PORT, ADMIN_PORT, METRICS_PORT = "router", "admin", "http"
+    LEADS = "pilothouse_raft_leads"
+    ELECTIONS = "pilothouse_raft_term"
+    APPLIED = "pilothouse_raft_applied_index"
+    SNAPSHOT_TAKEN = SNAPSHOT_RECEIVED = "pilothouse_raft_purged_index"
+    SAME_TIMEOUTS = ACCEPTS_LEARNER = []
+    # With 64 clients, an entry has some tens of writes.
+    FREQUENT_SNAPSHOTS = ["snapshot_every_entries = 500"]
 
-    def leader_metric(self, member):
-        return f"pilothouse_raft_leader {member + 1}"
+    def use_tls(self):
+        self.scheme, self.authority = "https", self.folder / "authority"
+
+        def pki(*arguments):
+            output([self.program, "pki", *arguments, "--dir", self.authority], READY_S_MAX, stderr=subprocess.STDOUT)
+
+        pki("init", "--trust-domain", "bench.test")
+        for member in self.MEMBERS:
+            pki("issue", "controller", member + 1, "--ip", "127.0.0.1", "--out", self.folder / f"tls-{member}")
+        viewer = self.folder / "viewer"
+        pki("issue", "viewer", "bench", "--out", viewer)
+        self.tls = ssl.create_default_context(cafile=self.authority / "ca-controllers.pem")
+        self.tls.load_cert_chain(viewer / "certificate.pem", viewer / "key.pem")
+
+    def wait_for_member(self, member):
+        wait_until(lambda: self.metric(member, "pilothouse_list_index"), "a published list")
+        if not self.tls:
+            super().wait_for_member(member)
+
+    def add_learner(self, leader):
+        self.start(self.LEARNER)
+        wait_until(lambda: self.metric(self.LEARNER, "pilothouse_limit_max"), "the start of the learner")
+        super().add_learner(leader)
+
+    def start_router(self):
+        """Starts a router agent, and returns its process when it has two sessions."""
+        path = self.folder / "router.toml"
+        seeds = [self.url(member, "router") for member in self.MEMBERS]
+        lines = ['id = "agent"', f'data_dir = "{self.folder}/router"', f"seeds = {seeds}", "sessions = 2"]
+        path.write_text("\n".join([*lines, "tls.insecure = true"]))
+        router = self.start_logged("router", [self.program, "router", "run", "--config", path])
+        wait_until(lambda: sum(self.metric(member, "pilothouse_sessions") for member in self.MEMBERS) == 2, "sessions")
+        return router
 
     def command(self, member):
         members = ", ".join(
-            f'{{ id = {other + 1}, name = "controller-{other + 1}", peer = "http://{self.address(other, "peer")}" }}'
+            f'{{ id = {other + 1}, name = "controller-{other + 1}", peer = "{self.url(other, "peer")}" }}'
             for other in self.MEMBERS
         )
-        listen = "\n".join(f'{port} = "{self.address(member, port)}"' for port in self.PORT_NAMES)
-        path = f"{self.folder}/{member}.toml"
-        with open(path, "w") as file:
-            file.write(
-                f'id = {member + 1}\nname = "controller-{member + 1}"\ndata_dir = "{self.folder}/{member}"\n'
-                f"initial_members = [{members}]\n[listen]\n{listen}\n[tls]\ninsecure = true\n"
-            )
+        lines = [
+            f'name = "controller-{member + 1}"',
+            f'data_dir = "{self.folder}/{member}"',
+            "join = true" if member == self.LEARNER else f"id = {member + 1}\ninitial_members = [{members}]",
+            f'tls.dir = "{self.folder}/tls-{member}"' if self.tls else "tls.insecure = true",
+            *(f'listen.{port} = "{self.address(member, port)}"' for port in self.PORT_NAMES),
+            "[raft]",
+            *self.settings,
+        ]
+        path = self.folder / f"{member}.toml"
+        path.write_text("\n".join(lines))
         return [self.program, "controller", "run", "--config", path]
 
 
-class Echo(Cluster):
-    """A server that returns each request and stores nothing. It shows the limit of the client and of gRPC."""
+class Floor(Cluster):
+    """A server that stores nothing. It returns each request over gRPC, and sends changes over bare sockets."""
 
-    NAME = "echo"
+    NAME = "floor"
     MEMBERS = range(1)
-    PORT_NAMES = ["client"]
-    CLIENT_PORT = "client"
+    PORT_NAMES = ["echo", "followers", "admin"]
+    CLIENT_PORT, ADMIN_PORT = "echo", "admin"
 
     def leader(self):
         return 0
 
+    def followed(self, member):
+        return self.address(member, "followers")
+
     def command(self, member):
-        return [self.program, "echo", self.address(member, "client")]
+        return [self.program, "floor", *(self.address(member, port) for port in self.PORT_NAMES)]

@@ -1,26 +1,26 @@
 """What is measured. Each function yields results, which are rows of the table and points of the plots."""
 
-import json
-import os
-import select
+import signal
 import statistics
-import subprocess
 import time
 
-from clusters import SETTLE_S, output, start
+from clusters import READY_S_MAX, SETTLE_S, Floor, wait_until
+from meters import RESULT_S_MAX, Client, disk_mib, memory_kib, processor_percent, processor_s
 
 # More than a point writes, and fewer than the routers that Pilothouse accepts.
 WRITES_MAX = 900_000
-FILL_CLIENTS = 512
+FEW_CLIENTS, MANY_CLIENTS, FILL_CLIENTS = 64, 256, 512
 FILL_S_MAX = 900
-WARM_UP_S = 1
-CHANGES = 10
+SNAPSHOT_S_MAX = 180
+WARM_UP_S = 0.5
+TRACED_S = 0.5
+SLOW_SYNC_MS = 20
+FAULTS = HEALTHY, DOWN, PAUSED, SLOW = "healthy", "down", "paused", f"with {SLOW_SYNC_MS} ms syncs"
+CHANGES = 7
 CHANGE = "change until the last follower has it"
-CONNECT_S_MAX = 120
-CHANGES_S_MAX = 120
-REST_S = 5
-# A client must have ended this long after its measurement.
-GRACE_S = 30
+REST_S_MIN = 3
+# How long the probe continues after a change of the leader.
+PROBE_S = 0.3
 
 
 def result(what, value, unit, count=None, of=None, **details):
@@ -28,78 +28,232 @@ def result(what, value, unit, count=None, of=None, **details):
     return {"what": what, "count": count, "of": of, "value": value, "unit": unit, **details}
 
 
-def load(cluster, operation, members, clients, records, seconds, warm_up_s=WARM_UP_S):
-    call, addresses = cluster.call(operation), cluster.addresses(members)
-    command = [cluster.client, "load", call, addresses, clients, records, warm_up_s, seconds]
-    return json.loads(output(command, warm_up_s + seconds + GRACE_S))
+def incidents(what, value, count=None, of=None):
+    return result(f"{what} (total)", value, "", count, of, is_total=True)
 
 
-def throughput(what, cluster, operation, members, clients, records, seconds):
-    measured = load(cluster, operation, members, clients, records, seconds)
+def rate(what, measured, clients):
     return result(what, measured["calls_s"], "/s", clients, "clients", **measured)
 
 
+def start_load(cluster, operation, members, clients, records, seconds, warm_up_s=WARM_UP_S):
+    addresses = cluster.admin(*members) if operation == "status" else cluster.addresses(members)
+    return Client(cluster, "load", cluster.call(operation), addresses, clients, records, warm_up_s, seconds)
+
+
+def load(cluster, operation, members, clients, records, seconds, warm_up_s=WARM_UP_S):
+    return start_load(cluster, operation, members, clients, records, seconds, warm_up_s).read(seconds + RESULT_S_MAX)
+
+
 def writes(cluster, to, clients, seconds):
-    members = [cluster.leader()] if to == "the leader" else cluster.MEMBERS
-    yield throughput(f"durable writes to {to}", cluster, "write", members, clients, WRITES_MAX, seconds)
+    leader = cluster.launch()
+    measured = load(cluster, "write", [leader] if to == "the leader" else cluster.MEMBERS, clients, WRITES_MAX, seconds)
+    yield rate(f"durable writes to {to}", measured, clients)
+    percentile = "p50" if clients == 1 else "p99"
+    yield result(f"{percentile} of writes to {to}", measured[f"{percentile}_ms"], "ms", clients, "clients")
 
 
-def restart_and_reads(cluster, only, records, seconds):
-    """Kills all members after `records` writes, starts them, and reads from them."""
+def writes_over_tls(cluster, records, seconds):
+    cluster.use_tls()
+    call, leader = cluster.call("rewrite"), cluster.addresses([cluster.launch()])
+    # The same share for each client, so that all end together.
+    records -= records % MANY_CLIENTS
+    measured = Client(cluster, "own-records", call, leader, MANY_CLIENTS, records, cluster.authority, seconds).read()
+    yield rate("writes over mTLS (etcd: plain text), a connection for each record", measured, MANY_CLIENTS)
+
+
+def syncs(cluster):
+    """With one client, each write needs a sync of its own on two members. With many, writes share syncs."""
+    for member in cluster.MEMBERS:
+        cluster.start_traced(member)
+    leader = cluster.wait_until_ready()
+    for clients in (1, MANY_CLIENTS):
+        before = [cluster.syncs(member) for member in cluster.MEMBERS]
+        measured = load(cluster, "rewrite", [leader], clients, WRITES_MAX, TRACED_S, warm_up_s=0)
+        made = [cluster.syncs(member) - before[member] for member in cluster.MEMBERS]
+        yield result("under strace: acknowledged writes", measured["calls"], "", clients, "clients")
+        yield result("under strace: syncs of the leader", made[leader], "", clients, "clients")
+        yield result("under strace: syncs of both followers", sum(made) - made[leader], "", clients, "clients")
+
+
+def degraded(cluster, fault, seconds):
+    leader = cluster.launch()
+    follower = cluster.others(leader)[0]
+    if fault == PAUSED:
+        cluster.processes[follower].send_signal(signal.SIGSTOP)
+    if fault in (DOWN, SLOW):
+        cluster.kill(follower)
+    if fault == SLOW:
+        cluster.start_traced(follower, SLOW_SYNC_MS)
+        if cluster.wait_until_ready() != leader:
+            raise ValueError("the leader changed during the restart of a follower")
+    client = start_load(cluster, "write", [leader], MANY_CLIENTS, WRITES_MAX, seconds)
+    time.sleep(WARM_UP_S)
+    before_s = processor_s(cluster.processes[leader].pid)
+    measured = client.read()
+    used_us = (processor_s(cluster.processes[leader].pid) - before_s) * 1e6
+    yield rate(f"a follower {fault}: writes", measured, MANY_CLIENTS)
+    yield result(f"a follower {fault}: leader's processor time per write", used_us / max(measured["calls"], 1), "µs")
+
+
+def with_records(cluster, only, records, seconds):
+    """The groups that share a filled cluster. Reads follow a restart: after many writes, etcd reads more slowly."""
+    cluster.launch()
     filled = load(cluster, "write", cluster.MEMBERS, FILL_CLIENTS, records, FILL_S_MAX, warm_up_s=0)
     if filled["calls"] != records:
         raise TimeoutError(f"only {filled['calls']} of {records} records were written")
-    for member in cluster.MEMBERS:
-        cluster.kill(member)
+    if {"restart", "reads"} & set(only):
+        yield from (row for row in restart(cluster, records) if "restart" in only)
+    if "reads" in only:
+        for what, operation in (("linearizable reads", "read"), ("local reads", "local-read")):
+            for clients in (FEW_CLIENTS, MANY_CLIENTS):
+                yield rate(what, load(cluster, operation, cluster.MEMBERS, clients, records, seconds), clients)
+    if "snapshot" in only:
+        yield from snapshots(cluster, records, seconds)
+
+
+def restart(cluster, records):
+    cluster.kill(*cluster.MEMBERS)
     began = time.monotonic()
     for member in cluster.MEMBERS:
         cluster.start(member)
     cluster.wait_for("read", cluster.MEMBERS, 0)
-    if "restart" in only:
-        yield result("all members killed, start until a read", time.monotonic() - began, "s", records, "records")
-    if "reads" in only:
-        cluster.wait_until_ready()
-        for clients in (64, 256):
-            yield throughput("linearizable reads", cluster, "read", cluster.MEMBERS, clients, records, seconds)
+    yield result("all members killed, start until a read", time.monotonic() - began, "s", records, "records")
+    cluster.wait_until_ready()
+    memory = statistics.median(memory_kib(cluster.processes[member].pid) / 1024 for member in cluster.MEMBERS)
+    disk = statistics.median(disk_mib(cluster.folder / str(member)) for member in cluster.MEMBERS)
+    yield result("memory of a member after that start", memory, "MiB", records, "records")
+    yield result("disk space of a member after that start", disk, "MiB", records, "records")
 
 
-def failover(cluster, kills):
+def snapshots(cluster, records, seconds):
+    """Frequent snapshots come first: they shorten the log, from which the learner would otherwise catch up."""
+
+    def writes_during(what, action):
+        elections = cluster.metric(leader, cluster.ELECTIONS)
+        client = start_load(cluster, "rewrite", [leader], FEW_CLIENTS, records, FILL_S_MAX)
+        time.sleep(WARM_UP_S)
+        began = time.monotonic()
+        action()
+        elapsed_s, measured = time.monotonic() - began, client.proceed()
+        yield result(f"{what}: p99 of writes", measured["p99_ms"], "ms", records, "records", **measured)
+        yield result(f"{what}: slowest write", measured["max_ms"], "ms", records, "records")
+        yield incidents(f"{what}: elections", cluster.metric(leader, cluster.ELECTIONS) - elections)
+        return elapsed_s
+
+    def wait_above(member, metric, value):
+        wait_until(lambda: cluster.metric(member, metric) > value, f"a rise of {metric}", SNAPSHOT_S_MAX)
+
+    def take_snapshots():
+        before = [cluster.metric(member, cluster.SNAPSHOT_TAKEN) for member in cluster.MEMBERS]
+        time.sleep(seconds)
+        for member in cluster.MEMBERS:
+            wait_above(member, cluster.SNAPSHOT_TAKEN, before[member])
+
+    def fill_learner():
+        applied = cluster.metric(leader, cluster.APPLIED)
+        cluster.add_learner(leader)
+        wait_above(cluster.LEARNER, cluster.APPLIED, applied)
+        wait_above(cluster.LEARNER, cluster.SNAPSHOT_RECEIVED, 0)
+
+    leader = cluster.launch(cluster.FREQUENT_SNAPSHOTS)
+    yield from writes_during("frequent snapshots", take_snapshots)
+    leader = cluster.launch(cluster.ACCEPTS_LEARNER)
+    yield from writes_during("no forced snapshot", lambda: time.sleep(seconds))
+    elapsed_s = yield from writes_during("snapshot to an empty learner", fill_learner)
+    yield result("snapshot to an empty learner: start until caught up", elapsed_s, "s", records, "records")
+
+
+def status(cluster, seconds):
+    follower = cluster.others(cluster.launch())[0]
+    for clients in (FEW_CLIENTS, MANY_CLIENTS):
+        measured = load(cluster, "status", [follower], clients, 1, seconds)
+        yield rate("status through a follower", measured, clients)
+        yield incidents("status through a follower: failed or without a leader", measured["wrong"], clients, "clients")
+
+
+def followers(cluster, only, count, kind="session", per_connection=1):
+    leader = cluster.launch()
+    pid = cluster.processes[leader].pid
+    before_kib = memory_kib(pid)
+    changes = [cluster.admin(leader), leader + 1, CHANGES]
+    client = Client(cluster, "fan-out", cluster.call(kind), cluster.followed(leader), count, per_connection, *changes)
+    heartbeat_s = client.read()["heartbeat_s"]
+    if "idle" in only:
+        # After one interval all sessions use it. Their heartbeats come in a wave, so a whole interval is measured.
+        time.sleep(heartbeat_s + SETTLE_S)
+        at_rest = processor_percent(pid, max(heartbeat_s, REST_S_MIN))
+        yield result("processor time at rest, of one core", at_rest, "%", count, "followers", heartbeat_s=heartbeat_s)
+        yield result("memory per follower", (memory_kib(pid) - before_kib) / count, "KiB", count, "followers")
+    if "fanout" in only:
+        measured = client.proceed()
+        last, acknowledged = (statistics.median(measured[name]) for name in ("last_ms", "acknowledged_ms"))
+        how = "watches: " if kind == "watch" else f"{per_connection} a connection: " if per_connection > 1 else ""
+        yield result(how + CHANGE, last, "ms", count, "followers", **measured)
+        if not isinstance(cluster, Floor):
+            yield result(how + "change until its acknowledgement", acknowledged, "ms", count, "followers")
+
+
+def storm(cluster, count, transport):
+    """Kills the follower that serves all routers. They ignore its request to spread their reconnects over time."""
+    if transport == "mTLS":
+        cluster.use_tls()
+    leader = cluster.launch()
+    lost = cluster.others(leader)[0]
+    before_kib = memory_kib(cluster.processes[lost].pid)
+    members = cluster.addresses([lost, *cluster.others(lost)])
+    client = Client(cluster, "storm", cluster.call("session"), members, count, cluster.authority)
+    client.read()
+    time.sleep(SETTLE_S)
+    memory = (memory_kib(cluster.processes[lost].pid) - before_kib) / count
+    yield result(f"{transport}: memory per idle session", memory, "KiB", count, "routers")
+    entries, began = cluster.metric(leader, cluster.APPLIED), time.monotonic()
+    cluster.kill(lost)
+    client.proceed()
+    what = f"{transport}: all reconnect at once"
+    yield result(f"{what}, until the last is served", time.monotonic() - began, "s", count, "routers")
+    yield incidents(f"{what}, log entries", cluster.metric(leader, cluster.APPLIED) - entries, count, "routers")
+
+
+def failover(cluster, kills, timeouts):
+    leader = cluster.launch(cluster.SAME_TIMEOUTS if timeouts == "equal" else [])
     for _ in range(kills):
-        leader = cluster.leader()
         began = time.monotonic()
         cluster.kill(leader)
-        cluster.wait_for("write", [member for member in cluster.MEMBERS if member != leader], time.time_ns())
-        yield result("leader killed until the next write", (time.monotonic() - began) * 1000, "ms")
+        cluster.wait_for("write", cluster.others(leader), time.time_ns())
+        yield result(f"leader killed until the next write, {timeouts} timeouts", (time.monotonic() - began) * 1e3, "ms")
         cluster.start(leader)
-        cluster.wait_until_ready()
+        leader = cluster.wait_until_ready()
 
 
-def fan_out(cluster, followers):
-    leader = cluster.leader()
-    pid = cluster.processes[leader].pid
-    source = [cluster.addresses([leader]), leader + 1, cluster.address(leader, cluster.ADMIN_PORT)]
-    memory_kib_before = memory_kib(pid)
-    command = [cluster.client, "followers", cluster.NAME.lower(), *source, followers, CHANGES]
-    client = start(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-    if not select.select([client.stdout], [], [], CONNECT_S_MAX)[0] or not client.stdout.readline():
-        raise TimeoutError(f"{followers} followers could not connect")
+def handover(cluster, times):
+    def probe(what, members, action):
+        client = Client(cluster, "probe", cluster.call("write"), cluster.addresses(members), time.time_ns())
+        client.read()
+        action()
+        time.sleep(PROBE_S)
+        measured = client.proceed()
+        yield result(f"{what}: longest gap between writes", measured["gap_ms"], "ms", **measured)
+        yield incidents(f"{what}: writes failed or without an answer", measured["failed"] + measured["unanswered"])
+
+    def terminate():
+        cluster.processes[leader].terminate()
+        cluster.processes[leader].wait(READY_S_MAX)
+
+    leader = cluster.launch()
+    for _ in range(times):
+        yield from probe("the probe alone", cluster.MEMBERS, lambda: None)
+        yield from probe("transfer", cluster.MEMBERS, lambda: cluster.transfer(leader, cluster.others(leader)[0]))
+        leader = cluster.leader()
+        yield from probe("SIGTERM of the leader", cluster.others(leader), terminate)
+        cluster.start(leader)
+        leader = cluster.wait_until_ready()
+
+
+def agent(cluster):
+    cluster.launch()
+    pid = cluster.start_router().pid
     time.sleep(SETTLE_S)
-    processor_s_before = processor_s(pid)
-    time.sleep(REST_S)
-    at_rest = (processor_s(pid) - processor_s_before) / REST_S * 100
-    memory = (memory_kib(pid) - memory_kib_before) / followers
-    last_ms = json.loads(client.communicate("\n", timeout=CHANGES_S_MAX)[0])["last_ms"]
-    yield result(CHANGE, statistics.median(last_ms), "ms", followers, "followers", all_ms=last_ms)
-    yield result("processor time at rest, of one core", at_rest, "%", followers, "followers")
-    yield result("memory per follower", memory, "KiB", followers, "followers")
-
-
-def memory_kib(pid):
-    with open(f"/proc/{pid}/statm") as file:
-        return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 1024
-
-
-def processor_s(pid):
-    with open(f"/proc/{pid}/stat") as file:
-        fields = file.read().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    yield result("router agent at rest: processor time, of one core", processor_percent(pid, REST_S_MIN), "%")
+    yield result("router agent at rest: memory", memory_kib(pid) / 1024, "MiB")
+    yield result("router agent at rest: memory without mapped files", memory_kib(pid, "RssAnon") / 1024, "MiB")

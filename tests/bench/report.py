@@ -12,27 +12,29 @@ LEGEND = 200
 
 
 def medians(results):
-    """The median of all runs by measurement and system. Measurements of the same thing follow each other."""
+    """The median of all runs by measurement and system. Measurements of the same thing follow each other.
+
+    Incidents are added up instead, because a median would hide rare ones.
+    """
+    combine = {one["what"]: sum if one.get("is_total") else statistics.median for one in results}
     values = {}
     for one in results:
         row = (one["what"], one["count"], one["of"], one["unit"])
         values.setdefault(row, {}).setdefault(one["system"], []).append(one["value"])
     order = list(dict.fromkeys(what for what, *_ in values))
     rows = sorted(values, key=lambda row: order.index(row[0]))
-    return {row: {system: statistics.median(all) for system, all in values[row].items()} for row in rows}
+    return {row: {system: combine[row[0]](all) for system, all in values[row].items()} for row in rows}
 
 
 def table(results):
-    """A ratio is bold if Pilothouse is the better one."""
-    lines = ["| | etcd | Pilothouse | ratio | echo server |", "|---|---:|---:|---:|---:|"]
+    """A ratio is bold if Pilothouse is better than etcd. Numbers without a unit have no ratio."""
+    lines = ["| | etcd | Pilothouse | ratio | floor | ratio to floor |", "|---|---:|---:|---:|---:|---:|"]
     for (what, count, of, unit), systems in medians(results).items():
-        etcd, pilothouse, echo = (systems.get(name) for name in ("etcd", "Pilothouse", "echo"))
-        ratio = ""
-        if etcd and pilothouse is not None:
-            ratio = f"{pilothouse / etcd:.2f}"
-            if float(ratio) > 1 if unit == "/s" else float(ratio) < 1:
-                ratio = f"**{ratio}**"
-        cells = [label(what, count, of), number(etcd, unit), number(pilothouse, unit), ratio, number(echo, unit)]
+        ours, etcd, floor = (systems.get(name) for name in ("Pilothouse", "etcd", "floor"))
+        to_etcd, to_floor = (f"{ours / one:.2f}" if unit and one and ours is not None else "" for one in (etcd, floor))
+        if to_etcd and (float(to_etcd) > 1 if unit == "/s" else float(to_etcd) < 1):
+            to_etcd = f"**{to_etcd}**"
+        cells = [label(what, count, of), number(etcd, unit), number(ours, unit), to_etcd, number(floor, unit), to_floor]
         lines.append(f"| {' | '.join(cells)} |")
     return "\n".join(lines)
 
@@ -52,7 +54,7 @@ def number(value, unit):
     if value is None:
         return ""
     digits = f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
-    return digits + unit if unit in ("/s", "%") else f"{digits} {unit}"
+    return digits + unit if unit in ("/s", "%", "") else f"{digits} {unit}"
 
 
 def plot(results, prefix, title, y_title, x_title):

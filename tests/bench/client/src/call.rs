@@ -1,92 +1,150 @@
-//! The calls that are compared: a durable write and a linearizable read of one record of the same size.
+//! The calls that are compared. Records have the same size in both systems.
 
 use std::str::FromStr;
+use std::time::UNIX_EPOCH;
 
 use prost::Message;
 
-use crate::messages::{Label, PutRequest, PutResponse, RangeRequest, RangeResponse, RegisterRequest, RegisterResponse};
+use crate::messages::{
+    Label, ListUpdate, ListWatchRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RegisterRequest,
+    RegisterResponse, StatusResponse,
+};
+use Operation::{LocalRead, Read, Rewrite, Status, Write};
+use System::{Etcd, Floor, Pilothouse};
 
-const VALUE_BYTES: usize = 256;
+pub(crate) const VALUE_BYTES: usize = 256;
 /// Makes a registration as long as a Put with [`VALUE_BYTES`].
 const LABEL_BYTES: usize = 217;
 
 /// `RegisterResponse.Effect`
 const NEW: i32 = 1;
+const UPDATED: i32 = 2;
 const UNCHANGED: i32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Call {
-    EtcdWrite,
-    EtcdRead,
-    PilothouseWrite,
-    /// The same registration once more: the leader answers "unchanged" after a read barrier, and writes nothing.
-    PilothouseRead,
-    /// The response is the request. It shows what client and framework can do at most.
-    Echo,
+pub(crate) enum System {
+    Etcd,
+    Pilothouse,
+    /// Servers that store nothing. They show what client, framework and kernel can do at most.
+    Floor,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Operation {
+    /// Creates a record.
+    Write,
+    /// Creates or changes a record.
+    Rewrite,
+    /// Linearizable. In Pilothouse it is the same registration once more: the leader answers "unchanged" after a read
+    /// barrier, and writes nothing.
+    Read,
+    /// From the state of one member. In Pilothouse it is a watch up to the first list.
+    LocalRead,
+    Status,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Call {
+    pub(crate) system: System,
+    pub(crate) operation: Operation,
+}
+
+impl FromStr for System {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        match name {
+            "etcd" => Ok(Etcd),
+            "pilothouse" => Ok(Pilothouse),
+            "floor" => Ok(Floor),
+            _ => Err(format!("unknown system {name}")),
+        }
+    }
 }
 
 impl FromStr for Call {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        match name {
-            "etcd-write" => Ok(Self::EtcdWrite),
-            "etcd-read" => Ok(Self::EtcdRead),
-            "pilothouse-write" => Ok(Self::PilothouseWrite),
-            "pilothouse-read" => Ok(Self::PilothouseRead),
-            "echo-write" => Ok(Self::Echo),
-            _ => Err(format!("unknown call {name}")),
-        }
+        let (system, operation) = name.split_once('-').unwrap_or_default();
+        let operation = match operation {
+            "write" => Write,
+            "rewrite" => Rewrite,
+            "read" => Read,
+            "local-read" => LocalRead,
+            "status" => Status,
+            _ => return Err(format!("unknown call {name}")),
+        };
+        Ok(Self { system: system.parse()?, operation })
     }
 }
 
 impl Call {
-    pub(crate) fn is_read(self) -> bool {
-        matches!(self, Self::EtcdRead | Self::PilothouseRead)
+    /// Whether the client has to cancel the call after the first response.
+    pub(crate) fn is_endless(self) -> bool {
+        (self.system, self.operation) == (Pilothouse, LocalRead)
     }
 
     pub(crate) fn path(self) -> &'static str {
-        match self {
-            Self::EtcdWrite => "/etcdserverpb.KV/Put",
-            Self::EtcdRead => "/etcdserverpb.KV/Range",
-            Self::PilothouseWrite | Self::PilothouseRead => "/pilothouse.router.v1.RouterControl/Register",
-            Self::Echo => "/bench.Echo/Echo",
+        match (self.system, self.operation) {
+            (Etcd, Write | Rewrite) => "/etcdserverpb.KV/Put",
+            (Etcd, Read | LocalRead) => "/etcdserverpb.KV/Range",
+            (Etcd, Status) => "/etcdserverpb.Maintenance/Status",
+            (Pilothouse, Write | Rewrite | Read) => "/pilothouse.router.v1.RouterControl/Register",
+            (Pilothouse, LocalRead) => "/pilothouse.router.v1.RouterControl/Watch",
+            (Pilothouse, Status) => "/pilothouse.admin.v1.Admin/Status",
+            (Floor, _) => "/bench.Echo/Echo",
         }
     }
 
     /// The request for the record with this number.
     pub(crate) fn request(self, record: u64) -> Vec<u8> {
-        let name = format!("record.{record:020}");
-        match self {
-            Self::EtcdWrite | Self::Echo => put(&name).encode_to_vec(),
-            Self::EtcdRead => RangeRequest { key: name.into_bytes() }.encode_to_vec(),
-            Self::PilothouseWrite | Self::PilothouseRead => RegisterRequest {
-                router_id: name,
-                software_version: "0.4.0".to_owned(),
-                boot_id: vec![7; 16],
-                sequence: 1,
-                protocol_min: 1,
-                protocol_max: 2,
-                labels: vec![Label { key: "pad".to_owned(), value: "v".repeat(LABEL_BYTES) }],
+        match (self.system, self.operation) {
+            (Etcd, Write | Rewrite) | (Floor, _) => {
+                PutRequest { key: name(record).into(), value: vec![b'v'; VALUE_BYTES] }.encode_to_vec()
             }
-            .encode_to_vec(),
+            (Etcd, Read | LocalRead) => {
+                RangeRequest { key: name(record).into(), serializable: self.operation == LocalRead }.encode_to_vec()
+            }
+            (Pilothouse, Write | Read) => registration(record, 1),
+            // The time also orders the changes of successive processes.
+            (Pilothouse, Rewrite) => registration(record, UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64),
+            (Pilothouse, LocalRead) => ListWatchRequest { protocol_min: 1, protocol_max: 2 }.encode_to_vec(),
+            (_, Status) => Vec::new(),
         }
     }
 
-    /// Whether a response says that the record was written or found.
+    /// Whether a response says that the record was written or found, or names a leader.
     pub(crate) fn succeeded(self, response: &[u8]) -> bool {
         let effect = || RegisterResponse::decode(response).map_or(0, |response| response.effect);
-        match self {
-            Self::EtcdWrite => PutResponse::decode(response).is_ok_and(|response| response.header.is_some()),
-            Self::EtcdRead => RangeResponse::decode(response).is_ok_and(|response| response.kvs.len() == 1),
-            Self::PilothouseWrite => effect() == NEW,
-            Self::PilothouseRead => effect() == UNCHANGED,
-            Self::Echo => PutRequest::decode(response).is_ok_and(|response| response.value.len() == VALUE_BYTES),
+        match (self.system, self.operation) {
+            (Etcd, Write | Rewrite) => PutResponse::decode(response).is_ok_and(|response| response.header.is_some()),
+            (Etcd, Read | LocalRead) => RangeResponse::decode(response).is_ok_and(|response| response.kvs.len() == 1),
+            (Pilothouse, Write) => effect() == NEW,
+            (Pilothouse, Rewrite) => matches!(effect(), NEW | UPDATED),
+            (Pilothouse, Read) => effect() == UNCHANGED,
+            (Pilothouse, LocalRead) => ListUpdate::decode(response).is_ok_and(|update| !update.list.is_empty()),
+            (Floor, _) => PutRequest::decode(response).is_ok_and(|response| response.value.len() == VALUE_BYTES),
+            (_, Status) => StatusResponse::decode(response).is_ok_and(|status| status.leader != 0),
         }
     }
 }
 
-/// Sets a key of etcd to a value of [`VALUE_BYTES`].
-pub(crate) fn put(key: &str) -> PutRequest {
-    PutRequest { key: key.into(), value: vec![b'v'; VALUE_BYTES] }
+/// The key or router id of a record.
+pub(crate) fn name(record: u64) -> String {
+    format!("record.{record:020}")
+}
+
+fn registration(record: u64, sequence: u64) -> Vec<u8> {
+    let digits = sequence.to_string();
+    RegisterRequest {
+        router_id: name(record),
+        software_version: "0.4.0".to_owned(),
+        boot_id: vec![7; 16],
+        sequence,
+        protocol_min: 1,
+        protocol_max: 2,
+        labels: vec![Label { key: "pad".to_owned(), value: "v".repeat(LABEL_BYTES - digits.len()) + &digits }],
+    }
+    .encode_to_vec()
 }

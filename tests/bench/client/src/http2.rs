@@ -86,6 +86,17 @@ impl<S: AsyncReadExt + AsyncWriteExt + Unpin> Connection<S> {
         frame(&mut self.output, DATA, if is_last { END_STREAM } else { 0 }, stream, &data);
     }
 
+    /// Queues the cancellation of a call.
+    pub(crate) fn cancel(&mut self, stream: u32) {
+        const CANCEL: u32 = 8;
+        frame(&mut self.output, RST_STREAM, 0, stream, &CANCEL.to_be_bytes());
+    }
+
+    /// Queues a keepalive probe.
+    pub(crate) fn ping(&mut self) {
+        frame(&mut self.output, PING, 0, 0, &[0; 8]);
+    }
+
     /// Sends what is queued.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         self.socket.write_all(&self.output).await?;

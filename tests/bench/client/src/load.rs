@@ -1,15 +1,19 @@
 //! Clients that each make one call after the other, as fast as the servers respond.
 //!
-//! A call that fails ends the measurement: a number is only printed if all calls succeeded.
+//! A call that fails ends the measurement: a number is only printed if all calls succeeded. Only wrong
+//! responses to a status are counted instead.
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use tokio::task::JoinSet;
 use tokio::time::{Duration, Instant, timeout_at};
 
-use crate::call::Call;
+use crate::call::{Call, Operation};
 use crate::http2::{Connection, Event};
+use crate::script;
 
 /// More clients than this share connections.
 const CONNECTIONS_MAX: u64 = 100;
@@ -17,15 +21,16 @@ const CONNECTIONS_MAX: u64 = 100;
 const CALLS_PER_CONNECTION: u32 = 1500;
 
 /// What all clients do.
-#[derive(Clone, Copy)]
-pub(crate) struct Load {
+struct Load {
     call: Call,
     clients: u64,
-    /// For writes: the load ends when there are so many records. For reads: so many exist.
+    /// For writes: the load ends when there are this many records. Other calls use this many.
     records: u64,
     /// Calls that began earlier are not counted.
     begin: Instant,
     end: Instant,
+    is_stopped: AtomicBool,
+    wrong: AtomicU64,
 }
 
 struct Client {
@@ -35,54 +40,65 @@ struct Client {
     waiting: Option<(u32, Instant)>,
 }
 
-/// Returns the throughput and the distribution of the latencies as JSON.
+/// Returns the throughput and the distribution of the latencies as JSON. A line of input ends the load early.
 pub(crate) async fn run(
     call: Call,
     members: &[SocketAddr],
     clients: u64,
     records: u64,
-    warm_up_s: u64,
-    seconds: u64,
+    warm_up: Duration,
+    duration: Duration,
 ) -> io::Result<String> {
-    let begin = Instant::now() + Duration::from_secs(warm_up_s);
-    let load = Load { call, clients, records, begin, end: begin + Duration::from_secs(seconds) };
+    let begin = Instant::now() + warm_up;
+    let (is_stopped, wrong) = Default::default();
+    let load = Arc::new(Load { call, clients, records, begin, end: begin + duration, is_stopped, wrong });
+    let stopped = load.clone();
+    tokio::spawn(async move { stopped.is_stopped.store(script::line().await, Relaxed) });
     let connections = clients.min(CONNECTIONS_MAX);
     let mut tasks = JoinSet::new();
     for (first, member) in (0..connections).zip(members.iter().copied().cycle()) {
         let numbers = (first..clients).step_by(connections as usize);
-        tasks.spawn(load.serve(member, numbers.map(|next| Client { next, waiting: None }).collect()));
+        tasks.spawn(load.clone().serve(member, numbers.map(|next| Client { next, waiting: None }).collect()));
     }
     let mut latencies_us = Vec::new();
     while let Some(result) = tasks.join_next().await {
         latencies_us.extend(result??);
     }
-    let elapsed_s = (Instant::now().min(load.end) - load.begin).as_secs_f64();
+    Ok(summary(latencies_us, Instant::now().min(load.end) - load.begin, load.wrong.load(Relaxed)))
+}
+
+/// The result of a load as JSON.
+pub(crate) fn summary(mut latencies_us: Vec<u32>, elapsed: Duration, wrong: u64) -> String {
     latencies_us.sort_unstable();
     let calls = latencies_us.len();
     let percentile_ms = |percent| {
-        let latency_us = latencies_us.get(calls * percent / 100).copied().unwrap_or_default();
+        let latency_us = latencies_us.get(calls.saturating_sub(1) * percent / 100).copied().unwrap_or_default();
         latency_us as f64 / 1000.0
     };
-    Ok(format!(
-        r#"{{"calls": {calls}, "calls_s": {:.0}, "p50_ms": {:.2}, "p99_ms": {:.2}}}"#,
-        calls as f64 / elapsed_s,
+    format!(
+        r#"{{"calls": {calls}, "wrong": {wrong}, "calls_s": {:.0}, "p50_ms": {}, "p99_ms": {}, "max_ms": {}}}"#,
+        calls as f64 / elapsed.as_secs_f64(),
         percentile_ms(50),
-        percentile_ms(99)
-    ))
+        percentile_ms(99),
+        percentile_ms(100)
+    )
 }
 
 impl Load {
-    /// The record of a call; none if all are written.
+    /// The record of a call; none if all are written or the load is stopped.
     fn record(&self, number: u64) -> Option<u64> {
-        if self.call.is_read() {
+        match self.call.operation {
+            _ if self.is_stopped.load(Relaxed) => None,
+            Operation::Write => (number < self.records).then_some(number),
+            // Each client keeps to its own records, so that two changes of one record cannot overtake each other.
+            Operation::Rewrite => Some(number % (self.records - self.records % self.clients)),
             // Spreads the reads over all records.
-            return Some((number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16) % self.records);
+            _ => Some((number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16) % self.records),
         }
-        (number < self.records).then_some(number)
     }
 
     /// Makes the calls of some clients, on one connection after the other, and returns the latencies.
-    async fn serve(self, member: SocketAddr, mut clients: Vec<Client>) -> io::Result<Vec<u32>> {
+    async fn serve(self: Arc<Self>, member: SocketAddr, mut clients: Vec<Client>) -> io::Result<Vec<u32>> {
         let mut latencies_us = Vec::new();
         while Instant::now() < self.end && clients.iter().any(|client| self.record(client.next).is_some()) {
             let mut connection = Connection::open(member, self.call.path()).await?;
@@ -97,7 +113,13 @@ impl Load {
                     // The end of a successful call follows its message, and finds no client.
                     let Some(client) = clients.iter_mut().find(is_its) else { continue };
                     if !matches!(event, Event::Message(_, response) if self.call.succeeded(&response)) {
-                        return Err(io::Error::other(format!("{:?} failed on {member}", self.call)));
+                        if self.call.operation != Operation::Status {
+                            return Err(io::Error::other(format!("{:?} failed on {member}", self.call)));
+                        }
+                        self.wrong.fetch_add(1, Relaxed);
+                    }
+                    if self.call.is_endless() {
+                        connection.cancel(stream);
                     }
                     if let Some((_, since)) = client.waiting.take().filter(|(_, since)| *since >= self.begin) {
                         latencies_us.push(since.elapsed().as_micros() as u32);

@@ -12,6 +12,8 @@ pub(crate) struct PutRequest {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Header {
+    #[prost(uint64, tag = "2")]
+    pub(crate) member_id: u64,
     #[prost(int64, tag = "3")]
     pub(crate) revision: i64,
 }
@@ -26,6 +28,8 @@ pub(crate) struct PutResponse {
 pub(crate) struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) key: Vec<u8>,
+    #[prost(bool, tag = "7")]
+    pub(crate) serializable: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -109,6 +113,8 @@ pub(crate) struct HeldVersion {
     pub(crate) version: Option<ListVersion>,
     #[prost(message, optional, tag = "3")]
     pub(crate) digest: Option<Digest>,
+    #[prost(uint32, tag = "4")]
+    pub(crate) rank: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -125,6 +131,8 @@ pub(crate) struct Hello {
     pub(crate) protocol_max: u32,
     #[prost(string, repeated, tag = "6")]
     pub(crate) capabilities: Vec<String>,
+    #[prost(message, optional, tag = "7")]
+    pub(crate) held: Option<HeldVersion>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -135,6 +143,8 @@ pub(crate) struct Ack {
     pub(crate) version: Option<ListVersion>,
     #[prost(message, optional, tag = "3")]
     pub(crate) digest: Option<Digest>,
+    #[prost(uint32, tag = "4")]
+    pub(crate) rank: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -179,6 +189,8 @@ pub(crate) struct ListUpdate {
     pub(crate) list: Vec<u8>,
     #[prost(message, optional, tag = "4")]
     pub(crate) digest: Option<Digest>,
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    pub(crate) endorsements: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -220,6 +232,38 @@ pub(crate) struct Readdress {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ChangeRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) add: Option<AddMember>,
     #[prost(message, optional, tag = "5")]
     pub(crate) readdress: Option<Readdress>,
+}
+
+/// Of both systems. Only etcd has `is_learner`.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct AddMember {
+    #[prost(string, tag = "1")]
+    pub(crate) peer: String,
+    #[prost(bool, tag = "2")]
+    pub(crate) is_learner: bool,
+}
+
+/// Of both systems.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct TransferRequest {
+    #[prost(uint64, tag = "1")]
+    pub(crate) to: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ListWatchRequest {
+    #[prost(uint32, tag = "2")]
+    pub(crate) protocol_min: u32,
+    #[prost(uint32, tag = "3")]
+    pub(crate) protocol_max: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct StatusResponse {
+    #[prost(uint64, tag = "4")]
+    pub(crate) leader: u64,
 }

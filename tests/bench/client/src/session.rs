@@ -1,0 +1,82 @@
+//! What a router sends in a session, as in `src/router/sessions`: the hello with the list that it holds, its
+//! registration after the welcome, an acknowledgement of each list, and heartbeats at the interval that the controller
+//! announces. It verifies no list, saves nothing and reports no events.
+
+use std::io;
+
+use prost::Message;
+use tokio::time::{Duration, Instant};
+
+use crate::call::{Call, Operation, System, name};
+use crate::messages::{
+    Ack, ControllerList, ControllerMessage, HeldVersion, Hello, ListUpdate, RouterHeartbeat, RouterMessage,
+};
+use crate::transport::Link;
+
+pub(crate) const PATH: &str = "/pilothouse.router.v1.RouterControl/Session";
+pub(crate) const REGISTER: Call = Call { system: System::Pilothouse, operation: Operation::Write };
+
+/// `HeldVersion.rank`
+const UNSIGNED: u32 = 1;
+const BY_A_MAJORITY: u32 = 3;
+
+#[derive(Default)]
+pub(crate) struct Session {
+    stream: u32,
+    held: Option<HeldVersion>,
+    pub(crate) heartbeat_interval: Duration,
+    /// None before the welcome.
+    pub(crate) next_heartbeat: Option<Instant>,
+}
+
+impl Session {
+    /// Begins again, with the list of the previous session.
+    pub(crate) fn open(&mut self, record: u64, link: &mut Link) {
+        let hello = Some(Hello {
+            router_id: name(record),
+            software_version: "0.4.0".to_owned(),
+            boot_id: vec![7; 16],
+            protocol_min: 1,
+            protocol_max: 2,
+            capabilities: vec!["events".to_owned(), "paced".to_owned()],
+            held: self.held.clone(),
+        });
+        self.stream = link.call(&RouterMessage { hello, ..Default::default() }.encode_to_vec(), false);
+        self.next_heartbeat = None;
+    }
+
+    /// Handles a message of the controller, and returns the version of the held list, or 0.
+    pub(crate) fn receive(&mut self, message: &[u8], link: &mut Link) -> io::Result<u64> {
+        let message = ControllerMessage::decode(message)?;
+        if let Some(farewell) = message.refused.or(message.goodbye) {
+            return Err(io::Error::other(format!("the controller ends the session: {}", farewell.reason)));
+        }
+        if let Some(welcome) = message.welcome {
+            self.heartbeat_interval = Duration::from_millis(welcome.heartbeat_ms.into());
+            self.send_heartbeat(Instant::now(), link);
+        }
+        let announced = Duration::from_millis(message.heartbeat.unwrap_or_default().heartbeat_ms.into());
+        if !announced.is_zero() && announced != self.heartbeat_interval {
+            (self.heartbeat_interval, self.next_heartbeat) = (announced, Some(Instant::now() + announced));
+        }
+        if let Some(ListUpdate { nonce, list, digest, endorsements }) = message.update {
+            let ControllerList { cluster_id, version } = ControllerList::decode(&list[..])?;
+            let rank = if endorsements.is_empty() { UNSIGNED } else { BY_A_MAJORITY };
+            let ack = Some(Ack { nonce, version: version.clone(), digest: digest.clone(), rank });
+            link.message(self.stream, &RouterMessage { ack, ..Default::default() }.encode_to_vec(), false);
+            self.held = Some(HeldVersion { cluster_id, version, digest, rank });
+        }
+        Ok(self
+            .held
+            .as_ref()
+            .and_then(|held| held.version.as_ref())
+            .map_or(0, |version| version.index))
+    }
+
+    pub(crate) fn send_heartbeat(&mut self, due: Instant, link: &mut Link) {
+        let (held, source) = (self.held.clone(), "newest".to_owned());
+        let heartbeat = Some(RouterHeartbeat { held, reached_controllers: vec![1], source });
+        link.message(self.stream, &RouterMessage { heartbeat, ..Default::default() }.encode_to_vec(), false);
+        self.next_heartbeat = Some(due + self.heartbeat_interval);
+    }
+}

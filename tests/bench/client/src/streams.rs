@@ -1,0 +1,216 @@
+//! The followers that share one connection, each with a stream.
+
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::str::FromStr;
+
+use prost::Message;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
+
+use crate::bare;
+use crate::call::{Call, Operation, System, name};
+use crate::http2::{Event, headers};
+use crate::messages::{ControllerList, ListUpdate, RangeRequest, WatchRequest, WatchResponse};
+use crate::session::{self, REGISTER, Session};
+use crate::transport::{Link, Transport};
+
+// The times of a router.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_BASE: Duration = Duration::from_millis(200);
+const RETRY_MAX: Duration = Duration::from_secs(5);
+const KEEPALIVE: Duration = Duration::from_secs(10);
+
+/// More rounds over the other members than fit into a measurement.
+const ROUNDS_MAX: u32 = 20;
+const LIST_WATCH: Call = Call { system: System::Pilothouse, operation: Operation::LocalRead };
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Kind {
+    Watch(System),
+    Session,
+}
+
+/// A follower has received a value, or is served on a new connection.
+pub(crate) struct Arrival {
+    pub(crate) follower: usize,
+    pub(crate) version: u64,
+    pub(crate) at: Instant,
+    pub(crate) heartbeat_interval: Duration,
+}
+
+pub(crate) type Arrivals = mpsc::Sender<io::Result<Arrival>>;
+
+pub(crate) struct Streams {
+    kind: Kind,
+    transport: Transport,
+    arrivals: Arrivals,
+    followers: Vec<Follower>,
+    /// How many followers are registered. They register in turn, which keeps within the limit of streams.
+    registered: usize,
+    /// The stream of the open registration.
+    registering: Option<u32>,
+}
+
+#[derive(Default)]
+struct Follower {
+    number: usize,
+    session: Session,
+    /// Versions on the current connection.
+    held: u64,
+    reported: u64,
+}
+
+impl FromStr for Kind {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        match name.split_once('-') {
+            Some(("pilothouse", "session")) => Ok(Self::Session),
+            Some((system, "watch" | "session")) => system.parse().map(Self::Watch),
+            _ => Err(format!("unknown kind of follower {name}")),
+        }
+    }
+}
+
+impl Streams {
+    pub(crate) fn new(kind: Kind, transport: Transport, numbers: Range<usize>, arrivals: Arrivals) -> Self {
+        let followers = numbers.map(|number| Follower { number, ..Follower::default() }).collect();
+        Self { kind, transport, arrivals, followers, registered: 0, registering: None }
+    }
+
+    /// Follows a member. If that fails, it tries the others at once, and then with the backoff of a router.
+    pub(crate) async fn run(mut self, member: SocketAddr, mut others: Vec<SocketAddr>) {
+        let mut result = self.follow(member).await;
+        if self.followers[0].reported > 0 && !others.is_empty() {
+            let first = self.followers[0].number % others.len();
+            others.rotate_left(first);
+            for round in 0..ROUNDS_MAX {
+                for other in &others {
+                    result = self.follow(*other).await;
+                }
+                let (least, most) = (RETRY_BASE / 4, RETRY_MAX.min(RETRY_BASE * (1 << round)));
+                let random = RandomState::new().hash_one(round) as f64 / u64::MAX as f64;
+                sleep(least + (most - least).mul_f64(random)).await;
+            }
+        }
+        if let Err(error) = result {
+            // Without a receiver, the measurement is over.
+            let _ = self.arrivals.send(Err(error)).await;
+        }
+    }
+
+    async fn follow(&mut self, member: SocketAddr) -> io::Result<()> {
+        if self.kind == Kind::Watch(System::Floor) {
+            let mut socket = TcpStream::connect(member).await?;
+            loop {
+                self.followers[0].held = bare::receive(&mut socket).await?;
+                self.report(0).await;
+            }
+        }
+        let mut link = timeout(DIAL_TIMEOUT, self.open(member)).await??;
+        loop {
+            link.flush().await?;
+            let events = if self.kind == Kind::Session {
+                self.read_sessions(&mut link).await
+            } else {
+                link.read().await
+            };
+            for event in events? {
+                if let Some(position) = self.receive(event, &mut link)? {
+                    self.report(position).await;
+                }
+            }
+            let welcomed = self.followers.get(self.registered).filter(|next| next.session.next_heartbeat.is_some());
+            if let (Some(next), None) = (welcomed, self.registering) {
+                self.registering = Some(link.call(&REGISTER.request(next.number as u64), true));
+            }
+        }
+    }
+
+    async fn open(&mut self, member: SocketAddr) -> io::Result<Link> {
+        let path = match self.kind {
+            Kind::Session => session::PATH,
+            Kind::Watch(System::Pilothouse) => LIST_WATCH.path(),
+            Kind::Watch(_) => "/etcdserverpb.Watch/Watch",
+        };
+        let mut link = self.transport.open(member, path).await?;
+        for follower in &mut self.followers {
+            (follower.held, follower.reported) = (0, 0);
+            match self.kind {
+                Kind::Session => follower.session.open(follower.number as u64, &mut link),
+                Kind::Watch(System::Pilothouse) => _ = link.call(&LIST_WATCH.request(0), true),
+                Kind::Watch(_) => {
+                    let create_request = Some(RangeRequest { key: name(0).into(), serializable: false });
+                    link.call(&WatchRequest { create_request }.encode_to_vec(), false);
+                }
+            }
+        }
+        link.headers = headers(&member.to_string(), REGISTER.path());
+        (self.registered, self.registering) = (0, None);
+        Ok(link)
+    }
+
+    /// Waits for bytes, and meanwhile sends the heartbeats and keepalive probes that are due.
+    async fn read_sessions(&mut self, link: &mut Link) -> io::Result<Vec<Event>> {
+        let mut next_ping = Instant::now() + KEEPALIVE;
+        loop {
+            let heartbeats = self.followers.iter().filter_map(|follower| follower.session.next_heartbeat);
+            if let Ok(events) = timeout_at(heartbeats.fold(next_ping, Instant::min), link.read()).await {
+                return events;
+            }
+            let now = Instant::now();
+            for Follower { session, .. } in &mut self.followers {
+                if let Some(due) = session.next_heartbeat.filter(|due| *due <= now) {
+                    session.send_heartbeat(due, link);
+                }
+            }
+            if next_ping <= now {
+                link.ping();
+                next_ping = now + KEEPALIVE;
+            }
+            link.flush().await?;
+        }
+    }
+
+    /// Returns the position of the follower that the event concerns.
+    fn receive(&mut self, event: Event, link: &mut Link) -> io::Result<Option<usize>> {
+        let (Event::Message(stream, _) | Event::End(stream)) = event;
+        // The followers have the first streams, and registrations the later ones.
+        let position = stream as usize / 2;
+        match (event, self.followers.get_mut(position)) {
+            (Event::Message(_, message), Some(follower)) => {
+                follower.held = match self.kind {
+                    Kind::Session => follower.session.receive(&message, link)?,
+                    Kind::Watch(System::Pilothouse) => {
+                        let list = ListUpdate::decode(&message[..])?.list;
+                        ControllerList::decode(&list[..])?.version.unwrap_or_default().index
+                    }
+                    Kind::Watch(_) => WatchResponse::decode(&message[..])?.header.unwrap_or_default().revision as u64,
+                };
+                Ok(Some(position))
+            }
+            (Event::Message(..), None) => {
+                (self.registered, self.registering) = (self.registered + 1, None);
+                Ok(Some(self.registered - 1))
+            }
+            (Event::End(_), Some(_)) => Err(io::Error::other("the stream of a follower ended")),
+            (Event::End(_), None) if self.registering == Some(stream) => Err(io::Error::other("a registration failed")),
+            (Event::End(_), None) => Ok(None),
+        }
+    }
+
+    /// Reports a new version. A router only counts as served when it is also registered.
+    async fn report(&mut self, position: usize) {
+        let Follower { number, session, held, reported } = &mut self.followers[position];
+        if held > reported && (self.kind != Kind::Session || position < self.registered) {
+            *reported = *held;
+            let heartbeat_interval = session.heartbeat_interval;
+            let arrival = Arrival { follower: *number, version: *held, at: Instant::now(), heartbeat_interval };
+            let _ = self.arrivals.send(Ok(arrival)).await;
+        }
+    }
+}
