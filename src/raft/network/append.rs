@@ -182,6 +182,7 @@ where
                 Event::Response(Ok(None)) if self.pending() == 0 => *self.stream = None,
                 Event::Response(response) => match self.receive(response) {
                     Ok(None) => {}
+                    Ok(Some(Ok(_))) if self.next_has_no_entries() => {}
                     Ok(Some(result)) => {
                         let continues = result.is_ok();
                         return Some((Ok(result), continues.then_some(self)));
@@ -235,6 +236,14 @@ where
             request = input.next(), if unsent.is_empty() && !*input_ended => Event::Request(request),
             Some(()) = OptionFuture::from(deadline.map(sleep_until)) => Event::Timeout,
         }
+    }
+
+    /// openraft matches responses by their last entry, so it would take a response for that to a later request without
+    /// entries as well, and confirm its leadership at that later time. A deposed leader could then pass a read barrier.
+    /// It therefore gets only the last of such responses.
+    fn next_has_no_entries(&self) -> bool {
+        let sent = self.stream.as_ref().and_then(|stream| stream.pending.front());
+        sent.map(|request| request.bytes).or(self.unsent.front().map(entry_bytes)) == Some(0)
     }
 
     fn pending(&self) -> usize {

@@ -1,10 +1,13 @@
 //! Pre-vote and leader transfer are implemented: openraft's defaults for both do nothing, without an error.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use pilothouse::domain::command::Change;
 use pilothouse::domain::ids::ControllerId;
 use pilothouse::raft::settings::{ELECTION_MS_MAX, ELECTION_MS_MIN};
 use pilothouse::raft::{ChangeError, ProposeError, RaftRole, Settings};
+use tokio::time::timeout;
 
 use super::nodes::{Nodes, registrations};
 use crate::support::{SOON, eventually, expect};
@@ -137,6 +140,39 @@ async fn isolated_leader_cannot_read_or_write() {
     assert_eq!(refused, ProposeError::NotLeader { leader: Some(nodes.controllers[next].id()) });
     nodes.controllers[next].node().read_barrier(SOON).await.unwrap();
     assert_eq!(nodes.controllers[next].node().read(|state| state.routers.len()), 1);
+}
+
+/// The first response commits an entry, which the leader announces to the other follower. The response of that follower
+/// to the entry must not count for the announcement, which is younger than the read.
+#[tokio::test(flavor = "multi_thread")]
+async fn late_responses_do_not_confirm_a_later_read() {
+    let nodes = Nodes::found(3).await;
+    let node = nodes.controllers[nodes.leader().await].node();
+    let followers: Vec<_> = nodes.followers().await.into_iter().map(|at| &nodes.controllers[at]).collect();
+    let write = || node.propose(Change::Forget("edge".parse().unwrap()));
+    let reached = async |index| {
+        for follower in &followers {
+            let mut status = follower.node().status();
+            timeout(SOON, status.wait_for(|status| status.last_log >= Some(index)))
+                .await
+                .unwrap()
+                .unwrap();
+        }
+    };
+    let before = write().await.unwrap().0.index;
+    reached(before).await;
+    followers.iter().for_each(|follower| nodes.network.hold_responses(follower.port()));
+    let mut written = pin!(write());
+    assert!(futures::poll!(&mut written).is_pending());
+    reached(before + 1).await;
+    followers.iter().for_each(|follower| nodes.network.drop_requests(follower.port()));
+
+    let mut read = pin!(node.read_barrier(Duration::from_secs(1)));
+    for follower in &followers {
+        assert!(!matches!(timeout(Duration::from_millis(50), &mut read).await, Ok(Ok(()))));
+        nodes.network.release_responses(follower.port());
+    }
+    assert!(read.await.is_err(), "no follower has heard from this leader since the read began");
 }
 
 /// The only connected majority includes a voter that still hears the old leader.

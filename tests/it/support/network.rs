@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use pilothouse::domain::endpoint::Endpoint;
@@ -42,6 +42,10 @@ const PIECE_BYTES_MAX: usize = 4 * 1024;
 #[derive(Debug, Default)]
 struct State {
     cut: BTreeSet<u16>,
+    /// Ports whose responses are held back, with the connections that wait for them.
+    held: BTreeMap<u16, Vec<Waker>>,
+    /// Ports that receive nothing any more.
+    deaf: BTreeSet<u16>,
     /// Pairs of ports that cannot connect to each other.
     separated: BTreeSet<(u16, u16)>,
     /// The distance of new connections.
@@ -86,6 +90,20 @@ impl Network {
         let mut state = self.state();
         state.separated.extend([(one, other), (other, one)]);
         state.close(|ends| ends.contains(&one) && ends.contains(&other));
+    }
+
+    /// Delays the responses of this controller until they are released.
+    pub(crate) fn hold_responses(&self, port: u16) {
+        self.state().held.insert(port, Vec::new());
+    }
+
+    pub(crate) fn release_responses(&self, port: u16) {
+        self.state().held.remove(&port).into_iter().flatten().for_each(Waker::wake);
+    }
+
+    /// Drops all requests to this controller, for good. Its connections stay open.
+    pub(crate) fn drop_requests(&self, port: u16) {
+        self.state().deaf.insert(port);
     }
 
     /// Heals the connections of this controller.
@@ -252,6 +270,10 @@ impl Wire {
 impl AsyncRead for Wire {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.check(cx)?;
+        if let Some(waiting) = self.network.state().held.get_mut(&self.to) {
+            waiting.push(cx.waker().clone());
+            return Poll::Pending;
+        }
         Pin::new(&mut self.inner).poll_read(cx, buf)
     }
 }
@@ -259,6 +281,9 @@ impl AsyncRead for Wire {
 impl AsyncWrite for Wire {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.check(cx)?;
+        if self.network.state().deaf.contains(&self.to) {
+            return Poll::Ready(Ok(buf.len()));
+        }
         let written = Pin::new(&mut self.inner).poll_write(cx, buf);
         if let Poll::Ready(Ok(bytes)) = written {
             self.carry(bytes)?;
