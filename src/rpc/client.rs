@@ -240,8 +240,11 @@ impl AdminClient {
     /// Returns recent events of every controller that responds, and with `follow` also later ones.
     pub async fn events(&mut self, follow: bool) -> Result<EventStream, ClientError> {
         if self.targets.len() > 1 {
-            // Selects the best controller, because one that is cut off has only its own events.
+            // Selects the best controller, because one that is cut off has only its own events. Each has to
+            // respond itself: it may still reach the admin port of the leader.
+            let hops = std::mem::replace(&mut self.hops, u32::MAX);
             let _ = self.status().await;
+            self.hops = hops;
         }
         let request = EventsRequest { follow };
         let stream = self.ask(request, call!(events)).await?;
