@@ -205,6 +205,15 @@ impl Fleet {
             fleet.start(&format!("controller-{id}"), ports, config);
         }
         fleet.settled(count).await;
+        // The leader is known a moment before all members have the identity of the cluster.
+        for (ports, _) in &fleet.controllers {
+            let ready = || async {
+                http::get(ports.http, "/readyz")
+                    .await
+                    .and_then(|(status, why)| expect(status == 200, || why))
+            };
+            eventually("a ready controller", SOON, ready).await;
+        }
         fleet
     }
 
