@@ -19,6 +19,7 @@ use super::audit::{Action, Audit};
 use super::backup::Snapshots;
 use super::cluster_events::ClusterEvents;
 use super::cluster_status::ClusterStatus;
+use super::coalesced::Coalesced;
 use super::enrolment::Enroller;
 use super::fleet::{Fleet, RouterPage};
 use super::inspection::Inspector;
@@ -68,6 +69,7 @@ type Messages<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 pub(super) struct AdminService {
     pub(super) leader: Leader,
     pub(super) status: ClusterStatus,
+    pub(super) statuses: Arc<Coalesced<StatusResponse>>,
     pub(super) sessions: Sessions,
     pub(super) fleet: Fleet,
     pub(super) inspector: Inspector,
@@ -121,14 +123,22 @@ impl Admin for AdminService {
     type EventsStream = Messages<EventsResponse>;
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        let answer = self
-            .read(hops(&request), SHOW_WITHIN, |mut leader| async move { leader.status().await })
-            .await;
-        // A controller that is no member says so in its status.
-        match answer.ok().flatten() {
-            Some(answer) => Ok(Response::new(answer)),
-            None => Ok(Response::new(self.status.response().await)),
-        }
+        let hops = hops(&request);
+        let response = async {
+            let answer =
+                Box::pin(self.read(hops, SHOW_WITHIN, |mut leader| async move { leader.status().await })).await;
+            // A controller that is no member says so in its status.
+            match answer.ok().flatten() {
+                Some(answer) => answer,
+                None => Box::pin(self.status.response()).await,
+            }
+        };
+        // A forwarded request may have no hop left, so its response does not suit others.
+        Ok(Response::new(if hops == 0 {
+            self.statuses.get(response).await
+        } else {
+            response.await
+        }))
     }
 
     async fn change(&self, request: Request<ChangeRequest>) -> Result<Response<Self::ChangeStream>, Status> {

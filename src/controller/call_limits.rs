@@ -3,16 +3,12 @@
 //! Calls that the client cancels early have a separate limit, because a client that resets streams right after opening
 //! them (CVE-2023-44487) causes far more work than it has itself.
 
-use std::fmt;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use tower::{Layer, Service};
+use tokio_util::sync::CancellationToken;
 
-use pilothouse_domain::access::Caller;
 use pilothouse_domain::rate_limit::{Bucket, Rate};
 use pilothouse_domain::timing::millis;
 
@@ -24,179 +20,76 @@ pub const ANONYMOUS_CALLS: Rate = Rate { burst: 32, every_ms: 500 };
 /// Calls of one connection that the client cancels before the response: a burst of 200, then 20 per second.
 pub const DROPPED_CALLS_PER_CONNECTION: Rate = Rate { burst: 200, every_ms: 50 };
 
-/// The connection that a request came through. Every request has it as an extension.
-#[derive(Debug, Clone)]
-pub struct ConnectionInfo {
-    /// The caller that the transport verified.
-    pub caller: Caller,
-    pub call_limits: Arc<CallLimits>,
-}
-
 /// Counts the calls of one connection against its limits.
-pub struct CallLimits {
+#[derive(Debug)]
+pub(super) struct CallLimits {
     since: Instant,
     calls: Rate,
-    buckets: Mutex<(Bucket, Bucket)>,
-    close: Box<dyn Fn() + Send + Sync>,
-}
-
-impl fmt::Debug for CallLimits {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CallLimits").finish_non_exhaustive()
-    }
+    begun: Mutex<Bucket>,
+    dropped: Mutex<Bucket>,
+    close: CancellationToken,
 }
 
 impl CallLimits {
     /// `calls` limits the number of calls, and `close` closes the connection.
-    pub fn new(calls: Rate, close: impl Fn() + Send + Sync + 'static) -> Self {
-        Self { since: Instant::now(), calls, buckets: Mutex::default(), close: Box::new(close) }
-    }
-
-    fn now_ms(&self) -> u64 {
-        millis(self.since.elapsed())
-    }
-
-    fn began(&self) {
-        let calls = &mut self.buckets.lock().0;
-        if calls.take(self.calls, self.now_ms()).is_err() {
-            (self.close)();
-        }
-    }
-
-    fn dropped(&self) {
-        let dropped = &mut self.buckets.lock().1;
-        if dropped.take(DROPPED_CALLS_PER_CONNECTION, self.now_ms()).is_err() {
-            (self.close)();
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) struct CallCountLayer;
-
-impl<S> Layer<S> for CallCountLayer {
-    type Service = CallCountService<S>;
-
-    fn layer(&self, inner: S) -> CallCountService<S> {
-        CallCountService { inner }
-    }
-}
-
-#[derive(Debug, Clone)]
-pub(super) struct CallCountService<S> {
-    inner: S,
-}
-
-impl<S, B> Service<http::Request<B>> for CallCountService<S>
-where
-    S: Service<http::Request<B>, Future: Send + 'static>,
-{
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<S::Response, S::Error>> + Send>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(cx)
-    }
-
-    /// The call is counted here, because a cancelled call may never be polled.
-    fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        let call = Call(
-            request
-                .extensions()
-                .get::<ConnectionInfo>()
-                .map(|connection| Arc::clone(&connection.call_limits)),
-        );
-        if let Some(call_limits) = &call.0 {
-            call_limits.began();
-        }
-        let answer = self.inner.call(request);
-        Box::pin(async move {
-            let answer = answer.await;
-            call.answered();
-            answer
+    pub(super) fn new(calls: Rate, close: CancellationToken) -> Arc<Self> {
+        Arc::new(Self {
+            since: Instant::now(),
+            calls,
+            begun: Mutex::default(),
+            dropped: Mutex::default(),
+            close,
         })
+    }
+
+    pub(super) fn begin(self: &Arc<Self>) -> Call {
+        self.count(&self.begun, self.calls);
+        Call(Some(self.clone()))
+    }
+
+    fn count(&self, bucket: &Mutex<Bucket>, rate: Rate) {
+        if bucket.lock().take(rate, millis(self.since.elapsed())).is_err() {
+            self.close.cancel();
+        }
     }
 }
 
 /// A call in progress. Dropping it before the response counts as cancelled.
-struct Call(Option<Arc<CallLimits>>);
+pub(super) struct Call(Option<Arc<CallLimits>>);
 
 impl Call {
-    fn answered(mut self) {
+    pub(super) fn answered(mut self) {
         self.0 = None;
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        if let Some(call_limits) = &self.0 {
-            call_limits.dropped();
+        if let Some(limits) = &self.0 {
+            limits.count(&limits.dropped, DROPPED_CALLS_PER_CONNECTION);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
     use super::*;
 
-    fn closing() -> (Arc<AtomicUsize>, Arc<CallLimits>) {
-        let closed = Arc::new(AtomicUsize::new(0));
-        let counted = Arc::clone(&closed);
-        (
-            closed,
-            Arc::new(CallLimits::new(CALLS_PER_CONNECTION, move || {
-                counted.fetch_add(1, Ordering::Relaxed);
-            })),
-        )
+    fn closes_after(calls: u32, end: fn(Call)) -> bool {
+        let limits = CallLimits::new(CALLS_PER_CONNECTION, CancellationToken::new());
+        (0..calls).for_each(|_| end(limits.begin()));
+        limits.close.is_cancelled()
     }
 
-    async fn call(call_limits: &Arc<CallLimits>, answered: bool) {
-        let service = tower::service_fn(move |_: http::Request<()>| async move {
-            if !answered {
-                std::future::pending::<()>().await;
-            }
-            Ok::<_, std::convert::Infallible>(())
-        });
-        let mut request = http::Request::new(());
-        request
-            .extensions_mut()
-            .insert(ConnectionInfo { caller: Caller::Plain, call_limits: Arc::clone(call_limits) });
-        let answer = CallCountLayer.layer(service).call(request);
-        if answered {
-            answer.await.unwrap();
-        }
+    #[test]
+    fn cancelling_calls_closes_the_connection_early() {
+        assert!(!closes_after(DROPPED_CALLS_PER_CONNECTION.burst, drop));
+        assert!(closes_after(2 * DROPPED_CALLS_PER_CONNECTION.burst, drop));
     }
 
-    #[tokio::test]
-    async fn cancelling_calls_closes_the_connection_early() {
-        let (closed, call_limits) = closing();
-        for _ in 0..DROPPED_CALLS_PER_CONNECTION.burst * 2 {
-            call(&call_limits, true).await;
-        }
-        assert_eq!(closed.load(Ordering::Relaxed), 0, "completed calls do not count as cancelled");
-        for _ in 0..DROPPED_CALLS_PER_CONNECTION.burst {
-            call(&call_limits, false).await;
-        }
-        assert_eq!(closed.load(Ordering::Relaxed), 0);
-        for _ in 0..DROPPED_CALLS_PER_CONNECTION.burst {
-            call(&call_limits, false).await;
-        }
-        assert!(closed.load(Ordering::Relaxed) > 0);
-    }
-
-    #[tokio::test]
-    async fn too_many_calls_close_the_connection() {
-        let (closed, call_limits) = closing();
-        for _ in 0..CALLS_PER_CONNECTION.burst {
-            call(&call_limits, true).await;
-        }
-        assert_eq!(closed.load(Ordering::Relaxed), 0);
-        for _ in 0..CALLS_PER_CONNECTION.burst {
-            call(&call_limits, true).await;
-        }
-        assert!(closed.load(Ordering::Relaxed) > 0);
+    #[test]
+    fn too_many_calls_close_the_connection() {
+        assert!(!closes_after(CALLS_PER_CONNECTION.burst, Call::answered));
+        assert!(closes_after(2 * CALLS_PER_CONNECTION.burst, Call::answered));
     }
 }

@@ -221,6 +221,7 @@ impl Controller {
     pub(super) fn admin_service(&self) -> AdminService {
         AdminService {
             leader: self.leader.clone(),
+            statuses: Arc::default(),
             status: ClusterStatus { serving: self.serving.clone(), sessions: self.sessions.clone() },
             sessions: self.sessions.clone(),
             events: self.cluster_events(),

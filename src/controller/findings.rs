@@ -91,7 +91,7 @@ impl Checks {
             found.extend(leadership.look(&self.serving, &self.sessions, now, &self.patience).await);
             found.extend(health.look(&self.serving, now, &self.patience).await);
             publication.look(node, publisher, &self.events, now).await;
-            found.extend(ahead.look(publisher));
+            found.extend(ahead.look(publisher, &self.metrics));
             found.extend(limits.look(&self.sessions));
             found.extend(fleet.look(&self.sessions, now, self.patience.router_lost).await);
             if let Some(backup) = self.sessions.config.backup.as_ref().filter(|_| node.me().cluster.is_some()) {
@@ -100,7 +100,7 @@ impl Checks {
             if let Some(registered) = self.arrivals.take() {
                 self.events.raise(registered);
             }
-            self.metrics.routers_ahead(publisher.ahead().0);
+
             lasting.replace(found, &self.events);
         }
     }

@@ -6,8 +6,9 @@
 //! |---|---|
 //! | [`config`] | the configuration as written, and as validated |
 //! | [`listeners`], [`accept`], `ports`, `places` | bound ports, their connections, services and limits |
+//! | `server`, `connection_task` | HTTP/2 for routers and operators, with one task for each connection |
 //! | [`router_service`], `router_session`, [`routers`] | what routers call, and what these calls share |
-//! | `admin_service`, `decisions` | what operators call, and what the leader writes for them |
+//! | `admin_service`, `decisions`, `coalesced` | what operators call, and what the leader writes for them |
 //! | `fleet`, `inspection`, `dashboard` | what operators see of routers and of this controller, also in a browser |
 //! | `maintenance`, `placement` | drains a controller; follows priorities and zones |
 //! | [`metrics`], `gauges`, `traces` | what Prometheus and OpenTelemetry receive |
@@ -30,7 +31,9 @@ mod bans;
 pub mod call_limits;
 mod cluster_events;
 mod cluster_status;
+mod coalesced;
 pub mod config;
+mod connection_task;
 mod controller;
 mod dashboard;
 mod decisions;
@@ -66,6 +69,7 @@ mod removal;
 pub mod router_service;
 mod router_session;
 pub mod routers;
+mod server;
 mod serving;
 mod sessions;
 mod status_line;
@@ -173,6 +177,7 @@ pub struct Running {
 impl Running {
     /// Opens the data directory, then starts Raft and the services.
     pub async fn start(config: &ControllerConfig, listeners: Listeners, parts: Parts) -> Result<Self, ControllerError> {
+        let operators = pilothouse_raft::Threads::start("operators").map_err(StartError::Runtime)?;
         let advertise = listeners.advertise(&config.advertise, config.tls.scheme())?;
         let security = config.tls.open_with_retry().await?;
         let certified = certified(&security, &config.bootstrap)?;
@@ -226,7 +231,7 @@ impl Running {
             alive: Some(liveness.check()),
             ..HttpService::default()
         };
-        let ports = Ports::start(&controller, listeners, surface, parts.session_timeouts);
+        let ports = Ports::start(&controller, listeners, surface, parts.session_timeouts, operators);
         tracing::info!(name = %config.name, data_dir = %config.data_dir.display(), "controller started");
         Ok(Self { controller, liveness, ports, drain: config.drain })
     }
@@ -342,14 +347,7 @@ fn settings(
 ) -> pilothouse_raft::Settings {
     let (id, bootstrap): (Option<ControllerId>, _) = match &config.bootstrap {
         Bootstrap::Join => (certified, pilothouse_raft::Bootstrap::Join),
-        Bootstrap::Found { id, members } => {
-            let member = |m: &config::InitialMember| pilothouse_raft::InitialMember {
-                id: m.id,
-                name: m.name.clone(),
-                peer: m.peer.clone(),
-            };
-            (Some(*id), pilothouse_raft::Bootstrap::InitialMembers(members.iter().map(member).collect()))
-        }
+        Bootstrap::Found { id, members } => (Some(*id), pilothouse_raft::Bootstrap::InitialMembers(members.clone())),
     };
     pilothouse_raft::Settings {
         peer: advertise.peer,

@@ -1,52 +1,36 @@
 //! The ports of a running controller: which services each of them serves, and within which limits.
 
-use std::future::Future;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt};
-use tokio::io::{AsyncRead, AsyncWrite};
+use futures::TryStreamExt as _;
+use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
+use tower::Service as _;
 
-use super::accept::{CONNECTIONS_PER_ROUTER, Connection, Connections, Limits, LocalSocket, Secured};
+use super::accept::{CONNECTIONS_PER_ROUTER, Connections, Limits, LocalSocket, Secured};
 use super::admin_service::AdminService;
 use super::controller::Controller;
-use super::guard::{Judge, guarded};
+use super::guard::{self, Judge, guarded};
 use super::listeners::{AdminSocket, Listeners};
 use super::places::Places;
-use super::router_service::STREAMS_PER_CONNECTION_MAX;
 use super::routers::SessionTimeouts;
-use super::tasks::Tasks;
+use super::server::{Handler, Protocols, serve};
 use super::{dashboard, inspection};
 use pilothouse_domain::access::{self, Bearer, IdentityStatus};
 use pilothouse_ops::http::serve_callers;
 use pilothouse_ops::{HttpService, descriptors};
 use pilothouse_proto::DESCRIPTORS;
-use pilothouse_raft::Node;
+use pilothouse_raft::{Node, Threads};
 use pilothouse_tls::ListenerKind;
 
 /// Most connections of one controller to the peer port: several times what streams, votes and requests need, and an
 /// eighth of the port, so that no controller, least of all a former member, can take it from the others.
 const PEER_CONNECTIONS_PER_IDENTITY_MAX: usize = 64;
-/// Longest time until a response begins; longer than anything that waits for an election.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// A silent connection is pinged after this time, and has as long again to respond.
-const KEEPALIVE: Duration = Duration::from_secs(10);
-/// Name of the port that also speaks HTTP/1.1, for the dashboard.
-const SOCKET: &str = "admin socket";
-const HEADER_BYTES_MAX: u32 = 16 * 1024;
-/// Bytes that a client may send on a stream before they are read: a quarter of the largest message.
-const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
-/// The same for all streams of a connection together.
-const CONNECTION_WINDOW_BYTES: u32 = 256 * 1024;
-/// Streams that a client may open and reset before they are accepted.
-const PENDING_RESETS_MAX: usize = 32;
 /// How often the gRPC health service checks whether routers are served.
 const HEALTH_EVERY: Duration = Duration::from_millis(200);
 /// Time between a ban and the end of the open connections.
@@ -67,15 +51,18 @@ pub(super) struct Ports {
     outside: Vec<JoinHandle<()>>,
     peers: JoinHandle<()>,
     _socket: Option<AdminSocket>,
+    _operators: Threads,
 }
 
 impl Ports {
-    /// Serves every port. The HTTP port serves `surface` and the checks of this controller.
+    /// Serves every port. The HTTP port serves `surface` and the checks of this controller. Admin calls run on
+    /// `operators`, so that they do not wait while a list is sent to all sessions.
     pub(super) fn start(
         controller: &Arc<Controller>,
         listeners: Listeners,
         surface: HttpService,
         timeouts: SessionTimeouts,
+        operators: Threads,
     ) -> Self {
         let (stop, stop_peers) = (CancellationToken::new(), CancellationToken::new());
         let metrics = controller.metrics.clone();
@@ -94,39 +81,44 @@ impl Ports {
         let mut outside = Vec::new();
         let tasks = &controller.tasks;
         let coming = routers.incoming(router, gate(ListenerKind::Router));
-        outside.push(serve(("router port", tasks), coming, router_routes(controller, timeouts), &stop));
+        outside.push(
+            tasks.spawn(
+                "router port",
+                serve(coming, router_handler(controller, timeouts), Protocols::Http2, stop.clone()),
+            ),
+        );
         // The port and the socket share the limits of this service.
         let service = controller.admin_service();
         let dashboard = dashboard::routes(controller.admin_service(), controller.config.clone(), stop.clone());
+        let entered = operators.handle.enter();
         let coming = admins.incoming(admin, gate(ListenerKind::Admin));
-        outside.push(serve(("admin port", tasks), coming, admin_routes(controller, &service), &stop));
+        let routes = handler(admin_routes(controller, &service));
+        outside.push(tasks.spawn("admin port", serve(coming, routes, Protocols::Http2, stop.clone())));
         if let Some(socket) = socket.as_mut().and_then(AdminSocket::take) {
             let coming = local.incoming(socket, LocalSocket);
             let routes = admin_routes(controller, &service).into_axum_router().merge(dashboard.clone());
-            outside.push(serve((SOCKET, tasks), coming, routes.into(), &stop));
+            outside.push(
+                tasks.spawn("admin socket", serve(coming, handler(routes.into()), Protocols::Both, stop.clone())),
+            );
         }
+        drop(entered);
         let surface = HttpService { checks: inspection::checks(&controller.inspector), routes: dashboard, ..surface };
         let coming = probes.incoming(http, gate(ListenerKind::Http));
         let serving = serve_callers(coming, |io| io.caller().clone(), surface, stop_peers.clone().cancelled_owned());
         outside.push(tasks.spawn("http port", serving));
 
-        let routes = Routes::new(controller.relay_service().server()).add_service(controller.node.peer_service());
-        let routes = guarded(routes, judge(controller));
-        let incoming = peers.incoming(peer, gate(ListenerKind::Peer)).map(|connection| {
-            connection.map(|connection| {
-                let caller = connection.caller().clone();
-                (connection, caller)
-            })
-        });
-        let (node, ended) = (controller.node.clone(), stop_peers.clone());
-        let peer_port = tasks.spawn("peer port", async move {
-            if let Err(error) = node.serve_peers_on(incoming, routes, ended.cancelled_owned()).await {
-                tracing::error!(%error, "the peer port ended; restart this controller");
-            }
-        });
+        let peer_port = serve_peers(controller, &peers, peer, stop_peers.clone());
         let connections = [routers, admins, local, peers, probes];
         follow_revocations(controller, &connections);
-        Self { stop, stop_peers, connections, outside, peers: peer_port, _socket: socket }
+        Self {
+            stop,
+            stop_peers,
+            connections,
+            outside,
+            peers: peer_port,
+            _socket: socket,
+            _operators: operators,
+        }
     }
 
     /// Closes the ports of routers and operators: they accept no new connections, and open streams end by themselves or
@@ -165,45 +157,49 @@ impl Drop for Ports {
     }
 }
 
-fn serve<Io: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-    (name, tasks): (&'static str, &Tasks),
-    incoming: impl Stream<Item = io::Result<Connection<Io>>> + Send + 'static,
-    routes: Routes,
-    stop: &CancellationToken,
+fn serve_peers(
+    controller: &Controller,
+    peers: &Connections,
+    listener: TcpListener,
+    stop: CancellationToken,
 ) -> JoinHandle<()> {
-    let stop = stop.clone().cancelled_owned();
-    tasks.spawn(name, async move {
-        if let Err(error) = server(routes, incoming, name == SOCKET, stop).await {
-            tracing::error!(port = name, %error, "a port ended; restart this controller");
+    let routes = Routes::new(controller.relay_service().server()).add_service(controller.node.peer_service());
+    let (routes, node) = (guarded(routes, judge(controller)), controller.node.clone());
+    let incoming =
+        peers
+            .incoming(listener, Secured(controller.security.clone(), ListenerKind::Peer))
+            .map_ok(|connection| {
+                let caller = connection.caller().clone();
+                (connection, caller)
+            });
+    controller.tasks.spawn("peer port", async move {
+        if let Err(error) = node.serve_peers_on(incoming, routes, stop.cancelled_owned()).await {
+            tracing::error!(%error, "the peer port ended; restart this controller");
         }
     })
 }
 
-/// Sets every limit of a port in one place. Connections have no maximum age, because a session lives as long as its
-/// router.
-async fn server<Io: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-    routes: Routes,
-    incoming: impl Stream<Item = io::Result<Connection<Io>>>,
-    http1: bool,
-    stop: impl Future<Output = ()>,
-) -> Result<(), tonic::transport::Error> {
-    Server::builder()
-        .accept_http1(http1)
-        .concurrency_limit_per_connection(STREAMS_PER_CONNECTION_MAX as usize)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .timeout(ANSWER_WITHIN)
-        .http2_keepalive_interval(Some(KEEPALIVE))
-        .http2_keepalive_timeout(Some(KEEPALIVE))
-        .http2_max_header_list_size(HEADER_BYTES_MAX)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
-        .add_routes(routes)
-        .serve_with_incoming_shutdown(incoming, stop)
-        .await
+fn handler(routes: Routes) -> Handler {
+    let routes = routes.prepare();
+    Arc::new(move |request| Box::pin(routes.clone().call(request)))
 }
 
-fn router_routes(controller: &Arc<Controller>, timeouts: SessionTimeouts) -> Routes {
+/// Nearly all calls are for `RouterControl`, so they skip the table of routes and its layers.
+fn router_handler(controller: &Arc<Controller>, timeouts: SessionTimeouts) -> Handler {
+    let (control, judge) = (controller.router_service(timeouts).server(), judge(controller));
+    let others = handler(other_router_routes(controller));
+    Arc::new(move |request| {
+        if !request.uri().path().starts_with("/pilothouse.router.v1.RouterControl/") {
+            return others(request);
+        }
+        match guard::check(&judge, &request) {
+            Ok(()) => control.clone().call(request),
+            Err(denied) => Box::pin(async { Ok(denied.into_http()) }),
+        }
+    })
+}
+
+fn other_router_routes(controller: &Arc<Controller>) -> Routes {
     let health = health(
         controller,
         &[
@@ -215,9 +211,7 @@ fn router_routes(controller: &Arc<Controller>, timeouts: SessionTimeouts) -> Rou
             }),
         ],
     );
-    let routes = Routes::new(controller.router_service(timeouts).server())
-        .add_service(controller.enroller.clone().server())
-        .add_service(health);
+    let routes = Routes::new(controller.enroller.clone().server()).add_service(health);
     guarded(with_reflection(routes, "pilothouse.router.v1.RouterControl"), judge(controller))
 }
 

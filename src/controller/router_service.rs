@@ -74,9 +74,8 @@ impl RouterControl for RouterService {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (to_router, outgoing) = mpsc::channel(OUTGOING_MESSAGES_MAX);
         let caller = caller(request.extensions());
-        self.0
-            .tasks
-            .spawn("router session", router_session::run(self.0.clone(), caller, request.into_inner(), to_router));
+        let session = router_session::run(self.0.clone(), caller, Box::new(request.into_inner()), to_router);
+        self.0.tasks.spawn_in_connection("router session", session);
         Ok(Response::new(ReceiverStream::new(outgoing).map(|message| *message)))
     }
 
@@ -111,7 +110,7 @@ impl RouterControl for RouterService {
         };
         let (to_router, outgoing) = mpsc::channel(OUTGOING_MESSAGES_MAX);
         let watching = watch(subscription, agreed.protocol, self.0.timeouts.send, banned, to_router);
-        self.0.tasks.spawn("router watch", watching);
+        self.0.tasks.spawn_in_connection("router watch", watching);
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 }

@@ -1,10 +1,11 @@
 //! Serves the session of one router.
 //!
-//! Each session has its own task, and only the newest list waits to be sent. So a router that does not read delays no
+//! Sessions do not wait for each other, and only the newest list waits to be sent. So a router that does not read delays no
 //! other one, and when it reads again it gets the newest list instead of a queue of old ones.
 
 mod offers;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -40,6 +41,9 @@ use pilothouse_rpc::status::refusal;
 /// report events.
 const MESSAGES_PER_SESSION: Rate = Rate { burst: 200, every_ms: 50 };
 
+/// Heartbeat intervals after which the controller stops waiting for that of the router, and sends its own.
+const LATE_AFTER_INTERVALS: f64 = 1.1;
+
 /// A message to a router. It is boxed, because a channel reserves the space of 32 messages.
 pub(super) type Outgoing = Box<Result<ControllerMessage, Status>>;
 type ToRouter = mpsc::Sender<Outgoing>;
@@ -50,7 +54,7 @@ struct SessionEnded;
 pub(super) async fn run(
     service: Arc<Routers>,
     caller: Caller,
-    mut incoming: Streaming<RouterMessage>,
+    mut incoming: Box<Streaming<RouterMessage>>,
     to_router: ToRouter,
 ) {
     let sender = RouterSender { to_router, timeouts: service.timeouts };
@@ -63,7 +67,6 @@ pub(super) async fn run(
     if sender.send(welcome).await.is_err() {
         return;
     }
-    let ending = live.ending();
     let offers = Offers::default();
     let first_list = live
         .boot
@@ -71,7 +74,7 @@ pub(super) async fn run(
         .map(|top| Box::new(top.child("deliver the list")));
     let mut session = Session { service, cluster, live, sender, sent: None, offers, intervals, paced, first_list };
     // Either way, the subscription ends here.
-    let _ = session.serve(incoming, subscription, ending).await;
+    let _ = session.serve(&mut incoming, subscription).await;
 }
 
 /// A session that has been accepted.
@@ -126,6 +129,20 @@ pub(super) async fn closing(closing: &mut watch::Receiver<Option<Farewell>>) -> 
     farewell.unwrap_or(Farewell::Draining { spread: Duration::ZERO })
 }
 
+/// Waits until a session must end; `None` if the router is gone.
+async fn ended(
+    live: &LiveSession,
+    mut all: watch::Receiver<Option<Farewell>>,
+    to_router: &ToRouter,
+) -> Option<Farewell> {
+    let mut own = live.ending();
+    tokio::select! {
+        farewell = closing(&mut own) => Some(farewell),
+        farewell = closing(&mut all) => Some(farewell),
+        () = to_router.closed() => None,
+    }
+}
+
 fn unreadable(status: &Status) -> Status {
     let hint = "send messages of pilothouse.router.v1 within 256 KiB";
     match status.code() {
@@ -148,11 +165,11 @@ struct RouterSender {
 
 impl RouterSender {
     async fn send(&self, kind: Kind) -> Result<(), SessionEnded> {
-        let message = ControllerMessage { kind: Some(kind) };
-        self.to_router
-            .send_timeout(Box::new(Ok(message)), self.timeouts.send)
-            .await
-            .map_err(|_| SessionEnded)
+        let sent = match self.to_router.try_send(Box::new(Ok(ControllerMessage { kind: Some(kind) }))) {
+            Ok(()) => Ok(()),
+            Err(full) => Box::pin(self.to_router.send_timeout(full.into_inner(), self.timeouts.send)).await,
+        };
+        sent.map_err(|_| SessionEnded)
     }
 
     async fn send_last(&self, last: Result<Kind, Status>) {
@@ -194,29 +211,45 @@ struct Session {
 impl Session {
     async fn serve(
         &mut self,
-        mut incoming: Streaming<RouterMessage>,
+        incoming: &mut Streaming<RouterMessage>,
         mut subscription: Subscription,
-        mut ending: watch::Receiver<Option<Farewell>>,
     ) -> Result<(), SessionEnded> {
-        let mut next_beat = Instant::now();
-        let (began, mut messages, mut again) = (next_beat, Bucket::default(), next_beat);
+        let began = Instant::now();
+        let (mut messages, mut throttled) = (Bucket::default(), false);
         self.offer(&mut subscription).await?;
-        let live = self.live.clone();
+        // These outlive a round of the loop, because to register them again costs more than to handle a message.
+        let (live, to_router) = (self.live.clone(), self.sender.to_router.clone());
+        let mut ended = pin!(ended(&live, subscription.closing.clone(), &to_router));
+        let mut requests = pin!(live.requests());
+        let (mut next_beat, mut next_read) = (pin!(sleep_until(began.into())), pin!(sleep_until(began.into())));
         loop {
             tokio::select! {
+                biased;
+                farewell = &mut ended => {
+                    Box::pin(self.leave(farewell.ok_or(SessionEnded)?, incoming)).await;
+                    return Ok(());
+                }
+                changed = subscription.lists.changed() => {
+                    changed.map_err(|_| SessionEnded)?;
+                    if !self.is_offered(&subscription) {
+                        self.offer(&mut subscription).await?;
+                    }
+                }
                 // A router that exceeds its limit is read more slowly, so that its messages wait on its side.
-                message = incoming.message(), if again <= Instant::now() => match message {
+                message = incoming.message(), if !throttled => match message {
                     Ok(Some(message)) => {
+                        let now = tokio::time::Instant::now();
                         if let Err(soon) = messages.take(MESSAGES_PER_SESSION, millis(began.elapsed())) {
-                            again = Instant::now() + Duration::from_millis(soon.retry_after_ms);
+                            next_read.as_mut().reset(now + Duration::from_millis(soon.retry_after_ms));
+                            throttled = true;
                         }
                         let beats = matches!(message.kind, Some(FromRouter::Heartbeat(_)));
-                        self.handle(message, &mut subscription).await?;
-                        // Answered now, because to wake this session again for its own heartbeat would take as long as
-                        // everything else that it does.
-                        if beats && next_beat < Instant::now() + self.intervals.heartbeat / 2 {
+                        Box::pin(self.handle(message, &mut subscription)).await?;
+                        // From here on, each heartbeat of the router is answered, and the timer only covers one that is
+                        // late. To wake this session twice would double its cost.
+                        if beats && next_beat.deadline() < now + self.intervals.heartbeat {
                             self.beat(&subscription, false).await?;
-                            next_beat = Instant::now() + self.intervals.heartbeat;
+                            next_beat.as_mut().reset(now + self.intervals.heartbeat.mul_f64(LATE_AFTER_INTERVALS));
                         }
                     }
                     Ok(None) => return Ok(()),
@@ -225,32 +258,19 @@ impl Session {
                         return Err(SessionEnded);
                     }
                 },
-                changed = subscription.lists.changed() => {
-                    changed.map_err(|_| SessionEnded)?;
-                    if !self.is_offered(&subscription) {
-                        self.offer(&mut subscription).await?;
-                    }
+                requested = &mut requests => {
+                    requests.set(live.requests());
+                    self.serve_operators(requested, &subscription).await?;
                 }
-                requests = live.requests() => self.serve_operators(requests, &subscription).await?,
-                () = sleep_until(again.into()), if again > Instant::now() => {}
-                () = sleep_until(next_beat.into()) => {
+                () = &mut next_read, if throttled => throttled = false,
+                () = &mut next_beat => {
                     if self.live.silence() > self.intervals.heartbeat * MISSED_HEARTBEATS_MAX {
                         self.sender.send_last(Err(mute())).await;
                         return Err(SessionEnded);
                     }
                     self.beat(&subscription, false).await?;
-                    next_beat = Instant::now() + self.intervals.heartbeat;
+                    next_beat.as_mut().reset(tokio::time::Instant::now() + self.intervals.heartbeat);
                 }
-                // This sender cannot be dropped first, because the session holds it.
-                farewell = closing(&mut ending) => {
-                    self.leave(farewell, &mut incoming).await;
-                    return Ok(());
-                }
-                farewell = closing(&mut subscription.closing) => {
-                    self.leave(farewell, &mut incoming).await;
-                    return Ok(());
-                }
-                () = self.sender.to_router.closed() => return Ok(()),
             }
         }
     }

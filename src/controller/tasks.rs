@@ -21,13 +21,18 @@ pub struct Tasks {
 impl Tasks {
     /// Runs a task until it ends by itself.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        self.spawn_boxed(name, Box::pin(task))
+        tokio::spawn(self.watched(name, Box::pin(task)))
+    }
+
+    /// The same, as a part of the task of the calling connection.
+    pub(super) fn spawn_in_connection(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        super::connection_task::spawn(self.watched(name, Box::pin(task)));
     }
 
     /// Has one type for all tasks. Otherwise tokio's code for tasks would be compiled again for each of them.
-    fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+    fn watched(&self, name: &'static str, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         let panicked = self.panicked.clone();
-        tokio::spawn(async move {
+        Box::pin(async move {
             // The state that the task left behind is not used again, because the process ends.
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
                 tracing::error!(task = name, "a task panicked: the process has to be restarted");

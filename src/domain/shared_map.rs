@@ -1,23 +1,15 @@
-//! A sorted map that is cheap to clone: cloning a million entries increments about a thousand reference counts.
+//! A sorted map that is cheap to clone: cloning a million entries increments a few thousand reference counts.
 //!
 //! The entries are stored in shared chunks. A chunk is copied when it changes while a clone still uses it.
 
-use std::collections::{BTreeMap, btree_map};
 use std::fmt;
-use std::ops::Bound;
 use std::sync::Arc;
 
 /// Most entries in a chunk. Smaller chunks make cloning slower; larger ones make the first change after cloning slower.
-const CHUNK_ENTRIES_MAX: usize = 1_024;
+const CHUNK_ENTRIES_MAX: usize = 512;
 
-type Chunk<K, V> = Arc<BTreeMap<K, V>>;
-
-/// Iterates over the values in the order of their keys.
-pub type Values<'a, K, V> = std::iter::FlatMap<
-    std::slice::Iter<'a, Chunk<K, V>>,
-    btree_map::Values<'a, K, V>,
-    fn(&'a Chunk<K, V>) -> btree_map::Values<'a, K, V>,
->;
+/// Sorted by key. A vector, because the nodes of a B-tree are half empty when it is filled in order.
+type Chunk<K, V> = Arc<Vec<(K, V)>>;
 
 /// A sorted map whose clones share their entries.
 #[derive(Clone)]
@@ -43,7 +35,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     /// The value of a key.
     #[must_use]
     pub fn get(&self, key: &K) -> Option<&V> {
-        self.chunks.get(self.place(key))?.get(key)
+        let (place, at) = self.search(key);
+        at.ok().map(|at| &self.chunks[place][at].1)
     }
 
     /// Whether the map contains a key.
@@ -54,68 +47,72 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
 
     /// Sets the value of a key, and returns its previous value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let place = self.place(&key);
-        let Some(chunk) = self.chunks.get_mut(place).map(Arc::make_mut) else {
-            self.chunks.push(Arc::new(BTreeMap::from([(key, value)])));
-            self.length = 1;
-            return None;
-        };
-        let before = chunk.insert(key, value);
-        self.length += usize::from(before.is_none());
-        if chunk.len() > CHUNK_ENTRIES_MAX
-            && let Some(middle) = chunk.keys().nth(CHUNK_ENTRIES_MAX / 2).cloned()
-        {
-            let upper = chunk.split_off(&middle);
-            self.chunks.insert(place + 1, Arc::new(upper));
+        let (place, at) = self.search(&key);
+        if self.chunks.is_empty() {
+            self.chunks.push(Chunk::default());
         }
-        before
+        let chunk = Arc::make_mut(&mut self.chunks[place]);
+        match at {
+            Ok(at) => return Some(std::mem::replace(&mut chunk[at].1, value)),
+            Err(at) => chunk.insert(at, (key, value)),
+        }
+        self.length += 1;
+        if chunk.len() == CHUNK_ENTRIES_MAX {
+            let lower = chunk.drain(..CHUNK_ENTRIES_MAX / 2).collect();
+            self.chunks.insert(place, Arc::new(lower));
+        }
+        None
     }
 
     /// Removes a key, and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let place = self.place(key);
-        // Only chunks that contain the key are copied.
-        let chunk = self.chunks.get_mut(place).filter(|chunk| chunk.contains_key(key)).map(Arc::make_mut)?;
-        let removed = chunk.remove(key);
+        let (place, Ok(at)) = self.search(key) else { return None };
+        let chunk = Arc::make_mut(&mut self.chunks[place]);
+        let (_, removed) = chunk.remove(at);
         if chunk.is_empty() {
             self.chunks.remove(place);
         }
         self.length -= 1;
-        removed
+        Some(removed)
     }
 
     /// All entries, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        self.chunks.iter().flat_map(|chunk| chunk.iter())
+        self.after(None)
     }
 
     /// The entries after a key, sorted by key; all entries if the key is `None`.
     pub fn after<'a>(&'a self, key: Option<&'a K>) -> impl Iterator<Item = (&'a K, &'a V)> {
-        let (first, start) = match key {
-            Some(key) => (self.place(key), Bound::Excluded(key)),
-            None => (0, Bound::Unbounded),
-        };
-        self.chunks
-            .iter()
-            .skip(first)
-            .flat_map(move |chunk| chunk.range((start, Bound::Unbounded)))
+        let (place, at) = key.map_or((0, Err(0)), |key| self.search(key));
+        let entries = self.chunks[place..].iter().flat_map(|chunk| chunk.iter());
+        entries
+            .skip(at.map_or_else(|next| next, |found| found + 1))
+            .map(|(key, value)| (key, value))
     }
 
     /// All values, in the order of their keys.
-    pub fn values<'a>(&'a self) -> Values<'a, K, V> {
-        let values: fn(&'a Chunk<K, V>) -> btree_map::Values<'a, K, V> = |chunk| chunk.values();
-        self.chunks.iter().flat_map(values)
+    pub fn values(&self) -> impl Iterator<Item = &V> {
+        self.iter().map(|(_, value)| value)
     }
 
     /// Mutable references to all values. This copies every chunk that a clone still uses.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        self.chunks.iter_mut().flat_map(|chunk| Arc::make_mut(chunk).values_mut())
+        self.chunks
+            .iter_mut()
+            .flat_map(|chunk| Arc::make_mut(chunk).iter_mut())
+            .map(|(_, value)| value)
     }
 
-    /// Index of the chunk that contains the key, or would contain it.
-    fn place(&self, key: &K) -> usize {
-        let begins_at_or_below = |chunk: &Chunk<K, V>| chunk.first_key_value().is_some_and(|(first, _)| first <= key);
-        self.chunks.partition_point(begins_at_or_below).saturating_sub(1)
+    /// The chunk that contains the key or would contain it, and the result of a binary search in that chunk.
+    fn search(&self, key: &K) -> (usize, Result<usize, usize>) {
+        let Some((last, others)) = self.chunks.split_last() else { return (0, Err(0)) };
+        let ends_before = |chunk: &Chunk<K, V>| chunk.last().is_some_and(|(last, _)| last < key);
+        // A snapshot is read in order.
+        if ends_before(last) {
+            return (others.len(), Err(last.len()));
+        }
+        let place = others.partition_point(ends_before);
+        (place, self.chunks[place].binary_search_by(|(other, _)| other.cmp(key)))
     }
 }
 
@@ -152,6 +149,9 @@ impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for SharedMap<K, V> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+    use std::ops::Bound;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -206,11 +206,11 @@ mod tests {
     }
 
     #[test]
-    fn chunk_is_halved_when_it_exceeds_its_limit() {
+    fn chunk_is_halved_at_its_limit() {
         let sizes = |count| -> Vec<_> {
             let map: SharedMap<_, _> = (0..count).map(|key| (key, ())).collect();
             map.chunks.iter().map(|chunk| chunk.len()).collect()
         };
-        assert_eq!((sizes(1_024), sizes(1_025)), (vec![1_024], vec![512, 513]));
+        assert_eq!((sizes(511), sizes(512)), (vec![511], vec![256, 256]));
     }
 }

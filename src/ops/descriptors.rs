@@ -28,12 +28,20 @@ pub fn limit() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft)
 }
 
+/// The number of open descriptors. Linux states it from 6.2 on; to list 10,000 of them takes milliseconds.
+pub(crate) fn open() -> io::Result<u64> {
+    match fs::metadata("/proc/self/fd")?.len() {
+        0 => Ok(fs::read_dir("/proc/self/fd")?.count() as u64),
+        stated => Ok(stated),
+    }
+}
+
 /// The present shortage. `None` also if the system does not count open descriptors.
 #[must_use]
 pub fn shortage() -> Option<Finding> {
     let limit = limit();
-    let open = match fs::read_dir("/proc/self/fd") {
-        Ok(entries) => entries.count() as u64,
+    let open = match open() {
+        Ok(open) => open,
         // Listing the directory needs a descriptor itself.
         Err(error) if is_exhausted(&error) => limit,
         Err(_) => return None,

@@ -35,7 +35,7 @@ impl Collector for Process {
         let help = "User and system time spent in seconds";
         cpu.encode(encoder.encode_descriptor("process_cpu_seconds", help, None, cpu.metric_type())?)?;
         let resident_kib = fs::read_to_string("/proc/self/status").ok().and_then(|status| resident_kib(&status));
-        let open = fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64);
+        let open = crate::descriptors::open().unwrap_or(0);
         let runtime = tokio::runtime::Handle::try_current().map(|runtime| runtime.metrics());
         let (tasks, queued) =
             runtime.map_or((0, 0), |runtime| (runtime.num_alive_tasks(), runtime.global_queue_depth()));

@@ -15,7 +15,7 @@ pub enum StartError {
     Settings(#[from] InvalidSettings),
     #[error(transparent)]
     Directory(#[from] pilothouse_storage::OpenError),
-    #[error("cannot start the threads for Raft")]
+    #[error("cannot start the threads of the controller")]
     Runtime(#[source] std::io::Error),
     #[error("cannot start Raft from the data directory: {reason}")]
     Storage { reason: String },

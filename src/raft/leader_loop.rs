@@ -42,12 +42,12 @@ struct Term {
 
 /// Runs until the node stops.
 pub(super) async fn run(node: Node, raft: RaftHandle) {
-    let mut metrics = raft.metrics();
+    let mut metrics = raft.server_metrics();
     let mut term = Term::default();
     loop {
         let leads = {
             let now = metrics.borrow_and_update();
-            (now.state == ServerState::Leader).then_some(now.current_term)
+            (now.state == ServerState::Leader).then_some(now.vote.leader_id.term)
         };
         match leads {
             Some(number) => {

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`node`] | the interface for the rest of the daemon |
 //! | `node_inner` | the state that all clones of the node share |
+//! | `threads` | a runtime apart from that of the router sessions |
 //! | `lifecycle` | starts and stops Raft with the tasks beside it |
 //! | [`propose`] | proposals and linearizable reads |
 //! | `execute_plan` | executes the steps of a membership plan |
@@ -71,6 +72,7 @@ pub mod status;
 #[cfg(test)]
 mod storage_suite;
 mod succession;
+mod threads;
 pub mod timekeeping;
 pub mod types;
 
@@ -86,3 +88,4 @@ pub use peer_tracker::RejectedMember;
 pub use settings::{Bootstrap, InitialMember, Seams, Settings};
 pub use snapshot::Trial;
 pub use status::{Progress, RaftRole, Status};
+pub use threads::Threads;

@@ -15,7 +15,7 @@ use super::status::{RaftRole, Status};
 use super::{handover, leader_loop, log_retention, peer_checks, succession};
 use pilothouse_storage::Assignment;
 
-/// Shortest interval between two status updates.
+/// Shortest interval between two status updates, unless role, leader or membership change.
 const STATUS_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a shutdown waits for Raft's tasks. The log is closed afterwards, within the time limit that both share.
 pub const RAFT_STOP_MS_MAX: u64 = 1_500;
@@ -112,7 +112,7 @@ async fn watch_status(node: Node, raft: RaftHandle) {
             node.fail(reason);
         }
     };
-    let mut metrics = raft.metrics();
+    let (mut metrics, mut leadership) = (raft.metrics(), raft.server_metrics());
     drop(raft);
     loop {
         let (status, ended) = {
@@ -123,7 +123,7 @@ async fn watch_status(node: Node, raft: RaftHandle) {
         if let Some(reason) = ended {
             return stopped(reason);
         }
-        tokio::time::sleep(STATUS_INTERVAL).await;
+        let _ = tokio::time::timeout(STATUS_INTERVAL, leadership.changed()).await;
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() {
                 return stopped("Raft's core task panicked".to_owned());

@@ -38,6 +38,7 @@ struct Shared {
     flusher: Flusher,
     cache: Mutex<Cache>,
     durable: watch::Sender<Durable>,
+    appended: watch::Sender<Option<LogId>>,
     sizes: LogSizes,
     /// Keeps the data directory locked while the log is in use.
     _directory: Option<Directory>,
@@ -91,6 +92,7 @@ impl LogStore {
             flusher,
             cache: Mutex::new(cache),
             durable: watch::Sender::new(durable),
+            appended: watch::Sender::new(last),
             sizes,
             _directory: directory,
         };
@@ -99,6 +101,11 @@ impl LogStore {
 
     pub fn durable(&self) -> watch::Receiver<Durable> {
         self.shared.durable.subscribe()
+    }
+
+    /// The entry that was appended last.
+    pub(super) fn appended(&self) -> watch::Receiver<Option<LogId>> {
+        self.shared.appended.subscribe()
     }
 
     pub(super) fn sizes(&self) -> &LogSizes {
@@ -254,6 +261,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 cache.recent.append(entry, record.bytes.len());
             }
         });
+        self.shared.appended.send_replace(self.cache(|cache| cache.last));
         let durable = self.shared.durable.clone();
         let flushed = Box::new(move |result: Result<(), LogError>| {
             if let (Ok(()), Some(below)) = (&result, below) {
@@ -328,7 +336,7 @@ pub(super) fn each_from(log: &dyn Log, start: u64, mut each: impl FnMut(Entry)) 
     }
 }
 
-/// Reads and decodes every entry once, so that an entry that needs a newer build is detected at the start.
+/// Reads every entry once, so that an entry that needs a newer build is detected at the start.
 fn read_through(log: &dyn Log, sizes: &LogSizes) -> Result<Option<LogId>, LogError> {
     let mut last = None;
     let mut next = log.purged().map_or(0, |purged| purged.index.saturating_add(1));
@@ -339,20 +347,29 @@ fn read_through(log: &dyn Log, sizes: &LogSizes) -> Result<Option<LogId>, LogErr
         }
         for record in records {
             sizes.appended(record.index, record.bytes.len());
-            last = Some(decode(&record)?.log_id);
+            last = Some(checked(&record, codec::decode_entry_id, |id| id.index)?);
             next = record.index.saturating_add(1);
         }
     }
 }
 
 fn decode(record: &Record) -> Result<Entry, LogError> {
+    checked(record, codec::decode_entry, |entry| entry.log_id.index)
+}
+
+/// Decodes a record, which must be stored under its own index.
+fn checked<T>(
+    record: &Record,
+    decode: fn(bytes::Bytes) -> Result<T, CodecError>,
+    index: fn(&T) -> u64,
+) -> Result<T, LogError> {
     let unreadable = |error: CodecError| LogError::Unreadable {
         what: format!("log entry {}", record.index),
         reason: error.to_string(),
     };
-    let entry = codec::decode_entry(record.bytes.clone()).map_err(unreadable)?;
-    if entry.log_id.index != record.index {
-        let found = entry.log_id.index;
+    let entry = decode(record.bytes.clone()).map_err(unreadable)?;
+    let found = index(&entry);
+    if found != record.index {
         return Err(LogError::Gap { expected: record.index, found });
     }
     Ok(entry)

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use openraft::Raft;
 use parking_lot::Mutex;
-use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -19,13 +18,12 @@ use super::peer_tracker::PeerTracker;
 use super::settings::{Seams, Settings};
 use super::state_machine::{AppliedState, StateMachine};
 use super::status::{LeaderContact, Status};
+use super::threads::Threads;
 use super::timekeeping::Timekeeping;
 use super::types::TypeConfig;
 use pilothouse_ops::Latency;
 use pilothouse_storage::Directory;
 
-/// Worker threads of Raft's runtime.
-const THREADS: usize = 2;
 /// Largest number of concurrent trials of a feature level: each writes the whole state to disk.
 pub(super) const TRIALS_MAX: usize = 1;
 /// The same rejection is logged at most this often.
@@ -68,7 +66,10 @@ impl NodeInner {
         let machine = StateMachine::open(&directory, &log).map_err(|error| unusable(error.to_string()))?;
         let applied = machine.applied();
         let lineage = directory.lineage().clone();
-        let threads = Threads::new(seams.runtime.clone()).map_err(StartError::Runtime)?;
+        let threads = match seams.runtime.clone() {
+            Some(given) => Threads::borrowed(given),
+            None => Threads::start("raft").map_err(StartError::Runtime)?,
+        };
         let clocks = Arc::new(Timekeeping::new(Arc::clone(&seams.clock)));
         Ok(Self {
             settings,
@@ -108,35 +109,6 @@ impl RejectionLog {
         if recent.len() < REJECTIONS_LOGGED_MAX && !recent.iter().any(|(_, logged)| logged == rejection) {
             tracing::warn!(reason = %rejection, "rejected a message from another controller");
             recent.push((tokio::time::Instant::now(), rejection.clone()));
-        }
-    }
-}
-
-/// The runtime of Raft: its own, unless a test provides one.
-pub(super) struct Threads {
-    pub(super) handle: Handle,
-    own: Option<Runtime>,
-}
-
-impl Threads {
-    fn new(given: Option<Handle>) -> std::io::Result<Self> {
-        if let Some(handle) = given {
-            return Ok(Self { handle, own: None });
-        }
-        let own = Builder::new_multi_thread()
-            .worker_threads(THREADS)
-            .thread_name("raft")
-            .enable_all()
-            .build()?;
-        Ok(Self { handle: own.handle().clone(), own: Some(own) })
-    }
-}
-
-impl Drop for Threads {
-    /// Does not wait, because this may run on an async thread, which must not block.
-    fn drop(&mut self) {
-        if let Some(own) = self.own.take() {
-            own.shutdown_background();
         }
     }
 }

@@ -19,7 +19,7 @@ use pilothouse_storage::log::ENTRY_BYTES_MAX;
 /// Longest time to wait for the outcome of a proposal.
 pub const PROPOSE_MS_MAX: u64 = 5_000;
 /// How often a new leader checks whether a majority has responded.
-const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Node {
     /// Proposes a change, and waits until this controller has applied it.

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use openraft::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 
-use super::codec::{self, CodecError, SnapshotDecoder, SnapshotEncoder};
+use super::codec::{self, CodecError, SnapshotDecoder, encode_snapshot};
 use super::types::TypeConfig;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::state::{ClusterState, LogPosition};
@@ -98,7 +98,7 @@ pub fn copy(files: &SnapshotFiles, state: &ClusterState) -> Result<SnapshotFile,
     let position = state.applied.ok_or(Error::NothingApplied)?;
     let mut writer = files.create(position)?;
     let path = || PathBuf::from(format!("of {}.{}", position.term, position.index));
-    for record in SnapshotEncoder::new(state) {
+    for record in encode_snapshot(state) {
         let failed = |source| SnapshotError::Io { operation: "write", path: path(), source };
         writer.write_all(&record).map_err(failed)?;
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
-use super::codec::SnapshotEncoder;
+use super::codec::encode_snapshot;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::state_digest::{Checkpoint, Checkpoints, StateHash};
 use pilothouse_storage::IoMode;
@@ -24,7 +24,7 @@ const HASHING_MAX: usize = 2;
 #[must_use]
 pub fn hash(state: &ClusterState) -> StateHash {
     let mut hash = Sha256::new();
-    SnapshotEncoder::new(state).for_each(|record| hash.update(record));
+    encode_snapshot(state).for_each(|record| hash.update(record));
     StateHash { scheme: STATE_HASH_SCHEME, sha256: hash.finalize().into() }
 }
 

@@ -49,7 +49,8 @@ impl Default for JournalSettings {
             io_mode: IoMode::Threads,
             free_space,
             sync_delay,
-            file_bytes_max: JOURNAL_BYTES_MAX,
+            // Members have the same writes, and a majority should not move them to the store at the same moment.
+            file_bytes_max: rand::random_range(JOURNAL_BYTES_MAX / 2..=JOURNAL_BYTES_MAX),
         }
     }
 }

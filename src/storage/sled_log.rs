@@ -30,8 +30,8 @@ use super::vote_mark::VoteMark;
 use super::{Log, LogError, MetaKey, Record};
 use pilothouse_domain::state::LogPosition;
 
-/// Size of sled's page cache. With 64 MiB the process had 95 to 180 MB of resident memory.
-const CACHE_BYTES: u64 = 64 * 1024 * 1024;
+/// Size of sled's page cache. Small, because recent entries are read from memory, and older ones once and in order.
+const CACHE_BYTES: u64 = 8 * 1024 * 1024;
 /// Interval at which sled's background thread writes and collects garbage. Must never be disabled.
 const FLUSH_EVERY_MS: u64 = 500;
 /// sled moves a page larger than a quarter of a segment (512 KiB) to a file that it never syncs. A page has up to 17

@@ -11,11 +11,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
-use tonic::transport::server::Connected;
 
 use super::open::{Entry, Stage};
 use super::{Anonymous, Limits};
-use crate::call_limits::{ANONYMOUS_CALLS, CALLS_PER_CONNECTION, CallLimits, ConnectionInfo};
+use crate::call_limits::{ANONYMOUS_CALLS, CALLS_PER_CONNECTION, CallLimits};
 use pilothouse_domain::access::Caller;
 
 #[derive(Debug)]
@@ -65,6 +64,16 @@ impl<Io> Connection<Io> {
         &self.caller
     }
 
+    /// Limits that close this connection when its calls exceed them.
+    pub(crate) fn call_limits(&self) -> Arc<CallLimits> {
+        let calls = if self.allowance.is_some() {
+            ANONYMOUS_CALLS
+        } else {
+            CALLS_PER_CONNECTION
+        };
+        CallLimits::new(calls, self.entry.closed())
+    }
+
     /// Why the connection has to end, if it has to. Reads and writes both check it, because an HTTP/2 server that
     /// cannot write does not read.
     fn over(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
@@ -91,22 +100,6 @@ impl<Io> Connection<Io> {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer accepts no data")));
         }
         Poll::Pending
-    }
-}
-
-/// Every request carries the caller of its connection, and counts against the limit of calls.
-impl<Io> Connected for Connection<Io> {
-    type ConnectInfo = ConnectionInfo;
-
-    fn connect_info(&self) -> ConnectionInfo {
-        let closes = self.entry.closed();
-        let calls = if self.allowance.is_some() {
-            ANONYMOUS_CALLS
-        } else {
-            CALLS_PER_CONNECTION
-        };
-        let call_limits = Arc::new(CallLimits::new(calls, move || closes.cancel()));
-        ConnectionInfo { caller: self.caller.clone(), call_limits }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::list_publisher::ListPublisher;
+use crate::metrics::Metrics;
 use pilothouse_ops::events::Finding;
 
 /// How long routers may be ahead: another controller may publish a new list a little earlier than this one.
@@ -13,8 +14,9 @@ const AHEAD_FOR: Duration = Duration::from_secs(30);
 pub(super) struct Ahead(Option<Instant>);
 
 impl Ahead {
-    pub(super) fn look(&mut self, publisher: &ListPublisher) -> Option<Finding> {
+    pub(super) fn look(&mut self, publisher: &ListPublisher, metrics: &Metrics) -> Option<Finding> {
         let (routers, highest) = publisher.ahead();
+        metrics.routers_ahead(routers);
         let (Some(highest), Some(newest)) = (highest, publisher.newest()) else {
             self.0 = None;
             return None;

@@ -18,7 +18,7 @@ use openraft::{EntryPayload, alias};
 use prost::Message;
 
 pub use self::membership::{membership_from_bytes, membership_from_raft, membership_to_bytes, membership_to_raft};
-pub use self::snapshot::{SnapshotDecoder, SnapshotEncoder};
+pub use self::snapshot::{SnapshotDecoder, encode_snapshot};
 use super::encoded_command::EncodedCommand;
 use super::types::TypeConfig;
 use pilothouse_domain::feature::FeatureLevel;
@@ -103,10 +103,7 @@ fn stored_entry(entry: &Entry) -> StoredEntry {
 }
 
 pub fn decode_entry(bytes: Bytes) -> Result<Entry, CodecError> {
-    elements::check::<store::Entry>(&bytes)?;
-    let entry = StoredEntry::decode(bytes)?;
-    check_level(entry.level)?;
-    let log_id = decode_log_id(&entry.log_id.ok_or(CodecError::Absent { what: "the entry's log id" })?);
+    let (log_id, entry) = decode_frame(bytes)?;
     let payload = match (entry.command, entry.membership, entry.blank) {
         (Some(command), ..) => EntryPayload::Normal(command::decode_kept(command)?),
         (None, Some(membership), _) => EntryPayload::Membership(membership_to_raft(&membership::decode(membership)?)?),
@@ -114,6 +111,18 @@ pub fn decode_entry(bytes: Bytes) -> Result<Entry, CodecError> {
         (None, None, None) => return Err(CodecError::Absent { what: "the entry's payload" }),
     };
     Ok(Entry { log_id, payload })
+}
+
+/// The id of an entry, if this build supports its feature level. Its command is not decoded.
+pub fn decode_entry_id(bytes: Bytes) -> Result<LogId, CodecError> {
+    Ok(decode_frame(bytes)?.0)
+}
+
+fn decode_frame(bytes: Bytes) -> Result<(LogId, StoredEntry), CodecError> {
+    elements::check::<store::Entry>(&bytes)?;
+    let entry = StoredEntry::decode(bytes)?;
+    check_level(entry.level)?;
+    Ok((decode_log_id(&entry.log_id.ok_or(CodecError::Absent { what: "the entry's log id" })?), entry))
 }
 
 #[must_use]

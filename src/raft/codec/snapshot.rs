@@ -13,58 +13,30 @@ use super::command::{
 use super::membership::decode_id;
 use super::{CodecError, check_level, decode_router_id, membership, token};
 use pilothouse_domain::feature::FeatureLevel;
-use pilothouse_domain::ids::{RouterId, TokenId};
-use pilothouse_domain::shared_map;
+use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::state::{AppliedMembership, ClusterState, LogPosition, RouterRecord};
-use pilothouse_domain::token::TokenRecord;
 use pilothouse_proto::{elements, store};
 
 /// Largest record. A greater length means damage.
 const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Encodes a state: an iterator over length-delimited records.
-#[derive(Debug)]
-pub struct SnapshotEncoder<'a> {
-    header: Option<store::SnapshotHeader>,
-    routers: shared_map::Values<'a, RouterId, RouterRecord>,
-    banned: std::collections::btree_set::Iter<'a, RouterId>,
-    certified: std::collections::btree_map::Iter<'a, RouterId, u64>,
-    tokens: std::collections::btree_map::Iter<'a, TokenId, TokenRecord>,
-}
-
-impl<'a> SnapshotEncoder<'a> {
-    #[must_use]
-    pub fn new(state: &'a ClusterState) -> Self {
-        Self {
-            header: Some(encode_header(state)),
-            routers: state.routers.values(),
-            banned: state.banned.iter(),
-            certified: state.certified_since_s.iter(),
-            tokens: state.tokens.iter(),
-        }
-    }
-}
-
-impl Iterator for SnapshotEncoder<'_> {
-    type Item = Vec<u8>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if let Some(header) = self.header.take() {
-            return Some(header.encode_length_delimited_to_vec());
-        }
-        if let Some(record) = self.routers.next() {
-            return Some(encode_router(record).encode_length_delimited_to_vec());
-        }
-        if let Some(router) = self.banned.next() {
-            return Some(encode_banned(router, 0));
-        }
-        if let Some((router, since_s)) = self.certified.next() {
-            return Some(encode_banned(router, *since_s));
-        }
-        self.tokens
-            .next()
-            .map(|(id, record)| token::encode_record(id, record).encode_length_delimited_to_vec())
-    }
+/// Encodes a state as length-delimited records.
+pub fn encode_snapshot(state: &ClusterState) -> impl Iterator<Item = Vec<u8>> {
+    let routers = state
+        .routers
+        .values()
+        .map(|record| encode_router(record).encode_length_delimited_to_vec());
+    let banned = state.banned.iter().map(|router| encode_banned(router, 0));
+    let certified = state.certified_since_s.iter().map(|(router, since_s)| encode_banned(router, *since_s));
+    let tokens = state
+        .tokens
+        .iter()
+        .map(|(id, record)| token::encode_record(id, record).encode_length_delimited_to_vec());
+    std::iter::once(encode_header(state).encode_length_delimited_to_vec())
+        .chain(routers)
+        .chain(banned)
+        .chain(certified)
+        .chain(tokens)
 }
 
 /// Decodes a state from snapshot bytes, which arrive in pieces of any size.

@@ -146,14 +146,14 @@ fn encoding_of_entries_is_frozen() {
 #[test]
 fn encoding_of_a_snapshot_is_frozen() {
     let golden = include_str!("../../../tests/data/store/snapshot.hex");
-    let written = hex(&SnapshotEncoder::new(&state()).flatten().collect::<Vec<_>>());
+    let written = hex(&encode_snapshot(&state()).flatten().collect::<Vec<_>>());
     assert_eq!(Some(written.as_str()), golden.lines().find(|line| !line.starts_with('#')));
 }
 
 #[test]
 fn encoding_of_a_snapshot_with_bans_and_tokens_is_frozen() {
     let golden = include_str!("../../../tests/data/store/snapshot-2.hex");
-    let written = hex(&SnapshotEncoder::new(&later_state()).flatten().collect::<Vec<_>>());
+    let written = hex(&encode_snapshot(&later_state()).flatten().collect::<Vec<_>>());
     assert_eq!(Some(written.as_str()), golden.lines().find(|line| !line.starts_with('#')));
 }
 
@@ -264,7 +264,7 @@ fn latest_state() -> ClusterState {
 #[test]
 fn a_snapshot_survives_a_round_trip_in_pieces_of_any_size() {
     for state in [state(), later_state(), latest_state()] {
-        let bytes: Vec<u8> = SnapshotEncoder::new(&state).flatten().collect();
+        let bytes: Vec<u8> = encode_snapshot(&state).flatten().collect();
         for size in [1, 7, 64, bytes.len()] {
             let mut decoder = SnapshotDecoder::default();
             bytes.chunks(size).for_each(|piece| decoder.push(piece).unwrap());
@@ -275,7 +275,7 @@ fn a_snapshot_survives_a_round_trip_in_pieces_of_any_size() {
 
 #[test]
 fn more_records_than_the_header_announces_are_an_error() {
-    let mut records: Vec<_> = SnapshotEncoder::new(&later_state()).collect();
+    let mut records: Vec<_> = encode_snapshot(&later_state()).collect();
     records.push(records.last().unwrap().clone());
     let mut decoder = SnapshotDecoder::default();
     let error = decoder.push(&records.concat()).unwrap_err();
@@ -284,8 +284,8 @@ fn more_records_than_the_header_announces_are_an_error() {
 
 #[test]
 fn an_incomplete_snapshot_is_an_error() {
-    let bytes: Vec<u8> = SnapshotEncoder::new(&later_state()).flatten().collect();
-    let header = SnapshotEncoder::new(&later_state()).next().unwrap().len();
+    let bytes: Vec<u8> = encode_snapshot(&later_state()).flatten().collect();
+    let header = encode_snapshot(&later_state()).next().unwrap().len();
     for end in [0, header, bytes.len() - 1] {
         let mut decoder = SnapshotDecoder::default();
         decoder.push(&bytes[..end]).unwrap();
@@ -333,6 +333,6 @@ fn a_snapshot_keeps_zones_maintenance_and_shared_tokens() {
     }
     assert_eq!((state.drained.len(), state.tokens.values().flat_map(TokenRecord::users).count()), (1, 1_usize));
     let mut decoder = SnapshotDecoder::default();
-    SnapshotEncoder::new(&state).for_each(|record| decoder.push(&record).unwrap());
+    encode_snapshot(&state).for_each(|record| decoder.push(&record).unwrap());
     assert_eq!(decoder.finish().unwrap(), state);
 }

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use super::append::{AppendSession, AppendStream};
 use super::convert::{self, Malformed};
 use super::peer_channel::{ChannelPool, PeerChannel, Traffic};
-use super::{snapshot_pieces, snapshot_stream};
+use super::{commit_delay, snapshot_pieces, snapshot_stream};
 use crate::snapshot::RaftSnapshot;
 use crate::types::{TypeConfig, Vote};
 use pilothouse_domain::membership::Member;
@@ -143,6 +143,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         Box::pin(async move {
             let Self { pool, node, traffic, channel, stream } = self;
             let channel = channel.get_or_insert_with(|| pool.channel(node, *traffic));
+            let input = Box::pin(commit_delay::delayed(input, pool.log().appended()));
             Ok(AppendSession::start(pool, channel, stream, input))
         })
     }

@@ -8,6 +8,7 @@
 //! | `bounds` | limits of the terms and indexes in messages |
 //! | `client` | openraft's network interface |
 //! | `append` | client side of log replication: one long-lived stream |
+//! | `commit_delay` | lets the commit of registrations travel with the next entry |
 //! | `snapshot_pieces` | resumable snapshot transfer, both sides |
 //! | `snapshot_stream` | snapshot transfer for older builds, both sides |
 //! | `service` | the server: a message reaches openraft only after [`super::identity`] has accepted its sender |
@@ -25,6 +26,7 @@ use pilothouse_proto::peer::raft_peer_client::RaftPeerClient;
 pub(crate) mod append;
 pub(crate) mod bounds;
 pub(crate) mod client;
+mod commit_delay;
 mod convert;
 pub mod dial;
 pub(crate) mod discovery;

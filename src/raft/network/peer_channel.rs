@@ -78,6 +78,10 @@ pub(crate) struct ChannelPool {
 }
 
 impl ChannelPool {
+    pub(super) fn log(&self) -> &LogStore {
+        &self.local.log
+    }
+
     pub(crate) fn new(
         me: Identity,
         seams: Seams,

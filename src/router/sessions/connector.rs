@@ -13,11 +13,12 @@ use pilothouse_domain::principal::Principal;
 use pilothouse_net::DialError;
 use pilothouse_tls::Security;
 
-/// Interval of HTTP/2 pings on an idle connection. They detect a lost connection even if heartbeats do not.
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
+/// Interval of HTTP/2 pings on an idle connection. They detect a lost connection even if heartbeats do not. It exceeds
+/// the longest heartbeat interval, so that a healthy session needs none.
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(12);
 /// Close the connection if a ping is unanswered for this long. A controller that stands still for less keeps a large
 /// fleet, which would otherwise return with a handshake for each router.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(18);
 
 /// Connects to controllers.
 pub trait Connector: Send + Sync + 'static {

@@ -5,7 +5,7 @@ use sha2::{Digest as _, Sha256};
 use super::oracle::{MIB, Outcome, Refused, variant, within};
 use pilothouse_domain::controller_list::ListState;
 use pilothouse_domain::state::ClusterState;
-use pilothouse_raft::codec::{SnapshotDecoder, SnapshotEncoder};
+use pilothouse_raft::codec::{SnapshotDecoder, encode_snapshot};
 use pilothouse_raft::snapshot;
 use pilothouse_storage::SnapshotFile;
 
@@ -31,7 +31,7 @@ pub(super) fn decode(kind: u8, bytes: &[u8]) -> Outcome {
     if let Ok(ListState::Known(list)) = state.list() {
         assert!(!list.controllers().is_empty() && !list.voters().is_empty());
     }
-    assert_eq!(records(SnapshotEncoder::new(&state)).as_ref(), Ok(&state));
+    assert_eq!(records(encode_snapshot(&state)).as_ref(), Ok(&state));
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use crate::record::{Record, Resource};
 pub(super) fn check(record: &Record) {
     for ((daemon, resource), peak) in &record.peaks {
         let limit = match resource {
-            Resource::Threads => 48,
+            Resource::Threads => 52,
             Resource::Descriptors => 160,
             Resource::DiskBytes => 64 << 20,
         };

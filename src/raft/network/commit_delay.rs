@@ -1,0 +1,41 @@
+//! Lets the commit of registrations travel with the next entry.
+//!
+//! openraft announces each commit in a message of its own, unless another entry is waiting. That doubles the messages
+//! for a client that writes one registration after the other. No client waits until a follower applies a registration.
+
+use std::time::Duration;
+
+use futures::{Stream, StreamExt as _, stream};
+use openraft::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
+use tokio::sync::watch;
+
+use crate::types::{Entry, LogId, TypeConfig};
+use pilothouse_domain::command::Change;
+
+/// Longest wait for the next entry.
+const COMMIT_DELAY: Duration = Duration::from_millis(5);
+
+/// Pauses after each request that has only registrations, until the log has grown. openraft builds a request only when
+/// it is asked for one, so none is changed or dropped.
+pub(super) fn delayed(
+    requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+    appended: watch::Receiver<Option<LogId>>,
+) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> {
+    stream::unfold((requests, appended, None), async |(mut requests, mut appended, pause_at)| {
+        if let Some(sent) = pause_at {
+            let _ = tokio::time::timeout(COMMIT_DELAY, appended.wait_for(|last| *last != Some(sent))).await;
+        }
+        let request = requests.next().await?;
+        let pause_at = request
+            .entries
+            .last()
+            .map(|last| last.log_id)
+            .filter(|_| request.entries.iter().all(registers));
+        Some((request, (requests, appended, pause_at)))
+    })
+}
+
+fn registers(entry: &Entry) -> bool {
+    matches!(&entry.payload, EntryPayload::Normal(command) if matches!(command.change, Change::Register(_)))
+}
