@@ -20,13 +20,15 @@ mod open;
 use std::future::Future;
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use futures::Stream;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use prometheus_client::metrics::counter::Counter;
-use tokio::io::{AsyncRead, AsyncWrite, Interest};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, unconstrained};
@@ -427,11 +429,18 @@ impl Gate for Secured {
 
     async fn open(&self, io: TcpStream) -> io::Result<(pilothouse_tls::Stream, Caller)> {
         // A client that gave up in the backlog or in the queue is not worth a signature.
-        if self.0.store().is_some() && io.ready(Interest::READABLE).await?.is_read_closed() {
+        if self.0.store().is_some() && has_left(&io) {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer left before its handshake"));
         }
         self.0.accept(self.1, io).await
     }
+}
+
+/// Whether the peer has closed its side, even behind unread bytes. This asks the kernel, because tokio only assumes the
+/// state of a socket that it has just accepted.
+fn has_left(io: &TcpStream) -> bool {
+    let closed = PollFd::new(io.as_fd(), PollFlags::from_bits_retain(nix::libc::POLLRDHUP));
+    poll(&mut [closed], PollTimeout::ZERO) == Ok(1)
 }
 
 /// The unix socket, which only the controller's own user can open.

@@ -338,3 +338,16 @@ async fn stalled_handshakes_make_room_on_a_full_port() {
     soon(through(&connections, router("edge-1"))).await;
     task.abort();
 }
+
+#[tokio::test]
+async fn notices_a_closed_socket_before_the_runtime_has_polled_it() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for leaves in [false, true] {
+        let mut client = connect_to(listener.local_addr().unwrap()).await.unwrap();
+        client.write_all(b"hello").await.unwrap();
+        if leaves {
+            client.shutdown().await.unwrap();
+        }
+        assert_eq!(has_left(&listener.accept_one().await.unwrap()), leaves);
+    }
+}
