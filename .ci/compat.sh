@@ -31,7 +31,7 @@ present() {
     ancestor "$1" && return
     [[ $(git rev-parse --is-shallow-repository) != true ]] \
         || fail "commit $1 of $LIST is not in this shallow clone: run 'git fetch --unshallow', and try again"
-    fail "commit $1 of $LIST is no ancestor of HEAD: name one of this project's own earlier states"
+    fail "commit $1 of $LIST is not an ancestor of HEAD: name an earlier commit"
 }
 
 # seed: reuses compiled dependencies to save time; cargo recompiles those that do not match. Libraries are hard links,
@@ -57,7 +57,7 @@ build() {
     git archive "$1" | tar -x -C "$ROOM/source"
     # Incremental builds would not be used, and lints are not for old code. The tests turn `serde/rc` on.
     env -u CARGO_BUILD_TARGET -u RUSTC_WORKSPACE_WRAPPER CARGO_INCREMENTAL=0 cargo build --locked --bin pilothouse --features serde/rc \
-        --config "$ROOM/profile.toml" --config 'profile.dev.package."*".opt-level=0' \
+        --config "$ROOM/profile.toml" --config 'profile.dev.package."*".opt-level=0' --config profile.dev.debug=false \
         --manifest-path "$ROOM/source/Cargo.toml" --target-dir "$ROOM/build"
     [[ $("$built" --version) == "pilothouse $2" ]] || fail "commit $1 builds $("$built" --version), $LIST says $2"
     cp "$built" "$home/pilothouse.new"

@@ -9,12 +9,18 @@ export CI=true CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=never RUST_BACKTR
 
 TIMINGS=()
 NOT_RUN=()
+# The stages to run, by the first word of their names; all if empty.
+SELECTED=()
 BEGAN=$SECONDS
 
 # stage NAME MINUTES COMMAND...: runs the command; ends the whole run if it fails or exceeds the limit.
 stage() {
     local name=$1 minutes=$2 began=$SECONDS status=0
     shift 2
+    if ((${#SELECTED[@]} > 0)) && [[ " ${SELECTED[*]} " != *" ${name%% *} "* ]]; then
+        not_run "$name" "not selected"
+        return
+    fi
     printf '\n==> %s: %s\n' "$name" "$*"
     timeout --kill-after=30 "${minutes}m" "$@" || status=$?
     local took="$((SECONDS - began)) s"

@@ -148,6 +148,6 @@ fn shallow_clones_and_unrelated_commits_are_rejected_with_a_hint() {
     let line = format!("{} 0.1.0 1-2 1-2\n", foreign.trim());
     std::fs::write(clone.join("tests/compat/builds.txt"), line).unwrap();
     let (done, said) = script();
-    assert!(!done && said.contains("no ancestor of HEAD"), "{said}");
+    assert!(!done && said.contains("not an ancestor of HEAD"), "{said}");
     assert_eq!(git(&["rev-parse", "--is-shallow-repository"]).1.trim(), "false");
 }
