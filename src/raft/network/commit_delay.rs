@@ -39,3 +39,32 @@ pub(super) fn delayed(
 fn registers(entry: &Entry) -> bool {
     matches!(&entry.payload, EntryPayload::Normal(command) if matches!(command.change, Change::Register(_)))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::types::Vote;
+    use pilothouse_domain::command::Command;
+
+    #[tokio::test]
+    async fn pauses_only_after_registrations_and_until_the_log_grows() {
+        let log_id = LogId::new_term_index(1, 1);
+        let request = |change| AppendEntriesRequest {
+            vote: Vote::new(1, 1),
+            prev_log_id: None,
+            leader_commit: None,
+            entries: vec![Entry { log_id, payload: EntryPayload::Normal(Command { time_ms: 0, change }.into()) }],
+        };
+        let changes = stream::iter([Change::ResetTime { time_ms: 0 }]).chain(stream::repeat(Change::Register(vec![])));
+        let log = watch::Sender::new(Some(log_id));
+        let mut requests = pin!(delayed(changes.map(request), log.subscribe()));
+        assert_eq!([(); 3].map(|()| requests.next().now_or_never().is_some()), [true, true, false]);
+        assert!(requests.next().await.is_some(), "the pause ends by itself");
+        log.send_replace(Some(LogId::new_term_index(1, 2)));
+        assert!(requests.next().now_or_never().is_some());
+    }
+}
