@@ -6,6 +6,7 @@
 //! `forward` sends many of them with one call.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -19,7 +20,7 @@ use super::metrics::Metrics;
 use super::peers;
 use super::tasks::Tasks;
 use super::traces::{Parent, Traces};
-use pilothouse_domain::command::{Registered, Registration};
+use pilothouse_domain::command::{Registered, Registration, RegistrationRefusal};
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_raft::Node;
 use pilothouse_rpc::errors::{NotServing, RegisterError};
@@ -76,10 +77,19 @@ impl Registrar {
         let (began, cluster, registration) = (Instant::now(), self.cluster()?, Arc::new(registration));
         let trace = self.traces.of_registration(&registration, || self.node.me().id);
         let _span = trace.clone().map(|place| place.begin("register"));
-        let decided = self
-            .leader
-            .decide(REGISTRATION_WITHIN, || self.attempt(&registration, 0, trace.as_ref()))
-            .await;
+        let unanswered = AtomicBool::new(false);
+        let attempt = || async {
+            let decision = self.attempt(&registration, 0, trace.as_ref()).await;
+            unanswered.fetch_or(decision.is_none(), Ordering::Relaxed);
+            decision
+        };
+        let decided = self.leader.decide(REGISTRATION_WITHIN, attempt).await;
+        // An attempt without an answer may have been written before the newer registration, and then it was not ignored.
+        let is_uncertain = |error| unanswered.load(Ordering::Relaxed) && is_stale(error, &registration);
+        let decided = match &decided {
+            Some(Err(error)) if is_uncertain(error) => None,
+            _ => decided,
+        };
         Ok((decided.unwrap_or_else(|| Err(RegisterError::NoLeader { waited: began.elapsed() }))?, cluster))
     }
 
@@ -153,6 +163,11 @@ impl Registrar {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         self.room.clone().try_acquire_many_owned(bytes).ok()
     }
+}
+
+fn is_stale(error: &RegisterError, registration: &Registration) -> bool {
+    let stale = RegistrationRefusal::Stale { router: registration.router.clone() };
+    reason_of(&error.clone().into()) == Some(stale.code())
 }
 
 /// What the leader's answer decides.

@@ -47,6 +47,24 @@ async fn follower_does_not_pass_a_forwarded_registration_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn written_registration_whose_answer_was_lost_is_not_called_stale() {
+    let cluster = Cluster::of(3).await;
+    let [follower, leader] = [cluster.follower().await, cluster.leader().await].map(|at| &cluster.controllers[at]);
+    register(follower.router, registration("connects", 1, 1)).await.unwrap();
+    cluster.network.hold_responses(leader.peer.port());
+    let first = tokio::spawn(register(follower.router, registration("edge-1", 1, 1)));
+    let routers = || leader.running().node().read(|state| state.routers.len());
+    eventually("it is written", async || (routers() == 2).then_some(())).await;
+    register(leader.router, registration("edge-1", 1, 2)).await.unwrap();
+    cluster.network.cut(follower.peer.port());
+    cluster.network.heal(follower.peer.port());
+    cluster.network.release_responses(leader.peer.port());
+    assert_eq!(reason_of(&first.await.unwrap().unwrap_err()), Some("no_leader"));
+    let repeated = register(leader.router, registration("edge-1", 1, 1)).await.unwrap_err();
+    assert_eq!(reason_of(&repeated), Some("stale_registration"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn operator_request_is_rejected_above_the_hop_limit() {
     let cluster = Cluster::of(3).await;
     let follower = &cluster.controllers[cluster.follower().await];
