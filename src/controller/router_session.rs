@@ -215,7 +215,7 @@ impl Session {
         mut subscription: Subscription,
     ) -> Result<(), SessionEnded> {
         let began = Instant::now();
-        let (mut messages, mut throttled) = (Bucket::default(), false);
+        let (mut messages, mut throttled, mut answered) = (Bucket::default(), false, began);
         self.offer(&mut subscription).await?;
         // These outlive a round of the loop, because to register them again costs more than to handle a message.
         let (live, to_router) = (self.live.clone(), self.sender.to_router.clone());
@@ -245,9 +245,10 @@ impl Session {
                         }
                         let beats = matches!(message.kind, Some(FromRouter::Heartbeat(_)));
                         Box::pin(self.handle(message, &mut subscription)).await?;
-                        // From here on, each heartbeat of the router is answered, and the timer only covers one that is
-                        // late. To wake this session twice would double its cost.
-                        if beats && next_beat.deadline() < now + self.intervals.heartbeat {
+                        // An answer saves waking this session for its own heartbeat. Answers are spaced, because a router
+                        // that lacks the list answers them in turn.
+                        if beats && answered.elapsed() > self.intervals.heartbeat / 2 {
+                            answered = now.into_std();
                             self.beat(&subscription, false).await?;
                             next_beat.as_mut().reset(now + self.intervals.heartbeat.mul_f64(LATE_AFTER_INTERVALS));
                         }

@@ -126,6 +126,11 @@ impl LogStore {
         })
     }
 
+    /// The vote on disk. No peer has heard of a newer one.
+    pub(super) fn vote(&self) -> Option<Vote> {
+        self.cache(|cache| cache.vote)
+    }
+
     /// The newest known term, and the index of the last entry known to be committed.
     pub(super) fn progress(&self) -> (u64, Option<u64>) {
         self.cache(|cache| (cache.vote.map_or(0, |vote| vote.leader_id.term), cache.committed.map(|id| id.index)))
@@ -205,7 +210,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.cache(|cache| cache.vote))
+        Ok(self.vote())
     }
 }
 

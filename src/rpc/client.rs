@@ -47,6 +47,8 @@ use pilothouse_tls::Security;
 
 /// The next endpoint is tried after this interval, so that an unreachable controller causes no long delay.
 const TARGETS: Schedule = Schedule { interval: Duration::from_millis(250), concurrent_max: 4 };
+/// A request that states this number of hops is not forwarded.
+const NO_HOPS_LEFT: u32 = u32::MAX;
 /// Time limit for connecting when a controller forwards a request.
 const FORWARDED_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -242,7 +244,7 @@ impl AdminClient {
         if self.targets.len() > 1 {
             // Selects the best controller, because one that is cut off has only its own events. Each has to
             // respond itself: it may still reach the admin port of the leader.
-            let hops = std::mem::replace(&mut self.hops, u32::MAX);
+            let hops = std::mem::replace(&mut self.hops, NO_HOPS_LEFT);
             let _ = self.status().await;
             self.hops = hops;
         }
@@ -314,8 +316,9 @@ impl AdminClient {
         if self.targets.is_empty() {
             return Err(ClientError::NoTarget);
         }
+        let forwards = !matches!(self.hops, 0 | NO_HOPS_LEFT);
         // If there are other controllers, first check that this one responds.
-        let several = self.targets.len() > 1 && self.hops == 0;
+        let several = self.targets.len() > 1 && !forwards;
         let attempts = self.targets.iter().map(|target| async {
             let channel = async {
                 let channel = dial(&self.security, self.whom, target).await?;
@@ -323,7 +326,7 @@ impl AdminClient {
             };
             // The client that is waiting for the forwarded response has a time limit that is shorter than a DNS lookup
             // may take.
-            let patience = if self.hops > 0 { FORWARDED_CONNECT_TIMEOUT } else { Duration::MAX };
+            let patience = if forwards { FORWARDED_CONNECT_TIMEOUT } else { Duration::MAX };
             let late = || Err(format!("no connection within {FORWARDED_CONNECT_TIMEOUT:?}"));
             let channel = tokio::time::timeout(patience, channel).await.unwrap_or_else(|_| late());
             channel.map(|channel| (target.clone(), channel)).map_err(|why| (target.clone(), why))

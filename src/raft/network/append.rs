@@ -240,7 +240,7 @@ where
 
     /// openraft matches responses by their last entry, so it would take a response for that to a later request without
     /// entries as well, and confirm its leadership at that later time. A deposed leader could then pass a read barrier.
-    /// It therefore gets only the last of such responses.
+    /// It therefore gets only the last of such responses, which can cost overlapping proposals one more round trip.
     fn next_has_no_entries(&self) -> bool {
         let sent = self.stream.as_ref().and_then(|stream| stream.pending.front());
         sent.map(|request| request.bytes).or(self.unsent.front().map(entry_bytes)) == Some(0)

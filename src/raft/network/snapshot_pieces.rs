@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::SnapshotResponse;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -161,7 +160,8 @@ pub(super) async fn receive(
     let total = piece.total;
     if node.read(|state| state.applied.is_some_and(|applied| applied.index >= last)) {
         // Either the response to the installation was lost, or the log arrived first.
-        let own = raft.metrics().borrow_watched().vote;
+        // Not from the metrics, which may lack a vote that was just granted: this response confirms the leader.
+        let own = node.inner.log.vote().unwrap_or(vote);
         return Ok(SnapshotPieceResponse { received: total, vote: Some(convert::vote(&own)) });
     }
     let mut incoming = Arc::clone(incoming).lock_owned().await;

@@ -238,7 +238,10 @@ fn classify(status: &Status) -> AttemptError {
     let limited = |text: &str| excerpt(text, TEXT_CHARS_MAX);
     let (message, hint) = (limited(&message), limited(&hint));
     let is_final = |code, reason: &str| match code {
-        Code::PermissionDenied => TokenRefusal::from_public_code(reason).is_some_and(TokenRefusal::is_final),
+        // A newer controller may reject a token for a reason that this build does not know.
+        Code::PermissionDenied => {
+            TokenRefusal::from_public_code(reason).map_or(reason.starts_with("token_"), TokenRefusal::is_final)
+        }
         code => code == Code::InvalidArgument,
     };
     match (status.code(), reason_of(status).map(limited)) {

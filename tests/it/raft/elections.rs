@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use pilothouse::domain::command::Change;
 use pilothouse::domain::ids::ControllerId;
 use pilothouse::raft::settings::{ELECTION_MS_MAX, ELECTION_MS_MIN};
@@ -167,9 +168,9 @@ async fn late_responses_do_not_confirm_a_later_read() {
     reached(before + 1).await;
     followers.iter().for_each(|follower| nodes.network.drop_requests(follower.port()));
 
-    let mut read = pin!(node.read_barrier(Duration::from_secs(1)));
+    let read = node.read_barrier(Duration::from_secs(1)).shared();
     for follower in &followers {
-        assert!(!matches!(timeout(Duration::from_millis(50), &mut read).await, Ok(Ok(()))));
+        assert!(!matches!(timeout(Duration::from_millis(50), read.clone()).await, Ok(Ok(()))));
         nodes.network.release_responses(follower.port());
     }
     assert!(read.await.is_err(), "no follower has heard from this leader since the read began");
