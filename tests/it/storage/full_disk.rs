@@ -11,7 +11,7 @@ use pilothouse::domain::feature::FeatureLevel;
 use pilothouse::domain::ids::ControllerId;
 use pilothouse::raft::{Bootstrap, InitialMember, Node, Seams, Settings};
 use pilothouse::storage::log::Record;
-use pilothouse::storage::{Directory, OpenError};
+use pilothouse::storage::{Directory, FreeSpace, OpenError};
 use tokio::net::TcpListener;
 
 use super::writer::{command, entry, open_gently, say};
@@ -74,7 +74,9 @@ pub(super) async fn write_until_full(mount: &Path) {
     fs::remove_file(&ballast).unwrap();
     tokio::time::timeout(SOON, waiting).await.expect("it continues without help").unwrap();
     drop((flusher, directory));
-    fs::write(&ballast, vec![0; 28 * 1024 * 1024]).unwrap();
+    // How much the log has taken depends on the size of its journal, which is random.
+    let free_bytes = FreeSpace::of_disk().free_bytes(mount).unwrap();
+    fs::write(&ballast, vec![0; usize::try_from(free_bytes).unwrap() - 1024 * 1024]).unwrap();
     match open_gently(&data) {
         Err(refused @ OpenError::DiskFull { .. }) => say(&refused.to_string()),
         other => panic!("a start on a full disk is refused: {other:?}"),

@@ -23,7 +23,6 @@ use pilothouse::rpc::client::AdminClient;
 use pilothouse::rpc::status::reason_of;
 use pilothouse::tls::Security;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use super::super::cluster::Cluster;
@@ -31,8 +30,8 @@ use super::super::router::{Session, hello, registration};
 use super::{anonymous_client, channel};
 use crate::support::pki::principal;
 
-/// Longest wait for a call that is accepted and whose stream stays open.
-const CALL_MAX: Duration = Duration::from_secs(1);
+/// Longest wait for the beginning of a response.
+const CALL_MAX: Duration = Duration::from_secs(10);
 
 /// `/package.Service/Method` of every RPC in `proto/`, and of the standard services.
 fn every_rpc() -> Vec<String> {
@@ -102,30 +101,32 @@ fn allowed_roles(path: &str) -> [bool; 5] {
     [controller, router, admin, viewer, anonymous]
 }
 
-/// Calls an RPC with an empty message.
-async fn call(channel: Channel, path: &str, within: Duration) -> Result<(), Status> {
-    let mut grpc = tonic::client::Grpc::new(channel);
-    grpc.ready().await.map_err(|error| Status::cancelled(error.to_string()))?;
-    let codec = tonic_prost::ProstCodec::<(), ()>::default();
-    let path: PathAndQuery = path.parse().unwrap();
-    let calling = grpc.unary(Request::new(()), path, codec);
-    tokio::time::timeout(within, calling)
-        .await
-        .unwrap_or(Ok(tonic::Response::new(())))
-        .map(drop)
+/// Calls an RPC with an empty message, until its response begins.
+async fn call(cluster: &Cluster, security: &Security, port: SocketAddr, path: &str) -> Result<(), Status> {
+    let attempt = async || {
+        let channel = channel(cluster, security.clone(), port).await.map_err(Status::cancelled)?;
+        let mut grpc = tonic::client::Grpc::new(channel);
+        grpc.ready().await.map_err(|error| Status::cancelled(error.to_string()))?;
+        let codec = tonic_prost::ProstCodec::<(), ()>::default();
+        grpc.server_streaming(Request::new(()), path.parse::<PathAndQuery>().unwrap(), codec)
+            .await
+            .map(drop)
+    };
+    // Silence is neither an acceptance nor a refusal: a client can lose a call whose connection closes at that moment.
+    match tokio::time::timeout(CALL_MAX, attempt()).await {
+        Ok(answer) => answer,
+        Err(_) => tokio::time::timeout(CALL_MAX, attempt()).await.expect("a response"),
+    }
 }
 
 /// Whether a call reached its service.
-async fn is_accepted(channel: Result<Channel, String>, path: &str, within: Duration) -> bool {
-    let Ok(channel) = channel else { return false };
-    match call(channel, path, within).await {
-        Ok(()) => true,
-        Err(status) => match reason_of(&status) {
-            Some("no_certificate" | "wrong_role" | "unknown_rpc" | "not_a_member") => false,
-            // The handshake was rejected: in TLS 1.3 the client's transport reports this while it waits for the first
-            // response. A status from a service has no source on this side.
-            _ => std::error::Error::source(&status).is_none() && status.code() != Code::Cancelled,
-        },
+fn is_accepted(answer: &Result<(), Status>) -> bool {
+    let Err(status) = answer else { return true };
+    match reason_of(status) {
+        Some("no_certificate" | "wrong_role" | "unknown_rpc" | "not_a_member") => false,
+        // The handshake was rejected: in TLS 1.3 the client's transport reports this while it waits for the first
+        // response. A status from a service has no source on this side.
+        _ => std::error::Error::source(status).is_none() && status.code() != Code::Cancelled,
     }
 }
 
@@ -153,10 +154,8 @@ async fn every_rpc_accepts_only_its_roles() {
                 // The admin port requires the certificate of an admin or a controller before any call.
                 let barred = port == controller.admin && matches!(caller.role(), None | Some(Role::Router(_)));
                 let expected = meant && !barred;
-                // Silence counts as acceptance, so a refusal must have time to arrive.
-                let within = if expected { CALL_MAX } else { crate::support::SOON };
-                let came = is_accepted(channel(&cluster, security.clone(), port).await, &path, within).await;
-                assert_eq!(came, expected, "{caller} calls {path} on {port}");
+                let answer = call(&cluster, security, port, &path).await;
+                assert_eq!(is_accepted(&answer), expected, "{caller} calls {path} on {port}: {answer:?}");
                 call_count += 1;
             }
         }
@@ -164,12 +163,7 @@ async fn every_rpc_accepts_only_its_roles() {
     assert!(call_count >= 100, "only {call_count} calls were made");
     // A service exists only on its own port.
     let admin = pki.security("admin/alice");
-    let elsewhere = call(
-        channel(&cluster, admin, controller.router).await.unwrap(),
-        "/pilothouse.admin.v1.Admin/Status",
-        crate::support::SOON,
-    )
-    .await;
+    let elsewhere = call(&cluster, &admin, controller.router, "/pilothouse.admin.v1.Admin/Status").await;
     assert_eq!(elsewhere.unwrap_err().code(), Code::Unimplemented);
 }
 
