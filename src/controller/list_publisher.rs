@@ -65,8 +65,6 @@ pub struct ListPublisher {
     occupied: watch::Sender<usize>,
     occupancy: Mutex<Occupancy>,
     history: Mutex<History>,
-    /// Lists also come from peers. Each is compared with the one that it replaces.
-    publishing: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -118,14 +116,13 @@ impl ListPublisher {
             occupied: watch::Sender::new(0),
             occupancy: Mutex::default(),
             history: Mutex::default(),
-            publishing: Mutex::default(),
         })
     }
 
     /// Publishes a list to every session, and returns whether it is published. If a router would reject the list,
-    /// nothing is sent and the last valid one stays. The caller has verified the endorsements.
+    /// nothing is sent and the last valid one stays. The caller has verified the endorsements, and publishes one list
+    /// at a time.
     pub fn publish(&self, list: &ControllerList, endorsements: &[Endorsement]) -> bool {
-        let _turn = self.publishing.lock();
         let last = self.published.borrow().clone();
         let held = last.as_deref().map(Publication::held);
         if last.as_ref().is_some_and(|last| last.says(list, endorsements)) {

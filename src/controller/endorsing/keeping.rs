@@ -50,6 +50,7 @@ impl Endorsing {
     /// Publishes the lists that lead to the newest one. Each is ranked after the one before it; the first with a rank
     /// below `least` ends this.
     pub(super) fn publish_endorsed(&self, store: &CredentialStore, lists: &[EndorsedList], least: Rank) {
+        let _turn = self.publishing.lock();
         for (list, mut endorsements) in lists.iter().filter_map(from_wire) {
             let newest = self.publisher.newest();
             let held = newest.as_deref().map(Publication::held);

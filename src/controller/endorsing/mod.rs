@@ -44,6 +44,8 @@ pub(super) struct Endorsing {
     store: Option<CredentialStore>,
     file: SideFile,
     gathered: Mutex<Gathered>,
+    /// Held from the comparison with the published list until the next one replaces it: lists also come from peers.
+    publishing: Mutex<()>,
     /// Increases whenever an endorsement was collected.
     changes: watch::Sender<u64>,
     /// The newest published list that is saved with its endorsements.
@@ -68,6 +70,7 @@ impl Endorsing {
             store,
             file,
             gathered: Mutex::default(),
+            publishing: Mutex::default(),
             changes,
             saved,
         }
@@ -157,17 +160,25 @@ impl Endorsing {
         if followed.is_removed_by(list, me) {
             return self.serving.remove();
         }
+        if self.publish(list, me, followed) {
+            self.save().await;
+        }
+    }
+
+    /// Signs an applied list, and publishes it if it has enough signatures. Returns whether there are any to save.
+    fn publish(&self, list: &ControllerList, me: ControllerId, followed: &mut Followed) -> bool {
+        let _turn = self.publishing.lock();
         let Some(store) = self.store.as_ref().filter(|_| self.endorses()) else {
             self.publisher.publish(list, &[]);
-            return;
+            return false;
         };
         let published = self.publisher.newest();
-        // After a restart the log is applied again, so the list that was published before may be newer.
+        // The published list is newer if it came from a peer, or while the log is applied again after a restart.
         if published
             .as_ref()
             .is_some_and(|published| published.held().list.version() > list.version())
         {
-            return;
+            return false;
         }
         // A controller that does not sign still has to ask the others for their signatures.
         if self.gathered.lock().derive(list, store) {
@@ -187,14 +198,14 @@ impl Endorsing {
             (gathered.signers(), gathered.endorsements())
         };
         if is_enough(list, held, &signers) {
-            if self.publisher.publish(list, &endorsements) {
-                self.save().await;
-            }
-        } else if followed.waits_long(list.version()) {
+            return self.publisher.publish(list, &endorsements);
+        }
+        if followed.waits_long(list.version()) {
             let (signed, needed) = (signers.len(), signers_needed(list));
             let message = format!("version {} has {signed} of {needed} required signatures", list.version());
             self.events.raise(Event::PublicationWithheld { reason: "unendorsed", message });
         }
+        false
     }
 
     /// Whether lists are published with endorsements. Older routers accept both kinds, but older controllers cannot
