@@ -103,6 +103,14 @@ pub fn read_leaf(der: &[u8]) -> Result<Leaf, InvalidLeaf> {
     Ok(Leaf { principal, not_before, not_after })
 }
 
+/// Whether a certificate (DER) may authenticate a client. Without an extended key usage it may (RFC 5280, 4.2.1.12).
+pub(super) fn allows_clients(der: &[u8]) -> bool {
+    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
+    certificate
+        .extended_key_usage()
+        .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.client_auth))
+}
+
 /// The validity of any certificate (DER); `None` if it is not readable.
 #[must_use]
 pub fn validity(der: &[u8]) -> Option<Validity> {

@@ -15,7 +15,7 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use super::authority::{Issuer, PrivateKey};
-use super::certificate::{InvalidLeaf, Leaf, read_leaf, validity};
+use super::certificate::{InvalidLeaf, Leaf, allows_clients, read_leaf, validity};
 use super::handshake::{HandshakeConfigs, ListenerKind};
 use super::validity::Validity;
 use super::verify::TrustAnchors;
@@ -84,7 +84,7 @@ pub enum CredentialsError {
     Mismatch { key: PathBuf, certificate: PathBuf },
 }
 
-/// Checks that controllers with the same trust anchors would accept this controller's certificate. Otherwise only their
+/// Checks that controllers with the same trust anchors would accept this certificate. Otherwise only their
 /// logs would say why it cannot join. Ignores expiry: the check runs at the last second of the certificate's validity.
 fn check_accepted_by_peers(
     chain: &[CertificateDer<'_>],
@@ -92,6 +92,11 @@ fn check_accepted_by_peers(
     anchors: &TrustAnchors,
     files: &CredentialFiles,
 ) -> Result<(), CredentialsError> {
+    if !allows_clients(&chain[0]) {
+        let reason = "would be rejected by every controller: its extended key usage lacks clientAuth".to_owned();
+        return Err(CredentialsError::Content { path: files.certificate.clone(), reason });
+    }
+    // Only controllers have the trust anchors of their own role.
     if files.expected != RoleKind::Controller {
         return Ok(());
     }

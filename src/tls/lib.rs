@@ -43,6 +43,6 @@ pub use bootstrap_trust::{BootstrapClient, BootstrapError};
 pub use config::{ControllerTlsFile, TlsConfig, TlsFile};
 pub use credentials::{CredentialFiles, Credentials, CredentialsError};
 pub use handshake::ListenerKind;
-pub use security::{ControllerConnection, PeerCheck, Security, Stream, expect_controller};
+pub use security::{ControllerConnection, PeerCheck, Security, Stream, expect_controller, failure_kind};
 pub use store::{CredentialStore, Reload};
 pub use validity::{Expiry, Validity};

@@ -19,6 +19,7 @@ use super::bootstrap_trust::BootstrapClient;
 use super::certificate::{Leaf, read_leaf};
 use super::handshake::{ListenerKind, unverified_http_client_config};
 use super::store::CredentialStore;
+use super::verify::VerifyError;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::ids::ControllerId;
@@ -208,14 +209,32 @@ fn secured(config: Arc<ClientConfig>, to: &Endpoint, expected: PeerCheck) -> Han
 
 /// Replaces an error of rustls with the message of our own verifier: rustls prints only its debug form.
 fn readable(error: io::Error) -> io::Error {
-    let ours = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-        Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(ours)))) => ours.to_string(),
+    let (kind, message) = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(ours)))) => {
+            (ours.downcast_ref().map_or("certificate", VerifyError::kind), ours.to_string())
+        }
         Some(rustls::Error::AlertReceived(alert)) => {
-            format!("the peer ended the handshake ({alert:?}): see its log")
+            ("alert", format!("the peer ended the handshake ({alert:?}): see its log"))
         }
         _ => return error,
     };
-    io::Error::new(error.kind(), ours)
+    io::Error::new(error.kind(), Rejected { kind, message })
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct Rejected {
+    kind: &'static str,
+    message: String,
+}
+
+/// Sorts the errors of [`Security::accept`] into a few kinds, which tell the certificates of clients from port scans.
+#[must_use]
+pub fn failure_kind(error: &io::Error) -> &'static str {
+    error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<Rejected>())
+        .map_or("transport", |rejected| rejected.kind)
 }
 
 fn unsupported(reason: &'static str) -> io::Error {

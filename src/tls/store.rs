@@ -96,7 +96,10 @@ impl CredentialStore {
             }
             let files = Arc::clone(&self.files);
             let Ok(loaded) = tokio::task::spawn_blocking(move || Credentials::load(&files)).await else { continue };
-            match loaded.map_err(|why| why.to_string()).and_then(|credentials| self.same_owner(credentials)) {
+            match loaded
+                .map_err(|why| why.to_string())
+                .and_then(|credentials| self.check_successor(credentials))
+            {
                 // The files may have changed after they were hashed; the next comparison then finds a difference.
                 Ok(credentials) => {
                     let credentials = Arc::new(credentials);
@@ -118,17 +121,30 @@ impl CredentialStore {
         tokio::task::spawn_blocking(move || fingerprint(&files)).await.unwrap_or_default()
     }
 
-    /// Rejects a certificate with another identity: a running process cannot change its own.
-    fn same_owner(&self, credentials: Credentials) -> Result<Credentials, String> {
-        let used = self.current().leaf().principal.clone();
-        let new = &credentials.leaf().principal;
-        if *new == used {
-            return Ok(credentials);
+    /// Rejects a certificate with another identity, because a running process cannot change its own, and an invalid one
+    /// in place of a valid one. One that is not valid yet is loaded again until it is.
+    fn check_successor(&self, credentials: Credentials) -> Result<Credentials, String> {
+        let (current, path) = (self.current(), self.files.certificate.display());
+        let (used, new) = (current.leaf(), credentials.leaf());
+        if new.principal != used.principal {
+            let (new, used) = (&new.principal, &used.principal);
+            return Err(format!(
+                "{path}: the certificate belongs to {new}, but this process is {used}: restore its own certificate"
+            ));
         }
-        let path = self.files.certificate.display();
-        Err(format!(
-            "{path}: the certificate belongs to {new}, but this process is {used}: restore its own certificate"
-        ))
+        let now = unix_now();
+        if (used.not_before..=used.not_after).contains(&now) {
+            if new.not_after < now {
+                return Err(format!("{path}: the certificate has expired: issue a new one"));
+            }
+            if new.not_before > now {
+                let wait_s = new.not_before - now;
+                return Err(format!(
+                    "{path}: the certificate is not valid for another {wait_s} s: wait, or check the clocks"
+                ));
+            }
+        }
+        Ok(credentials)
     }
 }
 

@@ -49,6 +49,21 @@ pub enum VerifyError {
     },
 }
 
+impl VerifyError {
+    /// Errors of one kind have the same remedy.
+    pub(super) fn kind(&self) -> &'static str {
+        use CertificateError::{ExpiredContext, NotValidYetContext};
+        match self {
+            Self::Chain {
+                reason: Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }),
+                ..
+            } => "validity",
+            Self::Chain { .. } => "issuer",
+            _ => "identity",
+        }
+    }
+}
+
 /// Describes a chain error. A replaced issuer keeps its name, so its old certificates fail with a bad signature rather
 /// than an unknown issuer.
 fn chain_error(reason: &Error, issuers: &str) -> String {

@@ -2,16 +2,21 @@
 //! others wait in order of arrival. Each source address has its own queue, and the queues take turns: a source that
 //! floods delays only itself. A connection that has waited half as long as clients do is rejected, before any work is done
 //! for it. Rejecting it at once would only bring it back sooner.
+//!
+//! A turn covers the response to what the peer has sent, but no wait for the peer, who may be far or hostile. Each later
+//! step needs a turn as well: otherwise a peer would spend one on a single byte, and get its signature without one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
-/// Most handshakes that begin in one round of the runtime's tasks. The rounds thus stay short however many clients come,
+/// Most handshakes that advance in one round of the runtime's tasks. The rounds thus stay short however many clients come,
 /// and what has begun is finished soon.
 pub const HANDSHAKES_MAX: usize = 32;
 /// Longest wait for a handshake: clients try an address for two seconds in all.
@@ -31,6 +36,16 @@ impl From<Option<IpAddr>> for Source {
     }
 }
 
+impl std::fmt::Display for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.0 {
+            Some(IpAddr::V4(address)) => address.fmt(f),
+            Some(IpAddr::V6(network)) => write!(f, "{network}/64"),
+            None => f.write_str("an unknown address"),
+        }
+    }
+}
+
 /// The queues of all sources. Pure.
 #[derive(Debug)]
 struct Queues<T> {
@@ -46,7 +61,7 @@ impl<T> Queues<T> {
     }
 
     /// Admits a connection, or lets it wait.
-    fn arrive(&mut self, source: Source, who: T) -> Arrival {
+    fn arrive(&mut self, source: Source, step: Step, who: T) -> Arrival {
         if self.free > 0 {
             self.free -= 1;
             return Arrival::Admitted;
@@ -55,7 +70,10 @@ impl<T> Queues<T> {
         if queue.is_empty() {
             self.order.push_back(source);
         }
-        queue.push_back(who);
+        match step {
+            Step::First => queue.push_back(who),
+            Step::Later => queue.push_front(who),
+        }
         Arrival::Waits
     }
 
@@ -75,6 +93,13 @@ impl<T> Queues<T> {
     }
 }
 
+/// A handshake that has begun comes before the new ones of its source, so that no work is lost.
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    First,
+    Later,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Arrival {
     Admitted,
@@ -90,14 +115,33 @@ impl Admission {
         Self(Arc::new(Mutex::new(Queues::new(at_work))))
     }
 
-    /// Waits for a turn; `None` if that takes too long.
+    /// Waits for the first turn of a handshake; `None` if that takes too long.
     pub(super) async fn turn(&self, source: Source) -> Option<Turn> {
-        let (admit, admitted) = oneshot::channel();
-        if self.0.lock().arrive(source, admit) == Arrival::Admitted {
-            return Some(Turn(Some(self.clone())));
+        tokio::time::timeout(WAITS_MAX, self.wait(source, Step::First)).await.ok()
+    }
+
+    /// Runs a handshake to its end, with a turn for each step. The caller sets the deadline.
+    pub(super) async fn run<T>(&self, source: Source, mut turn: Turn, handshake: impl Future<Output = T>) -> T {
+        let (mut handshake, can_advance) = (pin!(handshake), Arc::new(CanAdvance::default()));
+        let waker = Waker::from(Arc::clone(&can_advance));
+        loop {
+            if let Poll::Ready(ended) = handshake.as_mut().poll(&mut Context::from_waker(&waker)) {
+                return ended;
+            }
+            tokio::task::yield_now().await;
+            drop(turn);
+            can_advance.0.notified().await;
+            turn = self.wait(source, Step::Later).await;
         }
-        // A connection that gives up is skipped.
-        tokio::time::timeout(WAITS_MAX, admitted).await.ok()?.ok()
+    }
+
+    /// Cancel safe: a connection that gives up is skipped.
+    async fn wait(&self, source: Source, step: Step) -> Turn {
+        let (admit, admitted) = oneshot::channel();
+        if self.0.lock().arrive(source, step, admit) == Arrival::Admitted {
+            return Turn(Some(self.clone()));
+        }
+        admitted.await.expect("the queue drops a sender only by sending")
     }
 
     fn next(&self) {
@@ -111,7 +155,16 @@ impl Admission {
     }
 }
 
-/// The right to begin a handshake. Dropping it passes it on.
+#[derive(Debug, Default)]
+struct CanAdvance(Notify);
+
+impl Wake for CanAdvance {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+/// The right to one step of a handshake. Dropping it passes it on.
 #[derive(Debug)]
 pub(super) struct Turn(Option<Admission>);
 
@@ -134,13 +187,14 @@ mod tests {
     #[test]
     fn sources_take_turns_and_each_is_served_in_order() {
         let mut queues = Queues::new(1);
-        assert_eq!(queues.arrive(source(1), 'a'), Arrival::Admitted);
+        assert_eq!(queues.arrive(source(1), Step::First, 'a'), Arrival::Admitted);
         for (from, who) in [(1, 'b'), (1, 'c'), (1, 'd'), (2, 'x')] {
-            assert_eq!(queues.arrive(source(from), who), Arrival::Waits);
+            assert_eq!(queues.arrive(source(from), Step::First, who), Arrival::Waits);
         }
-        let next: String = (0..5).filter_map(|_| queues.leave()).collect();
-        assert_eq!(next, "bxcd");
-        assert_eq!(queues.arrive(source(3), 'z'), Arrival::Admitted, "the place is free again");
+        queues.arrive(source(1), Step::Later, 'A');
+        let next: String = (0..6).filter_map(|_| queues.leave()).collect();
+        assert_eq!(next, "Axbcd");
+        assert_eq!(queues.arrive(source(3), Step::First, 'z'), Arrival::Admitted, "the place is free again");
     }
 
     #[tokio::test(start_paused = true)]
@@ -170,5 +224,18 @@ mod tests {
         drop(first);
         drop(next.await.unwrap());
         assert!(admission.turn(source(2)).await.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rest_of_a_split_hello_waits_for_a_turn() {
+        let admission = Admission::new(1);
+        let (send_rest, rest) = oneshot::channel();
+        let mut split = pin!(admission.run(source(1), admission.turn(source(1)).await.unwrap(), rest));
+        assert!(tokio::time::timeout(WAITS_MAX, &mut split).await.is_err());
+        let other = admission.turn(source(2)).await.expect("a handshake that waits for its peer has no turn");
+        send_rest.send(()).unwrap();
+        assert!(tokio::time::timeout(2 * WAITS_MAX, &mut split).await.is_err());
+        drop(other);
+        split.await.unwrap();
     }
 }

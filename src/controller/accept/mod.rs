@@ -22,7 +22,6 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use futures::Stream;
@@ -34,13 +33,13 @@ use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, unconstrained};
 use tokio::time::sleep;
 
-use self::admission::Admission;
+use self::admission::{Admission, Source};
 pub use self::connection::Connection;
 use self::open::{Entry, Open, Stage};
 use pilothouse_domain::access::{Bearer, Caller};
 use pilothouse_domain::rate_limit::Rate;
-use pilothouse_ops::{LogThrottle, descriptors};
-use pilothouse_tls::{ListenerKind, Security};
+use pilothouse_ops::{KeyedLogThrottle, descriptors};
+use pilothouse_tls::{ListenerKind, Security, failure_kind};
 
 /// A connection that has sent nothing by then is closed, so that a port scanner cannot hold a place.
 pub const FIRST_BYTES_WITHIN: Duration = Duration::from_secs(10);
@@ -171,7 +170,7 @@ impl Connections {
     #[must_use]
     pub fn new(limits: Limits, refused: Counter) -> Self {
         let places = Arc::new(Semaphore::new(limits.connections));
-        let rejections = Arc::new(Rejections { refused, throttles: Default::default() });
+        let rejections = Arc::new(Rejections { refused, throttle: KeyedLogThrottle::new() });
         let admission = Admission::new(limits.handshakes);
         Self { places, limits, open: Arc::new(Open::new(limits)), admission, rejections }
     }
@@ -260,8 +259,8 @@ async fn accept<L: Listen>(listener: &L, connections: &Connections) -> L::Io {
                 if descriptors::is_exhausted(&error) {
                     connections.open.make_room();
                 }
-                if connections.rejections.throttles[Kind::NotAccepted as usize].allow() {
-                    tracing::warn!(%error, "could not accept a connection; will try again");
+                if let Some(count) = connections.rejections.throttle.allow("not accepted") {
+                    tracing::warn!(%error, count, "could not accept a connection; will try again");
                 }
                 sleep(ACCEPT_PAUSE).await;
             }
@@ -285,26 +284,20 @@ impl Connections {
         };
         entry.enter_stage(Stage::Queued);
         let Some(turn) = self.admission.turn(entry.source()).await else {
-            self.rejections.log(Kind::Crowded, &"too many handshakes are waiting");
+            self.rejections.log("crowded", entry.source(), &"too many handshakes are waiting");
             return None;
         };
-        let mut opening = std::pin::pin!(tokio::time::timeout(self.limits.handshake, gate.open(io)));
         entry.enter_stage(Stage::Unfinished);
         // No work is spent on a connection that was displaced at the last moment.
         if entry.closed().is_cancelled() {
             return None;
         }
-        // The turn covers the response to what the peer has sent, but no wait for the peer, who may be far or hostile.
-        if let Poll::Ready(opened) = futures::poll!(&mut opening) {
-            return Some(opened);
-        }
-        tokio::task::yield_now().await;
-        drop(turn);
-        Some(opening.await)
+        let opening = self.admission.run(entry.source(), turn, gate.open(io));
+        Some(tokio::time::timeout(self.limits.handshake, opening).await)
     }
 
     async fn open<G: Gate>(&self, gate: G, io: G::From, entry: Entry) -> Option<Connection<G::Io>> {
-        let closed = entry.closed();
+        let (closed, source) = (entry.closed(), entry.source());
         let opened = tokio::select! {
             () = closed.cancelled() => return None,
             opened = self.handshake(gate, io, &entry) => opened?,
@@ -319,48 +312,39 @@ impl Connections {
                     turn = turn => match turn {
                         Ok(()) => Some(Connection::new(io, caller, entry, &self.limits)),
                         Err(_) => {
-                            self.rejections.log(Kind::Often, &format_args!("{caller} connects too often"));
+                            self.rejections.log("often", source, &format_args!("{caller} connects too often"));
                             None
                         }
                     }
                 }
             }
             Ok(Err(reason)) => {
-                self.rejections.log(Kind::Refused, &reason);
+                self.rejections.log(failure_kind(&reason), source, &reason);
                 None
             }
             Err(_) => {
                 let within = self.limits.handshake;
                 self.rejections
-                    .log(Kind::Silent, &format_args!("its handshake did not finish within {within:?}"));
+                    .log("silent", source, &format_args!("its handshake did not finish within {within:?}"));
                 None
             }
         }
     }
 }
 
-/// Why a connection was rejected. Each kind is logged at its own rate, so that a flood of one does not hide another.
-#[derive(Debug, Clone, Copy)]
-enum Kind {
-    NotAccepted,
-    Silent,
-    Refused,
-    Often,
-    Crowded,
-}
-
 /// Counts rejected connections, and logs them at a limited rate.
 #[derive(Debug)]
 struct Rejections {
     refused: Counter,
-    throttles: [LogThrottle; Kind::Crowded as usize + 1],
+    throttle: KeyedLogThrottle,
 }
 
 impl Rejections {
-    fn log(&self, kind: Kind, reason: &dyn std::fmt::Display) {
-        let refused = self.refused.inc() + 1;
-        if self.throttles[kind as usize].allow() {
-            tracing::warn!(%reason, refused, "refused a connection");
+    /// Each kind is logged at its own rate, so that a flood of one does not hide another.
+    fn log(&self, kind: &'static str, from: Source, reason: &dyn std::fmt::Display) {
+        self.refused.inc();
+        if let Some(count) = self.throttle.allow(kind) {
+            tracing::warn!(%from, %reason, count, "refused a connection");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The open connections of one port, and which of them is closed to make room for another.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -66,9 +67,12 @@ impl Displaceable {
         }
     }
 
-    /// Removes the oldest connection of the source that has most.
+    /// Removes the oldest connection of the sources that have most. Age breaks a tie, because an attacker chooses addresses.
     fn pop(&mut self) -> Option<u64> {
-        let (source, theirs) = self.by_source.iter().max_by_key(|(_, theirs)| theirs.len())?;
+        let (source, theirs) = self
+            .by_source
+            .iter()
+            .max_by_key(|(_, theirs)| (theirs.len(), Reverse(theirs.keys().next())))?;
         let (source, (since, oldest)) = (*source, theirs.first_key_value().map(|(since, oldest)| (*since, *oldest))?);
         self.remove(source, since);
         Some(oldest)
@@ -242,5 +246,19 @@ impl Drop for Entry {
                 registry.identities.remove(&bearer);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oldest_of_equally_many_is_displaced_whatever_its_address() {
+        let mut stage = Displaceable::default();
+        for (number, last) in (0..).zip([2, 1, 3]) {
+            stage.insert(Some([192, 0, 2, last].into()).into(), number, number);
+        }
+        assert_eq!([stage.pop(), stage.pop()], [Some(0), Some(1)]);
     }
 }

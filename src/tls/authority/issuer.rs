@@ -17,6 +17,7 @@ use time::OffsetDateTime;
 use x509_parser::certificate::X509Certificate;
 
 use super::certificate_info::{certificates, parsed, uris};
+use super::request::generate_key;
 use super::{PrivateKey, Request, ValidityPeriod, certificate_text, plural};
 use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
 
@@ -86,7 +87,7 @@ impl Issuer {
     /// Creates a new key and its self-signed certificate.
     pub fn create(domain: &TrustDomain, kind: RoleKind, valid: ValidityPeriod) -> Result<Self, IssuerError> {
         let create = || {
-            let key = KeyPair::generate()?;
+            let key = generate_key()?;
             let mut params = CertificateParams::default();
             let name = format!("Pilothouse {} of {domain}", plural(kind));
             params.distinguished_name = subject(name.chars().take(COMMON_NAME_MAX).collect(), plural(kind));

@@ -113,7 +113,7 @@ pub struct KeyAndRequest {
 
 /// Creates an ECDSA P-256 key and a request for `principal`.
 pub fn make_request(principal: &Principal) -> Result<KeyAndRequest, RequestError> {
-    request_with(principal, KeyPair::generate().map_err(creation_failed)?)
+    request_with(principal, generate_key().map_err(creation_failed)?)
 }
 
 pub fn make_request_with_key(principal: &Principal, key: &PrivateKey) -> Result<KeyAndRequest, RequestError> {
@@ -135,4 +135,9 @@ fn request_with(principal: &Principal, key: KeyPair) -> Result<KeyAndRequest, Re
 
 fn creation_failed(why: rcgen::Error) -> RequestError {
     RequestError::Creation { why: why.to_string() }
+}
+
+/// A P-256 key. The default of rcgen differs between its versions, and P-384 doubles the time of a storm of handshakes.
+pub(super) fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }

@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use super::authority::{Authority, Issued, Trust, Wanted, authority, intermediate, issue, wanted};
 use crate::{
     BootstrapClient, BootstrapError, CredentialFiles, CredentialStore, Credentials, CredentialsError, ListenerKind,
-    Security, webhook_tls,
+    Security, failure_kind, webhook_tls,
 };
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::endpoint::Endpoint;
@@ -38,7 +38,10 @@ async fn connect(server: &Security, kind: ListenerKind, client: &Security) -> Ou
     let to: Endpoint = format!("{scheme}://{}", listener.local_addr().unwrap()).parse().unwrap();
     let serve = async {
         let (stream, _) = listener.accept().await.unwrap();
-        let (mut stream, caller) = server.accept(kind, stream).await.map_err(|error| error.to_string())?;
+        let (mut stream, caller) = server
+            .accept(kind, stream)
+            .await
+            .map_err(|error| format!("{error} [{}]", failure_kind(&error)))?;
         stream.write_all(b"!").await.map_err(|error| error.to_string())?;
         let _ = stream.read_u8().await;
         Ok(caller)
@@ -115,6 +118,8 @@ async fn rejects_clients_whose_leaf_is_invalid() {
     refused(&trust, &make(|leaf| leaf.uris = vec!["https://example.org/router/x".into()]), "not of the form").await;
     refused(&trust, &make(|leaf| (leaf.from_days, leaf.until_days) = (-2, -1)), "expired").await;
     refused(&trust, &make(|leaf| (leaf.from_days, leaf.until_days) = (1, 2)), "not valid yet").await;
+    refused(&trust, &make(|leaf| (leaf.from_days, leaf.until_days) = (-2, -1)), "[validity]").await;
+    refused(&trust, &make(|leaf| leaf.ca = true), "[identity]").await;
     let other = |leaf: &mut Wanted| leaf.uris = vec!["spiffe://example.net/router/edge-7".into()];
     refused(&trust, &make(other), "the trust domain here is example.org").await;
     let server_only = |leaf: &mut Wanted| leaf.usages = vec![ExtendedKeyUsagePurpose::ServerAuth];

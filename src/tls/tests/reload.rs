@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::authority::{Trust, issue, wanted};
+use super::authority::{Trust, Wanted, issue, wanted};
 use crate::{CredentialStore, Reload};
 use pilothouse_domain::principal::RoleKind;
 
@@ -109,4 +109,26 @@ async fn uses_valid_replacements_and_reports_invalid_ones() {
     assert!(why.contains("edge-8, but this process is spiffe://example.org/router/edge-7"), "{why}");
     stop.cancel();
     following.await.unwrap();
+}
+
+#[tokio::test]
+async fn keeps_a_valid_certificate_instead_of_one_that_peers_reject() {
+    let usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+    let cases = [
+        (Wanted { from_days: -3, until_days: -2, ..wanted(ROUTER) }, "has expired"),
+        (Wanted { from_days: 2, until_days: 3, ..wanted(ROUTER) }, "is not valid for another"),
+        (Wanted { usages, ..wanted(ROUTER) }, "lacks clientAuth"),
+    ];
+    let rejects = async |(next_one, reason): (Wanted, &str)| {
+        let trust = Trust::new();
+        let (first, second) = (issue(&wanted(ROUTER), &trust.routers), issue(&next_one, &trust.routers));
+        let store = CredentialStore::open(trust.files("a", RoleKind::Router, &first.pem, &first.key)).unwrap();
+        trust.files("a", RoleKind::Router, &second.pem, &second.key);
+        let (sender, mut reports) = mpsc::channel(64);
+        tokio::select! {
+            () = store.follow(CancellationToken::new(), move |reload| drop(sender.try_send(reload))) => {}
+            reload = next(&mut reports) => assert!(matches!(&reload, Reload::Failed(why) if why.contains(reason)), "{reload:?}"),
+        }
+    };
+    futures::future::join_all(cases.map(rejects)).await;
 }
