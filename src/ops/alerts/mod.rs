@@ -7,6 +7,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | `alert` | which events become alerts, and with which labels |
+//! | `groups` | one alert for many routers |
 //! | `remote_conditions` | conditions of routers for which this controller sends alerts |
 //! | `remote_alerts` | the channel from the connections of routers to the alert sender |
 //! | `outbox` | alerts that wait, are active or were resolved |
@@ -16,6 +17,7 @@
 //! A separate task follows the events, so a slow webhook delays nothing else.
 
 mod alert;
+mod groups;
 mod metrics;
 mod outbox;
 mod remote_alerts;
@@ -36,6 +38,7 @@ pub use remote_conditions::{AWAY_MAX, RouterLocation};
 pub use webhook::{ANSWER_BYTES_MAX, Dial, POST_TIMEOUT};
 
 use alert::alert;
+use groups::Bursts;
 use outbox::Outbox;
 use webhook::{PostError, Webhook};
 
@@ -76,14 +79,14 @@ impl AlertSender {
     pub async fn run(mut self) {
         let began = Instant::now();
         let webhook = Webhook::new(&self.config, self.dial.clone(), self.within);
-        let (mut outbox, mut newest) = (Outbox::default(), self.events.newest());
+        let (mut outbox, mut bursts, mut newest) = (Outbox::default(), Bursts::default(), self.events.newest());
         let (mut seen, mut attempt, mut not_before) = (0, 0_u32, began);
         let (throttle, mut waiting) = (LogThrottle::new(), 0);
         let elapsed_ms = || millis(began.elapsed());
         loop {
             let now_ms = elapsed_ms();
             newest.mark_unchanged();
-            self.collect(&mut outbox, &mut seen, now_ms);
+            self.collect(&mut outbox, &mut bursts, &mut seen, now_ms);
             self.metrics.waiting(std::mem::replace(&mut waiting, outbox.waiting()), outbox.waiting());
             if Instant::now() >= not_before {
                 let batch = outbox.batch(now_ms, since_1970());
@@ -107,8 +110,8 @@ impl AlertSender {
             let next = outbox.next_ms().map(|ms| (began + Duration::from_millis(ms)).max(not_before));
             tokio::select! {
                 changed = newest.changed() => if changed.is_err() { return },
-                event = next_remote(&mut self.remote) => if let Some(alert) = event.and_then(|record| self.alert(&record)) {
-                    self.metrics.dropped(outbox.push_event(alert, elapsed_ms()));
+                event = next_remote(&mut self.remote) => if let Some(record) = event {
+                    self.push_event(&mut outbox, &mut bursts, record, elapsed_ms());
                 },
                 Some(()) = OptionFuture::from(next.map(sleep_until)) => {}
             }
@@ -117,15 +120,12 @@ impl AlertSender {
 
     /// Adds new events, and the conditions that are active now. A condition that started and ended since the last call
     /// causes no alert, and none is lost if the ring dropped its event.
-    fn collect(&self, outbox: &mut Outbox, seen: &mut u64, now_ms: u64) {
+    fn collect(&self, outbox: &mut Outbox, bursts: &mut Bursts, seen: &mut u64, now_ms: u64) {
         let page = self.events.after(*seen);
         self.metrics.dropped(page.dropped);
-        let own = |recorded: &NumberedEvent| {
-            self.alert(&EventRecord::of(recorded, self.events.instance(), &self.reporter.instance))
-        };
-        let once = page.events.iter().filter(|recorded| recorded.phase == Phase::Occurred);
-        for alert in once.filter_map(own) {
-            self.metrics.dropped(outbox.push_event(alert, now_ms));
+        let own = |recorded: &NumberedEvent| EventRecord::of(recorded, self.events.instance(), &self.reporter.instance);
+        for record in page.events.iter().filter(|recorded| recorded.phase == Phase::Occurred).map(own) {
+            self.push_event(outbox, bursts, record, now_ms);
         }
         *seen = page.events.last().map_or(*seen + page.dropped, |last| last.number);
         let (theirs, left) = self.remote.as_ref().map(RemoteAlerts::take).unwrap_or_default();
@@ -134,11 +134,16 @@ impl AlertSender {
         }
         // The conditions of this process come first, so that those of routers cannot displace them.
         let lasting = self.events.active_conditions();
-        let lasting = lasting
-            .iter()
-            .filter_map(own)
-            .chain(theirs.iter().filter_map(|record| self.alert(record)));
+        let lasting = lasting.iter().map(own).chain(theirs).filter_map(|record| self.alert(&record));
         outbox.set_active(lasting.collect(), now_ms, since_1970());
+    }
+
+    fn push_event(&self, outbox: &mut Outbox, bursts: &mut Bursts, record: EventRecord, now_ms: u64) {
+        if record.severity >= self.config.severity
+            && let Some(alert) = self.alert(&bursts.fold(record, now_ms))
+        {
+            self.metrics.dropped(outbox.push_event(alert, now_ms));
+        }
     }
 
     fn alert(&self, record: &EventRecord) -> Option<Alert> {

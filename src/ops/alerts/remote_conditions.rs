@@ -20,20 +20,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::groups::{GROUP_ABOVE, group, kind_of};
 use super::outbox::{ALERTS_WAITING_MAX, EVENT_FIRES_FOR, FIRING_MIN};
-use crate::events::EventRecord;
+use crate::events::{EventRecord, Kind};
 use pilothouse_domain::timing::millis;
 
 /// Most conditions kept: one for each router that a controller serves.
 pub(super) const CONDITIONS_MAX: usize = 16_384;
-/// If more routers than this have the same condition, one alert stands for all of them.
-pub(super) const GROUP_ABOVE: usize = 16;
-/// Number of routers that such an alert names.
-const EXAMPLES: usize = 3;
-/// The source of such an alert.
-const MANY: &str = "many routers";
 /// Most alerts for conditions of routers. The rest of the outbox is for events and for conditions of this controller.
 const ACTIVE_MAX: usize = ALERTS_WAITING_MAX / 2;
+const _: () = assert!(<Kind as strum::VariantArray>::VARIANTS.len() < ACTIVE_MAX, "each kind has room for an alert");
 /// Most conditions kept of one router, more than it can have in practice.
 pub(super) const CONDITIONS_PER_ROUTER_MAX: usize = 16;
 /// How long a router without any session keeps its alerts: longer than a restart or an upgrade takes. After that it is unknown
@@ -64,6 +60,8 @@ struct Condition {
     until_ms: Option<u64>,
     /// Counts the conditions in the order of their arrival.
     order: u64,
+    /// Whether the last [`RemoteConditions::take`] gave it an alert of its own.
+    has_alert: bool,
 }
 
 #[derive(Debug, Default)]
@@ -73,8 +71,8 @@ pub(super) struct RemoteConditions {
     away: BTreeMap<String, u64>,
     /// Conditions for which this controller no longer sends alerts, since the last [`RemoteConditions::take`].
     released: Vec<EventRecord>,
-    /// Codes of the conditions that have one alert for all routers.
-    grouped: BTreeSet<String>,
+    /// The kinds of conditions that have one alert for all routers.
+    grouped: BTreeSet<&'static str>,
     order: u64,
 }
 
@@ -111,12 +109,12 @@ impl RemoteConditions {
             RouterLocation::Away => {
                 let since_ms = *self.away.entry(source.to_owned()).or_insert(now_ms);
                 if now_ms.saturating_sub(since_ms) >= millis(AWAY_MAX) {
-                    self.release(|name, _| name.0 == source);
+                    self.release(self.names_of(source));
                 }
             }
             RouterLocation::Elsewhere | RouterLocation::Forgotten => {
                 self.away.remove(source);
-                self.release(|name, _| name.0 == source);
+                self.release(self.names_of(source));
             }
         }
     }
@@ -131,32 +129,34 @@ impl RemoteConditions {
     /// The active conditions, and those for which this controller no longer sends alerts.
     pub(super) fn take(&mut self, now_ms: u64) -> (Vec<EventRecord>, Vec<EventRecord>) {
         self.kept.retain(|_, known| known.until_ms.is_none_or(|until_ms| until_ms > now_ms));
-        self.away.retain(|source, _| self.kept.keys().any(|name| name.0 == *source));
-        let mut by_code = BTreeMap::<&str, Vec<&EventRecord>>::new();
-        for known in self.kept.values() {
-            by_code.entry(&known.record.code).or_default().push(&known.record);
+        let sources = self.sources();
+        self.away.retain(|source, _| sources.binary_search(source).is_ok());
+        let mut by_kind = BTreeMap::<_, Vec<_>>::new();
+        for known in self.kept.values_mut() {
+            by_kind.entry(kind_of(&known.record)).or_default().push(known);
         }
-        let (mut active, mut grouped) = (Vec::new(), BTreeSet::new());
-        for (code, record) in by_code {
+        // An alert that found no room would look resolved, so each kind keeps to its share.
+        let share = GROUP_ABOVE.min(ACTIVE_MAX / by_kind.len().max(1));
+        let (mut active, were_grouped) = (Vec::new(), std::mem::take(&mut self.grouped));
+        for (kind, mut conditions) in by_kind {
             // Ungrouping needs half as many routers, so that a fluctuating number does not switch back and forth.
-            let from = if self.grouped.contains(code) {
-                GROUP_ABOVE / 2
+            let is_grouped = conditions.len() > if were_grouped.contains(kind) { share / 2 } else { share };
+            for known in &mut conditions {
+                if std::mem::replace(&mut known.has_alert, !is_grouped) && is_grouped {
+                    self.released.push(known.record.clone());
+                }
+            }
+            let records = conditions.iter().map(|known| &known.record);
+            if is_grouped {
+                self.grouped.insert(kind);
+                active.extend(group(
+                    records.clone(),
+                    records.map(|record| &record.source).collect::<BTreeSet<_>>().len(),
+                ));
             } else {
-                GROUP_ABOVE
-            };
-            if record.len() <= from {
-                active.extend(record.into_iter().cloned());
-                continue;
+                active.extend(records.cloned());
             }
-            if !self.grouped.contains(code) {
-                self.released
-                    .extend(record.iter().take(ACTIVE_MAX).map(|record| EventRecord::clone(record)));
-            }
-            grouped.insert(code.to_owned());
-            active.push(group(&record));
         }
-        self.grouped = grouped;
-        active.truncate(ACTIVE_MAX);
         (active, std::mem::take(&mut self.released))
     }
 
@@ -166,53 +166,40 @@ impl RemoteConditions {
             (known.record, known.until_ms) = (record, until_ms);
             return 0;
         }
-        let of_one = self.kept.range((name.0.clone(), String::new(), String::new())..);
-        let of_one = of_one.take_while(|((source, ..), _)| *source == name.0).count();
+        let of_one = self.names_of(&name.0).len();
         let fullness = self.kept.len();
-        if of_one >= CONDITIONS_PER_ROUTER_MAX {
-            self.release_oldest(Some(&name.0));
+        let displaced = if of_one >= CONDITIONS_PER_ROUTER_MAX {
+            self.oldest(Some(&name.0))
         } else if fullness >= CONDITIONS_MAX {
-            self.release_oldest(None);
-        }
+            // The alert of a group does not depend on one router.
+            let in_group = self.kept.iter().find(|(_, known)| self.grouped.contains(kind_of(&known.record)));
+            in_group.map(|(name, _)| name.clone()).or_else(|| self.oldest(None))
+        } else {
+            None
+        };
+        self.release(displaced);
         let dropped = fullness - self.kept.len();
         self.order += 1;
         self.kept
-            .insert(name, Condition { record, since_ms: now_ms, until_ms, order: self.order });
+            .insert(name, Condition { record, since_ms: now_ms, until_ms, order: self.order, has_alert: false });
         dropped as u64
     }
 
-    fn release_oldest(&mut self, source: Option<&str>) {
+    fn oldest(&self, source: Option<&str>) -> Option<Name> {
         let of = self.kept.iter().filter(|(name, _)| source.is_none_or(|source| name.0 == source));
-        if let Some(oldest) = of.map(|(_, known)| known.order).min() {
-            self.release(|_, known| known.order == oldest);
-        }
+        of.min_by_key(|(_, known)| known.order).map(|(name, _)| name.clone())
+    }
+
+    fn names_of(&self, source: &str) -> Vec<Name> {
+        let later = self.kept.range((source.to_owned(), String::new(), String::new())..);
+        later.map(|(name, _)| name).take_while(|name| name.0 == source).cloned().collect()
     }
 
     /// Removes conditions without resolving their alerts: they may still be active, and another controller may send the
     /// alerts. The alerts expire otherwise.
-    fn release(&mut self, mut is: impl FnMut(&Name, &Condition) -> bool) {
-        self.released
-            .extend(self.kept.extract_if(.., |name, known| is(name, known)).map(|(_, known)| known.record));
-        // `take` is not called while a post hangs, so the list needs a limit.
-        self.released.drain(..self.released.len().saturating_sub(ACTIVE_MAX));
-    }
-}
-
-/// One condition that stands for the same condition of many routers.
-fn group(record: &[&EventRecord]) -> EventRecord {
-    let first = record[0];
-    let severity = record.iter().map(|record| record.severity).max().unwrap_or(first.severity);
-    let sources: BTreeSet<&str> = record.iter().map(|record| record.source.as_str()).collect();
-    let examples: Vec<_> = sources.iter().take(EXAMPLES).copied().collect();
-    let message = format!("{} routers, among them {}: {}", sources.len(), examples.join(", "), first.message);
-    let facts = vec![("routers".to_owned(), sources.len().to_string())];
-    EventRecord {
-        source: MANY.to_owned(),
-        subject: MANY.to_owned(),
-        severity,
-        message,
-        facts,
-        ..first.clone()
+    fn release(&mut self, names: impl IntoIterator<Item = Name>) {
+        let removed = names.into_iter().filter_map(|name| self.kept.remove(&name));
+        self.released.extend(removed.filter(|known| known.has_alert).map(|known| known.record));
     }
 }
 
@@ -310,6 +297,7 @@ mod tests {
             for ((at, now_ms), next) in columns.into_iter().zip(row.split('|').skip(1)) {
                 let mut conditions = RemoteConditions::default();
                 conditions.replace("a", vec![record("a", "full")], 0);
+                conditions.take(0);
                 conditions.set_location("a", first, 0);
                 conditions.set_location("a", at, now_ms);
                 assert_eq!(state(&mut conditions, now_ms), next.trim(), "{from}, then {at:?} at {now_ms}");
@@ -325,6 +313,7 @@ mod tests {
             let mut conditions = RemoteConditions::default();
             conditions.replace("a", vec![record("a", "full")], 0);
             conditions.replace("b", vec![record("b", "full")], 0);
+            conditions.take(0);
             conditions.set_location("a", at, 1);
             let (lasts, left) = conditions.take(1);
             assert_eq!((lasts, left), (vec![record("b", "full")], vec![record("a", "full")]), "{at:?}");
@@ -357,9 +346,9 @@ mod tests {
         let many = 3 * CONDITIONS_PER_ROUTER_MAX;
         let dropped: u64 = (0..many).map(|number| conditions.started(different(number), 0)).sum();
         assert_eq!(dropped, (many - CONDITIONS_PER_ROUTER_MAX) as u64);
-        let (lasts, left) = conditions.take(1);
-        assert_eq!((lasts.len(), left.len()), (CONDITIONS_PER_ROUTER_MAX + 1, many - CONDITIONS_PER_ROUTER_MAX));
-        assert_eq!(left[0].code, "kind_0", "the oldest first");
+        let (lasts, _) = conditions.take(1);
+        assert_eq!(lasts.len(), CONDITIONS_PER_ROUTER_MAX + 1);
+        assert!(lasts.iter().all(|record| record.code != "kind_0"), "the oldest goes first");
         assert_eq!(conditions.sources(), ["loud", "quiet"]);
     }
 
@@ -371,12 +360,13 @@ mod tests {
             let record = if lasts { vec![record(&source, "full")] } else { Vec::new() };
             conditions.replace(&source, record, 1);
         };
-        (0..GROUP_ABOVE).for_each(|router| stand(&mut conditions, router, true));
+        (5_000..5_000 + GROUP_ABOVE).for_each(|router| stand(&mut conditions, router, true));
         assert_eq!(conditions.take(2).0.len(), GROUP_ABOVE, "few routers have an alert each");
         (0..10_000).for_each(|router| stand(&mut conditions, router, true));
         let (lasts, left) = conditions.take(2);
         let message = &lasts[0].message;
-        assert_eq!((lasts.len(), lasts[0].source.as_str(), left.len()), (1, MANY, ACTIVE_MAX));
+        assert_eq!((lasts.len(), lasts[0].source.as_str(), left.len()), (1, "many routers", GROUP_ABOVE));
+        assert_eq!(left[0].source, "router 05000", "the alerts that the group replaces are not resolved");
         assert!(message.starts_with("10000 routers, among them router 00000, router 00001, "), "{message}");
         (GROUP_ABOVE..10_000).for_each(|router| stand(&mut conditions, router, false));
         let later = 1 + FIRING_MS;
@@ -397,5 +387,24 @@ mod tests {
         away.iter().for_each(|source| conditions.set_location(source, RouterLocation::Away, 4));
         conditions.take(5);
         assert_eq!(conditions.away.len(), 0, "none of them record of anything that is kept");
+    }
+
+    #[test]
+    fn conditions_of_other_routers_displace_no_alert() {
+        let known = <Kind as strum::VariantArray>::VARIANTS.iter().map(|kind| kind.as_str().to_owned());
+        let codes: Vec<_> = known
+            .filter(|code| code != "not_saved")
+            .chain((0..200).map(|number| format!("a_{number}")))
+            .collect();
+        let mut conditions = RemoteConditions::default();
+        conditions.replace("quiet", vec![record("quiet", "full")], 0);
+        for (number, code) in codes.iter().cycle().take(CONDITIONS_MAX + 100).enumerate() {
+            conditions.started(EventRecord { code: code.clone(), ..record(&format!("loud-{number}"), "full") }, 0);
+            if number % 1_000 == 999 {
+                let sources = active(&mut conditions, 1);
+                assert!(sources.len() <= ACTIVE_MAX && sources.contains(&"quiet".to_owned()), "{number}");
+            }
+        }
+        assert!(active(&mut conditions, 1).contains(&"quiet".to_owned()));
     }
 }

@@ -1,0 +1,108 @@
+//! One alert for the same event or condition of many routers. The caller passes a monotonic time in milliseconds.
+
+use std::collections::BTreeMap;
+
+use strum::VariantArray as _;
+
+use super::outbox::EVENT_FIRES_FOR;
+use crate::events::{EventRecord, Kind};
+use pilothouse_domain::timing::millis;
+
+/// Most alerts of one kind; beyond that, one alert stands for many routers.
+pub(super) const GROUP_ABOVE: usize = 16;
+/// Number of routers that such an alert names.
+const EXAMPLES: usize = 3;
+/// The source and subject of such an alert.
+const MANY: &str = "many routers";
+
+/// What a record is grouped by. Routers can send any code, so those that this build does not know are one kind.
+pub(super) fn kind_of(record: &EventRecord) -> &'static str {
+    Kind::VARIANTS
+        .iter()
+        .map(|kind| kind.as_str())
+        .find(|code| *code == record.code)
+        .unwrap_or("unknown_kind")
+}
+
+/// One record that stands for `routers` routers, of which `records` are the first.
+pub(super) fn group<'r>(records: impl Iterator<Item = &'r EventRecord> + Clone, routers: usize) -> Option<EventRecord> {
+    let (first, severity) = (records.clone().next()?, records.clone().map(|record| record.severity).max()?);
+    // A controller is the source of what it observes about its routers.
+    let router = |record: &'r EventRecord| {
+        if record.source.starts_with("controller") {
+            &*record.subject
+        } else {
+            &record.source
+        }
+    };
+    let mut examples: Vec<&str> = records.map(router).collect();
+    examples.dedup();
+    examples.truncate(EXAMPLES);
+    Some(EventRecord {
+        code: kind_of(first).to_owned(),
+        source: MANY.to_owned(),
+        subject: MANY.to_owned(),
+        severity,
+        message: format!("{routers} routers, among them {}: {}", examples.join(", "), first.message),
+        facts: vec![("routers".to_owned(), routers.to_string())],
+        ..first.clone()
+    })
+}
+
+/// The events whose alerts are firing, by kind.
+#[derive(Debug, Default)]
+pub(super) struct Bursts(BTreeMap<&'static str, Burst>);
+
+#[derive(Debug, Default)]
+struct Burst {
+    until_ms: u64,
+    /// The events with an alert of their own.
+    first: Vec<EventRecord>,
+    /// Number of further events. A router that repeats one counts again.
+    others: usize,
+}
+
+impl Bursts {
+    /// The record to send an alert for: the event itself, or its group once there are too many of its kind.
+    pub(super) fn fold(&mut self, record: EventRecord, now_ms: u64) -> EventRecord {
+        self.0.retain(|_, burst| burst.until_ms > now_ms);
+        let new = || Burst { until_ms: now_ms + millis(EVENT_FIRES_FOR), ..Burst::default() };
+        let burst = self.0.entry(kind_of(&record)).or_insert_with(new);
+        if burst.first.iter().any(|known| {
+            (&known.source, &known.code, &known.subject) == (&record.source, &record.code, &record.subject)
+        }) {
+            return record;
+        }
+        if burst.first.len() < GROUP_ABOVE {
+            burst.first.push(record.clone());
+            return record;
+        }
+        burst.others += 1;
+        group([&record].into_iter().chain(&burst.first), GROUP_ABOVE + burst.others).unwrap_or(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::events::{Event, NumberedEvent, Phase};
+
+    #[test]
+    fn an_event_of_a_whole_fleet_causes_few_alerts() {
+        let event = NumberedEvent { number: 1, at: Duration::ZERO, phase: Phase::Occurred, event: Event::Removed };
+        let of = |router: usize| EventRecord::of(&event, 7, &format!("router {router}"));
+        let mut bursts = Bursts::default();
+        let folded: Vec<_> = (0..10_000).map(|router| bursts.fold(of(router), 0)).collect();
+        assert_eq!(BTreeSet::from_iter(folded.iter().map(|record| &record.source)).len(), GROUP_ABOVE + 1);
+        assert!(
+            folded[9_999]
+                .message
+                .starts_with("10000 routers, among them router 9999, router 0, router 1: ")
+        );
+        assert_eq!(bursts.fold(of(0), 1), of(0), "its alert is firing already");
+        assert_eq!(bursts.fold(of(99), millis(EVENT_FIRES_FOR)), of(99));
+    }
+}
