@@ -25,6 +25,7 @@ use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::negotiation::negotiate;
 use pilothouse_domain::rate_limit::{Bucket, Rate};
+use pilothouse_domain::session_pacing::ack_after_ms;
 use pilothouse_domain::text::excerpt;
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::router::controller_message::Kind;
@@ -322,8 +323,10 @@ impl Session {
     async fn send_list_as(&mut self, list: &Publication, reset_trust: bool) -> Result<(), SessionEnded> {
         let (encoded, rank) = (list.encoding(self.live.protocol), list.held().rank);
         let (nonce, digest) = (self.offers.make(list.held().list.version()), encoded.digest);
+        // Only the first list of a session is not sent to all sessions at once.
+        let ack_after_ms = self.sent.as_ref().map_or(0, |_| ack_after_ms(self.service.publisher.occupied()));
         self.sender
-            .send(Kind::Update(ListUpdate { reset_trust, ..encoded.update(nonce) }))
+            .send(Kind::Update(ListUpdate { reset_trust, ack_after_ms, ..encoded.update(nonce) }))
             .await?;
         self.sent = Some(SentOffer { nonce, digest, rank, at: Instant::now(), answer: Answer::None });
         Ok(())

@@ -12,6 +12,10 @@ pub const HEARTBEAT_MS_MAX: u32 = 10_000;
 pub const RETURNING_PER_SECOND: u32 = 1_250;
 /// Longest period over which reconnects are spread, in milliseconds.
 pub const RECONNECT_SPREAD_MS_MAX: u32 = 10_000;
+/// Sessions to which a controller sends a new list in one millisecond.
+const LISTS_PER_MS: u32 = 40;
+/// Longest time that a router holds an acknowledgement back, in milliseconds.
+pub const ACK_AFTER_MS_MAX: u32 = 500;
 
 /// The heartbeat interval of each session, in milliseconds.
 #[must_use]
@@ -26,6 +30,13 @@ pub fn reconnect_spread_ms(sessions: usize) -> u32 {
     (sessions.saturating_mul(1_000) / RETURNING_PER_SECOND).min(RECONNECT_SPREAD_MS_MAX)
 }
 
+/// How long routers hold back the acknowledgement of a new list, in milliseconds: until the last one has it. To read an
+/// acknowledgement costs a controller about as much as to send the list.
+#[must_use]
+pub fn ack_after_ms(sessions: usize) -> u32 {
+    (u32::try_from(sessions).unwrap_or(u32::MAX) / LISTS_PER_MS).min(ACK_AFTER_MS_MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -35,5 +46,6 @@ mod tests {
         let paces =
             [0, 1_000, 5_000, 10_000, usize::MAX].map(|count| (heartbeat_ms(count), reconnect_spread_ms(count)));
         assert_eq!(paces, [(1_000, 0), (1_000, 800), (5_000, 4_000), (10_000, 8_000), (10_000, 10_000)]);
+        assert_eq!([39, 10_000, usize::MAX].map(ack_after_ms), [0, 250, 500]);
     }
 }

@@ -25,6 +25,7 @@ use crate::keeper::Answer;
 use pilothouse_domain::acceptance::Refusal;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry;
+use pilothouse_domain::session_pacing::ACK_AFTER_MS_MAX;
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::events::Event;
 use pilothouse_proto::router::controller_message::Kind;
@@ -217,8 +218,15 @@ impl Session {
 
     async fn forward_offer(&mut self, update: ListUpdate) {
         let nonce = update.nonce;
+        let ack_at = Instant::now() + Duration::from_millis(update.ack_after_ms.min(ACK_AFTER_MS_MAX).into());
         let verdict = self.context.keeper.offer(update, self.live.peer.clone()).await;
-        self.verdicts.push_back(Box::pin(async move { (nonce, verdict.await) }));
+        self.verdicts.push_back(Box::pin(async move {
+            let answer = verdict.await;
+            if matches!(answer, Ok(Answer::Ack { .. })) && Instant::now() < ack_at {
+                tokio::time::sleep_until(ack_at).await;
+            }
+            (nonce, answer)
+        }));
     }
 
     async fn send_verdict(&mut self, nonce: u64, answer: Result<Answer, oneshot::error::RecvError>) -> Option<End> {

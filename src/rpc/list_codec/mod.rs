@@ -109,6 +109,7 @@ impl Encoded {
             endorsements: self.endorsements.clone(),
             bridge: Vec::new(),
             reset_trust: false,
+            ack_after_ms: 0,
         }
     }
 }

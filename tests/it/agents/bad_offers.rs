@@ -131,3 +131,14 @@ async fn heartbeat_recovers_a_lost_list() {
         .await;
     assert_eq!((held.epoch, held.index), (1, 5));
 }
+
+#[tokio::test]
+async fn controller_can_delay_an_ack_only_briefly() {
+    let dir = tempfile::tempdir().unwrap();
+    let controller = Controller::start(1, Manner::Proper).await;
+    let (agent, began) = (agent(dir.path(), &[&controller.endpoint], 1).await, std::time::Instant::now());
+    controller.offers(ListUpdate { ack_after_ms: u32::MAX, ..offer(1, CLUSTER, 5, &[(1, &controller.endpoint)]) });
+    controller.hears_ack(1).await;
+    assert!(began.elapsed() >= std::time::Duration::from_millis(400), "{:?}", began.elapsed());
+    agent.stop().await;
+}

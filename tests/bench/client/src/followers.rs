@@ -16,7 +16,7 @@ use crate::{admin, bare, script};
 /// Connections that are opened at the same time.
 const CONNECTING_MAX: usize = 64;
 /// Pause before a change, in which the server handles the acknowledgements of the previous one.
-const PAUSE_PER_FOLLOWER: Duration = Duration::from_micros(30);
+const PAUSE_PER_FOLLOWER: Duration = Duration::from_micros(70);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Longest time until a change, or the first value on new connections, has reached all followers.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(40);

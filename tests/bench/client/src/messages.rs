@@ -191,6 +191,8 @@ pub(crate) struct ListUpdate {
     pub(crate) digest: Option<Digest>,
     #[prost(bytes = "vec", repeated, tag = "5")]
     pub(crate) endorsements: Vec<Vec<u8>>,
+    #[prost(uint32, tag = "8")]
+    pub(crate) ack_after_ms: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -1,7 +1,8 @@
 //! What a router sends in a session, as in `src/router/sessions`: the hello with the list that it holds, its
-//! registration after the welcome, an acknowledgement of each list, and heartbeats at the interval that the controller
+//! registration after the welcome, an acknowledgement of each list, and heartbeats, at the times that the controller
 //! announces. It verifies no list, saves nothing and reports no events.
 
+use std::collections::VecDeque;
 use std::io;
 
 use prost::Message;
@@ -27,6 +28,8 @@ pub(crate) struct Session {
     pub(crate) heartbeat_interval: Duration,
     /// None before the welcome.
     pub(crate) next_heartbeat: Option<Instant>,
+    /// Acknowledgements that are held back, and until when.
+    acks: VecDeque<(Instant, Ack)>,
 }
 
 impl Session {
@@ -43,6 +46,7 @@ impl Session {
         });
         self.stream = link.call(&RouterMessage { hello, ..Default::default() }.encode_to_vec(), false);
         self.next_heartbeat = None;
+        self.acks.clear();
     }
 
     /// Handles a message of the controller, and returns the version of the held list, or 0.
@@ -59,12 +63,13 @@ impl Session {
         if !announced.is_zero() && announced != self.heartbeat_interval {
             (self.heartbeat_interval, self.next_heartbeat) = (announced, Some(Instant::now() + announced));
         }
-        if let Some(ListUpdate { nonce, list, digest, endorsements }) = message.update {
+        if let Some(ListUpdate { nonce, list, digest, endorsements, ack_after_ms }) = message.update {
             let ControllerList { cluster_id, version } = ControllerList::decode(&list[..])?;
             let rank = if endorsements.is_empty() { UNSIGNED } else { BY_A_MAJORITY };
-            let ack = Some(Ack { nonce, version: version.clone(), digest: digest.clone(), rank });
-            link.message(self.stream, &RouterMessage { ack, ..Default::default() }.encode_to_vec(), false);
+            let (ack, now) = (Ack { nonce, version: version.clone(), digest: digest.clone(), rank }, Instant::now());
+            self.acks.push_back((now + Duration::from_millis(ack_after_ms.into()), ack));
             self.held = Some(HeldVersion { cluster_id, version, digest, rank });
+            self.send_due(now, link);
         }
         Ok(self
             .held
@@ -73,7 +78,21 @@ impl Session {
             .map_or(0, |version| version.index))
     }
 
-    pub(crate) fn send_heartbeat(&mut self, due: Instant, link: &mut Link) {
+    /// When [`Session::send_due`] has something to send.
+    pub(crate) fn next_due(&self) -> Option<Instant> {
+        self.acks.front().map(|(due, _)| *due).into_iter().chain(self.next_heartbeat).min()
+    }
+
+    pub(crate) fn send_due(&mut self, now: Instant, link: &mut Link) {
+        while let Some((_, ack)) = self.acks.pop_front_if(|(due, _)| *due <= now) {
+            link.message(self.stream, &RouterMessage { ack: Some(ack), ..Default::default() }.encode_to_vec(), false);
+        }
+        if let Some(due) = self.next_heartbeat.filter(|due| *due <= now) {
+            self.send_heartbeat(due, link);
+        }
+    }
+
+    fn send_heartbeat(&mut self, due: Instant, link: &mut Link) {
         let (held, source) = (self.held.clone(), "newest".to_owned());
         let heartbeat = Some(RouterHeartbeat { held, reached_controllers: vec![1], source });
         link.message(self.stream, &RouterMessage { heartbeat, ..Default::default() }.encode_to_vec(), false);

@@ -154,20 +154,16 @@ impl Streams {
         Ok(link)
     }
 
-    /// Waits for bytes, and meanwhile sends the heartbeats and keepalive probes that are due.
+    /// Waits for bytes, and meanwhile sends the messages and keepalive probes that are due.
     async fn read_sessions(&mut self, link: &mut Link) -> io::Result<Vec<Event>> {
         let mut next_ping = Instant::now() + KEEPALIVE;
         loop {
-            let heartbeats = self.followers.iter().filter_map(|follower| follower.session.next_heartbeat);
-            if let Ok(events) = timeout_at(heartbeats.fold(next_ping, Instant::min), link.read()).await {
+            let due = self.followers.iter().filter_map(|follower| follower.session.next_due());
+            if let Ok(events) = timeout_at(due.fold(next_ping, Instant::min), link.read()).await {
                 return events;
             }
             let now = Instant::now();
-            for Follower { session, .. } in &mut self.followers {
-                if let Some(due) = session.next_heartbeat.filter(|due| *due <= now) {
-                    session.send_heartbeat(due, link);
-                }
-            }
+            self.followers.iter_mut().for_each(|follower| follower.session.send_due(now, link));
             if next_ping <= now {
                 link.ping();
                 next_ping = now + KEEPALIVE;

@@ -53,7 +53,8 @@ impl Transport {
             leaf.is_ca = IsCa::ExplicitNoCa;
             leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
             leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-            let key = KeyPair::generate()?;
+            // As the product does. The default of rcgen differs between its versions.
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
             let chain = vec![leaf.signed_by(&key, &issuer)?.into()];
             let mut config = builder.clone().with_client_auth_cert(chain, key.serialize_der().try_into()?)?;
             config.resumption = Resumption::disabled();
