@@ -5,7 +5,7 @@
 //! external address.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -26,6 +26,8 @@ const TRY_EVERY: Duration = Duration::from_secs(60);
 /// Time until an address that did not respond is tried again. A problem is reported once two rounds in a row have found
 /// it.
 const AGAIN_AFTER: Duration = Duration::from_secs(3);
+/// Shortest time between two handovers, so that leadership circles only slowly among members that have all moved.
+const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 /// Longest wait for the response of one address.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
@@ -62,7 +64,7 @@ impl AddressCheck {
     /// Checks the addresses until the controller stops.
     pub(super) async fn follow(self, leader: Leader) {
         tokio::time::sleep(FIRST_AFTER).await;
-        let (mut lists, mut before, mut handed_over) = (self.node().lists(), None, false);
+        let (mut lists, mut before, mut handed_over) = (self.node().lists(), None, None);
         loop {
             lists.borrow_and_update();
             let found = if self.serving.stage() >= Stage::Draining {
@@ -72,9 +74,12 @@ impl AddressCheck {
             };
             let lasts = found.is_some() && found == before;
             *self.found.lock() = found.clone().filter(|_| lasts);
-            // Only once, so that leadership does not circle among members that have all moved.
-            if !handed_over && matches!(self.finding(), Some(Finding::AddressDiffers { .. })) {
-                handed_over = hand_over(&leader).await;
+            let may_hand_over = handed_over.is_none_or(|at: Instant| at.elapsed() >= HAND_OVER_EVERY);
+            if may_hand_over
+                && matches!(self.finding(), Some(Finding::AddressDiffers { .. }))
+                && hand_over(&leader).await
+            {
+                handed_over = Some(Instant::now());
             }
             let pause = if found.is_some() { AGAIN_AFTER } else { TRY_EVERY };
             before = found;

@@ -35,6 +35,7 @@ use pilothouse_proto::relay::{
 use pilothouse_proto::router::RegisterResponse;
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::{InvalidRequest, registration, token, upgrade};
+use pilothouse_rpc::errors::RegisterError;
 
 /// Sessions in one message: well below its size limit, even with the longest ids and texts.
 const SESSIONS_PER_MESSAGE: usize = 256;
@@ -112,15 +113,22 @@ impl Relay for RelayService {
     ) -> Result<Response<RelayRegisterManyResponse>, Status> {
         let (by, request) = self.admit(request, |request| request.header.as_ref())?;
         let register = async |wire| {
-            let registered = self.registrar.register_forwarded(registration::from_wire(wire).ok()?, by, 1).await;
-            registered.ok().map(|(registered, _)| registration::effect(registered))
+            let Ok(registration) = registration::from_wire(wire) else { return Ok(None) };
+            match self.registrar.register_forwarded(registration, by, 1).await {
+                // It may have been written. Only a failed call makes the sender remember that when it repeats it.
+                Err(undecided @ RegisterError::NoLeader { .. }) => Err(undecided),
+                decided => Ok(decided.ok().map(|(registered, _)| registration::effect(registered))),
+            }
         };
         if request.requests.len() > FORWARDED_MAX {
             return Err(Status::invalid_argument(format!("more than {FORWARDED_MAX} registrations in one call")));
         }
         // Those without an effect are forwarded again, each alone, which gives the reason.
         let effects = join_all(request.requests.into_iter().map(register)).await;
-        let effects = effects.into_iter().map(|effect| effect.unwrap_or_default().into()).collect();
+        let effects = effects
+            .into_iter()
+            .map(|effect| Ok(effect?.unwrap_or_default().into()))
+            .collect::<Result<_, RegisterError>>()?;
         Ok(Response::new(RelayRegisterManyResponse { effects }))
     }
 

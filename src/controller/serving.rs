@@ -119,6 +119,14 @@ impl Serving {
         events::conditions(&self.events.active_conditions(), self.events.instance(), &own_source(&self.node)).events
     }
 
+    /// Whether the membership has outdated addresses of this controller.
+    pub(super) fn has_moved(&self) -> bool {
+        self.events
+            .active_conditions()
+            .iter()
+            .any(|condition| condition.event.kind() == pilothouse_ops::events::Kind::AddressDiffers)
+    }
+
     /// Whether this controller has restarted, finds no leader, and holds a list that a majority signed. The list may be
     /// outdated, but it helps routers that have none, and routers with a newer one reject it.
     fn is_alone_with(&self, held: &HeldList) -> bool {

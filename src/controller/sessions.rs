@@ -94,7 +94,7 @@ impl Sessions {
     pub(super) fn own(&self, count_only: bool, only: &str) -> SessionsResponse {
         let (node, publisher) = (self.serving.node(), &self.publisher);
         let disk = node.sync_times();
-        let may_lead = self.serving.check().is_ok() && !disk.is_hung() && !disk.disk_full;
+        let may_lead = self.serving.check().is_ok() && !disk.is_hung() && !disk.disk_full && !self.serving.has_moved();
         let own = SessionsResponse {
             // From the state, because Raft's status is published a moment later, and a leader reports here what its
             // barrier guarantees.

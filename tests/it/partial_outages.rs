@@ -123,9 +123,11 @@ async fn moved_controller_names_the_command_that_updates_its_address() {
     assert!(status == 503 && why.contains(&command), "{why}");
 
     // It does not stay the leader, because the others may be unable to forward to it.
-    fleet.cli(&["cluster", "transfer", "--to", &(moved + 1).to_string()]).await;
-    fleet.controllers[moved].1.says("not at its listed addresses").await;
-    eventually("another one leads", SOON, || async { expect(fleet.leader().await != moved, String::new) }).await;
+    for _ in 0..2 {
+        fleet.cli(&["cluster", "transfer", "--to", &(moved + 1).to_string()]).await;
+        fleet.controllers[moved].1.says("not at its listed addresses").await;
+        eventually("another one leads", SOON, || async { expect(fleet.leader().await != moved, String::new) }).await;
+    }
 
     let done = fleet.cli(&command.split(' ').collect::<Vec<_>>()).await;
     assert_eq!(done.code, 0, "{done:?}");
