@@ -146,7 +146,7 @@ impl Admin for AdminService {
         let asked = change::from_wire(request.clone()).map_err(|why| invalid("the request", why))?;
         let (report, progress) = mpsc::channel(PROGRESS_MAX);
         match self.leader.place_of(&origin).await? {
-            Place::Here => self.membership.start(asked, request, origin, report)?,
+            Place::Here => self.membership.start(asked, request, origin, report).await?,
             Place::There(leader, mut client) => {
                 let stream = client.change(request).await.map_err(|error| forwarded(leader, error))?;
                 self.tasks.spawn("forwarded change", pass_on(leader, stream, report));

@@ -13,6 +13,8 @@ use super::memory;
 use super::tasks::Tasks;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::Request;
+use pilothouse_domain::rate_limit::{Bucket, Rate};
+use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::{AUDIT, EventRecord, Phase, Section, Severity, since_1970};
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::change::RequestedChange;
@@ -21,8 +23,8 @@ use pilothouse_storage::SideFile;
 
 /// Longest time that a response waits for the disk. The log contains the same entry.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
-/// Time between two writes. Entries that arrive meanwhile are written together.
-const WRITE_EVERY: Duration = Duration::from_millis(100);
+/// How often the file is written. Entries that arrive meanwhile are written together.
+const WRITES: Rate = Rate { burst: 4, every_ms: 100 };
 
 /// What an operator asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,23 +99,32 @@ impl Audit {
     /// Writes entries until the controller stops.
     pub(super) async fn follow(self) {
         let mut kept = self.entries.kept.subscribe();
+        let (mut writes, began) = (Bucket::default(), tokio::time::Instant::now());
         while kept.changed().await.is_ok() {
+            while let Err(soon) = writes.take(WRITES, millis(began.elapsed())) {
+                tokio::time::sleep(Duration::from_millis(soon.retry_after_ms)).await;
+            }
             let until = *kept.borrow_and_update();
             let entries = self.feed.read(|archive| archive.of(Section::Audit).cloned().collect());
             // After a failed write, no response waits any longer: the next write contains all entries.
             memory::save(&self.entries.file, entries, self.node.me().id).await;
             self.entries.written.send_replace(until);
-            tokio::time::sleep(WRITE_EVERY).await;
         }
     }
 
     /// Records an operator's action with its outcome, and returns once the entry is on disk.
     pub(super) async fn record(&self, origin: &Origin, action: Action, outcome: String) {
         let through = origin.through.or(self.node.me().id).map_or_else(String::new, |id| id.to_string());
-        let Origin { operator, .. } = origin;
+        let Origin { operator, caller, .. } = origin;
         let Action { name, subject, words } = action;
-        tracing::info!(action = name, operator, through, outcome, "audit: {operator} asked to {words}");
-        let facts = [("action", name), ("operator", operator), ("through", &through), ("outcome", &outcome)];
+        tracing::info!(action = name, operator, through, caller, outcome, "audit: {operator} asked to {words}");
+        let facts = [
+            ("action", name),
+            ("operator", operator),
+            ("through", &through),
+            ("outcome", &outcome),
+            ("caller", caller),
+        ];
         let record = EventRecord {
             instance: self.entries.instance,
             number: self.entries.numbers.fetch_add(1, Ordering::Relaxed),

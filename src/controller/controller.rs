@@ -83,7 +83,7 @@ pub(super) struct Controller {
     pub(super) inspector: Inspector,
     pub(super) config: Arc<ControllerConfig>,
     traces: Traces,
-    audit: Audit,
+    pub(super) audit: Audit,
     sessions: Sessions,
     registrar: Registrar,
     endorsing: Arc<Endorsing>,
@@ -180,7 +180,6 @@ impl Controller {
         tasks.follow("bans", bans::follow(node.clone(), publisher.clone()));
         tasks.follow("remote alerts", remote_alerts::follow(node.clone(), self.sessions.clone(), self.feed.clone()));
         tasks.follow("event file", self.saver.clone().follow());
-        tasks.follow("audit", self.audit.clone().follow());
         tasks.follow("findings", checks.follow());
         tasks.follow("upgrades", self.upgrade.clone().follow());
         tasks.follow("removal", removal::follow(serving.clone()));

@@ -45,12 +45,15 @@ pub(super) struct Origin {
     pub(super) operator: String,
     /// The controller that received the request from the operator; `None` if it is this one.
     pub(super) through: Option<ControllerId>,
+    /// The verified caller of the last hop. If it is a controller, the other fields rest on its word.
+    pub(super) caller: String,
 }
 
 impl Origin {
     /// The origin of a request that was not forwarded.
     pub(super) fn here(operator: impl Into<String>) -> Self {
-        Self { hops: 0, operator: operator.into(), through: None }
+        let operator = operator.into();
+        Self { hops: 0, caller: operator.clone(), operator, through: None }
     }
 }
 

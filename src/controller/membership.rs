@@ -77,14 +77,19 @@ pub(super) struct MembershipChanges {
 impl MembershipChanges {
     /// Starts one change, on the leader. It continues if the operator disconnects: half a change is worse than either
     /// end.
-    pub(super) fn start(
+    pub(super) async fn start(
         &self,
         asked: RequestedChange,
         wire: admin::ChangeRequest,
         origin: Origin,
         report: Report,
     ) -> Result<(), AdminError> {
-        let turn = self.changing.clone().try_lock_owned().map_err(|_| AdminError::ChangeInProgress)?;
+        let Ok(turn) = self.changing.clone().try_lock_owned() else {
+            return self
+                .audit
+                .run(origin, Action::of(&asked), async { Err(AdminError::ChangeInProgress) })
+                .await;
+        };
         self.tasks.spawn("membership change", self.clone().run(turn, asked, wire, origin, report));
         Ok(())
     }
@@ -136,7 +141,7 @@ impl MembershipChanges {
             may_strand: wire.accept_stranded_routers,
         };
         let (mut turn, action) = (Some(turn), Action::of(&asked));
-        let end = match change.make(asked, &mut turn).await {
+        let end = match change.make(asked, &origin, &mut turn).await {
             Ok(End::Done(member)) => Ok(change.done(member).await),
             // The first step handed leadership to another controller, which does the rest.
             Ok(End::HandedOver(leader)) => {
@@ -219,8 +224,16 @@ impl MembershipChange<'_> {
     }
 
     /// Releases `turn` as soon as nothing is left to change.
-    async fn make(&self, asked: RequestedChange, turn: &mut Option<OwnedMutexGuard<()>>) -> Result<End, AdminError> {
+    async fn make(
+        &self,
+        asked: RequestedChange,
+        origin: &Origin,
+        turn: &mut Option<OwnedMutexGuard<()>>,
+    ) -> Result<End, AdminError> {
+        let action = Action::of(&asked);
         let (request, plan) = self.prepare(asked).await?;
+        // A change has several steps, and this controller may not live to see the last.
+        self.changes.audit.record(origin, action, "started".into()).await;
         if let Some(next) = self.run_steps(plan).await? {
             return Ok(End::HandedOver(next));
         }

@@ -11,9 +11,7 @@ use prost::Message;
 use super::event_feed::{EventFeed, SavedEvents, own_source, router_of};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_ops::LogThrottle;
-use pilothouse_ops::events::{
-    Archive, CLUSTER, EVENTS_KEPT_MAX, EventRecord, Events, Kind, Phase, Section, since_1970,
-};
+use pilothouse_ops::events::{Archive, CLUSTER, EventRecord, Events, Kind, Phase, Section, since_1970};
 use pilothouse_proto::store::KeptEvents;
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::events::{kept, to_admin};
@@ -144,12 +142,13 @@ impl EventSaver {
         let (instance, source) = (self.own.instance(), own_source(&self.node));
         let own = self.own.kept();
         let own = own.iter().map(|event| EventRecord::of(event, instance, &source));
-        let records = self.feed.read(|archive| {
-            let mut own: Vec<_> = archive.of(Section::Earlier).cloned().chain(own).collect();
-            own.drain(..own.len().saturating_sub(EVENTS_KEPT_MAX));
-            let reported: Vec<_> = archive.of(Section::Reported).rev().take(REPORTED_SAVED_MAX).cloned().collect();
-            own.into_iter().chain(reported.into_iter().rev()).collect()
+        let (earlier, reported) = self.feed.read(|archive| {
+            let reported = archive.of(Section::Reported).rev().take(REPORTED_SAVED_MAX);
+            (Vec::from_iter(archive.of(Section::Earlier).cloned()), Vec::from_iter(reported.cloned()))
         });
+        let mut kept = Archive::default();
+        earlier.into_iter().chain(own).for_each(|record| _ = kept.add(Section::Earlier, record));
+        let records = kept.of(Section::Earlier).cloned().chain(reported.into_iter().rev()).collect();
         save(&self.file, records, self.node.me().id).await;
     }
 }

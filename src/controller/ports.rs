@@ -91,6 +91,8 @@ impl Ports {
         let service = controller.admin_service();
         let dashboard = dashboard::routes(controller.admin_service(), controller.config.clone(), stop.clone());
         let entered = operators.handle.enter();
+        // Responses to operators wait for it.
+        tasks.follow("audit", controller.audit.clone().follow());
         let coming = admins.incoming(admin, gate(ListenerKind::Admin));
         let routes = handler(admin_routes(controller, &service));
         outside.push(tasks.spawn("admin port", serve(coming, routes, Protocols::Http2, stop.clone())));

@@ -4,6 +4,7 @@ use super::list_publisher::ListPublisher;
 use super::serving::Serving;
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::text::counted;
 use pilothouse_raft::RaftRole;
 
 /// The state of a controller at one moment.
@@ -51,12 +52,8 @@ impl std::fmt::Display for Summary {
             Some(version) => write!(f, ", list {version}")?,
             None => f.write_str(", no list yet")?,
         }
-        write!(f, ", {}, {}", count(self.voters, "voter"), count(self.sessions, "session"))
+        write!(f, ", {}, {}", counted(self.voters, "voter"), counted(self.sessions, "session"))
     }
-}
-
-fn count(number: usize, what: &str) -> String {
-    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

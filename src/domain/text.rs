@@ -1,4 +1,4 @@
-//! Texts that a client, a peer or a file sent, as they appear in messages and logs.
+//! Parts of messages and logs: counts, and texts that a client, a peer or a file sent.
 
 /// The beginning of a text, on one line: at most `chars_max` characters, of which the last is `…` if the text is longer.
 /// Control characters become spaces, so that no text can forge a line of a log.
@@ -8,6 +8,13 @@ pub fn excerpt(text: &str, chars_max: usize) -> String {
     let kept = chars_max.saturating_sub(usize::from(cut));
     let line = text.chars().take(kept).map(|c| if is_unprintable(c) { ' ' } else { c });
     line.chain(cut.then_some('…')).collect()
+}
+
+/// A count with its noun, as in `1 seed` and `2 seeds`.
+#[must_use]
+pub fn counted(count: impl ToString, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
 /// Whether a character controls a terminal, breaks a line, or changes the direction of the text around it.
@@ -27,5 +34,10 @@ mod tests {
         assert_eq!(excerpt("not\nready", 8), "not rea…");
         assert_eq!(excerpt("a\u{202e}b\u{2066}c\u{200f}d", 9), "a b c d");
         assert_eq!(excerpt(&"é".repeat(300_000), 256).chars().count(), 256);
+    }
+
+    #[test]
+    fn only_one_is_singular() {
+        assert_eq!([0, 1, 11].map(|count| counted(count, "seed")), ["0 seeds", "1 seed", "11 seeds"]);
     }
 }

@@ -79,7 +79,7 @@ impl<'a> MembershipView<'a> {
 }
 
 /// Why a peer message is rejected before Raft sees it. Both sides log the text.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
 pub enum PeerRejected {
     #[error("a peer message without a usable {what}: is the sender really a controller?")]
     Incomplete { what: &'static str },

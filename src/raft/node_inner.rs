@@ -1,10 +1,8 @@
 //! The state that all clones of a `Node` share. It does not know the tasks that act on it.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use openraft::Raft;
-use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -21,15 +19,11 @@ use super::status::{LeaderContact, Status};
 use super::threads::Threads;
 use super::timekeeping::Timekeeping;
 use super::types::TypeConfig;
-use pilothouse_ops::Latency;
+use pilothouse_ops::{KeyedLogThrottle, Latency};
 use pilothouse_storage::Directory;
 
 /// Largest number of concurrent trials of a feature level: each writes the whole state to disk.
 pub(super) const TRIALS_MAX: usize = 1;
-/// The same rejection is logged at most this often.
-const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(30);
-/// How many different rejections are logged within that interval.
-const REJECTIONS_LOGGED_MAX: usize = 64;
 
 /// openraft's handle with our types.
 pub(super) type RaftHandle = Raft<TypeConfig, StateMachine>;
@@ -43,7 +37,7 @@ pub(super) struct NodeInner {
     pub(super) peers: Arc<PeerTracker>,
     pub(super) status: watch::Sender<Status>,
     pub(super) contact: LeaderContact,
-    pub(super) rejections: RejectionLog,
+    rejections: KeyedLogThrottle,
     pub(super) links: Arc<Links>,
     pub(super) clocks: Arc<Timekeeping>,
     pub(super) disk_space: MemberDisks,
@@ -80,7 +74,7 @@ impl NodeInner {
             peers: Arc::new(PeerTracker::new(lineage)),
             status: watch::Sender::default(),
             contact: LeaderContact::default(),
-            rejections: RejectionLog::default(),
+            rejections: KeyedLogThrottle::new(),
             links: Arc::default(),
             clocks,
             disk_space: MemberDisks::default(),
@@ -94,21 +88,11 @@ impl NodeInner {
             threads,
         })
     }
-}
 
-/// Logs rejected peer messages. A misconfigured peer repeats them ten times a second, so repetitions are left out.
-#[derive(Debug, Default)]
-pub(super) struct RejectionLog {
-    recent: Mutex<Vec<(tokio::time::Instant, PeerRejected)>>,
-}
-
-impl RejectionLog {
-    pub(super) fn log(&self, rejection: &PeerRejected) {
-        let mut recent = self.recent.lock();
-        recent.retain(|(at, _)| at.elapsed() < REJECTION_LOG_INTERVAL);
-        if recent.len() < REJECTIONS_LOGGED_MAX && !recent.iter().any(|(_, logged)| logged == rejection) {
-            tracing::warn!(reason = %rejection, "rejected a message from another controller");
-            recent.push((tokio::time::Instant::now(), rejection.clone()));
+    /// Logs a rejected peer message. A misconfigured peer repeats it ten times a second.
+    pub(super) fn log_rejection(&self, rejection: &PeerRejected) {
+        if let Some(count) = self.rejections.allow(rejection.into()) {
+            tracing::warn!(reason = %rejection, count, "rejected a message from another controller");
         }
     }
 }

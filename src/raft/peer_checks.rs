@@ -51,7 +51,7 @@ async fn identify(node: &Node, member: &Member) {
     let Ok(Ok(answer)) = timeout(IDENTIFY_TIMEOUT, client.identify(IdentifyRequest {})).await else { return };
     let Ok(record) = PeerRecord::from_wire(answer.into_inner()) else { return };
     if let Err(rejection) = node.check_record(member, &record) {
-        node.inner.rejections.log(&rejection);
+        node.inner.log_rejection(&rejection);
         pool.reconnect(member.id);
     }
 }
@@ -77,7 +77,7 @@ impl Node {
                 Ok(id)
             }
             Err(rejection) => {
-                self.inner.rejections.log(&rejection);
+                self.inner.log_rejection(&rejection);
                 Err(rejection.into())
             }
         }
@@ -136,7 +136,7 @@ impl Node {
         }
         self.inner.peers.set_conflicting_leader(leader, Instant::now());
         let rejection = PeerRejected::DivergentLog { leader, index: last.index };
-        self.inner.rejections.log(&rejection);
+        self.inner.log_rejection(&rejection);
         Err(rejection.into())
     }
 

@@ -18,6 +18,7 @@ use crate::render::json;
 use crate::render::pki::instant;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::principal::{Principal, RoleKind};
+use pilothouse_domain::text::counted;
 use pilothouse_router::config::{RouterConfig, RouterFile, SEEDS_MAX};
 use pilothouse_router::enrolling::first_list::first_list;
 use pilothouse_router::enrolling::{EnrollError, enroll as ask, principal};
@@ -255,12 +256,12 @@ fn report(
     console.data(&match output {
         Output::Json => json(&enrolled),
         Output::Table => format!(
-            "{} in {}  valid until {}\nlist {} with {} controllers in {}\n",
+            "{} in {}  valid until {}\nlist {} with {} in {}\n",
             enrolled.identity,
             enrolled.tls_dir.display(),
             enrolled.until,
             enrolled.list_version,
-            enrolled.controllers.len(),
+            counted(enrolled.controllers.len(), "controller"),
             enrolled.data_dir.display()
         ),
     })?;

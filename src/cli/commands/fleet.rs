@@ -12,10 +12,11 @@ use crate::failure::Failure;
 use crate::progress::Progress;
 use crate::render::fleet::spread;
 use crate::render::json;
+use crate::render::listed;
 use crate::render::routers::{list, list_json, wide_list};
 use crate::render::view::View;
-use crate::render::{counted, listed};
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::text::counted;
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{
     FindRoutersRequest, ForgetRoutersRequest, ListRoutersRequest, ListRoutersResponse, RouterFilter, RouterSummary,

@@ -14,6 +14,7 @@ use crate::progress::Progress;
 use crate::render::json;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::placement::{Move, next_move};
+use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::{DrainRequest, MoveSessionsRequest, StatusResponse};
 
 /// Default time limit of a rebalance. A controller hands over 2,000 sessions a second.
@@ -52,7 +53,11 @@ async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Fai
         if is_known && sessions == 0 && ![0, id].contains(&status.leader) {
             return Ok(());
         }
-        progress.so_far(format!("controller {id} has {sessions} sessions; controller {} leads", status.leader));
+        progress.so_far(format!(
+            "controller {id} has {}; controller {} leads",
+            counted(sessions, "session"),
+            status.leader
+        ));
         tokio::time::sleep(REPEAT_EVERY).await;
     }
 }
@@ -80,7 +85,7 @@ pub(super) async fn rebalance(reach: &Reach, console: Console) -> Result<ExitSta
             let moved = client
                 .move_sessions(MoveSessionsRequest { from: from.get(), to: to.get(), sessions })
                 .await?;
-            progress.step(&format!("moving {} sessions from controller {from} to {to}", moved.sessions));
+            progress.step(&format!("moving {} from controller {from} to {to}", counted(moved.sessions, "session")));
             tokio::time::sleep(Duration::from_millis(moved.within_ms)).await;
             status = client.status().await?;
         }
@@ -93,7 +98,7 @@ pub(super) async fn rebalance(reach: &Reach, console: Console) -> Result<ExitSta
         Output::Json => json(&serde_json::json!({ "sessions": sessions })),
         Output::Table => sessions
             .iter()
-            .map(|(id, count)| format!("controller {id}: {count} sessions\n"))
+            .map(|(id, count)| format!("controller {id}: {}\n", counted(count, "session")))
             .collect(),
     })?;
     match next(&status) {

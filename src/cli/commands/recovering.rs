@@ -10,6 +10,7 @@ use crate::failure::Failure;
 use crate::render::snapshot;
 use pilothouse_controller::config::ControllerFile;
 use pilothouse_controller::recovering::{Plan, Recovered, plan_recovery, plan_restore, survey};
+use pilothouse_domain::text::counted;
 use pilothouse_tls::TlsConfig;
 
 pub(super) async fn recover(asked: ControllerRecover, console: Console) -> Result<ExitStatus, Failure> {
@@ -85,11 +86,12 @@ fn describe(plan: &Plan) -> String {
         .collect();
     let last = plan.from.applied.map_or(0, |applied| applied.index);
     format!(
-        "controller {} ({}) will continue alone with the state up to log index {last} and {} routers\n\
-         controllers {} will be removed forever; data that only they have is lost",
+        "controller {} ({}) will continue alone with the state up to log index {last} and {}\n\
+         {} {} will be removed forever; data that only they have is lost",
         plan.member.id,
         plan.member.name,
-        plan.from.routers.len(),
+        counted(plan.from.routers.len(), "router"),
+        if gone.len() == 1 { "controller" } else { "controllers" },
         gone.join(", "),
     )
 }

@@ -15,8 +15,9 @@ use crate::failure::Failure;
 use crate::logging;
 use crate::render::checks::{Findings, Grade, Line};
 use crate::render::routers::endorsement;
-use crate::render::{counted, held, json};
+use crate::render::{held, json};
 use pilothouse_domain::ids::ClusterId;
+use pilothouse_domain::text::counted;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::config::{AlertsFile, InvalidConfig, LogFile};
 use pilothouse_ops::events::Severity;
@@ -158,8 +159,8 @@ fn saved(inspection: &Inspection, config: &RouterConfig, findings: &mut Findings
     let start = match inspection.in_use() {
         Some(held) => {
             let (list, endorsed) = (&held.list, endorsement(held.rank.as_str(), &held.signers));
-            let controllers = list.controllers().len();
-            format!("the next start uses list {} with {controllers} controllers ({endorsed})", list.version())
+            let controllers = counted(list.controllers().len(), "controller");
+            format!("the next start uses list {} with {controllers} ({endorsed})", list.version())
         }
         None => format!("no list is saved: the next start uses {}", counted(config.seeds.len(), "configured seed")),
     };

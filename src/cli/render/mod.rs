@@ -73,12 +73,6 @@ fn or_hyphen(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".into(), |value| value.to_string())
 }
 
-/// Formats a count with its noun, as in `1 seed` and `2 seeds`.
-#[must_use]
-pub fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
 /// Joins items with commas; a hyphen if there are none.
 #[must_use]
 pub fn listed<T: ToString>(items: &[T]) -> String {

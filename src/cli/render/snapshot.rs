@@ -8,6 +8,7 @@ use super::table::{Table, facts};
 use crate::console::{Style, Tone};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::text::counted;
 use pilothouse_storage::SnapshotFile;
 
 fn members(state: &ClusterState) -> Vec<&pilothouse_domain::membership::Member> {
@@ -33,9 +34,10 @@ pub const KEPT_BESIDE: &str = "also keep what a snapshot does not contain: the d
 /// Summarizes a snapshot in one line.
 #[must_use]
 pub fn summary(file: &SnapshotFile, state: &ClusterState) -> String {
-    let ((cluster, epoch), members, routers) = (identity(state), members(state).len(), state.routers.len());
+    let (cluster, epoch) = identity(state);
+    let (members, routers) = (counted(members(state).len(), "member"), counted(state.routers.len(), "router"));
     format!(
-        "complete; cluster {cluster}, epoch {epoch}, {}, {members} members, {routers} routers, {} bytes",
+        "complete; cluster {cluster}, epoch {epoch}, {}, {members}, {routers}, {} bytes",
         position(state),
         file.length_bytes()
     )

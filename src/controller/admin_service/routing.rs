@@ -35,7 +35,12 @@ pub(super) fn origin<T>(request: &Request<T>) -> Origin {
     let trusted = matches!(caller, Caller::Plain) || matches!(caller.role(), Some(Role::Controller(_)));
     let said = |name| text(request, name).filter(|_| trusted && hops > 0);
     let operator = said(OPERATOR_METADATA).map_or_else(|| caller.to_string(), |name| excerpt(name, TEXT_CHARS_MAX));
-    Origin { hops, operator, through: said(THROUGH_METADATA).and_then(|id| id.parse().ok()) }
+    Origin {
+        hops,
+        operator,
+        caller: caller.to_string(),
+        through: said(THROUGH_METADATA).and_then(|id| id.parse().ok()),
+    }
 }
 
 /// The error of a leader for a request that its build may not know.

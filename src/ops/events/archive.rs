@@ -15,7 +15,7 @@ pub const AUDIT_KEPT_MAX: usize = 512;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Section {
-    /// Events from before the start of the process.
+    /// Events from before the start of the process. The oldest of the most frequent kind goes first.
     Earlier,
     /// Events that routers reported.
     Reported,
@@ -70,9 +70,15 @@ impl Archive {
         let place = |goes: &dyn Fn(&EventRecord) -> bool| {
             self.kept.iter().position(|kept| kept.section == section && goes(&kept.record))
         };
+        let of_the_most_frequent = |kind: fn(&EventRecord) -> &str| {
+            let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+            self.of(section).for_each(|kept| *counts.entry(kind(kept)).or_default() += 1);
+            let most = counts.values().max();
+            place(&|kept| counts.get(kind(kept)) == most)
+        };
         let count = self.of(section).count();
         match section {
-            Section::Earlier => (count >= EVENTS_KEPT_MAX).then(|| place(&|_| true))?,
+            Section::Earlier => (count >= EVENTS_KEPT_MAX).then(|| of_the_most_frequent(|kept| &kept.code))?,
             Section::Reported => {
                 let of_one = |kept: &EventRecord| kept.source == new.source;
                 if self.of(section).filter(|kept| of_one(kept)).count() >= REPORTED_OF_ONE_MAX {
@@ -80,13 +86,7 @@ impl Archive {
                 }
                 (count >= REPORTED_KEPT_MAX).then(|| place(&|_| true))?
             }
-            Section::Audit if count < AUDIT_KEPT_MAX => None,
-            Section::Audit => {
-                let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-                self.of(section).for_each(|kept| *counts.entry(action(kept)).or_default() += 1);
-                let most = counts.values().max();
-                place(&|kept| counts.get(action(kept)) == most)
-            }
+            Section::Audit => (count >= AUDIT_KEPT_MAX).then(|| of_the_most_frequent(action))?,
         }
     }
 }
@@ -153,5 +153,18 @@ mod tests {
         }
         assert_eq!((archive.of(Section::Audit).count(), numbers(&archive)[0]), (AUDIT_KEPT_MAX, 1));
         assert_eq!(numbers(&archive).last(), Some(&(2 * AUDIT_KEPT_MAX as u64 - 1)));
+    }
+
+    #[test]
+    fn a_flood_of_one_kind_displaces_no_other_earlier_event() {
+        let mut archive = Archive::default();
+        archive.add(Section::Earlier, record("controller 1", 1, 1));
+        for number in 2..2 * EVENTS_KEPT_MAX as u64 {
+            archive.add(
+                Section::Earlier,
+                EventRecord { code: "enrolment_refused".into(), ..record("controller 1", 1, number) },
+            );
+        }
+        assert_eq!((numbers(&archive).len(), numbers(&archive)[0]), (EVENTS_KEPT_MAX, 1));
     }
 }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::phrases::{acknowledged, elsewhere, expiry, in_use, led_before, listed, named};
+use super::phrases::{acknowledged, elsewhere, expiry, in_use, led_before, named, unanswered};
 use super::subject::Subject;
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{ControllerId, ControllerName};
+use pilothouse_domain::text::counted;
 
 /// A condition that a controller found in a periodic check of its disk, clock, links or the other members.
 pub type Finding = Event;
@@ -330,8 +331,7 @@ pub enum Event {
     DescriptorsShort { open: u64, limit: u64 },
     /// Routers hold newer lists than the cluster has committed, and refuse the committed one.
     #[error(
-        "{routers} routers hold newer lists than the cluster (up to {highest}; committed is {committed}) and refuse its \
-         list"
+        "the cluster's list {committed} is refused by {} with newer lists (up to {highest})", counted(.routers, "router")
     )]
     #[strum(
         message = "if the cluster was restored from an older state, raise its epoch; if a faulty controller forged the \
@@ -355,7 +355,7 @@ pub enum Event {
     )]
     AddressSilent { controller: ControllerId, addresses: String },
     /// This controller knows no leader.
-    #[error("controller {by} knows no leader; no answer from controllers: {}", listed(.silent))]
+    #[error("controller {by} knows no leader{}", unanswered(.silent))]
     #[strum(
         message = "start the controllers that are down, or repair the network between them: nothing can be registered or \
                        changed until a majority of the voters answers; routers keep their lists meanwhile"
@@ -367,7 +367,7 @@ pub enum Event {
         silent: Vec<ControllerId>,
     },
     /// This controller leads, but a majority of the voters does not answer.
-    #[error("a majority of the voters does not answer this leader; no answer from controllers: {}", listed(.silent))]
+    #[error("a majority of the voters does not answer this leader{}", unanswered(.silent))]
     #[strum(
         message = "start the controllers that are down, or repair the network between them: nothing can be registered or \
                        changed until a majority of the voters answers; routers keep their lists meanwhile"

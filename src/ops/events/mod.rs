@@ -153,12 +153,12 @@ impl Events {
         self.newest.subscribe()
     }
 
-    /// Events that a client can cause at will get one line per minute.
+    /// Events that a client can cause at will, or a whole fleet at once, get one line per minute.
     fn log(&self, event: &Event) {
         let (kind, hint) = (event.kind().as_str(), event.hint());
         let throttled_as = match event {
             Event::EnrolmentRefused { reason, .. } => Some(*reason),
-            Event::SessionSuperseded { .. } => Some(kind),
+            Event::SessionSuperseded { .. } | Event::RouterRefused { .. } => Some(kind),
             _ => None,
         };
         let count = throttled_as.and_then(|key| self.log_throttle.allow(key));

@@ -2,6 +2,7 @@
 
 use super::subject::Subject;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::text::counted;
 
 pub(super) fn named(sender: &Subject) -> String {
     if let Subject::Address(_) = sender {
@@ -18,8 +19,9 @@ pub(super) fn led_before(controller: Option<ControllerId>) -> String {
 pub(super) fn acknowledged(routers: u64, behind: u64) -> String {
     match (routers, behind) {
         (0, _) => "; no router is connected".to_owned(),
+        (1, 0) => ", and acknowledged by the one connected router".to_owned(),
         (_, 0) => format!(", and acknowledged by all {routers} connected routers"),
-        _ => format!("; {behind} of {routers} connected routers have not acknowledged it"),
+        _ => format!("; it is not acknowledged by {behind} of {}", counted(routers, "connected router")),
     }
 }
 
@@ -39,6 +41,14 @@ pub(super) fn expiry(within: &str, over: bool) -> String {
 pub(super) fn elsewhere(epoch: Option<u32>) -> String {
     let without = || "without this controller, which is".to_owned();
     epoch.map_or_else(without, |epoch| format!("in epoch {epoch}, this controller is"))
+}
+
+pub(super) fn unanswered(silent: &[ControllerId]) -> String {
+    match silent {
+        [] => String::new(),
+        [id] => format!("; no answer from controller {id}"),
+        ids => format!("; no answer from controllers {}", listed(ids)),
+    }
 }
 
 pub(super) fn listed(controllers: &[ControllerId]) -> String {

@@ -34,7 +34,7 @@ use pilothouse_proto::peer::raft_peer_client::RaftPeerClient;
 use pilothouse_proto::peer::{AppendResponse, Header, Party};
 
 /// The same failure of a channel is logged at most this often.
-const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(30);
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How many different failures of a channel are logged within that interval.
 const FAILURES_LOGGED_MAX: usize = 4;
 
@@ -336,7 +336,12 @@ impl BackoffGate {
         failures.count = failures.count.saturating_add(1);
         failures.logged.retain(|(at, _)| *at + FAILURE_LOG_INTERVAL > now);
         if failures.logged.len() < FAILURES_LOGGED_MAX && !failures.logged.iter().any(|(_, logged)| logged == reason) {
-            tracing::warn!(controller = self.to.get(), reason, "a request to another controller failed; retrying");
+            tracing::warn!(
+                controller = self.to.get(),
+                reason,
+                in_a_row = failures.count,
+                "a request to another controller failed; retrying"
+            );
             failures.logged.push((now, reason.to_owned()));
         }
     }

@@ -94,3 +94,17 @@ async fn audit_entry_survives_a_kill_right_after_the_answer() {
     });
     assert!(others.await.iter().all(|event| event["code"] != "audit"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn change_is_audited_before_its_first_step() {
+    let cluster = Cluster::of(3).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let id = cluster.controllers[follower].id().unwrap().get();
+    cluster.change(leader, Change::Demote(id)).await.unwrap();
+    let outcomes: Vec<_> = entries(cluster.admin_of(leader).await)
+        .await
+        .into_iter()
+        .map(|[.., outcome]| outcome)
+        .collect();
+    assert_eq!(outcomes, ["started", "done"]);
+}

@@ -7,10 +7,11 @@ use crate::render::checks::{Findings, Grade};
 use crate::render::cluster::write_blocker;
 use crate::render::daemon::Asked;
 use crate::render::fleet::spread;
+use crate::render::listed;
 use crate::render::view::View;
-use crate::render::{counted, listed};
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 use pilothouse_domain::negotiation::ProtocolRange;
+use pilothouse_domain::text::counted;
 use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{MemberStatus, RouterGroup, RouterSummary, StatusResponse, UpgradeResponse};
 
@@ -74,7 +75,7 @@ fn replication(status: &StatusResponse, findings: &mut Findings) {
     }
     // Only a confirmed leader knows the rest.
     if doubt.is_none() {
-        let spare = format!("{} may fail", counted(status.failure_tolerance as usize, "voter"));
+        let spare = format!("{} may fail", counted(status.failure_tolerance, "voter"));
         findings.push(
             grade(false, status.failure_tolerance == 0),
             "tolerance",
@@ -169,12 +170,7 @@ pub(super) fn routers(summary: &RouterSummary) -> Findings {
     );
     let those = |what: &str, groups: &[RouterGroup], is: &dyn Fn(&str) -> bool| {
         let line = |group: &RouterGroup| {
-            format!(
-                "{} {what}{}, among them {}",
-                counted(group.count as usize, "router"),
-                group.name,
-                listed(&group.examples)
-            )
+            format!("{} {what}{}, among them {}", counted(group.count, "router"), group.name, listed(&group.examples))
         };
         groups.iter().filter(|group| is(&group.name)).map(line).collect()
     };
