@@ -81,7 +81,8 @@ pub enum Case {
     #[strum(
         message = "refuses a list with only a dead controller, or returns to its seed and accepts a better list there"
     )]
-    RemovesEverybody,
+    #[strum(serialize = "removes-everybody")]
+    RemovesAll,
     #[strum(message = "the same when the list also retires the controller that offers it")]
     RemovesItsSender,
     #[strum(message = "connects to a member although a controller without an id serves it")]
@@ -145,7 +146,7 @@ impl Case {
         match (dialect, self) {
             (Dialect::Structured, _) => None,
             _ if self.is_about_signatures() => Some("lists of protocol 1 are not signed"),
-            (_, Self::RemovesEverybody | Self::RemovesItsSender | Self::RetiredController) => {
+            (_, Self::RemovesAll | Self::RemovesItsSender | Self::RetiredController) => {
                 Some("lists of protocol 1 retire no controller")
             }
             (_, Self::AnonymousController) => Some("controllers of protocol 1 need no id"),

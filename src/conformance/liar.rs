@@ -43,7 +43,7 @@ struct Lie {
 
 const LIES: [Lie; 11] = [
     Lie {
-        name: "nobody-is-left",
+        name: "all-are-removed",
         draft: |held_list| held_list.next(Vec::new()),
         signed: SignedBy::Itself,
     },

@@ -147,7 +147,7 @@ impl Harness {
 
     /// The second controller, the only one in the router's list, offers a list that names a dead controller instead and
     /// retires the router's seed. Then it stops.
-    pub(super) async fn removes_everybody(&mut self, case: Case) -> CaseResult {
+    pub(super) async fn removes_all(&mut self, case: Case) -> CaseResult {
         let (at, dead) = (self.reserve()?, self.reserve()?);
         let second = self.move_to_second(at).await?;
         let mut list = self.draft(vec![self.listed(ControllerSlot::Third, &dead.endpoint)]);

@@ -34,7 +34,7 @@ impl Harness {
             Case::RemovesAllKnown => self.removes_all_known().await,
             Case::DeadControllers => self.dead_controllers().await,
             Case::MuteMember => self.mute_member().await,
-            Case::RemovesEverybody | Case::RemovesItsSender => self.removes_everybody(case).await,
+            Case::RemovesAll | Case::RemovesItsSender => self.removes_all(case).await,
             Case::AnonymousController => self.anonymous_controller().await,
             Case::RetiredController => self.retired_controller().await,
             Case::DistantEpoch => self.distant_epoch().await,

@@ -1,4 +1,4 @@
-//! Pages for operators, one for each task. `pilothouse help TOPIC` prints them. Tests run the commands of [`recovery`].
+//! Pages for operators, one for each task. `pilothouse help TOPIC` prints them. Tests run their commands.
 
 /// Daily commands, snapshots and demos.
 #[doc = include_str!("operations.md")]

@@ -135,10 +135,17 @@ fn checked(example: &str) -> String {
     }
 }
 
-/// The commands are typed as they stand: with their ports, and this build instead of a new one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_of_the_readme_and_the_operations_guide_work() {
-    let mut script = script_of(include_str!("../../README.md"), "## Three controllers by hand", "\n## ");
+/// Replaces what a reader fills in, or waits for.
+fn edited(mut script: String, edits: &[(&str, &str)]) -> String {
+    for (typed, run) in edits {
+        assert_eq!(script.matches(typed).count(), 1, "{typed}");
+        script = script.replace(typed, run);
+    }
+    script
+}
+
+/// Runs a script beside the cluster of the README, with its ports, and this build instead of a new one.
+async fn run_after_the_readme(script: &str) {
     // A reader types more slowly than a cluster forms.
     let waits = [
         ("cargo build --release && export PATH=\"$PWD/target/release:$PATH\"", ""),
@@ -148,13 +155,8 @@ async fn commands_of_the_readme_and_the_operations_guide_work() {
         ),
         ("edge-1.log &", "edge-1.log &\nuntil pilothouse routers list | grep '^edge-1 .* newest'; do sleep 0.2; done"),
     ];
-    for (typed, run) in waits {
-        assert_eq!(script.matches(typed).count(), 1, "{typed}");
-        script = script.replace(typed, run);
-    }
-    let operations = script_of(include_str!("../../src/guide/operations.md"), "# Operate", "## Measure a cluster")
-        .replace("4.log &", "4.log &\nuntil (: < /dev/tcp/127.0.0.1/7044); do sleep 0.1; done");
-    let script = format!("trap 'kill $(jobs -p) || true; wait' EXIT\n{script}{operations}");
+    let readme = edited(script_of(include_str!("../../README.md"), "## Three controllers by hand", "\n## "), &waits);
+    let script = format!("trap 'kill $(jobs -p) || true; wait' EXIT\n{readme}{script}");
     let folder = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
     let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
@@ -166,4 +168,40 @@ async fn commands_of_the_readme_and_the_operations_guide_work() {
     let Output { status, stdout, stderr } = shell.output().await.unwrap();
     let said = [stdout, stderr].concat();
     assert!(status.success(), "{}", String::from_utf8_lossy(&said));
+}
+
+/// The commands of this program in the `sh` blocks of some pages.
+fn own_commands(topics: &[&str]) -> String {
+    let pages = topics.iter().map(|topic| PAGES.iter().find(|page| page.topic == *topic).unwrap().text);
+    let blocks = pages
+        .flat_map(|page| page.split("```sh\n").skip(1))
+        .map(|block| block.split_once("```").unwrap().0);
+    blocks
+        .flat_map(|block| block.split_inclusive('\n'))
+        .filter(|line| line.starts_with("pilothouse "))
+        .collect()
+}
+
+/// One test, because the README has fixed ports.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_of_the_readme_and_the_other_guides_work() {
+    let operations = script_of(include_str!("../../src/guide/operations.md"), "# Operate", "## Measure a cluster");
+    let listens = "4.log &\nuntil (: < /dev/tcp/127.0.0.1/7044); do sleep 0.1; done";
+    run_after_the_readme(&operations.replace("4.log &", listens)).await;
+
+    let others = own_commands(&["alerts", "monitoring", "upgrades", "fleet", "security", "configuration"]);
+    let edits = [
+        ("pilothouse events --follow", "timeout 1 pilothouse events --follow || [ $? = 124 ]"),
+        ("pilothouse cluster upgrade plan", "until pilothouse cluster upgrade plan; do sleep 0.5; done"),
+        ("routers show edge-7", "routers show edge-1"),
+        // The later commands need three voters.
+        ("cluster remove 3", "cluster remove 3 --dry-run"),
+        ("cluster drain 2", "cluster drain 2 --yes"),
+        ("token revoke ID", "token revoke $(pilothouse token list | awk '/north-/ { print $1 }')"),
+        ("--in DIR", "--in tls/bob"),
+        ("routers ban ID", "routers ban edge-1"),
+        ("cluster remove ID", "cluster remove 3 --yes"),
+        ("admins ban NAME", "admins ban bob"),
+    ];
+    run_after_the_readme(&edited(others, &edits)).await;
 }

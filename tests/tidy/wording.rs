@@ -16,16 +16,19 @@ const VAGUE: &[(&[&str], &str)] = &[
     (&["anew"], "again"),
 ];
 
-/// Whether the line contains the phrase outside of longer words and of names with hyphens.
+/// A case of the conformance tool. Reports and scripts of users have its name.
+const CASE_NAME: &str = "removes-everybody";
+
+/// Whether the line contains the phrase outside of longer words.
 fn contains(line: &str, phrase: &str) -> bool {
-    let joins = |c: char| c.is_alphanumeric() || c == '_' || c == '-';
-    line.match_indices(phrase)
-        .any(|(at, _)| !line[..at].ends_with(joins) && !line[at + phrase.len()..].starts_with(joins))
+    line.match_indices(phrase).any(|(at, _)| {
+        !line[..at].ends_with(char::is_alphanumeric) && !line[at + phrase.len()..].starts_with(char::is_alphanumeric)
+    })
 }
 
 /// The vague phrases of a file, each with its line and the advice.
 fn vague(source: &Source) -> Vec<String> {
-    let (text, mut found) = (source.text.to_lowercase(), Vec::new());
+    let (text, mut found) = (source.text.to_lowercase().replace(CASE_NAME, "").replace(['_', '-'], " "), Vec::new());
     for (phrases, advice) in VAGUE {
         for phrase in phrases.iter().filter(|phrase| text.contains(**phrase)) {
             let lines = (1..).zip(text.lines()).filter(|(_, line)| contains(line, phrase));
@@ -46,7 +49,7 @@ fn sentences_use_the_words_of_the_field() {
 }
 
 #[test]
-fn only_whole_words_outside_of_names_are_vague() {
-    assert_eq!(vague(&Source::new("a", "x\nIn the way.")), ["a:2: in the way -> blocks"]);
+fn only_whole_words_are_vague_also_in_names() {
+    assert_eq!(vague(&Source::new("a", "x\nIn_the-way.")), ["a:2: in the way -> blocks"]);
     assert_eq!(vague(&Source::new("a", "removes-everybody, also many")), [""; 0]);
 }

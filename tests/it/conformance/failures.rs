@@ -115,7 +115,7 @@ async fn router_that_miscounts_signatures_fails() {
 #[tokio::test]
 async fn router_that_other_controllers_keep_from_its_seed_fails() {
     fail(&[
-        (Case::RemovesEverybody, Fault::RetiresAtOnce, "it did not acknowledge good list 1.150: Nack \"retired\""),
+        (Case::RemovesAll, Fault::RetiresAtOnce, "it did not acknowledge good list 1.150: Nack \"retired\""),
         (Case::RemovesItsSender, Fault::LeavesItsSeed, "it did not come back within 4 s"),
         (Case::AnonymousController, Fault::StaysAtItsSeed, "it stayed with a controller that does not say who it is"),
         (Case::RetiredController, Fault::AcksAll, "an outsider's list: Ack"),
