@@ -5,13 +5,11 @@
 //! external address.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
 
-use super::leader::Leader;
-use super::maintenance::{membership, tolerance};
 use super::serving::{Serving, Stage};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
@@ -26,8 +24,6 @@ const TRY_EVERY: Duration = Duration::from_secs(60);
 /// Time until an address that did not respond is tried again. A problem is reported once two rounds in a row have found
 /// it.
 const AGAIN_AFTER: Duration = Duration::from_secs(3);
-/// Shortest time between two handovers, so that leadership circles only slowly among members that have all moved.
-const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 /// Longest wait for the response of one address.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
@@ -62,9 +58,9 @@ impl AddressCheck {
     }
 
     /// Checks the addresses until the controller stops.
-    pub(super) async fn follow(self, leader: Leader) {
+    pub(super) async fn follow(self) {
         tokio::time::sleep(FIRST_AFTER).await;
-        let (mut lists, mut before, mut handed_over) = (self.node().lists(), None, None);
+        let (mut lists, mut before) = (self.node().lists(), None);
         loop {
             lists.borrow_and_update();
             let found = if self.serving.stage() >= Stage::Draining {
@@ -74,13 +70,6 @@ impl AddressCheck {
             };
             let lasts = found.is_some() && found == before;
             *self.found.lock() = found.clone().filter(|_| lasts);
-            let may_hand_over = handed_over.is_none_or(|at: Instant| at.elapsed() >= HAND_OVER_EVERY);
-            if may_hand_over
-                && matches!(self.finding(), Some(Finding::AddressDiffers { .. }))
-                && hand_over(&leader).await
-            {
-                handed_over = Some(Instant::now());
-            }
             let pause = if found.is_some() { AGAIN_AFTER } else { TRY_EVERY };
             before = found;
             // Check at once when the membership changes.
@@ -118,17 +107,6 @@ impl AddressCheck {
             .dial_expecting(at, ANSWERS_WITHIN, pilothouse_tls::expect_controller(Some(me)));
         tokio::time::timeout(ANSWERS_WITHIN, dialed).await.is_ok_and(|dialed| dialed.is_ok())
     }
-}
-
-/// A controller that has moved still reaches the others and can win an election, but they cannot forward anything to it,
-/// not even its new addresses. Returns whether it has left the lead to them, which needs a majority without it.
-async fn hand_over(leader: &Leader) -> bool {
-    let node = leader.node();
-    let leads = node.status().borrow().leads();
-    let is_spare = leads && tolerance(&node.read(membership), &leader.present()) > 0;
-    let Some(to) = leader.successor().filter(|_| is_spare) else { return false };
-    tracing::warn!(%to, "this controller is not at its listed addresses: transferring leadership");
-    node.transfer_leadership(to).await.is_ok()
 }
 
 fn judge(me: ControllerId, kinds: &[Kind]) -> Option<Finding> {

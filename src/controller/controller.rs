@@ -183,7 +183,7 @@ impl Controller {
         tasks.follow("findings", checks.follow());
         tasks.follow("upgrades", self.upgrade.clone().follow());
         tasks.follow("removal", removal::follow(serving.clone()));
-        tasks.follow("addresses", self.inspector.addresses.clone().follow(self.leader.clone()));
+        tasks.follow("addresses", self.inspector.addresses.clone().follow());
         tasks.follow("other epochs", epochs::follow(node.clone(), self.config.data_dir.clone(), other_epochs));
         tasks.follow("placement", placement::follow(self.membership_changes(), patience.steady));
         if let Some(backup) = self.config.backup.clone() {

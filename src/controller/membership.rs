@@ -231,10 +231,11 @@ impl MembershipChange<'_> {
         turn: &mut Option<OwnedMutexGuard<()>>,
     ) -> Result<End, AdminError> {
         let action = Action::of(&asked);
-        let (request, plan) = self.prepare(asked).await?;
+        let (request, _) = self.prepare(asked).await?;
         // A change has several steps, and this controller may not live to see the last.
         self.changes.audit.record(origin, action, "started".into()).await;
-        if let Some(next) = self.run_steps(plan).await? {
+        // Planned again, because a member may have failed while this one waited for its disk.
+        if let Some(next) = self.run_steps(self.plan(&request)?).await? {
             return Ok(End::HandedOver(next));
         }
         let voters = self.node().read(membership).voters().len();
@@ -272,8 +273,6 @@ impl MembershipChange<'_> {
         let plan = self.plan(&request)?;
         if let (Request::Remove(id), false) = (&request, self.may_strand) {
             check_reach(&self.changes.sessions, *id).await?;
-            // That took time, in which a member may have failed.
-            return self.plan(&request).map(|plan| (request, plan));
         }
         Ok((request, plan))
     }

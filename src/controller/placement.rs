@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::list_publisher::send_away;
-use super::maintenance::membership;
+use super::maintenance::{membership, tolerance};
 use super::membership::MembershipChanges;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
@@ -46,7 +46,11 @@ pub(super) async fn follow(changes: MembershipChanges, steady: Duration) {
             .filter(|id| **id != me)
             .filter_map(|id| Some((*id, answers.get(id)?.as_ref()?.priority?)))
             .collect();
-        let own = node.read(|state| !state.drained.contains(&me)).then_some(sessions.config.priority);
+        // A controller that has moved still reaches the others and can win an election, but they cannot forward anything
+        // to it, not even its new addresses. They can take over only if they are a majority without it.
+        let moved = sessions.serving.has_moved() && tolerance(&node.read(membership), &voters) > 0;
+        let drained = node.read(|state| state.drained.contains(&me));
+        let own = (!moved && !drained).then_some(sessions.config.priority);
         if let Some(to) = preference.successor(own, &fit, began.elapsed(), steady * (1 << failures))
             && let Ok(_turn) = changes.changing.try_lock()
         {
@@ -54,7 +58,7 @@ pub(super) async fn follow(changes: MembershipChanges, steady: Duration) {
             let handed = node.transfer_leadership(to).await;
             failures = if handed.is_ok() { 0 } else { DOUBLINGS_MAX.min(failures + 1) };
             match handed {
-                Ok(()) => tracing::info!(%to, drained = own.is_none(), "handed leadership to a preferred voter"),
+                Ok(()) => tracing::info!(%to, drained, moved, "handed leadership to a preferred voter"),
                 Err(error) => tracing::warn!(%to, %error, "cannot hand leadership to a preferred voter; retrying"),
             }
         }

@@ -48,7 +48,7 @@ pub struct LeaderPreference {
 }
 
 impl LeaderPreference {
-    /// The voter that should lead instead. `own` is the leader's priority, or `None` if it is drained. `fit` has the
+    /// The voter that should lead instead. `own` is the leader's priority, or `None` if it must leave. `fit` has the
     /// priorities of the other voters that are live, caught up and not drained. One must stay so for the time `steady`,
     /// or a controller that keeps crashing would take the leadership with it each time.
     pub fn successor(

@@ -36,6 +36,7 @@ pub struct StagedCertificate {
     files: CredentialFiles,
     staged: StagedCertificateFile,
     security: Security,
+    replaces: CredentialStore,
 }
 
 impl CredentialStore {
@@ -54,7 +55,7 @@ impl CredentialStore {
         if store.current().leaf().not_after <= self.current().leaf().not_after {
             return Err(RenewalError::NoLonger);
         }
-        Ok(StagedCertificate { files, staged, security: Security::Tls(store) })
+        Ok(StagedCertificate { files, staged, security: Security::Tls(store), replaces: self.clone() })
     }
 
     fn principal(&self) -> Principal {
@@ -72,7 +73,7 @@ impl StagedCertificate {
     /// After an error the present certificate stays.
     pub fn replace(self) -> Result<(), RenewalError> {
         // An operator may have replaced the key while the certificate was tried.
-        Credentials::load(&self.files)?;
+        self.replaces.tried.send_replace(Some(Credentials::load(&self.files)?.leaf().clone()));
         Ok(self.staged.switch()?)
     }
 }

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::authority::PrivateKey;
+use super::certificate::Leaf;
 use super::credentials::{CredentialFiles, Credentials, CredentialsError, FILE_BYTES_MAX};
 use pilothouse_ops::events::since_1970;
 use pilothouse_ops::files::open_regular;
@@ -29,6 +30,8 @@ pub struct CredentialStore {
     /// Hash of the files, taken before they were first loaded.
     first: [u8; 32],
     current: Arc<watch::Sender<Arc<Credentials>>>,
+    /// A renewed certificate that a controller has accepted. It is valid, whatever this host's clock shows.
+    pub(super) tried: watch::Sender<Option<Leaf>>,
 }
 
 /// Delay before files that do not fit together are loaded again.
@@ -50,7 +53,12 @@ impl CredentialStore {
         // Hashed before loading, so that a change in between is found by the next comparison.
         let first = fingerprint(&files);
         let current = watch::Sender::new(Arc::new(Credentials::load(&files)?));
-        Ok(Self { files: Arc::new(files), first, current: Arc::new(current) })
+        Ok(Self {
+            files: Arc::new(files),
+            first,
+            current: Arc::new(current),
+            tried: watch::Sender::new(None),
+        })
     }
 
     /// As [`CredentialStore::open`], but tries for [`SETTLE_WITHIN`], because the files may be in the middle of a
@@ -133,7 +141,7 @@ impl CredentialStore {
             ));
         }
         let now = unix_now();
-        if (used.not_before..=used.not_after).contains(&now) {
+        if (used.not_before..=used.not_after).contains(&now) && self.tried.borrow().as_ref() != Some(new) {
             if new.not_after < now {
                 return Err(format!("{path}: the certificate has expired: issue a new one"));
             }

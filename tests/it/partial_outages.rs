@@ -123,9 +123,16 @@ async fn moved_controller_names_the_command_that_updates_its_address() {
     assert!(status == 503 && why.contains(&command), "{why}");
 
     // It does not stay the leader, because the others may be unable to forward to it.
-    for _ in 0..2 {
-        fleet.cli(&["cluster", "transfer", "--to", &(moved + 1).to_string()]).await;
-        fleet.controllers[moved].1.says("not at its listed addresses").await;
+    for round in 1..=2 {
+        eventually("it hands over", SOON, || async {
+            let log = fleet.controllers[moved].1.log();
+            if log.matches("moved=true").count() >= round {
+                return Ok(());
+            }
+            fleet.cli(&["cluster", "transfer", "--to", &(moved + 1).to_string()]).await;
+            Err(log)
+        })
+        .await;
         eventually("another one leads", SOON, || async { expect(fleet.leader().await != moved, String::new) }).await;
     }
 

@@ -24,17 +24,18 @@ pub(super) fn kind_of(record: &EventRecord) -> &'static str {
         .unwrap_or("unknown_kind")
 }
 
+/// The router that a record concerns. A controller is the source of what it observes about its routers.
+fn router(record: &EventRecord) -> &str {
+    if record.source.starts_with("controller") {
+        &record.subject
+    } else {
+        &record.source
+    }
+}
+
 /// One record that stands for `routers` routers, of which `records` are the first.
 pub(super) fn group<'r>(records: impl Iterator<Item = &'r EventRecord> + Clone, routers: usize) -> Option<EventRecord> {
     let (first, severity) = (records.clone().next()?, records.clone().map(|record| record.severity).max()?);
-    // A controller is the source of what it observes about its routers.
-    let router = |record: &'r EventRecord| {
-        if record.source.starts_with("controller") {
-            &*record.subject
-        } else {
-            &record.source
-        }
-    };
     let mut examples: Vec<&str> = records.map(router).collect();
     examples.dedup();
     examples.truncate(EXAMPLES);
@@ -56,7 +57,7 @@ pub(super) struct Bursts(BTreeMap<&'static str, Burst>);
 #[derive(Debug, Default)]
 struct Burst {
     until_ms: u64,
-    /// The events with an alert of their own.
+    /// An event of each router that has alerts of its own.
     first: Vec<EventRecord>,
     /// Number of further events. A router that repeats one counts again.
     others: usize,
@@ -68,9 +69,7 @@ impl Bursts {
         self.0.retain(|_, burst| burst.until_ms > now_ms);
         let new = || Burst { until_ms: now_ms + millis(EVENT_FIRES_FOR), ..Burst::default() };
         let burst = self.0.entry(kind_of(&record)).or_insert_with(new);
-        if burst.first.iter().any(|known| {
-            (&known.source, &known.code, &known.subject) == (&record.source, &record.code, &record.subject)
-        }) {
+        if burst.first.iter().any(|known| router(known) == router(&record)) {
             return record;
         }
         if burst.first.len() < GROUP_ABOVE {
@@ -95,6 +94,9 @@ mod tests {
         let event = NumberedEvent { number: 1, at: Duration::ZERO, phase: Phase::Occurred, event: Event::Removed };
         let of = |router: usize| EventRecord::of(&event, 7, &format!("router {router}"));
         let mut bursts = Bursts::default();
+        for subject in (0..99).map(|number| format!("subject {number}")) {
+            assert_eq!(bursts.fold(EventRecord { subject, ..of(0) }, 0).source, "router 0", "one router is not many");
+        }
         let folded: Vec<_> = (0..10_000).map(|router| bursts.fold(of(router), 0)).collect();
         assert_eq!(BTreeSet::from_iter(folded.iter().map(|record| &record.source)).len(), GROUP_ABOVE + 1);
         assert!(

@@ -158,7 +158,9 @@ impl Events {
         let (kind, hint) = (event.kind().as_str(), event.hint());
         let throttled_as = match event {
             Event::EnrolmentRefused { reason, .. } => Some(*reason),
-            Event::SessionSuperseded { .. } | Event::RouterRefused { .. } => Some(kind),
+            Event::SessionSuperseded { .. } => Some(kind),
+            // A late offer is harmless, and must not take the line of a serious refusal.
+            Event::RouterRefused { .. } => Some(event.severity().as_str()),
             _ => None,
         };
         let count = throttled_as.and_then(|key| self.log_throttle.allow(key));

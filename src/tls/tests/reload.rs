@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::authority::{Trust, Wanted, issue, wanted};
+use super::authority::{Trust, Wanted, issue, issue_for, wanted};
 use crate::{CredentialStore, Reload};
 use pilothouse_domain::principal::RoleKind;
 
@@ -131,4 +131,19 @@ async fn keeps_a_valid_certificate_instead_of_one_that_peers_reject() {
         }
     };
     futures::future::join_all(cases.map(rejects)).await;
+}
+
+#[tokio::test]
+async fn uses_a_renewed_certificate_although_the_own_clock_is_late() {
+    let trust = Trust::new();
+    let first = issue(&wanted(ROUTER), &trust.routers);
+    let store = CredentialStore::open(trust.files("a", RoleKind::Router, &first.pem, &first.key)).unwrap();
+    let tomorrow = Wanted { from_days: 1, until_days: 3, ..wanted(ROUTER) };
+    let renewed = issue_for(&tomorrow, &rcgen::KeyPair::from_pem(&first.key).unwrap(), &trust.routers);
+    store.stage_renewal(&renewed, &store.request().unwrap()).unwrap().replace().unwrap();
+    let (sender, mut reports) = mpsc::channel(64);
+    tokio::select! {
+        () = store.follow(CancellationToken::new(), move |reload| drop(sender.try_send(reload))) => {}
+        reload = next(&mut reports) => assert!(matches!(reload, Reload::Replaced(_)), "{reload:?}"),
+    }
 }
