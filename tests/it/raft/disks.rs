@@ -3,6 +3,7 @@
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
+use pilothouse::raft::RAFT_STOP_MS_MAX;
 use pilothouse::storage::SyncDelay;
 
 use super::nodes::{Nodes, registrations};
@@ -58,4 +59,22 @@ async fn leader_with_a_hanging_disk_hands_over_leadership() {
     nodes.caught_up(leader, next).await;
     let healed = async || expect(!nodes.controllers[leader].node().sync_times().is_hung(), || "it hangs".to_owned());
     eventually("its disk works again", SOON, healed).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stop_that_outlasts_its_deadline_causes_no_panic() {
+    let nodes = Nodes::found(3).await;
+    let (leader, followers) = (nodes.leader().await, nodes.followers().await);
+    let (slow, heir) = (&nodes.controllers[followers[0]], &nodes.controllers[followers[1]]);
+    // Raft's core waits for the disk when it saves a vote.
+    slow.disk.hang();
+    nodes.controllers[leader].node().transfer_leadership(heir.id()).await.unwrap();
+    let waits = async || expect(slow.node().sync_times().is_hung(), || "its disk is idle".to_owned());
+    eventually("it saves a vote", SOON, waits).await;
+    let release = async {
+        tokio::time::sleep(Duration::from_millis(RAFT_STOP_MS_MAX + 200)).await;
+        slow.disk.release();
+    };
+    let (read, (), ()) = tokio::join!(biased; slow.node().read_barrier(SOON), slow.node().shutdown(), release);
+    assert!(read.is_err());
 }
