@@ -170,7 +170,9 @@ async fn finds_an_unlisted_member_while_outsiders_hold_all_sessions() {
     member.offers(offer(1, CLUSTER, 5, &[(1, &seed)]));
     // Without second opinions it takes about 20 s, which is within the usual deadline.
     let found = becomes(&agent, "it gets a list", |status| holds(status, "1.5"));
-    tokio::time::timeout(Duration::from_secs(12), found).await.expect("it asks its other seed");
+    tokio::time::timeout(Duration::from_secs(12), found)
+        .await
+        .expect("it asks its other seed");
 }
 
 #[tokio::test]
