@@ -71,10 +71,9 @@ async fn stop_that_outlasts_its_deadline_causes_no_panic() {
     nodes.controllers[leader].node().transfer_leadership(heir.id()).await.unwrap();
     let waits = async || expect(slow.node().sync_times().is_hung(), || "its disk is idle".to_owned());
     eventually("it saves a vote", SOON, waits).await;
-    let release = async {
-        tokio::time::sleep(Duration::from_millis(RAFT_STOP_MS_MAX + 200)).await;
-        slow.disk.release();
-    };
-    let (read, (), ()) = tokio::join!(biased; slow.node().read_barrier(SOON), slow.node().shutdown(), release);
-    assert!(read.is_err());
+    let mut both = Box::pin(futures::future::join(slow.node().read_barrier(SOON), slow.node().shutdown()));
+    let beyond_the_deadline = Duration::from_millis(RAFT_STOP_MS_MAX + 200);
+    assert!(tokio::time::timeout(beyond_the_deadline, &mut both).await.is_err(), "both wait for the disk");
+    slow.disk.release();
+    assert!(both.await.0.is_err());
 }
