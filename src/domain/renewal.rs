@@ -80,8 +80,8 @@ mod tests {
     #[test]
     fn router_with_a_clock_far_ahead_renews_once_a_day() {
         let pause = |now| pause_if_clock_is_ahead(0, 90 * DAY, now);
-        assert_eq!([-DAY, 0, 20 * DAY].map(pause), [None; 3]);
-        assert_eq!([35 * DAY, 60 * DAY, 90 * DAY - 1, 100 * DAY].map(pause), [Some(CLOCK_AHEAD_PAUSE); 4]);
+        assert_eq!([-DAY, 0, 90 * DAY / 4].map(pause), [None; 3]);
+        assert_eq!([35 * DAY, 60 * DAY, 90 * DAY - 1, 100 * DAY].map(pause), [Some(Duration::from_hours(24)); 4]);
         assert_eq!(pause_if_clock_is_ahead(0, 3_600, 3_000), Some(Duration::from_secs(360)));
     }
 

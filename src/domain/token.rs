@@ -295,4 +295,11 @@ mod tests {
         }
         assert_eq!(TokenRefusal::from_code("anything"), None);
     }
+
+    #[test]
+    fn client_gives_up_only_after_a_final_refusal() {
+        let codes = ["token_refused", TokenRefusal::Full.code(), "no_leader"];
+        let is_final = codes.map(|code| TokenRefusal::from_public_code(code).map(TokenRefusal::is_final));
+        assert_eq!(is_final, [Some(true), Some(false), None]);
+    }
 }
