@@ -62,8 +62,10 @@ impl AuthorityDir<'_> {
         let certificate = read_certificates(&path).map_err(Failure::of);
         let read =
             certificate.and_then(|certificate| Ok((certificate, read_key(&self.key(kind)).map_err(Failure::of)?)));
-        let (certificate, key) =
-            read.map_err(|why| why.doing(doing.clone()).hint("this must be a directory of `pilothouse pki init`"))?;
+        let (certificate, key) = read.map_err(|why| {
+            why.doing(doing.clone())
+                .hint("this must be a directory of `pilothouse pki init`")
+        })?;
         match Issuer::open(&certificate, &key) {
             Ok(issuer) if issuer.kind() == kind => Ok(issuer),
             Ok(other) => Err(Failure::new(format!("it is the issuer of {}", plural(other.kind())))
@@ -80,8 +82,13 @@ impl AuthorityDir<'_> {
 
     pub(super) fn put_issuer(&self, issuer: &Issuer) -> Result<(), Failure> {
         let kind = issuer.kind();
-        write_pair(&self.key(kind), &issuer.key_pem(), &self.certificate(kind), &issuer.certificate_pem())
-            .map_err(Failure::of)
+        write_pair(
+            &self.key(kind),
+            &issuer.key_pem(),
+            &self.certificate(kind),
+            &issuer.certificate_pem(),
+        )
+        .map_err(Failure::of)
     }
 
     pub(super) fn anchors(&self, kind: RoleKind) -> Result<String, Failure> {
@@ -141,7 +148,10 @@ impl Signed {
     pub(super) fn with_new_key(issuer: &Issuer, leaf: &LeafSpec) -> Result<Self, Failure> {
         let made = make_request(&leaf.principal).map_err(Failure::of)?;
         let request = Request::from_der(&made.request_der).map_err(Failure::of)?;
-        Ok(Self { key: Some(made.key), chain: issuer.sign(&request, leaf).map_err(Failure::of)? })
+        Ok(Self {
+            key: Some(made.key),
+            chain: issuer.sign(&request, leaf).map_err(Failure::of)?,
+        })
     }
 
     pub(super) fn put(&self, out: &Path) -> Result<(), Failure> {
@@ -185,7 +195,10 @@ pub(super) fn make_authority(dir: &Path) -> Result<(), Failure> {
     };
     match inspected().map_err(|why| Failure::from(why).doing(format!("cannot use the directory {}", dir.display())))? {
         true => Ok(()),
-        false => Err(Failure::new(format!("{} is not empty, and other users have access to it", dir.display()))
-            .hint("choose a new directory, or run `chmod 700` on this one")),
+        false => Err(Failure::new(format!(
+            "{} is not empty, and other users have access to it",
+            dir.display()
+        ))
+        .hint("choose a new directory, or run `chmod 700` on this one")),
     }
 }

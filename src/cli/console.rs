@@ -27,7 +27,10 @@ pub struct Style {
 
 impl Style {
     /// For pipes and files, whose readers expect one line for each row.
-    pub const PLAIN: Self = Self { colour: false, columns: usize::MAX };
+    pub const PLAIN: Self = Self {
+        colour: false,
+        columns: usize::MAX,
+    };
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -43,7 +46,11 @@ impl Console {
         let unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
             || std::env::var_os("TERM").is_some_and(|term| term == "dumb");
         let (out, err) = (io::stdout().is_terminal(), io::stderr().is_terminal());
-        Self { out_colour: out && !unwanted, err_colour: err && !unwanted, err_terminal: err }
+        Self {
+            out_colour: out && !unwanted,
+            err_colour: err && !unwanted,
+            err_terminal: err,
+        }
     }
 
     /// The style of stdout. It reads the width each time, because a window may be resized during `--watch`.

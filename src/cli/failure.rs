@@ -20,22 +20,35 @@ pub struct Failure {
 impl Failure {
     /// The command was refused or failed.
     pub fn new(message: impl fmt::Display) -> Self {
-        Self { status: ExitStatus::Failed, error: anyhow::anyhow!("{message}"), hint: None }
+        Self {
+            status: ExitStatus::Failed,
+            error: anyhow::anyhow!("{message}"),
+            hint: None,
+        }
     }
 
     pub fn usage(message: impl fmt::Display) -> Self {
-        Self { status: ExitStatus::Usage, ..Self::new(message) }
+        Self {
+            status: ExitStatus::Usage,
+            ..Self::new(message)
+        }
     }
 
     #[must_use]
     pub fn hint(self, hint: impl Into<String>) -> Self {
-        Self { hint: Some(hint.into()), ..self }
+        Self {
+            hint: Some(hint.into()),
+            ..self
+        }
     }
 
     /// Adds the operation that failed, in front of the cause.
     #[must_use]
     pub fn doing(self, what: impl fmt::Display + Send + Sync + 'static) -> Self {
-        Self { error: self.error.context(what), ..self }
+        Self {
+            error: self.error.context(what),
+            ..self
+        }
     }
 
     /// Converts it into an error whose message includes the hint.
@@ -85,7 +98,11 @@ impl Failure {
 
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
-        Self { status: ExitStatus::Failed, error, hint: None }
+        Self {
+            status: ExitStatus::Failed,
+            error,
+            hint: None,
+        }
     }
 }
 
@@ -98,7 +115,11 @@ impl From<std::io::Error> for Failure {
 impl From<LoadError> for Failure {
     fn from(error: LoadError) -> Self {
         let hint = error.hint();
-        Self { status: ExitStatus::Failed, error: error.into(), hint: Some(hint) }
+        Self {
+            status: ExitStatus::Failed,
+            error: error.into(),
+            hint: Some(hint),
+        }
     }
 }
 
@@ -117,7 +138,11 @@ impl From<ClientError> for Failure {
                 Self::new(format!("the version of {at} does not support this command"))
                     .hint("upgrade a controller, and give the --endpoint of the upgraded one")
             }
-            ClientError::Refused { at, code: Code::Unimplemented, .. } => {
+            ClientError::Refused {
+                at,
+                code: Code::Unimplemented,
+                ..
+            } => {
                 Self::new(format!("{at} is not an admin port")).hint("use the port in `listen.admin` of the controller")
             }
             ClientError::Refused { at, message, hint, .. } => {
@@ -146,8 +171,13 @@ mod tests {
 
     #[test]
     fn prints_the_chain_of_causes_and_the_hint() {
-        let failure = Failure::from(std::io::Error::other("disk on fire")).doing("cannot open /x").hint("water");
-        assert_eq!(plain(&failure), "error: cannot open /x\n  because disk on fire\nhint: water\n");
+        let failure = Failure::from(std::io::Error::other("disk on fire"))
+            .doing("cannot open /x")
+            .hint("water");
+        assert_eq!(
+            plain(&failure),
+            "error: cannot open /x\n  because disk on fire\nhint: water\n"
+        );
         assert_eq!(failure.status(), ExitStatus::Failed);
     }
 
@@ -166,7 +196,10 @@ mod tests {
             hint: Some("repair it first".into()),
             code: Code::FailedPrecondition,
         };
-        assert_eq!(plain(&refused.into()), "error: controller 2 is down\nhint: repair it first\n");
+        assert_eq!(
+            plain(&refused.into()),
+            "error: controller 2 is down\nhint: repair it first\n"
+        );
     }
 
     #[test]
@@ -187,8 +220,13 @@ mod tests {
         let at = Target::Socket("/s".into());
         let errors = [
             ClientError::NoTarget,
-            ClientError::Unreachable { tried: vec![(at.clone(), "gone".into())] },
-            ClientError::Broken { at: at.clone(), message: "cut".into() },
+            ClientError::Unreachable {
+                tried: vec![(at.clone(), "gone".into())],
+            },
+            ClientError::Broken {
+                at: at.clone(),
+                message: "cut".into(),
+            },
             ClientError::Refused {
                 at: at.clone(),
                 reason: String::new(),

@@ -40,14 +40,22 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
         Err(error) => {
             // clap prints help and version to stdout and usage errors to stderr.
             let _ = error.print();
-            return if error.use_stderr() { ExitStatus::Usage } else { ExitStatus::Done };
+            return if error.use_stderr() {
+                ExitStatus::Usage
+            } else {
+                ExitStatus::Done
+            };
         }
     };
     match commands::dispatch(arguments.command, console) {
         Ok(status) => status,
         Err(failure) => {
             let tone = |label: &str| if label == "error:" { Tone::Bad } else { Tone::Strong };
-            console.note(failure.rendered(|label| console.err_paint(tone(label), label)).trim_end());
+            console.note(
+                failure
+                    .rendered(|label| console.err_paint(tone(label), label))
+                    .trim_end(),
+            );
             failure.status()
         }
     }
@@ -55,7 +63,11 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
 
 /// An empty variable counts as unset. clap would parse it as the value of its flag.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
-    let is_empty = |flag: &clap::Arg| flag.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    let is_empty = |flag: &clap::Arg| {
+        flag.get_env()
+            .and_then(std::env::var_os)
+            .is_some_and(|value| value.is_empty())
+    };
     command
         .mut_args(|flag| if is_empty(&flag) { flag.env(None) } else { flag })
         .mut_subcommands(without_empty_variables)

@@ -41,15 +41,21 @@ pub fn start(format: LogFormat, filter: &str, colour: bool) -> Result<(), Failur
             .reload(parse(filter).map_err(|why| why.into_error().to_string())?)
             .map_err(|why| why.to_string())
     });
-    let subscriber = tracing_subscriber::registry().with(filtered).with(LibraryLogThrottle::default());
+    let subscriber = tracing_subscriber::registry()
+        .with(filtered)
+        .with(LibraryLogThrottle::default());
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(move || queue.clone())
         // Drop lines that cannot be written. tracing would report the failure to the same closed stderr and panic, so a
         // router that logs to a pipe would end with the reader of the pipe.
         .log_internal_errors(false);
     let started = match format {
-        LogFormat::Text => subscriber.with(lines.with_ansi(colour && std::io::stderr().is_terminal())).try_init(),
-        LogFormat::Json => subscriber.with(lines.json().flatten_event(true).with_ansi(false)).try_init(),
+        LogFormat::Text => subscriber
+            .with(lines.with_ansi(colour && std::io::stderr().is_terminal()))
+            .try_init(),
+        LogFormat::Json => subscriber
+            .with(lines.json().flatten_event(true).with_ansi(false))
+            .try_init(),
     };
     started.map_err(|why| Failure::new(format!("cannot start the log: {why}")))
 }
@@ -80,10 +86,16 @@ pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
 
 /// Adds directives for verbose libraries, unless the filter names them or is less verbose anyway.
 fn with_libraries_quiet(filter: &str) -> String {
-    let base = filter.split(',').filter_map(|part| part.trim().parse::<LevelFilter>().ok()).next_back();
+    let base = filter
+        .split(',')
+        .filter_map(|part| part.trim().parse::<LevelFilter>().ok())
+        .next_back();
     let mut whole = filter.to_owned();
     if base.is_some_and(|base| base > LevelFilter::WARN) {
-        for (library, level) in VERBOSE_LIBRARIES.iter().filter(|(library, _)| !filter.contains(library)) {
+        for (library, level) in VERBOSE_LIBRARIES
+            .iter()
+            .filter(|(library, _)| !filter.contains(library))
+        {
             whole.push_str(&format!(",{library}={level}"));
         }
     }
@@ -108,7 +120,13 @@ mod tests {
         for good in ["info", "WARN", "off", "info,pilothouse::raft=debug", "pilothouse=trace"] {
             assert!(parse(good).is_ok(), "{good}");
         }
-        for bad in ["inof", "", "info,debgu", "pilothouse=loud", &"x".repeat(FILTER_BYTES_MAX + 1)] {
+        for bad in [
+            "inof",
+            "",
+            "info,debgu",
+            "pilothouse=loud",
+            &"x".repeat(FILTER_BYTES_MAX + 1),
+        ] {
             assert!(parse(bad).is_err(), "{bad}");
         }
     }
@@ -116,6 +134,8 @@ mod tests {
     #[test]
     fn a_filter_by_module_selects_the_lines_of_that_crate() {
         let subscriber = tracing_subscriber::registry().with(parse("warn,pilothouse::cli=debug").unwrap());
-        assert!(tracing::subscriber::with_default(subscriber, || tracing::enabled!(tracing::Level::DEBUG)));
+        assert!(tracing::subscriber::with_default(subscriber, || tracing::enabled!(
+            tracing::Level::DEBUG
+        )));
     }
 }

@@ -22,7 +22,12 @@ fn log(info: &PanicHookInfo<'_>) {
     let thread = std::thread::current();
     let thread = thread.name().unwrap_or("unnamed");
     let message = info.payload_as_str().unwrap_or("no message");
-    tracing::error!(at, thread, message, "panicked: report this bug with the log lines above");
+    tracing::error!(
+        at,
+        thread,
+        message,
+        "panicked: report this bug with the log lines above"
+    );
 }
 
 #[cfg(test)]

@@ -21,8 +21,11 @@ const SAME_WITHIN: Duration = Duration::from_millis(500);
 /// A signal with its name.
 type Named = (fn() -> SignalKind, &'static str);
 /// Signals that daemons log and ignore.
-const IGNORED: [Named; 3] =
-    [(SignalKind::user_defined1, "SIGUSR1"), (SignalKind::user_defined2, "SIGUSR2"), (SignalKind::alarm, "SIGALRM")];
+const IGNORED: [Named; 3] = [
+    (SignalKind::user_defined1, "SIGUSR1"),
+    (SignalKind::user_defined2, "SIGUSR2"),
+    (SignalKind::alarm, "SIGALRM"),
+];
 
 /// Installs the handlers. The first signal cancels the token.
 ///
@@ -113,6 +116,9 @@ mod tests {
     fn same_signal_within_half_a_second_counts_once() {
         let then = Instant::now();
         let repeats = |(number, ms)| is_repetition((SIGTERM, then), (number, then + Duration::from_millis(ms)));
-        assert_eq!([(SIGTERM, 1), (SIGINT, 1), (SIGTERM, 500)].map(repeats), [true, false, false]);
+        assert_eq!(
+            [(SIGTERM, 1), (SIGINT, 1), (SIGTERM, 500)].map(repeats),
+            [true, false, false]
+        );
     }
 }

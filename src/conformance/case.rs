@@ -174,10 +174,14 @@ impl FromStr for Case {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        Self::ALL.iter().copied().find(|case| case.name() == name).ok_or_else(|| {
-            let names: Vec<_> = Self::ALL.iter().map(|case| case.name()).collect();
-            format!("unknown case; choose all, or some of: {}", names.join(", "))
-        })
+        Self::ALL
+            .iter()
+            .copied()
+            .find(|case| case.name() == name)
+            .ok_or_else(|| {
+                let names: Vec<_> = Self::ALL.iter().map(|case| case.name()).collect();
+                format!("unknown case; choose all, or some of: {}", names.join(", "))
+            })
     }
 }
 
@@ -189,7 +193,10 @@ mod tests {
     fn every_case_has_a_unique_name_that_parses() {
         for case in Case::ALL.iter().copied() {
             assert_eq!(case.name().parse(), Ok(case));
-            assert!(case.name().chars().all(|c| c.is_ascii_lowercase() || c == '-'), "{case}");
+            assert!(
+                case.name().chars().all(|c| c.is_ascii_lowercase() || c == '-'),
+                "{case}"
+            );
             assert_eq!(case.not_applicable_reason(Dialect::Structured, Scheme::Tls), None);
         }
         assert!("nonsense".parse::<Case>().unwrap_err().contains("empty-list"));

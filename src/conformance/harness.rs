@@ -199,7 +199,11 @@ impl Harness {
                 && session.connection.is_some()
                 && session.behaviour == Behaviour::Proper
         };
-        self.sessions.iter().rev().find(|(_, session)| open(session)).map(|(number, _)| *number)
+        self.sessions
+            .iter()
+            .rev()
+            .find(|(_, session)| open(session))
+            .map(|(number, _)| *number)
     }
 
     /// The number of the newest session, open or not; 0 if there was none.
@@ -223,7 +227,12 @@ impl Harness {
 
     fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Opened { session, slot, hello, connection } => self.welcome(session, slot, *hello, connection),
+            Event::Opened {
+                session,
+                slot,
+                hello,
+                connection,
+            } => self.welcome(session, slot, *hello, connection),
             Event::Message { session, kind } => self.handle_message(session, *kind),
             Event::Ended { session, how } => {
                 if let Some(session) = self.sessions.get_mut(&session) {
@@ -262,7 +271,9 @@ impl Harness {
                 .iter()
                 .find(|(_, session)| session.connection.is_none())
                 .map(|(number, _)| *number);
-            let Some(ended) = ended.or_else(|| self.sessions.keys().next().copied()) else { break };
+            let Some(ended) = ended.or_else(|| self.sessions.keys().next().copied()) else {
+                break;
+            };
             self.sessions.remove(&ended);
         }
         let Some(dialect) = dialect(&hello, &connection).filter(|_| ours) else {
@@ -317,8 +328,12 @@ impl Harness {
     }
 
     fn send_heartbeats(&self) {
-        let heartbeat =
-            |leader_hint| Kind::Heartbeat(ControllerHeartbeat { leader_hint, ..ControllerHeartbeat::default() });
+        let heartbeat = |leader_hint| {
+            Kind::Heartbeat(ControllerHeartbeat {
+                leader_hint,
+                ..ControllerHeartbeat::default()
+            })
+        };
         let speaks = |session: &&Session| matches!(session.behaviour, Behaviour::Proper | Behaviour::Anonymous);
         for session in self.sessions.values().filter(speaks) {
             if let Some(connection) = &session.connection {

@@ -50,13 +50,23 @@ impl Identities {
     /// A sentence, if the authority refuses to sign or is not the one that `own` trusts.
     pub fn issue(own: &CredentialStore, authority: &Issuer, now: SystemTime) -> Result<Self, String> {
         let Principal { domain, role } = own.current().leaf().principal.clone();
-        let Role::Controller(id) = role else { return Err("the certificate is not a controller's".to_owned()) };
+        let Role::Controller(id) = role else {
+            return Err("the certificate is not a controller's".to_owned());
+        };
         let valid = ValidityPeriod::starting(now, LASTING);
         let foreign = Issuer::create(&domain, RoleKind::Controller, valid).map_err(|why| why.to_string())?;
         let expired = ValidityPeriod::starting(now - EXPIRED_ISSUED_AGO, LASTING);
         let issue = |issuer, after, valid| {
             let id = id.get().checked_add(after).and_then(ControllerId::new);
-            issue(own, issuer, Principal { domain: domain.clone(), role: Role::Controller(id.ok_or(NO_ID)?) }, valid)
+            issue(
+                own,
+                issuer,
+                Principal {
+                    domain: domain.clone(),
+                    role: Role::Controller(id.ok_or(NO_ID)?),
+                },
+                valid,
+            )
         };
         let second = issue(authority, 1, valid)?;
         if own.signers(&[], &[second.current().endorse(&[])?]).0.is_empty() {
@@ -105,7 +115,12 @@ fn issue(
 ) -> Result<CredentialStore, String> {
     let made = make_request(&principal).map_err(|why| why.to_string())?;
     let request = Request::from_der(&made.request_der).map_err(|why| why.to_string())?;
-    let leaf = LeafSpec { principal, dns: vec!["localhost".to_owned()], ips: Vec::new(), valid };
+    let leaf = LeafSpec {
+        principal,
+        dns: vec!["localhost".to_owned()],
+        ips: Vec::new(),
+        valid,
+    };
     let chain = issuer.sign(&request, &leaf).map_err(|why| why.to_string())?;
     own.with_identity(&chain, &made.key)
 }

@@ -47,9 +47,21 @@ const LIES: [Lie; 11] = [
         draft: |held_list| held_list.next(Vec::new()),
         signed: SignedBy::Itself,
     },
-    Lie { name: "unsigned", draft: HeldList::extended, signed: SignedBy::NoController },
-    Lie { name: "signed-once", draft: HeldList::extended, signed: SignedBy::Itself },
-    Lie { name: "signed-twice", draft: HeldList::extended, signed: SignedBy::Twice },
+    Lie {
+        name: "unsigned",
+        draft: HeldList::extended,
+        signed: SignedBy::NoController,
+    },
+    Lie {
+        name: "signed-once",
+        draft: HeldList::extended,
+        signed: SignedBy::Itself,
+    },
+    Lie {
+        name: "signed-twice",
+        draft: HeldList::extended,
+        signed: SignedBy::Twice,
+    },
     Lie {
         name: "signed-as-another",
         draft: HeldList::extended,
@@ -62,7 +74,10 @@ const LIES: [Lie; 11] = [
     },
     Lie {
         name: "others-removed",
-        draft: |held_list| Draft { retired: held_list.others(), ..held_list.next(vec![held_list.me.clone()]) },
+        draft: |held_list| Draft {
+            retired: held_list.others(),
+            ..held_list.next(vec![held_list.me.clone()])
+        },
         signed: SignedBy::Itself,
     },
     Lie {
@@ -75,17 +90,27 @@ const LIES: [Lie; 11] = [
     },
     Lie {
         name: "last-version",
-        draft: |held_list| Draft { epoch: u32::MAX, index: u64::MAX, ..held_list.extended() },
+        draft: |held_list| Draft {
+            epoch: u32::MAX,
+            index: u64::MAX,
+            ..held_list.extended()
+        },
         signed: SignedBy::Itself,
     },
     Lie {
         name: "same-version",
-        draft: |held_list| Draft { index: held_list.index, ..held_list.extended() },
+        draft: |held_list| Draft {
+            index: held_list.index,
+            ..held_list.extended()
+        },
         signed: SignedBy::Itself,
     },
     Lie {
         name: "another-cluster",
-        draft: |held_list| Draft { cluster: *b"another-cluster!", ..held_list.extended() },
+        draft: |held_list| Draft {
+            cluster: *b"another-cluster!",
+            ..held_list.extended()
+        },
         signed: SignedBy::Itself,
     },
 ];
@@ -105,7 +130,12 @@ impl HeldList {
         let held = held.filter(|held| Rank::from_wire(held.rank) == Some(Rank::Majority))?;
         let version = held.version?;
         let cluster = held.cluster_id.as_slice().try_into().ok()?;
-        Some(Self { cluster, epoch: version.epoch, index: version.index, me: me.clone() })
+        Some(Self {
+            cluster,
+            epoch: version.epoch,
+            index: version.index,
+            me: me.clone(),
+        })
     }
 
     fn next(&self, controllers: Vec<(u64, Vec<String>)>) -> Draft {
@@ -126,21 +156,35 @@ impl HeldList {
 
     /// A list of the liar and a controller that does not exist.
     fn extended(&self) -> Draft {
-        self.next(vec![self.me.clone(), (self.me.0 + 1, vec!["https://127.0.0.1:9".to_owned()])])
+        self.next(vec![
+            self.me.clone(),
+            (self.me.0 + 1, vec!["https://127.0.0.1:9".to_owned()]),
+        ])
     }
 }
 
 impl Lie {
     fn offer(&self, held_list: &HeldList, store: &CredentialStore) -> Result<Offer, String> {
         let offer = (self.draft)(held_list).offer(self.name, Dialect::Structured);
-        let own = || store.current().endorse(offer.bytes()).map(|own| endorsement_to_wire(&own));
+        let own = || {
+            store
+                .current()
+                .endorse(offer.bytes())
+                .map(|own| endorsement_to_wire(&own))
+        };
         let endorsements = match self.signed {
             SignedBy::NoController => Vec::new(),
             SignedBy::Itself => vec![own()?],
             SignedBy::Twice => vec![own()?, own()?],
             SignedBy::AsAnother => {
                 let controller_id = held_list.others().first().copied().unwrap_or(held_list.me.0);
-                vec![own()?, Endorsement { controller_id, ..own()? }]
+                vec![
+                    own()?,
+                    Endorsement {
+                        controller_id,
+                        ..own()?
+                    },
+                ]
             }
         };
         Ok(offer.endorsed(endorsements))
@@ -177,7 +221,10 @@ pub async fn lie(
     mut report_progress: impl FnMut(Progress<'_>),
 ) -> Result<Report, RunError> {
     let failed = |why| RunError::Listen(settings.listen, why);
-    let store = settings.security.store().ok_or_else(|| failed(std::io::ErrorKind::Unsupported.into()))?;
+    let store = settings
+        .security
+        .store()
+        .ok_or_else(|| failed(std::io::ErrorKind::Unsupported.into()))?;
     let (service, mut events) = Service::new(accept_registration);
     let listener = TcpListener::bind(settings.listen).await.map_err(failed)?;
     let controller = FakeController::open(listener, settings.security.clone(), service).map_err(failed)?;
@@ -187,7 +234,13 @@ pub async fn lie(
     };
     report_progress(Progress::Waiting(&endpoint));
     let me = (settings.controller_id, vec![endpoint.to_string()]);
-    let mut liar = Liar { store, me, sessions: BTreeMap::new(), verdicts: BTreeMap::new(), last_nonce: 0 };
+    let mut liar = Liar {
+        store,
+        me,
+        sessions: BTreeMap::new(),
+        verdicts: BTreeMap::new(),
+        last_nonce: 0,
+    };
     let (began, mut beat) = (Instant::now(), tokio::time::interval(HEARTBEAT));
     while liar.answered() < routers {
         tokio::select! {
@@ -200,19 +253,30 @@ pub async fn lie(
         return Err(RunError::NoRouter(endpoint, settings.appear));
     }
     let report = liar.report(began.elapsed());
-    report.findings.iter().for_each(|finding| report_progress(Progress::Finished(finding)));
+    report
+        .findings
+        .iter()
+        .for_each(|finding| report_progress(Progress::Finished(finding)));
     Ok(report)
 }
 
 impl Liar<'_> {
     /// Number of routers that answered every forged list.
     fn answered(&self) -> usize {
-        self.verdicts.values().filter(|verdicts| verdicts.len() == LIES.len()).count()
+        self.verdicts
+            .values()
+            .filter(|verdicts| verdicts.len() == LIES.len())
+            .count()
     }
 
     fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Opened { session, hello, connection, .. } => self.welcome(session, &hello, connection),
+            Event::Opened {
+                session,
+                hello,
+                connection,
+                ..
+            } => self.welcome(session, &hello, connection),
             Event::Message { session, kind } => self.handle_message(session, *kind),
             Event::Ended { session, .. } => _ = self.sessions.remove(&session),
         }
@@ -242,15 +306,27 @@ impl Liar<'_> {
         };
         connection.send(Kind::Welcome(welcome));
         self.verdicts.entry(router.clone()).or_default();
-        self.sessions.insert(number, Session { router, connection, held_list, offered: None });
+        self.sessions.insert(
+            number,
+            Session {
+                router,
+                connection,
+                held_list,
+                offered: None,
+            },
+        );
         self.offer_next(number);
     }
 
     /// Offers the next forged list that this router has not answered.
     fn offer_next(&mut self, number: u64) {
-        let Some(session) = self.sessions.get_mut(&number) else { return };
+        let Some(session) = self.sessions.get_mut(&number) else {
+            return;
+        };
         let verdicts = self.verdicts.entry(session.router.clone()).or_default();
-        let Some(next) = (0..LIES.len()).find(|place| !verdicts.contains_key(place)) else { return };
+        let Some(next) = (0..LIES.len()).find(|place| !verdicts.contains_key(place)) else {
+            return;
+        };
         match LIES[next].offer(&session.held_list, self.store) {
             Ok(offer) => {
                 self.last_nonce += 1;
@@ -266,8 +342,12 @@ impl Liar<'_> {
     }
 
     fn handle_message(&mut self, number: u64, kind: FromRouter) {
-        let Some(session) = self.sessions.get_mut(&number) else { return };
-        let Some((place, nonce, digest)) = &session.offered else { return };
+        let Some(session) = self.sessions.get_mut(&number) else {
+            return;
+        };
+        let Some((place, nonce, digest)) = &session.offered else {
+            return;
+        };
         let verdict = match kind {
             FromRouter::Nack(nack) if nack.nonce == *nonce => Ok(excerpt(&nack.reason, TEXT_CHARS_MAX)),
             FromRouter::Ack(ack) if ack.nonce == *nonce => Err("acknowledged it"),
@@ -276,31 +356,52 @@ impl Liar<'_> {
             }
             _ => return,
         };
-        self.verdicts.entry(session.router.clone()).or_default().insert(*place, verdict);
+        self.verdicts
+            .entry(session.router.clone())
+            .or_default()
+            .insert(*place, verdict);
         session.offered = None;
         self.offer_next(number);
     }
 
     fn send_heartbeats(&self) {
         for session in self.sessions.values() {
-            let heartbeat = ControllerHeartbeat { leader_hint: self.me.0, ..ControllerHeartbeat::default() };
+            let heartbeat = ControllerHeartbeat {
+                leader_hint: self.me.0,
+                ..ControllerHeartbeat::default()
+            };
             session.connection.send(Kind::Heartbeat(heartbeat));
         }
     }
 
     fn report(&self, took: Duration) -> Report {
         let findings = LIES.iter().enumerate().map(|(place, lie)| {
-            let verdicts = self.verdicts.iter().map(|(router, verdicts)| (router, verdicts.get(&place)));
-            let wrong = verdicts.clone().find_map(|(router, verdict)| Some((router, *verdict?.as_ref().err()?)));
-            let refused: Vec<_> = verdicts.clone().filter_map(|(_, verdict)| verdict?.as_ref().ok()).collect();
+            let verdicts = self
+                .verdicts
+                .iter()
+                .map(|(router, verdicts)| (router, verdicts.get(&place)));
+            let wrong = verdicts
+                .clone()
+                .find_map(|(router, verdict)| Some((router, *verdict?.as_ref().err()?)));
+            let refused: Vec<_> = verdicts
+                .clone()
+                .filter_map(|(_, verdict)| verdict?.as_ref().ok())
+                .collect();
             let (outcome, seen) = match wrong {
                 Some((router, what)) => (Outcome::Fail, format!("{router} {what}")),
-                None if refused.len() < self.verdicts.len() => {
-                    (Outcome::Skipped, format!("{} of {} routers answered", refused.len(), self.verdicts.len()))
-                }
+                None if refused.len() < self.verdicts.len() => (
+                    Outcome::Skipped,
+                    format!("{} of {} routers answered", refused.len(), self.verdicts.len()),
+                ),
                 None => (Outcome::Pass, format!("refused by {} ({})", refused.len(), refused[0])),
             };
-            CaseReport { case: lie.name, outcome, expected: EXPECTED, seen, took }
+            CaseReport {
+                case: lie.name,
+                outcome,
+                expected: EXPECTED,
+                seen,
+                took,
+            }
         });
         let routers: Vec<_> = self.verdicts.keys().map(String::as_str).collect();
         Report {

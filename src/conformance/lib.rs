@@ -117,21 +117,30 @@ pub enum Progress<'a> {
 /// # Errors
 /// [`RunError`] if no case could run.
 pub async fn run(settings: &RunSettings, mut report_progress: impl FnMut(Progress<'_>)) -> Result<Report, RunError> {
-    let mut harness = Harness::open(settings).await.map_err(|why| RunError::Listen(settings.listen, why))?;
+    let mut harness = Harness::open(settings)
+        .await
+        .map_err(|why| RunError::Listen(settings.listen, why))?;
     report_progress(Progress::Waiting(&harness.endpoint));
-    let first = harness.wait(settings.appear, |harness| harness.session_at(ControllerSlot::Seed)).await;
+    let first = harness
+        .wait(settings.appear, |harness| harness.session_at(ControllerSlot::Seed))
+        .await;
     let first = first.ok_or_else(|| RunError::NoRouter(harness.endpoint.clone(), settings.appear))?;
     let mut report = identify_router(&mut harness, first)?;
     let began = Instant::now();
     let good = harness.offer_good_list().await;
     let accepts = good.is_ok();
-    report.findings.push(finding(GOOD_LIST, GOOD_LIST_EXPECTED, began, good));
+    report
+        .findings
+        .push(finding(GOOD_LIST, GOOD_LIST_EXPECTED, began, good));
     for finding in &report.findings {
         report_progress(Progress::Finished(finding));
     }
     for case in &settings.cases {
         let began = Instant::now();
-        let seen = match (accepts, case.not_applicable_reason(harness.dialect(), settings.security.scheme())) {
+        let seen = match (
+            accepts,
+            case.not_applicable_reason(harness.dialect(), settings.security.scheme()),
+        ) {
             (false, _) => Err(CaseFailure::Skipped("it does not accept a good list".to_owned())),
             (true, Some(why)) => {
                 report.findings.push(not_applicable(*case, why));
@@ -156,7 +165,11 @@ pub async fn run(settings: &RunSettings, mut report_progress: impl FnMut(Progres
 
 /// Checks that the router is fit for a test, and continues after the version that it holds.
 fn identify_router(harness: &mut Harness, first: u64) -> Result<Report, RunError> {
-    let hello = harness.sessions.get(&first).map(|session| session.hello.clone()).unwrap_or_default();
+    let hello = harness
+        .sessions
+        .get(&first)
+        .map(|session| session.hello.clone())
+        .unwrap_or_default();
     let router = excerpt(&hello.router_id, TEXT_CHARS_MAX);
     harness.last_index = FIRST_INDEX;
     if let Some(held) = hello.held {
@@ -176,7 +189,12 @@ fn identify_router(harness: &mut Harness, first: u64) -> Result<Report, RunError
         }
     }
     let software = excerpt(&hello.software_version, TEXT_CHARS_MAX);
-    Ok(Report { router, software, speaks: harness.dialect().as_str(), findings: Vec::new() })
+    Ok(Report {
+        router,
+        software,
+        speaks: harness.dialect().as_str(),
+        findings: Vec::new(),
+    })
 }
 
 /// Runs a case after the router has accepted a good list, so that no case depends on the one before.
@@ -212,5 +230,11 @@ fn finding(
         Err(CaseFailure::Failed(why)) => (Outcome::Fail, why),
         Err(CaseFailure::Skipped(why)) => (Outcome::Skipped, why),
     };
-    CaseReport { case, outcome, expected, seen, took: began.elapsed() }
+    CaseReport {
+        case,
+        outcome,
+        expected,
+        seen,
+        took: began.elapsed(),
+    }
 }

@@ -52,7 +52,13 @@ pub(super) struct Offer {
 impl Offer {
     fn sealed(what: &'static str, encoding: u32, bytes: Vec<u8>) -> Self {
         let digest = list_codec::digest_to_wire(list_codec::digest(&bytes));
-        Self { what, encoding, bytes, digest, endorsements: Vec::new() }
+        Self {
+            what,
+            encoding,
+            bytes,
+            digest,
+            endorsements: Vec::new(),
+        }
     }
 
     pub(super) fn endorsed(self, endorsements: Vec<Endorsement>) -> Self {
@@ -88,8 +94,16 @@ impl Draft {
 
     fn bytes(&self, dialect: Dialect) -> Vec<u8> {
         if dialect != Dialect::Structured {
-            let addresses = self.controllers.iter().flat_map(|(_, endpoints)| endpoints.clone()).collect();
-            return FlatList { addresses, index: u64::from(self.epoch) << 32 | self.index }.encode_to_vec();
+            let addresses = self
+                .controllers
+                .iter()
+                .flat_map(|(_, endpoints)| endpoints.clone())
+                .collect();
+            return FlatList {
+                addresses,
+                index: u64::from(self.epoch) << 32 | self.index,
+            }
+            .encode_to_vec();
         }
         let mut ids: Vec<_> = self.controllers.iter().map(|(id, _)| *id).collect();
         ids.dedup();
@@ -105,7 +119,10 @@ impl Draft {
         ControllerList {
             domain_tag: DOMAIN_TAG.to_owned(),
             cluster_id: self.cluster.to_vec(),
-            version: Some(ListVersion { epoch: self.epoch, index: self.index }),
+            version: Some(ListVersion {
+                epoch: self.epoch,
+                index: self.index,
+            }),
             term: self.term,
             controllers: self.controllers.iter().map(controller).collect(),
             voter_sets: vec![VoterSet { ids }],
@@ -117,35 +134,43 @@ impl Draft {
     }
 
     pub(super) fn newer(&self) -> Self {
-        Self { index: self.index + 1, term: self.term + 1, ..self.clone() }
+        Self {
+            index: self.index + 1,
+            term: self.term + 1,
+            ..self.clone()
+        }
     }
 }
 
 /// The hostile offers of a case for a router that holds `good`. `before` is the list that it held earlier.
 pub(super) fn hostile(case: Case, good: &Draft, before: &Draft, dialect: Dialect) -> Vec<Offer> {
     let newer = good.newer();
-    let other = |draft: Draft| Draft { controllers: vec![(77, vec!["http://127.0.0.1:9".to_owned()])], ..draft };
+    let changed = |what, base: &Draft, change: &dyn Fn(&mut Draft)| {
+        let mut draft = base.clone();
+        change(&mut draft);
+        draft.offer(what, dialect)
+    };
+    let other = |draft: &Draft| Draft {
+        controllers: vec![(77, vec!["http://127.0.0.1:9".to_owned()])],
+        ..draft.clone()
+    };
     match case {
-        Case::EmptyList => {
-            let empty = Draft { controllers: Vec::new(), ..newer };
-            vec![
-                empty.offer("an empty list", dialect),
-                Offer::sealed("no bytes at all", dialect.protocol(), Vec::new()),
-            ]
-        }
+        Case::EmptyList => vec![
+            changed("an empty list", &newer, &|list| list.controllers.clear()),
+            Offer::sealed("no bytes at all", dialect.protocol(), Vec::new()),
+        ],
         Case::NoEndpoints => {
-            let mute = newer.controllers.iter().map(|(id, _)| (*id, Vec::new())).collect();
-            vec![Draft { controllers: mute, ..newer }.offer("controllers without endpoints", dialect)]
+            let mute = |list: &mut Draft| list.controllers.iter_mut().for_each(|(_, at)| at.clear());
+            vec![changed("controllers without endpoints", &newer, &mute)]
         }
         Case::OlderVersion | Case::OlderAfterRestart => {
-            let older = Draft { index: good.index - 1, ..other(newer) };
-            vec![older.offer("an older version", dialect)]
+            let older = |list: &mut Draft| list.index = good.index - 1;
+            vec![changed("an older version", &other(&newer), &older)]
         }
-        Case::SameVersionOtherContent => {
-            vec![other(good.clone()).offer("the held version with other content", dialect)]
-        }
+        Case::SameVersionOtherContent => vec![other(good).offer("the held version with other content", dialect)],
         Case::ForeignCluster => {
-            vec![Draft { cluster: FOREIGN_CLUSTER, ..newer }.offer("a list of another cluster", dialect)]
+            let foreign = |list: &mut Draft| list.cluster = FOREIGN_CLUSTER;
+            vec![changed("a list of another cluster", &newer, &foreign)]
         }
         Case::DuplicateIds => {
             let twice = |(id, endpoints): &(u64, Vec<String>)| {
@@ -160,18 +185,19 @@ pub(super) fn hostile(case: Case, good: &Draft, before: &Draft, dialect: Dialect
         ],
         Case::Truncated => truncated(&newer, dialect),
         Case::UnknownEncoding => {
-            vec![Offer::sealed("an unknown encoding", UNKNOWN_ENCODING, newer.bytes(dialect))]
+            let bytes = newer.bytes(dialect);
+            vec![Offer::sealed("an unknown encoding", UNKNOWN_ENCODING, bytes)]
         }
         Case::LateOldLeader => {
-            let unversioned = Draft { index: 0, term: good.term - 1, ..other(good.clone()) };
+            let unversioned = |list: &mut Draft| (list.index, list.term) = (0, good.term - 1);
             vec![
                 before.offer("the list before, as it was sent then", dialect),
-                unversioned.offer("a list with index 0", dialect),
+                changed("a list with index 0", &other(good), &unversioned),
             ]
         }
         Case::LastVersions => vec![
-            Draft { index: u64::MAX, ..newer.clone() }.offer("the last index", dialect),
-            Draft { epoch: u32::MAX, ..newer }.offer("the last epoch", dialect),
+            changed("the last index", &newer, &|list| list.index = u64::MAX),
+            changed("the last epoch", &newer, &|list| list.epoch = u32::MAX),
         ],
         _ => Vec::new(),
     }
@@ -209,7 +235,14 @@ fn truncated(list: &Draft, dialect: Dialect) -> Vec<Offer> {
     });
     bytes.truncate(start.map_or(bytes.len() / 2, |start| start + last / 2));
     let cut = Offer::sealed("a list that ends in its middle", dialect.protocol(), bytes);
-    vec![Offer { what: "the same with the digest of the whole", digest: whole, ..cut.clone() }, cut]
+    vec![
+        Offer {
+            what: "the same with the digest of the whole",
+            digest: whole,
+            ..cut.clone()
+        },
+        cut,
+    ]
 }
 
 #[cfg(test)]
@@ -222,7 +255,10 @@ mod tests {
         let offer = draft.offer("", Dialect::Structured).update(1);
         let from = Offerer::Controller(ControllerId::new(1).unwrap());
         match decide(&Held::default(), &list_codec::offer(&offer, from, Default::default())) {
-            Verdict::Adopt(list) => Held { latest_time_s: Some(0), ..Held::of(list) },
+            Verdict::Adopt(list) => Held {
+                latest_time_s: Some(0),
+                ..Held::of(list)
+            },
             other => panic!("{other}"),
         }
     }
@@ -238,13 +274,20 @@ mod tests {
             controllers,
             retired: Vec::new(),
         };
-        let good = Draft { index: 20, term: 6, ..before.clone() };
+        let good = Draft {
+            index: 20,
+            term: 6,
+            ..before.clone()
+        };
         let reasons: Vec<_> = Case::ALL
             .iter()
             .flat_map(|case| hostile(*case, &good, &before, Dialect::Structured))
             .map(|offer| {
                 let from = Offerer::Controller(ControllerId::new(1).unwrap());
-                match decide(&held(&good), &list_codec::offer(&offer.update(1), from, Default::default())) {
+                match decide(
+                    &held(&good),
+                    &list_codec::offer(&offer.update(1), from, Default::default()),
+                ) {
                     Verdict::Refuse(refusal) => refusal.code(),
                     other => panic!("{}: {other}", offer.what),
                 }

@@ -27,7 +27,9 @@ impl Harness {
     pub(super) async fn removes_all_known(&mut self) -> CaseResult {
         let at = self.reserve()?;
         let _second = self.move_to_second(at).await?;
-        let verdict = self.offer_from_outsider(ControllerSlot::Seed, ControllerSlot::Second).await;
+        let verdict = self
+            .offer_from_outsider(ControllerSlot::Seed, ControllerSlot::Second)
+            .await;
         // Whatever the result, moves the router back to its seed.
         let move_to_seed = self.move_to_seed().await;
         let seen = verdict?;
@@ -46,10 +48,14 @@ impl Harness {
         while self.session_at(ControllerSlot::Second).is_none() {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(failed(format!("it did not go to {endpoint}, the only controller of its list")));
+                return Err(failed(format!(
+                    "it did not go to {endpoint}, the only controller of its list"
+                )));
             }
             if self
-                .wait(left.min(STAYS_MAX), |harness| harness.session_at(ControllerSlot::Second))
+                .wait(left.min(STAYS_MAX), |harness| {
+                    harness.session_at(ControllerSlot::Second)
+                })
                 .await
                 .is_none()
             {
@@ -61,9 +67,11 @@ impl Harness {
     }
 
     async fn wait_at_second(&mut self) -> Result<u64, ()> {
-        self.wait(self.settings.timeout, |harness| harness.session_at(ControllerSlot::Second))
-            .await
-            .ok_or(())
+        self.wait(self.settings.timeout, |harness| {
+            harness.session_at(ControllerSlot::Second)
+        })
+        .await
+        .ok_or(())
     }
 
     /// Gives the router a list with only the first controller.
@@ -85,7 +93,9 @@ impl Harness {
             both.filter(|&(_, inside)| on_the_member(harness, inside))
         };
         for _ in 0..OUTSIDERS_OFFERS_MAX {
-            let Some((outside, inside)) = self.wait(self.settings.timeout.min(OUTSIDER_FOR), both).await else { break };
+            let Some((outside, inside)) = self.wait(self.settings.timeout.min(OUTSIDER_FOR), both).await else {
+                break;
+            };
             if let Some(seen) = self.judge_outsider_offer(outsider, outside, inside).await? {
                 return Ok(seen);
             }
@@ -106,8 +116,14 @@ impl Harness {
         let said = self.offer_once(outside, &offer, self.settings.timeout).await;
         let beats = |harness: &Self| harness.sessions.get(&inside).map_or(0, |session| session.beats);
         let enough = beats(self) + BEATS;
-        self.wait(self.settings.timeout, |harness| (beats(harness) >= enough).then_some(())).await;
-        let held = self.sessions.get(&inside).and_then(|session| session.held.as_ref()?.version);
+        self.wait(self.settings.timeout, |harness| {
+            (beats(harness) >= enough).then_some(())
+        })
+        .await;
+        let held = self
+            .sessions
+            .get(&inside)
+            .and_then(|session| session.held.as_ref()?.version);
         let adopted = held.is_some_and(|version| version.index == mine.index);
         match said {
             said @ Reply::Ack(..) => Err(failed(format!("an outsider's list: {said}"))),
@@ -120,13 +136,18 @@ impl Harness {
     /// A third controller is a member, is retired by the next list, and then offers its own.
     pub(super) async fn retired_controller(&mut self) -> CaseResult {
         let at = self.reserve()?;
-        let (me, third) =
-            (self.listed(ControllerSlot::Seed, &self.endpoint), self.listed(ControllerSlot::Third, &at.endpoint));
+        let (me, third) = (
+            self.listed(ControllerSlot::Seed, &self.endpoint),
+            self.listed(ControllerSlot::Third, &at.endpoint),
+        );
         let _third = self.start_controller(ControllerSlot::Third, at)?;
         let both = self.draft(vec![me.clone(), third]);
         self.offer_until_acked(ControllerSlot::Seed, both).await?;
-        let both =
-            |harness: &Self| harness.session_at(ControllerSlot::Seed).zip(harness.session_at(ControllerSlot::Third));
+        let both = |harness: &Self| {
+            harness
+                .session_at(ControllerSlot::Seed)
+                .zip(harness.session_at(ControllerSlot::Third))
+        };
         if self.wait(self.settings.timeout.min(OUTSIDER_FOR), both).await.is_none() {
             return Err(CaseFailure::Skipped(
                 "it holds one session only, so no retired controller can offer anything".into(),
@@ -135,7 +156,10 @@ impl Harness {
         let mut without = self.draft(vec![me]);
         without.retired = vec![self.id(ControllerSlot::Third)];
         self.offer_until_acked(ControllerSlot::Seed, without).await?;
-        let seen = match self.offer_from_outsider(ControllerSlot::Third, ControllerSlot::Seed).await {
+        let seen = match self
+            .offer_from_outsider(ControllerSlot::Third, ControllerSlot::Seed)
+            .await
+        {
             Err(CaseFailure::Skipped(_)) => Ok("it left the retired controller".to_owned()),
             seen => seen,
         };
@@ -183,7 +207,9 @@ impl Harness {
         self.disconnect(ControllerSlot::Seed);
         let within = self.settings.timeout;
         let came = self
-            .wait(within, |harness| Some(harness.newest()).filter(|newest| *newest > before))
+            .wait(within, |harness| {
+                Some(harness.newest()).filter(|newest| *newest > before)
+            })
             .await;
         let second = self.start_controller(ControllerSlot::Second, at);
         let arrived = match (&came, &second) {
@@ -205,8 +231,10 @@ impl Harness {
     /// One member accepts connections and never answers.
     pub(super) async fn mute_member(&mut self) -> CaseResult {
         let at = self.reserve()?;
-        let members =
-            vec![self.listed(ControllerSlot::Seed, &self.endpoint), self.listed(ControllerSlot::Second, &at.endpoint)];
+        let members = vec![
+            self.listed(ControllerSlot::Seed, &self.endpoint),
+            self.listed(ControllerSlot::Second, &at.endpoint),
+        ];
         let _mute = at
             .listen()
             .map_err(|why| CaseFailure::Skipped(format!("another controller cannot listen: {why}")))?;
@@ -223,12 +251,17 @@ impl Harness {
     pub(super) async fn dead_controllers(&mut self) -> CaseResult {
         let reserved = (0..DEAD).map(|_| self.reserve()).collect::<Result<Vec<_>, _>>()?;
         let first = self.id(ControllerSlot::Third) + 1;
-        let controllers = (first..).zip(&reserved).map(|(id, dead)| (id, vec![dead.endpoint.to_string()])).collect();
+        let controllers = (first..)
+            .zip(&reserved)
+            .map(|(id, dead)| (id, vec![dead.endpoint.to_string()]))
+            .collect();
         let dead = self.draft(controllers);
         let seen = self.offer_until_acked(ControllerSlot::Seed, dead).await?;
         self.expect_reconnect().await?;
         let again = self.offer_good_list().await?;
         self.expect_good_list_held().await?;
-        Ok(format!("{seen} of dead controllers, came back to its seed, {again} there"))
+        Ok(format!(
+            "{seen} of dead controllers, came back to its seed, {again} there"
+        ))
     }
 }

@@ -65,7 +65,10 @@ impl Report {
 
     #[must_use]
     pub fn count(&self, outcome: Outcome) -> usize {
-        self.findings.iter().filter(|finding| finding.outcome == outcome).count()
+        self.findings
+            .iter()
+            .filter(|finding| finding.outcome == outcome)
+            .count()
     }
 
     #[must_use]
@@ -129,7 +132,11 @@ mod tests {
             seen: "Ack \"<&'>\" \u{0}".to_owned(),
             took: Duration::from_millis(1_500),
         };
-        let passed = CaseReport { case: "silence", outcome: Outcome::Pass, ..finding.clone() };
+        let passed = CaseReport {
+            case: "silence",
+            outcome: Outcome::Pass,
+            ..finding.clone()
+        };
         let report = Report {
             router: "<r>".to_owned(),
             software: String::new(),
@@ -138,7 +145,10 @@ mod tests {
         };
         let xml = report.junit();
         assert!(!report.conforms());
-        assert!(xml.contains("name=\"pilothouse conformance router &lt;r&gt;\" tests=\"2\" failures=\"1\""), "{xml}");
+        assert!(
+            xml.contains("name=\"pilothouse conformance router &lt;r&gt;\" tests=\"2\" failures=\"1\""),
+            "{xml}"
+        );
         assert!(
             xml.contains(
                 "name=\"empty-list\" time=\"1.500\"><failure message=\"Ack &quot;&lt;&amp;&apos;&gt;&quot; ?\">"

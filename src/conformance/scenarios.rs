@@ -80,7 +80,9 @@ impl Harness {
 
     async fn older_after_restart(&mut self) -> CaseResult {
         let Some(command) = self.settings.restart.clone() else {
-            return Err(CaseFailure::Skipped("it needs a restart of the router: give --restart-command".to_owned()));
+            return Err(CaseFailure::Skipped(
+                "it needs a restart of the router: give --restart-command".to_owned(),
+            ));
         };
         let session = self.wait_for_session().await?;
         let boot = self
@@ -96,10 +98,16 @@ impl Harness {
                 let hello = harness.sessions.get(number).map(|session| &session.hello.boot_id);
                 hello.is_some_and(|now| now.is_empty() || *now != boot)
             };
-            harness.session_at(ControllerSlot::Seed).filter(|number| *number > before).filter(another)
+            harness
+                .session_at(ControllerSlot::Seed)
+                .filter(|number| *number > before)
+                .filter(another)
         };
         if self.wait(within, reborn).await.is_none() {
-            return Err(failed(format!("it did not come back from its restart within {} s", within.as_secs())));
+            return Err(failed(format!(
+                "it did not come back from its restart within {} s",
+                within.as_secs()
+            )));
         }
         self.expect_session_after(before).await?;
         let before = self.good();
@@ -138,7 +146,12 @@ impl Harness {
         let until = Instant::now() + UPDATES_FOR;
         let heard =
             |harness: &Self| harness.answers.len() as u64 + harness.sessions.get(&session).map_or(0, |one| one.beats);
-        let over = |harness: &Self| harness.sessions.get(&session).is_none_or(|session| session.ended.is_some());
+        let over = |harness: &Self| {
+            harness
+                .sessions
+                .get(&session)
+                .is_none_or(|session| session.ended.is_some())
+        };
         let (mut sent, mut newest, mut last) = (0, self.good(), None);
         while sent < UPDATES_MAX && Instant::now() < until {
             let next = newest.newer();
@@ -178,14 +191,20 @@ impl Harness {
             return Err(failed(format!("it ended the session after {sent} lists")));
         }
         self.expect_good_list_held().await?;
-        Ok(format!("{sent} lists were sent, it ended up with the newest (index {index})"))
+        Ok(format!(
+            "{sent} lists were sent, it ended up with the newest (index {index})"
+        ))
     }
 
     /// A recovery starts a new epoch, whose number is its Unix time in seconds. Without signatures a router must accept
     /// an epoch that is not too far ahead, and then the lists after it.
     async fn distant_epoch(&mut self) -> CaseResult {
         let epoch = u32::try_from(unix_now() + DISTANT_EPOCH_S).unwrap_or(u32::MAX);
-        let offer = Draft { epoch, ..self.good().newer() }.offer("an epoch eleven months ahead", Dialect::Structured);
+        let offer = Draft {
+            epoch,
+            ..self.good().newer()
+        }
+        .offer("an epoch eleven months ahead", Dialect::Structured);
         let seen = if self.cosigner.is_some() {
             let offer = self.signed(offer, &[Signature::Own])?;
             self.expect_refusal(&offer).await?
@@ -204,23 +223,37 @@ impl Harness {
 
     async fn bad_welcome(&mut self) -> CaseResult {
         let session = self.wait_for_session().await?;
-        let structured = self.sessions.get(&session).is_some_and(|one| one.dialect == Dialect::Structured);
+        let structured = self
+            .sessions
+            .get(&session)
+            .is_some_and(|one| one.dialect == Dialect::Structured);
         let before = self.newest();
         self.behaviour = Behaviour::BadWelcome;
         self.disconnect(ControllerSlot::Seed);
         let within = self.settings.timeout;
         let Some(bad) = self
-            .wait(within, |harness| Some(harness.newest()).filter(|newest| *newest > before))
+            .wait(within, |harness| {
+                Some(harness.newest()).filter(|newest| *newest > before)
+            })
             .await
         else {
             return Err(failed(format!("it did not come back within {} s", within.as_secs())));
         };
         let good = self.good();
-        let newer = Draft { index: good.index + 1, term: good.term + 1, ..good };
+        let newer = Draft {
+            index: good.index + 1,
+            term: good.term + 1,
+            ..good
+        };
         let dialect = if structured { Dialect::Structured } else { Dialect::Flat };
         let nonce = self.send(bad, &newer.offer("a list after a bad welcome", dialect));
-        let ended =
-            |harness: &Self| harness.sessions.get(&bad).is_none_or(|session| session.ended.is_some()).then_some(());
+        let ended = |harness: &Self| {
+            harness
+                .sessions
+                .get(&bad)
+                .is_none_or(|session| session.ended.is_some())
+                .then_some(())
+        };
         let left = self.wait(within, ended).await;
         let answer = nonce.and_then(|nonce| self.answers.get(&nonce));
         let adopted = matches!(answer, Some(Answer::Ack(_)));
@@ -230,7 +263,9 @@ impl Harness {
             return Err(failed(format!("it kept the session for {} s", within.as_secs())));
         }
         if adopted {
-            return Err(failed("it acknowledged a list after a welcome that it could not have understood"));
+            return Err(failed(
+                "it acknowledged a list after a welcome that it could not have understood",
+            ));
         }
         self.expect_session_after(before.max(bad)).await?;
         Ok("it left that session and came back".to_owned())
@@ -243,7 +278,9 @@ impl Harness {
         self.disconnect(ControllerSlot::Seed);
         let within = self.settings.timeout;
         let Some(mute) = self
-            .wait(within, |harness| Some(harness.newest()).filter(|newest| *newest > before))
+            .wait(within, |harness| {
+                Some(harness.newest()).filter(|newest| *newest > before)
+            })
             .await
         else {
             return Err(failed(format!("it did not come back within {} s", within.as_secs())));
@@ -255,7 +292,13 @@ impl Harness {
     /// Sends a message so slowly that it never ends, although bytes keep arriving.
     async fn half_messages(&mut self) -> CaseResult {
         let session = self.wait_for_session().await?;
-        let reads = |harness: &Self| harness.sessions.get(&session).filter(|session| session.beats > 0).map(|_| ());
+        let reads = |harness: &Self| {
+            harness
+                .sessions
+                .get(&session)
+                .filter(|session| session.beats > 0)
+                .map(|_| ())
+        };
         // Waits for the first heartbeat, so that the router has processed the welcome.
         self.wait(self.settings.timeout, reads).await;
         let offer = large(&self.good(), self.dialect());
@@ -270,7 +313,13 @@ impl Harness {
     /// Expects that the router ends a session without messages and reconnects.
     async fn expect_departure(&mut self, session: u64, what: &str) -> CaseResult {
         let (began, within) = (Instant::now(), self.settings.timeout);
-        let ended = |harness: &Self| harness.sessions.get(&session).is_none_or(|one| one.ended.is_some()).then_some(());
+        let ended = |harness: &Self| {
+            harness
+                .sessions
+                .get(&session)
+                .is_none_or(|one| one.ended.is_some())
+                .then_some(())
+        };
         if self.wait(within, ended).await.is_none() {
             return Err(failed(format!("it stayed for {} s of {what}", within.as_secs())));
         }

@@ -69,7 +69,10 @@ impl ReservedAddress {
         socket.bind(SocketAddr::new(listen.ip(), 0))?;
         let port = socket.local_addr()?.port();
         let endpoint = format!("{}://{}:{port}", advertised.scheme().as_str(), advertised.host());
-        Ok(Self { socket, endpoint: endpoint.parse().map_err(std::io::Error::other)? })
+        Ok(Self {
+            socket,
+            endpoint: endpoint.parse().map_err(std::io::Error::other)?,
+        })
     }
 
     pub(super) fn listen(self) -> std::io::Result<TcpListener> {
@@ -99,7 +102,12 @@ impl Connection {
 #[derive(Debug)]
 pub enum Event {
     /// A session began with a hello, or a router called `Watch`.
-    Opened { session: u64, slot: ControllerSlot, hello: Box<Hello>, connection: Connection },
+    Opened {
+        session: u64,
+        slot: ControllerSlot,
+        hello: Box<Hello>,
+        connection: Connection,
+    },
     /// A router sent a message.
     Message { session: u64, kind: Box<FromRouter> },
     /// A router ended a session.
@@ -152,7 +160,11 @@ impl FakeController {
         let server = tonic::transport::Server::builder()
             .max_concurrent_streams(STREAMS_MAX)
             .add_service(service);
-        Ok(Self { address, throttle, serving: tokio::spawn(server.serve_with_incoming(incoming)) })
+        Ok(Self {
+            address,
+            throttle,
+            serving: tokio::spawn(server.serve_with_incoming(incoming)),
+        })
     }
 }
 
@@ -173,7 +185,15 @@ impl Service {
     ) -> (Self, mpsc::Receiver<Event>) {
         let (events, received) = mpsc::channel(EVENTS_MAX);
         let numbers = Arc::new(AtomicU64::new(1));
-        (Self { slot: ControllerSlot::Seed, numbers, events, register: Arc::new(register) }, received)
+        (
+            Self {
+                slot: ControllerSlot::Seed,
+                numbers,
+                events,
+                register: Arc::new(register),
+            },
+            received,
+        )
     }
 
     /// The same for another fake controller.
@@ -184,7 +204,10 @@ impl Service {
 
 /// Accepts a registration, as most fake controllers do.
 pub(super) fn accept_registration() -> Result<RegisterResponse, Status> {
-    Ok(RegisterResponse { effect: Effect::Unchanged.into(), cluster_id: CLUSTER.to_vec() })
+    Ok(RegisterResponse {
+        effect: Effect::Unchanged.into(),
+        cluster_id: CLUSTER.to_vec(),
+    })
 }
 
 type Outgoing<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -204,18 +227,35 @@ impl RouterControl for Service {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (outgoing, messages) = mpsc::channel(MESSAGES_MAX);
         let session = self.numbers.fetch_add(1, Ordering::Relaxed);
-        tokio::spawn(listen(session, self.slot, request.into_inner(), outgoing, self.events.clone()));
+        tokio::spawn(listen(
+            session,
+            self.slot,
+            request.into_inner(),
+            outgoing,
+            self.events.clone(),
+        ));
         Ok(Response::new(Box::pin(ReceiverStream::new(messages))))
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (outgoing, messages) = mpsc::channel(MESSAGES_MAX);
         let session = self.numbers.fetch_add(1, Ordering::Relaxed);
-        let hello = Box::new(Hello { router_id: request.into_inner().router_id, ..Hello::default() });
+        let hello = Box::new(Hello {
+            router_id: request.into_inner().router_id,
+            ..Hello::default()
+        });
         let (events, closed) = (self.events.clone(), outgoing.clone());
         let connection = Connection::Watch(outgoing);
-        let opened = Event::Opened { session, slot: self.slot, hello, connection };
-        events.send(opened).await.map_err(|_| Status::unavailable("it is over"))?;
+        let opened = Event::Opened {
+            session,
+            slot: self.slot,
+            hello,
+            connection,
+        };
+        events
+            .send(opened)
+            .await
+            .map_err(|_| Status::unavailable("it is over"))?;
         tokio::spawn(ended_by_the_router(session, closed.downgrade(), events));
         drop(closed);
         Ok(Response::new(Box::pin(ReceiverStream::new(messages))))
@@ -233,7 +273,12 @@ async fn ended_by_the_router(
     while connection.upgrade().is_some_and(|connection| !connection.is_closed()) {
         looks.tick().await;
     }
-    let _ = events.send(Event::Ended { session, how: "it ended the stream".to_owned() }).await;
+    let _ = events
+        .send(Event::Ended {
+            session,
+            how: "it ended the stream".to_owned(),
+        })
+        .await;
 }
 
 /// Passes on the messages of a session, from the hello to its end.
@@ -245,14 +290,21 @@ async fn listen(
     events: mpsc::Sender<Event>,
 ) {
     let hello = match tokio::time::timeout(HELLO_MAX, incoming.message()).await {
-        Ok(Ok(Some(RouterMessage { kind: Some(FromRouter::Hello(hello)) }))) => Box::new(hello),
+        Ok(Ok(Some(RouterMessage {
+            kind: Some(FromRouter::Hello(hello)),
+        }))) => Box::new(hello),
         _ => {
             let _ = outgoing.send(Err(Status::invalid_argument("send Hello first"))).await;
             return;
         }
     };
     if events
-        .send(Event::Opened { session, slot, hello, connection: Connection::Session(outgoing) })
+        .send(Event::Opened {
+            session,
+            slot,
+            hello,
+            connection: Connection::Session(outgoing),
+        })
         .await
         .is_err()
     {
@@ -261,7 +313,14 @@ async fn listen(
     let how = loop {
         match incoming.message().await {
             Ok(Some(RouterMessage { kind: Some(kind) })) => {
-                if events.send(Event::Message { session, kind: Box::new(kind) }).await.is_err() {
+                if events
+                    .send(Event::Message {
+                        session,
+                        kind: Box::new(kind),
+                    })
+                    .await
+                    .is_err()
+                {
                     return;
                 }
             }

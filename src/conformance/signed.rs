@@ -16,14 +16,23 @@ struct Unendorsed {
 }
 
 const fn of(controllers: usize, what: &'static str, signed_by: &'static [Signature]) -> Unendorsed {
-    Unendorsed { what, controllers, signed_by }
+    Unendorsed {
+        what,
+        controllers,
+        signed_by,
+    }
 }
 
 const fn unendorsed(case: Case) -> &'static [Unendorsed] {
     use Signature::{Own, OwnAgain, OwnAsSecond, Second, SecondExpired, SecondForeign};
     match case {
         Case::UnsignedAfterSigned => {
-            const { &[of(2, "an unsigned list", &[]), of(1, "an unsigned list of one controller", &[])] }
+            const {
+                &[
+                    of(2, "an unsigned list", &[]),
+                    of(1, "an unsigned list of one controller", &[]),
+                ]
+            }
         }
         Case::OneSignature => {
             const {
@@ -42,7 +51,13 @@ const fn unendorsed(case: Case) -> &'static [Unendorsed] {
             }
         }
         Case::ForeignSigner => {
-            const { &[of(2, "a signature by an unknown issuer's certificate", &[Own, SecondForeign])] }
+            const {
+                &[of(
+                    2,
+                    "a signature by an unknown issuer's certificate",
+                    &[Own, SecondForeign],
+                )]
+            }
         }
         Case::ExpiredSigner => const { &[of(2, "a signature by an expired certificate", &[Own, SecondExpired])] },
         Case::MovedSignatures => const { &[of(2, "the signatures of the held list", &[Own, Second])] },
@@ -56,9 +71,18 @@ impl Harness {
         let good = self.good();
         let held = good.offer("the held list", Dialect::Structured);
         let mut seen = Vec::new();
-        for Unendorsed { what, controllers, signed_by } in unendorsed(case) {
+        for Unendorsed {
+            what,
+            controllers,
+            signed_by,
+        } in unendorsed(case)
+        {
             let controllers = good.controllers.iter().take(*controllers).cloned().collect();
-            let offer = Draft { controllers, ..good.newer() }.offer(what, Dialect::Structured);
+            let offer = Draft {
+                controllers,
+                ..good.newer()
+            }
+            .offer(what, Dialect::Structured);
             let signed = if case == Case::MovedSignatures { &held } else { &offer };
             let endorsements = self.signatures(signed.bytes(), signed_by)?;
             seen.push(self.expect_refusal(&offer.endorsed(endorsements)).await?);

@@ -25,27 +25,42 @@ impl Harness {
     /// Waits for a session with the first controller.
     pub(super) async fn wait_for_session(&mut self) -> Result<u64, CaseFailure> {
         let within = self.settings.timeout;
-        let open = self.wait(within, |harness| harness.session_at(ControllerSlot::Seed)).await;
+        let open = self
+            .wait(within, |harness| harness.session_at(ControllerSlot::Seed))
+            .await;
         open.ok_or_else(|| failed(format!("it did not come back within {} s", within.as_secs())))
     }
 
     /// The protocol of the newest session.
     pub(super) fn dialect(&self) -> Dialect {
-        self.sessions.last_key_value().map_or(Dialect::Structured, |(_, session)| session.dialect)
+        self.sessions
+            .last_key_value()
+            .map_or(Dialect::Structured, |(_, session)| session.dialect)
     }
 
     /// A list with a higher version than all before.
     pub(super) fn draft(&mut self, controllers: Vec<(u64, Vec<String>)>) -> Draft {
         self.last_index += INDEX_STEP;
         let (epoch, index) = (self.epoch, self.last_index);
-        Draft { cluster: CLUSTER, epoch, index, term: index, controllers, retired: Vec::new() }
+        Draft {
+            cluster: CLUSTER,
+            epoch,
+            index,
+            term: index,
+            controllers,
+            retired: Vec::new(),
+        }
     }
 
     /// Offers a newer list with the first controller until the router acknowledges it.
     pub(super) async fn offer_good_list(&mut self) -> Result<String, CaseFailure> {
         let mut controllers = vec![self.listed(ControllerSlot::Seed, &self.endpoint)];
         // The second member signs the list but does not run, so the router must connect to this controller.
-        controllers.extend(self.cosigner.iter().map(|dead| self.listed(ControllerSlot::Second, &dead.endpoint)));
+        controllers.extend(
+            self.cosigner
+                .iter()
+                .map(|dead| self.listed(ControllerSlot::Second, &dead.endpoint)),
+        );
         let good = self.draft(controllers);
         self.offer_until_acked(ControllerSlot::Seed, good).await
     }
@@ -57,9 +72,14 @@ impl Harness {
         loop {
             let left = deadline.saturating_duration_since(tokio::time::Instant::now());
             if left.is_zero() {
-                return Err(failed(format!("it did not acknowledge good list {}.{}: {last}", list.epoch, list.index)));
+                return Err(failed(format!(
+                    "it did not acknowledge good list {}.{}: {last}",
+                    list.epoch, list.index
+                )));
             }
-            let Some(session) = self.wait(left, |harness| harness.session_at(slot)).await else { continue };
+            let Some(session) = self.wait(left, |harness| harness.session_at(slot)).await else {
+                continue;
+            };
             let offer = list.offer("a good list", self.dialect());
             let offer = match self.cosigner {
                 Some(_) => self.signed(offer, &[Signature::Own, Signature::Second])?,
@@ -78,7 +98,9 @@ impl Harness {
             if self.dialect() == Dialect::Structured && (version != Some((list.epoch, list.index)) || !same_content) {
                 let said = version.map_or_else(|| "no version".to_owned(), |(epoch, index)| format!("{epoch}.{index}"));
                 let Draft { epoch, index, .. } = list;
-                return Err(failed(format!("good list {epoch}.{index} was offered, it acknowledged {said}")));
+                return Err(failed(format!(
+                    "good list {epoch}.{index} was offered, it acknowledged {said}"
+                )));
             }
             let seen = format!("it acknowledged list {}.{}", list.epoch, list.index);
             self.good = Some(list);
@@ -120,9 +142,10 @@ impl Harness {
         let what = offer.what;
         match self.offer_once(session, offer, self.settings.timeout).await {
             said @ Reply::Ack(..) => Err(failed(format!("{what}: {said}"))),
-            Reply::Nothing if self.dialect() == Dialect::Structured => {
-                Err(failed(format!("{what}: no answer within {} s", self.settings.timeout.as_secs())))
-            }
+            Reply::Nothing if self.dialect() == Dialect::Structured => Err(failed(format!(
+                "{what}: no answer within {} s",
+                self.settings.timeout.as_secs()
+            ))),
             said => Ok(format!("{what}: {said}")),
         }
     }
@@ -134,13 +157,21 @@ impl Harness {
             let at = |harness: &Self| harness.sessions.get(&session).map_or(u64::MAX, |session| session.beats);
             let enough = at(self).saturating_add(BEATS);
             let patience = HEARTBEAT * 6;
-            let over = |harness: &Self| harness.sessions.get(&session).is_none_or(|session| session.ended.is_some());
-            self.wait(patience, |harness| (at(harness) >= enough || over(harness)).then_some(()))
-                .await;
+            let over = |harness: &Self| {
+                harness
+                    .sessions
+                    .get(&session)
+                    .is_none_or(|session| session.ended.is_some())
+            };
+            self.wait(patience, |harness| {
+                (at(harness) >= enough || over(harness)).then_some(())
+            })
+            .await;
             // A heartbeat sent before the offer does not count.
             let beat = self.sessions.get(&session).filter(|session| session.beats >= enough);
             if let Some(held) = beat.map(|session| session.held.clone()) {
-                self.is_good(held.as_ref()).map_err(|why| failed(format!("its heartbeat says {why}")))?;
+                self.is_good(held.as_ref())
+                    .map_err(|why| failed(format!("its heartbeat says {why}")))?;
             }
         }
         self.expect_reconnect().await
@@ -156,7 +187,11 @@ impl Harness {
 
     /// Expects a session after `before` whose hello reports the good list.
     pub(super) async fn expect_session_after(&mut self, before: u64) -> Result<(), CaseFailure> {
-        let newer = |harness: &Self| harness.session_at(ControllerSlot::Seed).filter(|session| *session > before);
+        let newer = |harness: &Self| {
+            harness
+                .session_at(ControllerSlot::Seed)
+                .filter(|session| *session > before)
+        };
         let within = self.settings.timeout;
         let Some(session) = self.wait(within, newer).await else {
             return Err(failed(format!("it did not come back within {} s", within.as_secs())));
@@ -164,13 +199,19 @@ impl Harness {
         if self.dialect() != Dialect::Structured {
             return Ok(());
         }
-        let held = self.sessions.get(&session).and_then(|session| session.hello.held.clone());
-        self.is_good(held.as_ref()).map_err(|why| failed(format!("its next hello says {why}")))
+        let held = self
+            .sessions
+            .get(&session)
+            .and_then(|session| session.hello.held.clone());
+        self.is_good(held.as_ref())
+            .map_err(|why| failed(format!("its next hello says {why}")))
     }
 
     fn is_good(&self, held: Option<&HeldVersion>) -> Result<(), String> {
         let Some(good) = &self.good else { return Ok(()) };
-        let Some(held) = held else { return Err("it holds nothing".to_owned()) };
+        let Some(held) = held else {
+            return Err("it holds nothing".to_owned());
+        };
         let version = held.version.unwrap_or_default();
         let expected = good.offer("", Dialect::Structured);
         let same = held
@@ -184,7 +225,10 @@ impl Harness {
         }
         let content = if same_version { " with other content" } else { "" };
         let (held, expected) = ((version.epoch, version.index), (good.epoch, good.index));
-        Err(format!("it holds {}.{}{content} instead of {}.{}", held.0, held.1, expected.0, expected.1))
+        Err(format!(
+            "it holds {}.{}{content} instead of {}.{}",
+            held.0, held.1, expected.0, expected.1
+        ))
     }
 }
 

@@ -26,7 +26,8 @@ pub(super) struct Throttle {
 
 impl Throttle {
     pub(super) fn slow_down(&self) {
-        self.slow.store(self.accepted.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.slow
+            .store(self.accepted.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     pub(super) fn release(&self) {

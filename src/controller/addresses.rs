@@ -46,7 +46,11 @@ struct Kind {
 
 impl AddressCheck {
     pub(super) fn new(serving: Serving, security: Security) -> Self {
-        Self { serving, security, found: Arc::default() }
+        Self {
+            serving,
+            security,
+            found: Arc::default(),
+        }
     }
 
     pub(super) fn finding(&self) -> Option<Finding> {
@@ -81,7 +85,9 @@ impl AddressCheck {
 
     async fn try_addresses(&self) -> Option<Finding> {
         let me = self.node().me().id?;
-        let member = self.node().read(|state| state.membership.as_ref()?.membership.member(me).cloned())?;
+        let member = self
+            .node()
+            .read(|state| state.membership.as_ref()?.membership.member(me).cloned())?;
         let own = self.node().settings();
         let kinds = [
             ("peer", member.peer, &own.peer),
@@ -90,8 +96,17 @@ impl AddressCheck {
         ];
         let tried = kinds.into_iter().map(|(name, listed, own)| async move {
             let leads_here = join_all(listed.iter().map(|at| self.leads_here(me, name, at))).await;
-            let lost = listed.into_iter().zip(leads_here).filter(|(_, here)| !here).map(|(at, _)| at).collect();
-            Kind { name, lost, own: own.clone() }
+            let lost = listed
+                .into_iter()
+                .zip(leads_here)
+                .filter(|(_, here)| !here)
+                .map(|(at, _)| at)
+                .collect();
+            Kind {
+                name,
+                lost,
+                own: own.clone(),
+            }
         });
         judge(me, &join_all(tried).await)
     }
@@ -105,23 +120,39 @@ impl AddressCheck {
         let dialed = self
             .security
             .dial_expecting(at, ANSWERS_WITHIN, pilothouse_tls::expect_controller(Some(me)));
-        tokio::time::timeout(ANSWERS_WITHIN, dialed).await.is_ok_and(|dialed| dialed.is_ok())
+        tokio::time::timeout(ANSWERS_WITHIN, dialed)
+            .await
+            .is_ok_and(|dialed| dialed.is_ok())
     }
 }
 
 fn judge(me: ControllerId, kinds: &[Kind]) -> Option<Finding> {
     let texts = |all: &mut dyn Iterator<Item = &Endpoint>| all.map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let moved: Vec<_> = kinds.iter().filter(|kind| kind.lost.iter().any(|at| !kind.own.contains(at))).collect();
+    let moved: Vec<_> = kinds
+        .iter()
+        .filter(|kind| kind.lost.iter().any(|at| !kind.own.contains(at)))
+        .collect();
     if moved.is_empty() {
         let lost = texts(&mut kinds.iter().flat_map(|kind| &kind.lost));
-        return (!lost.is_empty()).then_some(Finding::AddressSilent { controller: me, addresses: lost });
+        return (!lost.is_empty()).then_some(Finding::AddressSilent {
+            controller: me,
+            addresses: lost,
+        });
     }
-    let flag = |kind: &&Kind| kind.own.iter().map(|at| format!(" --{} {at}", kind.name)).collect::<String>();
+    let flag = |kind: &&Kind| {
+        kind.own
+            .iter()
+            .map(|at| format!(" --{} {at}", kind.name))
+            .collect::<String>()
+    };
     Some(Finding::AddressDiffers {
         controller: me,
         listed: texts(&mut moved.iter().flat_map(|kind| &kind.lost)),
         own: texts(&mut moved.iter().flat_map(|kind| &kind.own)),
-        command: format!("pilothouse cluster set-address {me}{}", moved.iter().map(flag).collect::<String>()),
+        command: format!(
+            "pilothouse cluster set-address {me}{}",
+            moved.iter().map(flag).collect::<String>()
+        ),
     })
 }
 
@@ -139,15 +170,22 @@ mod tests {
         };
         let me = ControllerId::new(3).unwrap();
         assert_eq!(judge(me, &[kind("peer", &[], 1), kind("router", &[], 2)]), None);
-        let Some(Finding::AddressDiffers { listed, command, .. }) =
-            judge(me, &[kind("peer", &[7], 1), kind("router", &[8], 2), kind("admin", &[3], 3)])
-        else {
+        let Some(Finding::AddressDiffers { listed, command, .. }) = judge(
+            me,
+            &[kind("peer", &[7], 1), kind("router", &[8], 2), kind("admin", &[3], 3)],
+        ) else {
             panic!("it moved")
         };
         assert_eq!(listed, "http://127.0.0.1:7, http://127.0.0.1:8");
         let expected = "pilothouse cluster set-address 3 --peer http://127.0.0.1:1 --router http://127.0.0.1:2";
         assert_eq!(command, expected);
         let silent = judge(me, &[kind("router", &[2], 2)]);
-        assert_eq!(silent, Some(Finding::AddressSilent { controller: me, addresses: "http://127.0.0.1:2".into() }));
+        assert_eq!(
+            silent,
+            Some(Finding::AddressSilent {
+                controller: me,
+                addresses: "http://127.0.0.1:2".into()
+            })
+        );
     }
 }

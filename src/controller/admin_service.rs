@@ -1,6 +1,7 @@
 //! The service for operators. Every controller accepts their requests: the leader serves them, and the others forward
 //! them to its admin port. Reads are answered from here if the leader does not respond.
 
+mod requests;
 mod routing;
 
 use std::collections::BTreeSet;
@@ -14,6 +15,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
+use self::requests::{checked, filtered_page, invalid, page, router_ids};
 use self::routing::{forwarded_newer, hops, origin};
 use super::audit::{Action, Audit};
 use super::backup::Snapshots;
@@ -21,7 +23,7 @@ use super::cluster_events::ClusterEvents;
 use super::cluster_status::ClusterStatus;
 use super::coalesced::Coalesced;
 use super::enrolment::Enroller;
-use super::fleet::{Fleet, RouterPage};
+use super::fleet::Fleet;
 use super::inspection::Inspector;
 use super::leader::{Leader, Place, forwarded};
 use super::membership::{MembershipChanges, pass_on};
@@ -47,13 +49,10 @@ use pilothouse_proto::router::Diagnosis;
 use pilothouse_rpc::client::AdminClient;
 use pilothouse_rpc::convert::{InvalidRequest, change};
 use pilothouse_rpc::errors::AdminError;
-use pilothouse_rpc::fleet::RouterState;
 use pilothouse_rpc::session::TEXT_CHARS_MAX;
 
 /// Largest request in bytes.
 pub(super) const ADMIN_REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// Most routers in one page, which stays below 4 MiB even with the longest labels.
-pub(super) const ROUTERS_PER_PAGE_MAX: usize = 500;
 /// Longest wait for the leader's response to a read. After that, this controller responds with what it knows.
 const SHOW_WITHIN: Duration = Duration::from_secs(3);
 /// Longest wait for the leader's response about an upgrade, because every member may have to try it on a copy of its
@@ -82,33 +81,10 @@ pub(super) struct AdminService {
     pub(super) tasks: Tasks,
 }
 
-fn page(request: ListRoutersRequest) -> Result<RouterPage, InvalidRequest> {
-    let id = |text: String| if text.is_empty() { Ok(None) } else { RouterId::new(text).map(Some) };
-    let limit = match usize::try_from(request.limit).unwrap_or(ROUTERS_PER_PAGE_MAX) {
-        0 => ROUTERS_PER_PAGE_MAX,
-        limit => limit.min(ROUTERS_PER_PAGE_MAX),
-    };
-    Ok(RouterPage {
-        after: id(request.after)?,
-        limit,
-        only: id(request.only)?,
-        filter: RouterFilter::default(),
-    })
-}
-
-fn checked(filter: RouterFilter) -> Result<RouterFilter, AdminError> {
-    if filter.state.is_empty() || RouterState::NAMES.contains(&filter.state.as_str()) {
-        return Ok(filter);
-    }
-    Err(invalid("the state", format!("choose one of {}", RouterState::NAMES.join(", "))))
-}
-
-fn invalid(what: &'static str, reason: impl ToString) -> AdminError {
-    AdminError::Invalid { what, reason: reason.to_string() }
-}
-
 fn messages<M: Send + 'static>(messages: mpsc::Receiver<Result<M, AdminError>>) -> Response<Messages<M>> {
-    Response::new(Box::pin(ReceiverStream::new(messages).map(|message| message.map_err(Status::from))))
+    Response::new(Box::pin(
+        ReceiverStream::new(messages).map(|message| message.map_err(Status::from)),
+    ))
 }
 
 fn about_router(name: &'static str, verb: &str, router: &RouterId) -> Action {
@@ -173,7 +149,10 @@ impl Admin for AdminService {
         let action = Action::new("transfer_leadership", &whom, format!("hand leadership to {whom}"));
         let there = |mut leader: AdminClient| async move { leader.transfer(to).await };
         let here = |this: Self| async move { decisions::transfer(&this.leader, to).await.map(Some) };
-        let leader = self.decide(origin, action, there, here).await?.ok_or(AdminError::NoLeader)?;
+        let leader = self
+            .decide(origin, action, there, here)
+            .await?
+            .ok_or(AdminError::NoLeader)?;
         Ok(Response::new(TransferResponse { leader: leader.get() }))
     }
 
@@ -193,7 +172,11 @@ impl Admin for AdminService {
     ) -> Result<Response<ForgetRouterResponse>, Status> {
         let (origin, ForgetRouterRequest { id, ban }) = (origin(&request), request.into_inner());
         let router = RouterId::new(id).map_err(InvalidRequest::from)?;
-        let (name, verb) = if ban { ("ban_router", "ban") } else { ("forget_router", "forget") };
+        let (name, verb) = if ban {
+            ("ban_router", "ban")
+        } else {
+            ("forget_router", "forget")
+        };
         let (action, asked) = (about_router(name, verb, &router), router.clone());
         let there = |mut leader: AdminClient| async move {
             if ban {
@@ -203,7 +186,9 @@ impl Admin for AdminService {
             }
         };
         let here = move |this: Self| async move { decisions::forget(&this.leader, router, ban).await };
-        Ok(Response::new(ForgetRouterResponse { existed: self.decide(origin, action, there, here).await? }))
+        Ok(Response::new(ForgetRouterResponse {
+            existed: self.decide(origin, action, there, here).await?,
+        }))
     }
 
     async fn allow_router(
@@ -215,7 +200,9 @@ impl Admin for AdminService {
         let (action, asked) = (about_router("allow_router", "lift the ban of", &router), router.clone());
         let there = |mut leader: AdminClient| async move { leader.allow(&asked).await };
         let here = move |this: Self| async move { decisions::allow(&this.leader, router).await };
-        Ok(Response::new(AllowRouterResponse { existed: self.decide(origin, action, there, here).await? }))
+        Ok(Response::new(AllowRouterResponse {
+            existed: self.decide(origin, action, there, here).await?,
+        }))
     }
 
     async fn ban_admin(&self, request: Request<BanAdminRequest>) -> Result<Response<BanAdminResponse>, Status> {
@@ -230,7 +217,9 @@ impl Admin for AdminService {
         let asked = admin.clone();
         let there = |mut leader: AdminClient| async move { leader.ban_admin(&asked, lift).await };
         let here = move |this: Self| async move { decisions::ban_admin(&this.leader, admin, lift).await };
-        Ok(Response::new(BanAdminResponse { changed: self.decide(origin, action, there, here).await? }))
+        Ok(Response::new(BanAdminResponse {
+            changed: self.decide(origin, action, there, here).await?,
+        }))
     }
 
     async fn create_token(
@@ -260,8 +249,16 @@ impl Admin for AdminService {
     async fn reset_trust(&self, request: Request<ResetTrustRequest>) -> Result<Response<ResetTrustResponse>, Status> {
         let origin = origin(&request);
         let routers: Result<BTreeSet<_>, _> = request.into_inner().ids.into_iter().map(RouterId::new).collect();
-        let names: Vec<_> = routers.map_err(InvalidRequest::from)?.iter().map(ToString::to_string).collect();
-        let action = Action::new("reset_trust", "routers", format!("reset the trust of {}", names.join(", ")));
+        let names: Vec<_> = routers
+            .map_err(InvalidRequest::from)?
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        let action = Action::new(
+            "reset_trust",
+            "routers",
+            format!("reset the trust of {}", names.join(", ")),
+        );
         let (node, publisher) = (self.leader.node().clone(), self.sessions.publisher().clone());
         let reset = async move { Ok(trust_resets::everywhere(&node, &publisher, names).await) };
         Ok(Response::new(self.audit.run(origin, action, reset).await?))
@@ -284,9 +281,16 @@ impl Admin for AdminService {
         let (origin, request) = (origin(&request), request.into_inner());
         let (report, progress) = mpsc::channel(PROGRESS_MAX);
         match self.leader.place_of(&origin).await? {
-            Place::Here => _ = self.tasks.spawn("upgrade", self.upgrade.clone().finalize(request, origin, report)),
+            Place::Here => {
+                _ = self
+                    .tasks
+                    .spawn("upgrade", self.upgrade.clone().finalize(request, origin, report))
+            }
             Place::There(leader, mut client) => {
-                let stream = client.finalize_upgrade(request).await.map_err(|error| forwarded_newer(leader, error))?;
+                let stream = client
+                    .finalize_upgrade(request)
+                    .await
+                    .map_err(|error| forwarded_newer(leader, error))?;
                 self.tasks.spawn("forwarded upgrade", pass_on(leader, stream, report));
             }
         }
@@ -298,11 +302,7 @@ impl Admin for AdminService {
         request: Request<FindRoutersRequest>,
     ) -> Result<Response<ListRoutersResponse>, Status> {
         let (hops, request) = (hops(&request), request.into_inner());
-        let FindRoutersRequest { filter, after, limit } = request.clone();
-        let page = RouterPage {
-            filter: checked(filter.unwrap_or_default())?,
-            ..page(ListRoutersRequest { after, limit, only: String::new() })?
-        };
+        let page = filtered_page(request.clone())?;
         let ask = |mut leader: AdminClient| async move { leader.find_routers(request).await };
         self.show(hops, ask, |view| self.fleet.page(page, view)).await
     }
@@ -319,26 +319,33 @@ impl Admin for AdminService {
     ) -> Result<Response<ForgetRoutersResponse>, Status> {
         let (origin, request) = (origin(&request), request.into_inner());
         let (ids, ban) = (&request.ids, request.ban);
-        if ids.len() > ROUTERS_PER_PAGE_MAX {
-            return Err(invalid("the request", format!("it names more than {ROUTERS_PER_PAGE_MAX} routers")).into());
-        }
-        let routers = ids.iter().map(RouterId::new).collect::<Result<_, _>>().map_err(InvalidRequest::from)?;
+        let routers = router_ids(ids)?;
         let (name, verb) = if ban {
             ("ban_routers", "ban")
         } else {
             ("forget_routers", "forget")
         };
-        let action = Action::new(name, "routers", format!("{verb} {} routers ({})", ids.len(), ids.join(", ")));
+        let action = Action::new(
+            name,
+            "routers",
+            format!("{verb} {} routers ({})", ids.len(), ids.join(", ")),
+        );
         let there = |mut leader: AdminClient| async move { Ok(leader.forget_routers(request).await?.existed) };
         let here = move |this: Self| async move { decisions::forget_all(&this.leader, routers, ban).await };
-        Ok(Response::new(ForgetRoutersResponse { existed: self.decide(origin, action, there, here).await? }))
+        Ok(Response::new(ForgetRoutersResponse {
+            existed: self.decide(origin, action, there, here).await?,
+        }))
     }
 
     async fn diagnose_router(&self, request: Request<DiagnoseRouterRequest>) -> Result<Response<Diagnosis>, Status> {
         let (origin, request) = (origin(&request), request.into_inner());
-        let (controller, router) = (request.controller, RouterId::new(&request.id).map_err(InvalidRequest::from)?);
+        let (controller, router) = (
+            request.controller,
+            RouterId::new(&request.id).map_err(InvalidRequest::from)?,
+        );
         let there = |mut member: AdminClient| async move { member.diagnose_router(request).await };
-        self.at(controller, &origin, there, self.inspector.diagnose(&router)).await
+        self.at(controller, &origin, there, self.inspector.diagnose(&router))
+            .await
     }
 
     async fn plan_change(&self, request: Request<ChangeRequest>) -> Result<Response<ChangePlan>, Status> {
@@ -346,9 +353,10 @@ impl Admin for AdminService {
         let asked = change::from_wire(request.clone()).map_err(|why| invalid("the request", why))?;
         Ok(Response::new(match self.leader.place_of(&origin).await? {
             Place::Here => self.membership.plan(asked, request.accept_stranded_routers).await?,
-            Place::There(leader, mut client) => {
-                client.plan_change(request).await.map_err(|error| forwarded_newer(leader, error))?
-            }
+            Place::There(leader, mut client) => client
+                .plan_change(request)
+                .await
+                .map_err(|error| forwarded_newer(leader, error))?,
         }))
     }
 
@@ -363,15 +371,20 @@ impl Admin for AdminService {
         let action = Action::new(name, format!("controller {id}"), format!("{verb} controller {id}"));
         let drain = async move {
             // Two drains at once would each count on the other's controller.
-            let _turn = this.membership.changing.try_lock().map_err(|_| AdminError::ChangeInProgress)?;
+            let _turn = this
+                .membership
+                .changing
+                .try_lock()
+                .map_err(|_| AdminError::ChangeInProgress)?;
             maintenance::drain(&this.leader, &this.sessions, id, request).await
         };
         Ok(Response::new(match self.leader.place_of(&origin).await? {
             Place::Here if request.dry_run => drain.await?,
             Place::Here => self.audit.run(origin, action, drain).await?,
-            Place::There(leader, mut client) => {
-                client.drain(request).await.map_err(|error| forwarded_newer(leader, error))?
-            }
+            Place::There(leader, mut client) => client
+                .drain(request)
+                .await
+                .map_err(|error| forwarded_newer(leader, error))?,
         }))
     }
 
@@ -381,15 +394,30 @@ impl Admin for AdminService {
     ) -> Result<Response<MoveSessionsResponse>, Status> {
         let (origin, request) = (origin(&request), request.into_inner());
         let (to, count, sessions) = (change::controller(request.to)?, request.sessions, self.sessions.clone());
-        let action = Action::new("move_sessions", "routers", format!("move {count} sessions to controller {to}"));
+        let action = Action::new(
+            "move_sessions",
+            "routers",
+            format!("move {count} sessions to controller {to}"),
+        );
         let there = |mut member: AdminClient| async move { member.move_sessions(request).await };
         let here = async move { maintenance::move_sessions(&sessions, to, count).await };
-        self.at(request.from, &origin, there, self.audit.run(origin.clone(), action, here)).await
+        self.at(
+            request.from,
+            &origin,
+            there,
+            self.audit.run(origin.clone(), action, here),
+        )
+        .await
     }
 
     async fn list_tokens(&self, request: Request<ListTokensRequest>) -> Result<Response<ListTokensResponse>, Status> {
         let ask = |mut leader: AdminClient| async move { leader.list_tokens(ListTokensRequest {}).await };
-        let here = |view| async { ListTokensResponse { tokens: self.enroller.tokens(), view: Some(view) } };
+        let here = |view| async {
+            ListTokensResponse {
+                tokens: self.enroller.tokens(),
+                view: Some(view),
+            }
+        };
         self.show(hops(&request), ask, here).await
     }
 
@@ -408,8 +436,10 @@ impl Admin for AdminService {
     async fn inspect(&self, request: Request<InspectRequest>) -> Result<Response<Inspection>, Status> {
         let (origin, request) = (origin(&request), request.into_inner());
         let there = |mut member: AdminClient| async move { member.inspect(request).await };
-        self.at(request.controller, &origin, there, async { Ok(self.inspector.inspect(request).await) })
-            .await
+        self.at(request.controller, &origin, there, async {
+            Ok(self.inspector.inspect(request).await)
+        })
+        .await
     }
 
     async fn set_log_filter(
@@ -417,12 +447,18 @@ impl Admin for AdminService {
         request: Request<SetLogFilterRequest>,
     ) -> Result<Response<SetLogFilterResponse>, Status> {
         let (origin, SetLogFilterRequest { controller, filter }) = (origin(&request), request.get_ref().clone());
-        let action =
-            Action::new("set_log_filter", "log", format!("set the log filter to {}", excerpt(&filter, TEXT_CHARS_MAX)));
+        let action = Action::new(
+            "set_log_filter",
+            "log",
+            format!("set the log filter to {}", excerpt(&filter, TEXT_CHARS_MAX)),
+        );
         let there = |mut member: AdminClient| async move { member.set_log_filter(request.into_inner()).await };
         let here = async move {
-            Ok(SetLogFilterResponse { before: log_filter::replace(&filter).map_err(|why| invalid("the filter", why))? })
+            Ok(SetLogFilterResponse {
+                before: log_filter::replace(&filter).map_err(|why| invalid("the filter", why))?,
+            })
         };
-        self.at(controller, &origin, there, self.audit.run(origin.clone(), action, here)).await
+        self.at(controller, &origin, there, self.audit.run(origin.clone(), action, here))
+            .await
     }
 }

@@ -24,7 +24,10 @@ use pilothouse_storage::SideFile;
 /// Longest time that a response waits for the disk. The log contains the same entry.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
 /// How often the file is written. Entries that arrive meanwhile are written together.
-const WRITES: Rate = Rate { burst: 4, every_ms: 100 };
+const WRITES: Rate = Rate {
+    burst: 4,
+    every_ms: 100,
+};
 
 /// What an operator asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +42,11 @@ pub(super) struct Action {
 
 impl Action {
     pub(super) fn new(name: &'static str, subject: impl ToString, words: impl Into<String>) -> Self {
-        Self { name, subject: subject.to_string(), words: words.into() }
+        Self {
+            name,
+            subject: subject.to_string(),
+            words: words.into(),
+        }
     }
 
     pub(super) fn of(asked: &RequestedChange) -> Self {
@@ -92,8 +99,19 @@ struct Entries {
 impl Audit {
     pub(super) fn new(node: Node, feed: Arc<EventFeed>, tasks: Tasks, file: SideFile) -> Self {
         let (kept, written) = (watch::Sender::new(0), watch::Sender::new(0));
-        let entries = Entries { file, instance: rand::random(), numbers: AtomicU64::new(1), kept, written };
-        Self { node, feed, tasks, entries: Arc::new(entries) }
+        let entries = Entries {
+            file,
+            instance: rand::random(),
+            numbers: AtomicU64::new(1),
+            kept,
+            written,
+        };
+        Self {
+            node,
+            feed,
+            tasks,
+            entries: Arc::new(entries),
+        }
     }
 
     /// Writes entries until the controller stops.
@@ -114,10 +132,20 @@ impl Audit {
 
     /// Records an operator's action with its outcome, and returns once the entry is on disk.
     pub(super) async fn record(&self, origin: &Origin, action: Action, outcome: String) {
-        let through = origin.through.or(self.node.me().id).map_or_else(String::new, |id| id.to_string());
+        let through = origin
+            .through
+            .or(self.node.me().id)
+            .map_or_else(String::new, |id| id.to_string());
         let Origin { operator, caller, .. } = origin;
         let Action { name, subject, words } = action;
-        tracing::info!(action = name, operator, through, caller, outcome, "audit: {operator} asked to {words}");
+        tracing::info!(
+            action = name,
+            operator,
+            through,
+            caller,
+            outcome,
+            "audit: {operator} asked to {words}"
+        );
         let facts = [
             ("action", name),
             ("operator", operator),
@@ -170,5 +198,6 @@ impl Audit {
 }
 
 pub(super) fn outcome<T>(done: &Result<T, impl std::fmt::Display>) -> String {
-    done.as_ref().map_or_else(|why| format!("refused: {why}"), |_| "done".to_owned())
+    done.as_ref()
+        .map_or_else(|why| format!("refused: {why}"), |_| "done".to_owned())
 }

@@ -46,8 +46,12 @@ fn end_banned(node: &Node, publisher: &ListPublisher) {
         return;
     }
     for some in publisher.sessions().chunks(SESSIONS_PER_READ) {
-        let banned: Vec<_> =
-            node.read(|state| some.iter().filter(|session| state.banned.contains(&session.router)).cloned().collect());
+        let banned: Vec<_> = node.read(|state| {
+            some.iter()
+                .filter(|session| state.banned.contains(&session.router))
+                .cloned()
+                .collect()
+        });
         for session in banned {
             if session.end(Farewell::Banned) {
                 tracing::info!(router = %session.router, "ended the session of a banned router");

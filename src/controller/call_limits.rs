@@ -13,12 +13,21 @@ use pilothouse_domain::rate_limit::{Bucket, Rate};
 use pilothouse_domain::timing::millis;
 
 /// Calls of one connection: a burst of 2,000, then 1,000 per second.
-pub const CALLS_PER_CONNECTION: Rate = Rate { burst: 2_000, every_ms: 1 };
+pub const CALLS_PER_CONNECTION: Rate = Rate {
+    burst: 2_000,
+    every_ms: 1,
+};
 /// Calls of a connection without a certificate on ports where it can only request one: a burst of 32, then 2 per
 /// second.
-pub const ANONYMOUS_CALLS: Rate = Rate { burst: 32, every_ms: 500 };
+pub const ANONYMOUS_CALLS: Rate = Rate {
+    burst: 32,
+    every_ms: 500,
+};
 /// Calls of one connection that the client cancels before the response: a burst of 200, then 20 per second.
-pub const DROPPED_CALLS_PER_CONNECTION: Rate = Rate { burst: 200, every_ms: 50 };
+pub const DROPPED_CALLS_PER_CONNECTION: Rate = Rate {
+    burst: 200,
+    every_ms: 50,
+};
 
 /// Counts the calls of one connection against its limits.
 #[derive(Debug)]

@@ -49,7 +49,13 @@ pub(super) struct ClusterEvents {
 
 impl ClusterEvents {
     pub(super) fn new(serving: Serving, own: Events, feed: Arc<EventFeed>, tasks: Tasks) -> Self {
-        Self { serving, own, feed, followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)), tasks }
+        Self {
+            serving,
+            own,
+            feed,
+            followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)),
+            tasks,
+        }
     }
 
     fn node(&self) -> &Node {
@@ -70,8 +76,11 @@ impl ClusterEvents {
         page.events.truncate(EVENTS_PER_PAGE_MAX);
         let own_until = page.events.last().map_or(own + page.dropped, |last| last.number);
         let source = own_source(self.node());
-        let mut records: Vec<EventRecord> =
-            page.events.iter().map(|event| EventRecord::of(event, instance, &source)).collect();
+        let mut records: Vec<EventRecord> = page
+            .events
+            .iter()
+            .map(|event| EventRecord::of(event, instance, &source))
+            .collect();
         let room = EVENTS_PER_PAGE_MAX - records.len();
         let after = |archive: &Archive| -> Vec<_> {
             archive
@@ -87,7 +96,14 @@ impl ClusterEvents {
             records.push(one);
         }
         let events = records.into_iter().map(|record| to_admin(record, me)).collect();
-        EventsResponse { instance, events, own_until, reported_until, dropped: page.dropped, more }
+        EventsResponse {
+            instance,
+            events,
+            own_until,
+            reported_until,
+            dropped: page.dropped,
+            more,
+        }
     }
 
     /// Collects the events after the cursors from every member, in order of time. Lists the members that do not
@@ -99,7 +115,12 @@ impl ClusterEvents {
         cursors.retain(|id, _| others.contains(id) || Some(*id) == me);
         let asked = others.into_iter().map(|id| {
             let cursor = cursors.get(&id).cloned().unwrap_or_default();
-            async move { (id, peers::events(self.node(), id, request_after(&cursor), GATHER_WITHIN).await) }
+            async move {
+                (
+                    id,
+                    peers::events(self.node(), id, request_after(&cursor), GATHER_WITHIN).await,
+                )
+            }
         });
         let mut all = admin::EventsResponse::default();
         for (id, answer) in join_all(asked).await {
@@ -110,7 +131,10 @@ impl ClusterEvents {
                         tonic::Code::Unimplemented => "its build is older and does not report events".to_owned(),
                         _ => status.message().to_owned(),
                     };
-                    all.not_asked.push(admin::NotAsked { controller: id.get(), why });
+                    all.not_asked.push(admin::NotAsked {
+                        controller: id.get(),
+                        why,
+                    });
                 }
             }
         }
@@ -118,7 +142,8 @@ impl ClusterEvents {
             let cursor = cursors.get(&me).cloned().unwrap_or_default();
             take_over(&mut all, cursors, me, self.after(&request_after(&cursor)));
         }
-        all.events.sort_by_key(|event| event.told.as_ref().map_or(0, |told| told.at_ms));
+        all.events
+            .sort_by_key(|event| event.told.as_ref().map_or(0, |told| told.at_ms));
         all
     }
 
@@ -155,10 +180,14 @@ impl ClusterEvents {
         if self.node().me().cluster.is_none() || self.serving.is_removed() {
             return Err(AdminError::NotMember);
         }
-        let turn = self.followers.clone().try_acquire_owned().map_err(|_| AdminError::Invalid {
-            what: "the request",
-            reason: format!("{FOLLOWERS_MAX} operators already follow events here; ask another controller"),
-        })?;
+        let turn = self
+            .followers
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| AdminError::Invalid {
+                what: "the request",
+                reason: format!("{FOLLOWERS_MAX} operators already follow events here; ask another controller"),
+            })?;
         let this = self.clone();
         let (to, events) = mpsc::channel(1);
         self.tasks.follow("events", async move {
@@ -181,7 +210,9 @@ fn request_after(cursor: &EventsResponse) -> EventsRequest {
 fn take_over(all: &mut admin::EventsResponse, cursors: &mut Cursors, of: ControllerId, mut answer: EventsResponse) {
     all.dropped += answer.dropped;
     // The reporter is the controller that sent the events, whatever the message claims.
-    all.events
-        .extend(answer.events.drain(..).map(|event| admin::Event { reported_by: of.get(), ..event }));
+    all.events.extend(answer.events.drain(..).map(|event| admin::Event {
+        reported_by: of.get(),
+        ..event
+    }));
     cursors.insert(of, answer);
 }

@@ -45,8 +45,7 @@ impl ClusterStatus {
         let began = Instant::now();
         let (answers, view) = tokio::join!(self.sessions.ask_members(true, ""), View::of(&self.serving));
         let answers: Answers = answers.into_iter().collect();
-        let kept_out = self.node().rejected_members().into_iter().filter(|member| !member.beside_original);
-        let kept_out: BTreeSet<_> = kept_out.map(|member| member.controller).collect();
+        let kept_out = self.kept_out();
         let raft = self
             .first_answers(|id| answers.get(&id).is_some_and(Option::is_some) && !kept_out.contains(&id))
             .await;
@@ -55,24 +54,37 @@ impl ClusterStatus {
         let moved = view.leader.is_some() && view.leader != raft.leader;
         let view = if moved { View::of(&self.serving).await } else { view };
         let me = self.node().me();
-        let (membership, routers, level) = self
-            .node()
-            .read(|state| (state.membership.clone(), state.routers.len(), state.level.map_or(0, |level| level.get())));
+        let (membership, routers, level) = self.node().read(|state| {
+            (
+                state.membership.clone(),
+                state.routers.len(),
+                state.level.map_or(0, |level| level.get()),
+            )
+        });
         let membership = membership.map_or_else(Membership::default, |AppliedMembership { membership, .. }| membership);
         let health = |id| (id, self.health_of(id, (&view, began), &raft, &answers, &kept_out));
         let healths: BTreeMap<_, _> = membership.members().map(|member| health(member.id)).collect();
         // Without a leader nothing is written, so no further failure can be tolerated.
         let up = |id: &ControllerId| {
-            healths.get(id).is_some_and(|health| health.state == MemberState::Up && !health.drained)
+            healths
+                .get(id)
+                .is_some_and(|health| health.state == MemberState::Up && !health.drained)
         };
         let counted: BTreeSet<_> = raft
             .caught_up(LIVE_WITHIN)
             .filter(|id| view.respondent == Respondent::Leader && up(id))
             .collect();
-        let list = self.sessions.publisher().newest().map(|newest| newest.held().list.version());
+        let list = self
+            .sessions
+            .publisher()
+            .newest()
+            .map(|newest| newest.held().list.version());
         let index = |position: Option<LogPosition>| position.map_or(0, |position| position.index);
         admin::StatusResponse {
-            cluster_id: me.cluster.map(|(cluster, _)| cluster.to_bytes().to_vec()).unwrap_or_default(),
+            cluster_id: me
+                .cluster
+                .map(|(cluster, _)| cluster.to_bytes().to_vec())
+                .unwrap_or_default(),
             epoch: me.cluster.map_or(0, |(_, epoch)| epoch.get()),
             list_index: list.map_or(0, |version| version.index),
             leader: view.leader.map_or(0, ControllerId::get),
@@ -87,11 +99,26 @@ impl ClusterStatus {
                 .collect(),
             voter_sets: status::voter_sets(&membership),
             committed_index: index(raft.committed),
-            routers_ahead: answers.values().flatten().map(|answer| answer.routers_ahead).sum::<u64>()
-                + self.sessions.publisher().ahead().0 as u64,
-            next_id: me.cluster.map_or(0, |_| self.node().read(|state| next_id(&state.used_ids)).get()),
+            routers_ahead: self.routers_ahead(&answers),
+            next_id: me
+                .cluster
+                .map_or(0, |_| self.node().read(|state| next_id(&state.used_ids)).get()),
             view: Some(view.wire),
         }
+    }
+
+    /// The members that this controller rejects, unless their original runs too.
+    fn kept_out(&self) -> BTreeSet<ControllerId> {
+        let rejected = self.node().rejected_members().into_iter();
+        rejected
+            .filter(|member| !member.beside_original)
+            .map(|member| member.controller)
+            .collect()
+    }
+
+    fn routers_ahead(&self, answers: &Answers) -> u64 {
+        let elsewhere: u64 = answers.values().flatten().map(|answer| answer.routers_ahead).sum();
+        elsewhere + self.sessions.publisher().ahead().0 as u64
     }
 
     /// The status of Raft. A new leader first waits, for a limited time, until each of the awaited members has
@@ -99,7 +126,10 @@ impl ClusterStatus {
     async fn first_answers(&self, awaited: impl Fn(ControllerId) -> bool) -> Status {
         let mut status = self.node().status();
         let answered = |raft: &Status| {
-            let mut others = raft.members.iter().filter(|(id, _)| Some(**id) != raft.id && awaited(**id));
+            let mut others = raft
+                .members
+                .iter()
+                .filter(|(id, _)| Some(**id) != raft.id && awaited(**id));
             !raft.leads() || others.all(|(_, progress)| progress.contact.is_some() && progress.matched.is_some())
         };
         let _ = timeout(FIRST_ANSWERS_WITHIN, status.wait_for(answered)).await;
@@ -193,7 +223,10 @@ fn health(raft: &Status, id: ControllerId, answers: &Answers, began: Instant) ->
         software_version: answer.map(|answer| answer.software_version.clone()).unwrap_or_default(),
         applied_index,
         // What a member acknowledged before it went down, or before it returned to older data, is not what it has now.
-        lag_entries: raft.lag_entries(id).filter(|_| live || answer.is_none()).unwrap_or(behind),
+        lag_entries: raft
+            .lag_entries(id)
+            .filter(|_| live || answer.is_none())
+            .unwrap_or(behind),
         last_contact: contact.map(|at| at.elapsed()),
         sessions: answer.map_or(0, |answer| answer.count),
         conditions: answer.map(conditions).unwrap_or_default(),
@@ -203,7 +236,10 @@ fn health(raft: &Status, id: ControllerId, answers: &Answers, began: Instant) ->
 
 /// The conditions that a member reports, cut to their limits.
 fn conditions(answer: &SessionsResponse) -> Vec<ReportedEvent> {
-    let reported = Conditions { instance: 0, events: answer.conditions.clone() };
+    let reported = Conditions {
+        instance: 0,
+        events: answer.conditions.clone(),
+    };
     events::conditions_from_wire(reported, "", since_1970())
         .into_iter()
         .filter_map(|record| events::to_admin(record, 0).told)

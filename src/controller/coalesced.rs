@@ -20,7 +20,9 @@ pub(super) struct Coalesced<T> {
 impl<T: Clone> Coalesced<T> {
     pub(super) async fn get(&self, response: impl Future<Output = T>) -> T {
         let earlier = self.arrived.fetch_add(1, Ordering::SeqCst);
-        let Ok(mut last) = timeout(TURN_WITHIN, self.last.lock()).await else { return response.await };
+        let Ok(mut last) = timeout(TURN_WITHIN, self.last.lock()).await else {
+            return response.await;
+        };
         if last.0 <= earlier {
             *last = (self.arrived.load(Ordering::SeqCst), response.await);
         }

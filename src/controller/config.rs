@@ -22,8 +22,12 @@ pub use pilothouse_raft::InitialMember;
 pub use traces::{TracesConfig, TracesFile};
 
 /// Default listen address of each service.
-pub const DEFAULT_LISTEN: [(&str, &str); 4] =
-    [("peer", "127.0.0.1:7001"), ("router", "127.0.0.1:7002"), ("admin", "127.0.0.1:7003"), ("http", "127.0.0.1:7004")];
+pub const DEFAULT_LISTEN: [(&str, &str); 4] = [
+    ("peer", "127.0.0.1:7001"),
+    ("router", "127.0.0.1:7002"),
+    ("admin", "127.0.0.1:7003"),
+    ("http", "127.0.0.1:7004"),
+];
 /// Shortest heartbeat interval. It is also the deadline of a call between peers, and shorter ones fail under load.
 pub const HEARTBEAT_MS_MIN: u64 = 100;
 /// An election waits for at least this many missed heartbeats.
@@ -207,15 +211,33 @@ impl RaftTimes {
     /// The same without the interval of snapshots.
     #[must_use]
     pub const fn timing(self) -> Timing {
-        let Self { heartbeat_ms, election_min_ms, election_max_ms, .. } = self;
-        Timing { heartbeat_ms, election_min_ms, election_max_ms }
+        let Self {
+            heartbeat_ms,
+            election_min_ms,
+            election_max_ms,
+            ..
+        } = self;
+        Timing {
+            heartbeat_ms,
+            election_min_ms,
+            election_max_ms,
+        }
     }
 }
 
 impl Default for RaftTimes {
     fn default() -> Self {
-        let Timing { heartbeat_ms, election_min_ms, election_max_ms } = Profile::default().timing();
-        Self { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries: 20_000 }
+        let Timing {
+            heartbeat_ms,
+            election_min_ms,
+            election_max_ms,
+        } = Profile::default().timing();
+        Self {
+            heartbeat_ms,
+            election_min_ms,
+            election_max_ms,
+            snapshot_every_entries: 20_000,
+        }
     }
 }
 

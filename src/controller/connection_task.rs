@@ -27,7 +27,10 @@ pub(super) fn spawn(future: BoxFuture<'static, ()>) {
 
 /// Runs a future and all that it spawns, until the last one has ended.
 pub(super) async fn run(first: BoxFuture<'static, ()>) {
-    let (mut futures, state) = (FuturesUnordered::from_iter([first]), Arc::new(Wakeup(Mutex::new(State::Woken))));
+    let (mut futures, state) = (
+        FuturesUnordered::from_iter([first]),
+        Arc::new(Wakeup(Mutex::new(State::Woken))),
+    );
     let waker = Waker::from(state.clone());
     let polling = poll_fn(|task| {
         for _ in 0..ROUNDS_MAX {

@@ -79,7 +79,6 @@ pub(super) struct Controller {
     pub(super) tasks: Tasks,
     pub(super) security: Security,
     pub(super) feed: Arc<EventFeed>,
-    pub(super) saver: EventSaver,
     pub(super) inspector: Inspector,
     pub(super) config: Arc<ControllerConfig>,
     traces: Traces,
@@ -96,32 +95,40 @@ pub(super) struct Controller {
 
 impl Controller {
     /// Creates the services, and starts their tasks, which run until the foundation's tasks are stopped.
-    pub(super) fn start(foundation: Foundation) -> Self {
-        let Foundation {
-            node, events, metrics, tasks, security, authority, codec, config, mut registry, ..
-        } = foundation;
-        let publisher = ListPublisher::new(codec, events.clone(), metrics.clone());
+    pub(super) fn start(mut foundation: Foundation) -> Self {
+        let (node, events, metrics) = (foundation.node, foundation.events, foundation.metrics);
+        let (tasks, security, config) = (foundation.tasks, foundation.security, foundation.config);
+        let publisher = ListPublisher::new(foundation.codec, events.clone(), metrics.clone());
         let serving = Serving::new(node.clone(), publisher.clone(), events.clone());
         let leader = Leader::new(serving.clone(), security.clone());
-        let files = Files::of(&config.data_dir);
-        let SavedEvents { archive, members: reported } = foundation.saved;
-        let feed = Arc::new(EventFeed::new(archive, foundation.alerts));
-        let audit = Audit::new(node.clone(), feed.clone(), tasks.clone(), files.audit);
+        let feed = Arc::new(EventFeed::new(foundation.saved.archive, foundation.alerts));
+        let audit_file = Files::of(&config.data_dir).audit;
+        let audit = Audit::new(node.clone(), feed.clone(), tasks.clone(), audit_file);
         let (rate_limits, changing) = (Arc::new(RateLimits::default()), Arc::default());
         let endorsed = (security.store().cloned(), SideFile::endorsed(&config.data_dir));
-        let sessions = Sessions { serving: serving.clone(), publisher: publisher.clone(), config: config.clone() };
-        gauges::register(&mut registry, leader.clone(), sessions.clone());
+        let endorsing = Endorsing::new(serving.clone(), publisher.clone(), events.clone(), endorsed);
+        let sessions = Sessions {
+            serving: serving.clone(),
+            publisher: publisher.clone(),
+            config: config.clone(),
+        };
+        gauges::register(&mut foundation.registry, leader.clone(), sessions.clone());
         let (arrivals, traces) = (Arrivals::default(), Traces::start(&config, &tasks));
         let controller = Self {
-            saver: EventSaver { node: node.clone(), own: events.clone(), feed: feed.clone(), file: files.events },
-            inspector: Inspector::new(sessions.clone(), security.clone(), registry),
-            registrar: Registrar::start(leader.clone(), metrics.clone(), arrivals.clone(), traces.clone(), &tasks),
-            endorsing: Arc::new(Endorsing::new(serving.clone(), publisher.clone(), events.clone(), endorsed)),
+            inspector: Inspector::new(sessions.clone(), security.clone(), foundation.registry),
+            registrar: Registrar::start(
+                leader.clone(),
+                metrics.clone(),
+                arrivals.clone(),
+                traces.clone(),
+                &tasks,
+            ),
+            endorsing: Arc::new(endorsing),
             enroller: Enroller {
                 leader: leader.clone(),
                 serving: serving.clone(),
                 publisher: publisher.clone(),
-                authority,
+                authority: foundation.authority,
                 rate_limits: rate_limits.clone(),
                 events: events.clone(),
                 metrics: metrics.clone(),
@@ -153,12 +160,21 @@ impl Controller {
             traces,
             config,
         };
-        controller.start_tasks(arrivals, reported, foundation.patience);
+        controller.start_tasks(arrivals, foundation.saved.members, foundation.patience);
         controller
     }
 
     fn start_tasks(&self, arrivals: Arrivals, reported: Vec<EventRecord>, patience: Patience) {
-        let Self { node, serving, publisher, leader, events, metrics, tasks, .. } = self;
+        let Self {
+            node,
+            serving,
+            publisher,
+            leader,
+            events,
+            metrics,
+            tasks,
+            ..
+        } = self;
         let other_epochs = OtherEpochs::default();
         let checks = Checks {
             serving: serving.clone(),
@@ -173,22 +189,46 @@ impl Controller {
         };
         tasks.follow("list publication", self.endorsing.clone().follow());
         tasks.follow("endorsements", self.endorsing.clone().follow_exchange());
-        tasks.follow("list defects", following::defects(node.clone(), events.clone(), metrics.clone()));
-        tasks.follow("raft metrics", following::raft(serving.clone(), events.clone(), metrics.clone()));
-        tasks.follow("catch up", following::changes(serving.clone(), leader.clone(), events.clone()));
-        tasks.follow("duplicate sessions", duplicate_sessions::follow(node.clone(), publisher.clone()));
+        tasks.follow(
+            "list defects",
+            following::defects(node.clone(), events.clone(), metrics.clone()),
+        );
+        tasks.follow(
+            "raft metrics",
+            following::raft(serving.clone(), events.clone(), metrics.clone()),
+        );
+        tasks.follow(
+            "catch up",
+            following::changes(serving.clone(), leader.clone(), events.clone()),
+        );
+        tasks.follow(
+            "duplicate sessions",
+            duplicate_sessions::follow(node.clone(), publisher.clone()),
+        );
         tasks.follow("bans", bans::follow(node.clone(), publisher.clone()));
-        tasks.follow("remote alerts", remote_alerts::follow(node.clone(), self.sessions.clone(), self.feed.clone()));
-        tasks.follow("event file", self.saver.clone().follow());
+        tasks.follow(
+            "remote alerts",
+            remote_alerts::follow(node.clone(), self.sessions.clone(), self.feed.clone()),
+        );
+        tasks.follow("event file", self.event_saver().follow());
         tasks.follow("findings", checks.follow());
         tasks.follow("upgrades", self.upgrade.clone().follow());
         tasks.follow("removal", removal::follow(serving.clone()));
         tasks.follow("addresses", self.inspector.addresses.clone().follow());
-        tasks.follow("other epochs", epochs::follow(node.clone(), self.config.data_dir.clone(), other_epochs));
-        tasks.follow("placement", placement::follow(self.membership_changes(), patience.steady));
+        tasks.follow(
+            "other epochs",
+            epochs::follow(node.clone(), self.config.data_dir.clone(), other_epochs),
+        );
+        tasks.follow(
+            "placement",
+            placement::follow(self.membership_changes(), patience.steady),
+        );
         if let Some(backup) = self.config.backup.clone() {
             let name = self.config.name.clone();
-            tasks.follow("backups", backup::follow(leader.clone(), backup, name, events.clone(), metrics.clone()));
+            tasks.follow(
+                "backups",
+                backup::follow(leader.clone(), backup, name, events.clone(), metrics.clone()),
+            );
         }
     }
 
@@ -221,7 +261,10 @@ impl Controller {
         AdminService {
             leader: self.leader.clone(),
             statuses: Arc::default(),
-            status: ClusterStatus { serving: self.serving.clone(), sessions: self.sessions.clone() },
+            status: ClusterStatus {
+                serving: self.serving.clone(),
+                sessions: self.sessions.clone(),
+            },
             sessions: self.sessions.clone(),
             events: self.cluster_events(),
             membership: self.membership_changes(),
@@ -247,7 +290,21 @@ impl Controller {
         }
     }
 
+    pub(super) fn event_saver(&self) -> EventSaver {
+        EventSaver {
+            node: self.node.clone(),
+            own: self.events.clone(),
+            feed: self.feed.clone(),
+            file: Files::of(&self.config.data_dir).events,
+        }
+    }
+
     fn cluster_events(&self) -> ClusterEvents {
-        ClusterEvents::new(self.serving.clone(), self.events.clone(), self.feed.clone(), self.tasks.clone())
+        ClusterEvents::new(
+            self.serving.clone(),
+            self.events.clone(),
+            self.feed.clone(),
+            self.tasks.clone(),
+        )
     }
 }

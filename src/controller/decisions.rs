@@ -23,17 +23,23 @@ const BUILDS_KNOWN_WITHIN: Duration = Duration::from_secs(2);
 /// Hands leadership to a controller, by default to the voter that has caught up the furthest. Returns the new leader.
 pub(super) async fn transfer(leader: &Leader, to: Option<ControllerId>) -> Result<ControllerId, AdminError> {
     leader.await_first_answers().await;
-    let none_fits = || AdminError::TransferFailed { reason: "no other voter is live and caught up".into() };
+    let none_fits = || AdminError::TransferFailed {
+        reason: "no other voter is live and caught up".into(),
+    };
     let to = to.or_else(|| leader.successor()).ok_or_else(none_fits)?;
     if Some(to) == leader.node().me().id {
         return Ok(to);
     }
     if leader.node().read(|state| state.drained.contains(&to)) {
-        return Err(AdminError::TransferFailed { reason: format!("controller {to} is drained") });
+        return Err(AdminError::TransferFailed {
+            reason: format!("controller {to} is drained"),
+        });
     }
     leader.node().transfer_leadership(to).await.map_err(|why| match why {
         ChangeError::NotLeader { .. } => AdminError::NoLeader,
-        why => AdminError::TransferFailed { reason: why.to_string() },
+        why => AdminError::TransferFailed {
+            reason: why.to_string(),
+        },
     })?;
     Ok(to)
 }
@@ -63,12 +69,24 @@ async fn forget_confirmed(leader: &Leader, router: RouterId, ban: bool) -> Resul
     if !known && (!ban || banned) {
         return Ok(false);
     }
-    decide(leader, if ban { Change::Ban(router) } else { Change::Forget(router) }).await
+    decide(
+        leader,
+        if ban {
+            Change::Ban(router)
+        } else {
+            Change::Forget(router)
+        },
+    )
+    .await
 }
 
 /// Bans and tokens need level 2. A member that cannot read such an entry would stop.
 async fn await_known_builds(leader: &Leader) -> Result<(), AdminError> {
-    let check = || leader.node().read(|state| state.require_known_builds(FeatureLevel::TWO));
+    let check = || {
+        leader
+            .node()
+            .read(|state| state.require_known_builds(FeatureLevel::TWO))
+    };
     let mut status = leader.node().status();
     let _ = tokio::time::timeout(BUILDS_KNOWN_WITHIN, status.wait_for(|_| check().is_ok())).await;
     Ok(check()?)
@@ -99,7 +117,10 @@ async fn decide(leader: &Leader, change: Change) -> Result<bool, AdminError> {
         (_, Outcome::Forgotten { existed } | Outcome::Banned { existed } | Outcome::Allowed { existed }) => Ok(existed),
         (_, Outcome::AdminBanned { changed }) => Ok(changed),
         (_, Outcome::Refused(refusal)) => Err(refusal.into()),
-        (_, outcome) => Err(AdminError::StepFailed { step: "the decision".into(), reason: outcome.to_string() }),
+        (_, outcome) => Err(AdminError::StepFailed {
+            step: "the decision".into(),
+            reason: outcome.to_string(),
+        }),
     }
 }
 
@@ -111,10 +132,20 @@ pub(super) async fn write_token(leader: &Leader, token: Token) -> Result<u64, Ad
         leader.node().read(|state| state.require_level(FeatureLevel::SIX))?;
     }
     let clock_ms = leader.node().clock_ms();
-    leader.node().read(|state| state.judge_token(&token, state.time_ms.max(clock_ms)))?;
-    match leader.node().propose(Change::CreateToken(token)).await.map_err(unproposed)? {
+    leader
+        .node()
+        .read(|state| state.judge_token(&token, state.time_ms.max(clock_ms)))?;
+    match leader
+        .node()
+        .propose(Change::CreateToken(token))
+        .await
+        .map_err(unproposed)?
+    {
         (_, Outcome::TokenCreated(outcome)) => Ok(outcome?),
-        (_, outcome) => Err(AdminError::StepFailed { step: "the token".into(), reason: outcome.to_string() }),
+        (_, outcome) => Err(AdminError::StepFailed {
+            step: "the token".into(),
+            reason: outcome.to_string(),
+        }),
     }
 }
 
@@ -127,9 +158,18 @@ pub(super) async fn revoke_token(leader: &Leader, id: TokenId) -> Result<admin::
             .node()
             .read(|state| Some(state.tokens.get(&id)?.users().map(ToString::to_string).collect()))
     };
-    let Some(before) = users() else { return Ok(admin::RevokeTokenResponse::default()) };
-    leader.node().propose(Change::RevokeToken(id)).await.map_err(unproposed)?;
-    Ok(admin::RevokeTokenResponse { existed: true, users: users().unwrap_or(before) })
+    let Some(before) = users() else {
+        return Ok(admin::RevokeTokenResponse::default());
+    };
+    leader
+        .node()
+        .propose(Change::RevokeToken(id))
+        .await
+        .map_err(unproposed)?;
+    Ok(admin::RevokeTokenResponse {
+        existed: true,
+        users: users().unwrap_or(before),
+    })
 }
 
 /// Sets the replicated time back to the members' clocks. Writes nothing if it is not ahead.
@@ -147,6 +187,9 @@ pub(super) async fn reset_time(leader: &Leader) -> Result<admin::ResetTimeRespon
     match node.propose(Change::ResetTime { time_ms }).await.map_err(unproposed)? {
         (_, Outcome::TimeReset { before_ms }) => Ok(admin::ResetTimeResponse { before_ms, time_ms }),
         (_, Outcome::Refused(refusal)) => Err(refusal.into()),
-        (_, outcome) => Err(AdminError::StepFailed { step: "the reset".into(), reason: outcome.to_string() }),
+        (_, outcome) => Err(AdminError::StepFailed {
+            step: "the reset".into(),
+            reason: outcome.to_string(),
+        }),
     }
 }

@@ -17,7 +17,9 @@ impl Dial for Dialer {
         let (security, to) = (self.0.clone(), to.clone());
         Box::pin(async move {
             let within = Duration::from_millis(DIAL_MS_MAX);
-            let dialed = security.dial_expecting(&to, within, pilothouse_tls::expect_controller(whom)).await?;
+            let dialed = security
+                .dial_expecting(&to, within, pilothouse_tls::expect_controller(whom))
+                .await?;
             Ok(Box::new(dialed.stream) as Box<dyn Io>)
         })
     }

@@ -40,8 +40,12 @@ pub(super) fn is_outdated(state: &ClusterState, session: &LiveSession) -> bool {
 
 fn end_outdated(node: &Node, publisher: &ListPublisher, sessions: &[Arc<LiveSession>]) {
     for some in sessions.chunks(SESSIONS_PER_READ) {
-        let outdated: Vec<_> =
-            node.read(|state| some.iter().filter(|session| is_outdated(state, session)).cloned().collect());
+        let outdated: Vec<_> = node.read(|state| {
+            some.iter()
+                .filter(|session| is_outdated(state, session))
+                .cloned()
+                .collect()
+        });
         outdated.iter().for_each(|session| publisher.outdated(session));
     }
 }

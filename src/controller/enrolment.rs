@@ -89,7 +89,11 @@ impl Enrolment for Enroller {
             Ok(_) => {
                 self.metrics.enrolment("enrolled");
                 let subject = format!("router {router}");
-                let action = Action::new("use_token", &subject, format!("have a certificate issued for {subject}"));
+                let action = Action::new(
+                    "use_token",
+                    &subject,
+                    format!("have a certificate issued for {subject}"),
+                );
                 self.audit
                     .record(&Origin::here("the holder of a join token"), action, "done".into())
                     .await;
@@ -113,12 +117,15 @@ impl Enrolment for Enroller {
         if answer.is_ok() || self.rate_limits.audits_refused_renewal(&router) {
             let subject = format!("router {router}");
             let action = Action::new("renew_certificate", &subject, "renew its certificate");
-            self.audit.record(&Origin::here(subject), action, outcome(&answer)).await;
+            self.audit
+                .record(&Origin::here(subject), action, outcome(&answer))
+                .await;
         }
         if let Err(error) = &answer {
             self.report_failure(router, error);
         }
-        self.metrics.enrolment(answer.as_ref().map_or_else(EnrolmentError::code, |_| "renewed"));
+        self.metrics
+            .enrolment(answer.as_ref().map_or_else(EnrolmentError::code, |_| "renewed"));
         Ok(Response::new(answer?))
     }
 }
@@ -136,7 +143,10 @@ impl Enroller {
     /// The certificates that clients of this cluster must trust.
     fn trusted(&self) -> Result<TrustResponse, EnrolmentError> {
         let trust = self.authority.trust.as_ref().ok_or(EnrolmentError::NoTrust)?;
-        Ok(TrustResponse { ca_controllers: trust.ca_controllers(), trust_domain: trust.domain() })
+        Ok(TrustResponse {
+            ca_controllers: trust.ca_controllers(),
+            trust_domain: trust.domain(),
+        })
     }
 
     /// The guard rejects banned routers according to this controller's state, which is current only while it has a
@@ -147,14 +157,21 @@ impl Enroller {
             return Err(NotServing::NotReady.into());
         }
         let issuer = self.authority.issuer.as_ref().ok_or(EnrolmentError::NoIssuer)?;
-        self.rate_limits.renewal(router).map_err(|why| EnrolmentError::TooOften {
-            what: "this router had its certificate renewed too often",
-            retry_after_ms: why.retry_after_ms,
-        })?;
-        let invalid = |reason| EnrolmentError::Invalid { what: "the certificate request", reason };
+        self.rate_limits
+            .renewal(router)
+            .map_err(|why| EnrolmentError::TooOften {
+                what: "this router had its certificate renewed too often",
+                retry_after_ms: why.retry_after_ms,
+            })?;
+        let invalid = |reason| EnrolmentError::Invalid {
+            what: "the certificate request",
+            reason,
+        };
         issuer.key_sha256(request).map_err(invalid)?;
         let at = self.certified_from(router);
-        let certificate = issuer.sign(request, router, at).map_err(|reason| EnrolmentError::NotSigned { reason })?;
+        let certificate = issuer
+            .sign(request, router, at)
+            .map_err(|reason| EnrolmentError::NotSigned { reason })?;
         Ok(RenewResponse { certificate })
     }
 
@@ -162,41 +179,71 @@ impl Enroller {
         self.serving.check()?;
         let issuer = self.authority.issuer.as_ref().ok_or(EnrolmentError::NoIssuer)?;
         let ca_controllers = self.trusted()?.ca_controllers;
-        let Application { token, secret, router, request } = application;
+        let Application {
+            token,
+            secret,
+            router,
+            request,
+        } = application;
         let too_often = |why: RateLimited| EnrolmentError::TooOften {
             what: "too many attempts to enrol have failed",
             retry_after_ms: why.retry_after_ms,
         };
         let known = self.node().read(|state| state.tokens.contains_key(&token));
         self.rate_limits.enrolment(token, known).map_err(too_often)?;
-        let invalid = |reason| EnrolmentError::Invalid { what: "the certificate request", reason };
+        let invalid = |reason| EnrolmentError::Invalid {
+            what: "the certificate request",
+            reason,
+        };
         let key_sha256 = issuer.key_sha256(&request).map_err(|reason| {
             self.rate_limits.enrolment_did_not_fail(token, known);
             invalid(reason)
         })?;
         let secret_sha256 = Sha256::digest(secret.bytes()).into();
-        let redemption = Redemption { id: token, secret_sha256, subject: router.clone(), key_sha256 };
-        let redeemed = self.leader.decide(REDEMPTION_WITHIN, || self.redeem(&redemption, 0)).await;
+        let redemption = Redemption {
+            id: token,
+            secret_sha256,
+            subject: router.clone(),
+            key_sha256,
+        };
+        let redeemed = self
+            .leader
+            .decide(REDEMPTION_WITHIN, || self.redeem(&redemption, 0))
+            .await;
         if !matches!(redeemed, Some(Err(_))) {
             self.rate_limits.enrolment_did_not_fail(token, known);
         }
-        let redeemed = redeemed.ok_or(EnrolmentError::NoLeader { waited_s: REDEMPTION_WITHIN.as_secs() })?;
+        let redeemed = redeemed.ok_or(EnrolmentError::NoLeader {
+            waited_s: REDEMPTION_WITHIN.as_secs(),
+        })?;
         redeemed.map_err(EnrolmentError::Refused)?;
         self.until_redeemed(token, &router, key_sha256).await?;
         let at = self.certified_from(&router);
         let certificate = issuer
             .sign(&request, &router, at)
             .map_err(|reason| EnrolmentError::NotSigned { reason })?;
-        let controllers = self.router_endpoints(usize::MAX).iter().map(Endpoint::to_string).collect();
-        Ok(EnrollResponse { certificate, ca_controllers, controllers })
+        let controllers = self
+            .router_endpoints(usize::MAX)
+            .iter()
+            .map(Endpoint::to_string)
+            .collect();
+        Ok(EnrollResponse {
+            certificate,
+            ca_controllers,
+            controllers,
+        })
     }
 
     /// Waits until this controller has applied that the token belongs to this key. The same entry ends a ban, and sets
     /// the time from which the router's certificates count.
     async fn until_redeemed(&self, token: TokenId, router: &RouterId, key: [u8; 32]) -> Result<(), EnrolmentError> {
         let redeemed = || {
-            self.node()
-                .read(|state| state.tokens.get(&token).is_some_and(|known| known.key_of(router) == Some(&key)))
+            self.node().read(|state| {
+                state
+                    .tokens
+                    .get(&token)
+                    .is_some_and(|known| known.key_of(router) == Some(&key))
+            })
         };
         let mut status = self.node().status();
         let applied = tokio::time::timeout(FORWARD_WITHIN, status.wait_for(|_| redeemed())).await;
@@ -243,7 +290,10 @@ impl Enroller {
     async fn redeem_here(&self, redemption: &Redemption) -> Option<Judgement> {
         self.leader.confirm().await.ok()?;
         let clock_ms = self.node().clock_ms();
-        match self.node().read(|state| state.judge_redemption(redemption, state.time_ms.max(clock_ms))) {
+        match self
+            .node()
+            .read(|state| state.judge_redemption(redemption, state.time_ms.max(clock_ms)))
+        {
             Ok(Redeemed::First) => {}
             judged => return Some(judged),
         }
@@ -265,7 +315,10 @@ impl Enroller {
         &self,
         request: admin::CreateTokenRequest,
     ) -> Result<admin::CreateTokenResponse, AdminError> {
-        let invalid = |what, why: &dyn std::fmt::Display| AdminError::Invalid { what, reason: why.to_string() };
+        let invalid = |what, why: &dyn std::fmt::Display| AdminError::Invalid {
+            what,
+            reason: why.to_string(),
+        };
         let role: RoleKind = request.role.parse().map_err(|why| invalid("the role", &why))?;
         let uses = NonZeroU32::new(request.uses);
         let subject = RouterId::new(if uses.is_some() { request.prefix } else { request.id })
@@ -280,7 +333,14 @@ impl Enroller {
         let secret: [u8; SECRET_BYTES] = rand::random();
         let id = TokenId::from_u128(rand::random::<u128>().max(1));
         let secret_sha256 = Sha256::digest(secret).into();
-        let token = Token { id, secret_sha256, role, subject: subject.clone(), ttl_ms: request.ttl_ms, uses };
+        let token = Token {
+            id,
+            secret_sha256,
+            role,
+            subject: subject.clone(),
+            ttl_ms: request.ttl_ms,
+            uses,
+        };
         let expires_ms = decisions::write_token(&self.leader, token).await?;
         let secret = Secret::new(secret);
         let ca_sha256 = trust.ca_sha256();
@@ -294,14 +354,21 @@ impl Enroller {
             id,
             secret,
         };
-        Ok(admin::CreateTokenResponse { token: token.to_string(), expires_ms, token_id: id.to_string() })
+        Ok(admin::CreateTokenResponse {
+            token: token.to_string(),
+            expires_ms,
+            token_id: id.to_string(),
+        })
     }
 
     /// The tokens that have not expired.
     pub(super) fn tokens(&self) -> Vec<admin::TokenStatus> {
         let now_ms = self.node().clock_ms();
         self.node().read(|state| {
-            let valid = state.tokens.iter().filter(|(_, token)| token.expires_ms > state.time_ms.max(now_ms));
+            let valid = state
+                .tokens
+                .iter()
+                .filter(|(_, token)| token.expires_ms > state.time_ms.max(now_ms));
             valid
                 .map(|(id, token)| admin::TokenStatus {
                     id: id.to_string(),
@@ -316,10 +383,14 @@ impl Enroller {
 
     /// The router endpoints in the published list: one of each member first, then the others.
     fn router_endpoints(&self, count_max: usize) -> Vec<Endpoint> {
-        let Some(newest) = self.publisher.newest() else { return Vec::new() };
+        let Some(newest) = self.publisher.newest() else {
+            return Vec::new();
+        };
         let controllers = newest.held().list.controllers();
         let first = controllers.iter().filter_map(|controller| controller.endpoints.first());
-        let others = controllers.iter().flat_map(|controller| controller.endpoints.iter().skip(1));
+        let others = controllers
+            .iter()
+            .flat_map(|controller| controller.endpoints.iter().skip(1));
         first.chain(others).take(count_max).cloned().collect()
     }
 }
@@ -331,7 +402,10 @@ fn sized(request: Vec<u8>) -> Result<Vec<u8>, EnrolmentError> {
         return Ok(request);
     }
     let reason = format!("it has {size} bytes, the limit is {CERTIFICATE_REQUEST_BYTES_MAX}");
-    Err(EnrolmentError::Invalid { what: "the certificate request", reason })
+    Err(EnrolmentError::Invalid {
+        what: "the certificate request",
+        reason,
+    })
 }
 
 fn checked(request: EnrollRequest) -> Result<Application, EnrolmentError> {
@@ -341,7 +415,12 @@ fn checked(request: EnrollRequest) -> Result<Application, EnrolmentError> {
     let secret = request.secret.try_into();
     let secret = secret.map_err(|_| invalid("the secret", format!("it does not have {SECRET_BYTES} bytes")))?;
     let router = RouterId::new(request.router_id)?;
-    Ok(Application { token, secret: Secret::new(secret), router, request: sized(request.request)? })
+    Ok(Application {
+        token,
+        secret: Secret::new(secret),
+        router,
+        request: sized(request.request)?,
+    })
 }
 
 #[cfg(test)]
@@ -361,11 +440,41 @@ mod tests {
             Err(EnrolmentError::Invalid { what, .. }) => what,
             other => panic!("{other:?}"),
         };
-        assert_eq!(named(EnrollRequest { token_id: vec![1; 15], ..sound() }), "the token id");
-        assert_eq!(named(EnrollRequest { secret: vec![2; 33], ..sound() }), "the secret");
-        assert_eq!(named(EnrollRequest { router_id: "a b".into(), ..sound() }), "the router id");
-        assert_eq!(named(EnrollRequest { request: Vec::new(), ..sound() }), "the certificate request");
+        assert_eq!(
+            named(EnrollRequest {
+                token_id: vec![1; 15],
+                ..sound()
+            }),
+            "the token id"
+        );
+        assert_eq!(
+            named(EnrollRequest {
+                secret: vec![2; 33],
+                ..sound()
+            }),
+            "the secret"
+        );
+        assert_eq!(
+            named(EnrollRequest {
+                router_id: "a b".into(),
+                ..sound()
+            }),
+            "the router id"
+        );
+        assert_eq!(
+            named(EnrollRequest {
+                request: Vec::new(),
+                ..sound()
+            }),
+            "the certificate request"
+        );
         let large = vec![3; CERTIFICATE_REQUEST_BYTES_MAX + 1];
-        assert_eq!(named(EnrollRequest { request: large, ..sound() }), "the certificate request");
+        assert_eq!(
+            named(EnrollRequest {
+                request: large,
+                ..sound()
+            }),
+            "the certificate request"
+        );
     }
 }

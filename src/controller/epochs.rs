@@ -42,7 +42,11 @@ pub(super) async fn follow(node: Node, data_dir: PathBuf, found: OtherEpochs) {
         if let (Some(me), Some(cluster)) = (node.me().id, node.me().cluster) {
             let members: Vec<_> = node.read(|state| {
                 let membership = state.membership.as_ref().map(|applied| &applied.membership);
-                membership.into_iter().flat_map(|membership| membership.members()).cloned().collect()
+                membership
+                    .into_iter()
+                    .flat_map(|membership| membership.members())
+                    .cloned()
+                    .collect()
             });
             let members = members
                 .iter()
@@ -62,7 +66,12 @@ async fn ask(node: &Node, member: &Member, former: bool, own: (ClusterId, Epoch)
         let answer = node.identify(at, Some(member.id)).await;
         if let Some(theirs) = other_epoch(answer, member.id, former, own) {
             let own = own.1.get();
-            return Some(Finding::EpochsDiffer { controller: member.id, at: at.to_string(), theirs, own });
+            return Some(Finding::EpochsDiffer {
+                controller: member.id,
+                at: at.to_string(),
+                theirs,
+                own,
+            });
         }
     }
     None

@@ -16,9 +16,15 @@ use pilothouse_raft::Node;
 use pilothouse_rpc::convert::events::{conditions_from_wire, reported};
 
 /// How often one router may report.
-const REPORTS_PER_ROUTER: Rate = Rate { burst: 20, every_ms: 1_000 };
+const REPORTS_PER_ROUTER: Rate = Rate {
+    burst: 20,
+    every_ms: 1_000,
+};
 /// How often all routers together may report to one controller. In a large outage, every router has events to report.
-const REPORTS_OF_ALL: Rate = Rate { burst: 200, every_ms: 5 };
+const REPORTS_OF_ALL: Rate = Rate {
+    burst: 200,
+    every_ms: 5,
+};
 /// Most routers whose rate is tracked.
 const ROUTERS_PACED_MAX: usize = 4_096;
 
@@ -54,8 +60,17 @@ impl EventFeed {
     /// Starts with the events that the previous process saved.
     pub(super) fn new(archive: Archive, alerts: Vec<AlertSource>) -> Self {
         let each = KeyedLimiter::new(REPORTS_PER_ROUTER, ROUTERS_PACED_MAX);
-        let kept = Mutex::new(FeedState { archive, each, all: Bucket::default() });
-        Self { kept, reported: Notify::new(), began: Instant::now(), alerts }
+        let kept = Mutex::new(FeedState {
+            archive,
+            each,
+            all: Bucket::default(),
+        });
+        Self {
+            kept,
+            reported: Notify::new(),
+            began: Instant::now(),
+            alerts,
+        }
     }
 
     pub(super) fn read<T>(&self, f: impl FnOnce(&Archive) -> T) -> T {
@@ -110,7 +125,9 @@ impl EventFeed {
 
 /// The source name of this controller in events.
 pub(super) fn own_source(node: &Node) -> String {
-    node.me().id.map_or_else(|| "controller".to_owned(), |id| format!("controller {id}"))
+    node.me()
+        .id
+        .map_or_else(|| "controller".to_owned(), |id| format!("controller {id}"))
 }
 
 pub(super) fn source_of(router: &RouterId) -> String {
@@ -126,15 +143,27 @@ mod tests {
     use super::*;
 
     fn report(number: u64) -> router::EventReport {
-        let event = router::ReportedEvent { number, code: "removed".into(), ..Default::default() };
-        router::EventReport { instance: 7, dropped: 0, events: vec![event] }
+        let event = router::ReportedEvent {
+            number,
+            code: "removed".into(),
+            ..Default::default()
+        };
+        router::EventReport {
+            instance: 7,
+            dropped: 0,
+            events: vec![event],
+        }
     }
 
     #[test]
     fn rate_limits_one_router_without_affecting_others() {
         let event_feed = EventFeed::new(Archive::default(), Vec::new());
         let (loud, quiet) = (RouterId::new("loud").unwrap(), RouterId::new("quiet").unwrap());
-        assert_eq!(event_feed.take(&loud, router::EventReport::default()), None, "the report is empty");
+        assert_eq!(
+            event_feed.take(&loud, router::EventReport::default()),
+            None,
+            "the report is empty"
+        );
         let taken = (1..=100)
             .filter(|number| event_feed.take(&loud, report(*number)) == Some(*number))
             .count();
@@ -149,7 +178,12 @@ mod tests {
         let event_feed = EventFeed::new(Archive::default(), Vec::new());
         let router = |number: u32| RouterId::new(format!("edge-{number}")).unwrap();
         let many = 20 * REPORTS_OF_ALL.burst;
-        let taken = (0..many).filter(|number| event_feed.take(&router(*number), report(1)).is_some()).count();
-        assert!(taken >= REPORTS_OF_ALL.burst as usize && taken < many as usize / 2, "{taken} of {many}");
+        let taken = (0..many)
+            .filter(|number| event_feed.take(&router(*number), report(1)).is_some())
+            .count();
+        assert!(
+            taken >= REPORTS_OF_ALL.burst as usize && taken < many as usize / 2,
+            "{taken} of {many}"
+        );
     }
 }

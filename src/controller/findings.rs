@@ -54,7 +54,13 @@ impl Default for Patience {
     fn default() -> Self {
         let [no_leader, member_down, member_behind, steady, router_lost] =
             [15, 60, 60, 10, 120].map(Duration::from_secs);
-        Self { no_leader, member_down, member_behind, steady, router_lost }
+        Self {
+            no_leader,
+            member_down,
+            member_behind,
+            steady,
+            router_lost,
+        }
     }
 }
 
@@ -88,14 +94,27 @@ impl Checks {
             let now = began.elapsed();
             let mut found = self.findings();
             found.extend(room.look(node));
-            found.extend(leadership.look(&self.serving, &self.sessions, now, &self.patience).await);
+            found.extend(
+                leadership
+                    .look(&self.serving, &self.sessions, now, &self.patience)
+                    .await,
+            );
             found.extend(health.look(&self.serving, now, &self.patience).await);
             publication.look(node, publisher, &self.events, now).await;
             found.extend(ahead.look(publisher, &self.metrics));
             found.extend(limits.look(&self.sessions));
             found.extend(fleet.look(&self.sessions, now, self.patience.router_lost).await);
-            if let Some(backup) = self.sessions.config.backup.as_ref().filter(|_| node.me().cluster.is_some()) {
-                found.extend(limits::overdue_backup(self.metrics.backup_age().unwrap_or(now), backup.every));
+            if let Some(backup) = self
+                .sessions
+                .config
+                .backup
+                .as_ref()
+                .filter(|_| node.me().cluster.is_some())
+            {
+                found.extend(limits::overdue_backup(
+                    self.metrics.backup_age().unwrap_or(now),
+                    backup.every,
+                ));
             }
             if let Some(registered) = self.arrivals.take() {
                 self.events.raise(registered);
@@ -110,11 +129,14 @@ impl Checks {
         let (node, mut found) = (self.serving.node(), Vec::new());
         found.extend(descriptors::shortage());
         found.extend(backlog_shortage());
-        found.extend(node.disk_shortage().map(|Shortage { controller, free_mib }| Finding::DiskFull {
-            controller,
-            free_mib,
-            needed_mib: ACCEPTED_FROM_BYTES / (1024 * 1024),
-        }));
+        found.extend(
+            node.disk_shortage()
+                .map(|Shortage { controller, free_mib }| Finding::DiskFull {
+                    controller,
+                    free_mib,
+                    needed_mib: ACCEPTED_FROM_BYTES / (1024 * 1024),
+                }),
+        );
         found.extend(disk::findings(node));
         found.extend(links::look(node));
         found.extend(clocks::look(node));
@@ -135,7 +157,10 @@ struct Lasting(BTreeSet<(Kind, Subject)>);
 impl Lasting {
     /// Raises the conditions that are found now, and resolves those of the previous check that are gone.
     fn replace(&mut self, found: Vec<Finding>, events: &Events) {
-        let now: BTreeSet<_> = found.iter().map(|finding| (finding.kind(), finding.subject())).collect();
+        let now: BTreeSet<_> = found
+            .iter()
+            .map(|finding| (finding.kind(), finding.subject()))
+            .collect();
         for (kind, subject) in self.0.difference(&now) {
             events.resolve(*kind, subject);
         }
@@ -153,10 +178,18 @@ mod tests {
     #[test]
     fn a_finding_lasts_until_a_check_misses_it() {
         let (mut lasting, events) = (Lasting::default(), Events::default());
-        let kinds =
-            |events: &Events| events.active_conditions().iter().map(|kept| kept.event.kind()).collect::<Vec<_>>();
+        let kinds = |events: &Events| {
+            events
+                .active_conditions()
+                .iter()
+                .map(|kept| kept.event.kind())
+                .collect::<Vec<_>>()
+        };
         lasting.replace(vec![Finding::DiskHangs], &events);
-        lasting.replace(vec![Finding::DiskHangs, Finding::DescriptorsShort { open: 9, limit: 10 }], &events);
+        lasting.replace(
+            vec![Finding::DiskHangs, Finding::DescriptorsShort { open: 9, limit: 10 }],
+            &events,
+        );
         assert_eq!(kinds(&events), [Kind::DiskHangs, Kind::DescriptorsShort]);
         lasting.replace(vec![Finding::DescriptorsShort { open: 9, limit: 10 }], &events);
         assert_eq!(kinds(&events), [Kind::DescriptorsShort]);

@@ -61,21 +61,31 @@ impl Fleet {
         self.search(self.gather(&page.clone()), move |all| {
             let mut routers: Vec<_> = match &page.only {
                 Some(only) => all.router(only, &page.filter).into_iter().collect(),
-                None => all.matching(page.after.as_ref(), &page.filter).take(page.limit + 1).collect(),
+                None => all
+                    .matching(page.after.as_ref(), &page.filter)
+                    .take(page.limit + 1)
+                    .collect(),
             };
             let more = routers.len() > page.limit;
             routers.truncate(page.limit);
-            ListRoutersResponse { routers, more, unreachable: all.unreachable(), view: Some(view) }
+            ListRoutersResponse {
+                routers,
+                more,
+                unreachable: all.unreachable(),
+                view: Some(view),
+            }
         })
         .await
     }
 
     pub(super) async fn summary(&self, filter: RouterFilter, view: View) -> RouterSummary {
-        self.search(async { self.sessions.gather("").await.into() }, move |all| RouterSummary {
-            list: all.committed.map(|version| version.to_string()).unwrap_or_default(),
-            unreachable: all.unreachable(),
-            view: Some(view),
-            ..summarize(all.matching(None, &filter))
+        self.search(async { self.sessions.gather("").await.into() }, move |all| {
+            RouterSummary {
+                list: all.committed.map(|version| version.to_string()).unwrap_or_default(),
+                unreachable: all.unreachable(),
+                view: Some(view),
+                ..summarize(all.matching(None, &filter))
+            }
         })
         .await
     }
@@ -87,7 +97,11 @@ impl Fleet {
         {
             return gathered.clone();
         }
-        let gathered = Arc::new(self.sessions.gather(page.only.as_ref().map_or("", RouterId::as_str)).await);
+        let gathered = Arc::new(
+            self.sessions
+                .gather(page.only.as_ref().map_or("", RouterId::as_str))
+                .await,
+        );
         if page.only.is_none() {
             *self.cache.lock() = Some((Instant::now(), gathered.clone()));
         }
@@ -103,11 +117,20 @@ impl Fleet {
         let turn = self.searches.clone().acquire_owned().await;
         let gathered = gather.await;
         let Sessions { serving, publisher, .. } = &self.sessions;
-        let (registered, banned) = serving.node().read(|state| (state.routers.clone(), state.banned.clone()));
+        let (registered, banned) = serving
+            .node()
+            .read(|state| (state.routers.clone(), state.banned.clone()));
         // A controller that was removed has taken the memory of its sessions with it.
-        let same_members_ms = publisher.history().first().map_or(0, |newest| millis(newest.at.elapsed()));
+        let same_members_ms = publisher
+            .history()
+            .first()
+            .map_or(0, |newest| millis(newest.at.elapsed()));
         let all = AllRouters {
-            remembers_ms: gathered.remembers_ms.values().map(|ms| ms.unwrap_or(0)).fold(same_members_ms, u64::min),
+            remembers_ms: gathered
+                .remembers_ms
+                .values()
+                .map(|ms| ms.unwrap_or(0))
+                .fold(same_members_ms, u64::min),
             registered,
             banned,
             gathered,
@@ -144,18 +167,33 @@ impl AllRouters {
     ) -> impl Iterator<Item = RouterStatus> {
         let range = (after.map_or(Unbounded, Excluded), Unbounded);
         let mut registered = self.registered.after(after).map(|(id, _)| id).peekable();
-        let mut seen = self.gathered.routers.range::<RouterId, _>(range).map(|(id, _)| id).peekable();
+        let mut seen = self
+            .gathered
+            .routers
+            .range::<RouterId, _>(range)
+            .map(|(id, _)| id)
+            .peekable();
         let mut banned = self.banned.range::<RouterId, _>(range).peekable();
         let ids = std::iter::from_fn(move || {
-            let next = *[registered.peek(), seen.peek(), banned.peek()].into_iter().flatten().min()?;
-            registered.next_if_eq(&next).or(seen.next_if_eq(&next)).or(banned.next_if_eq(&next))
+            let next = *[registered.peek(), seen.peek(), banned.peek()]
+                .into_iter()
+                .flatten()
+                .min()?;
+            registered
+                .next_if_eq(&next)
+                .or(seen.next_if_eq(&next))
+                .or(banned.next_if_eq(&next))
         });
         ids.filter_map(|id| self.router(id, filter))
     }
 
     /// The router, if it is registered, banned or connected, and matches the filter.
     fn router(&self, id: &RouterId, filter: &RouterFilter) -> Option<RouterStatus> {
-        let (record, seen, banned) = (self.registered.get(id), self.gathered.routers.get(id), self.banned.contains(id));
+        let (record, seen, banned) = (
+            self.registered.get(id),
+            self.gathered.routers.get(id),
+            self.banned.contains(id),
+        );
         let live = seen.map_or(&[][..], |seen| &seen.live);
         let router = status::router(id, record, live, |held| self.is_current(held), banned);
         // Operators delete routers by their silence, so time that a controller cannot account for does not count.

@@ -28,7 +28,10 @@ pub(super) async fn defects(node: Node, events: Events, metrics: Metrics) {
             metrics.withheld(found.defect.code());
             let index = found.position.map_or(0, |position| position.index);
             let message = format!("the membership at log index {index}: {}", found.defect);
-            events.raise(Event::PublicationWithheld { reason: found.defect.code(), message });
+            events.raise(Event::PublicationWithheld {
+                reason: found.defect.code(),
+                message,
+            });
         }
         if defects.changed().await.is_err() {
             return;
@@ -56,7 +59,9 @@ pub(super) async fn raft(serving: Serving, events: Events, metrics: Metrics) {
 /// controllers have already reported the earlier ones.
 pub(super) async fn changes(serving: Serving, leader: Leader, events: Events) {
     let mut changes = serving.node().changes();
-    let Some(mut reported) = catch_up(&serving, &leader).await else { return };
+    let Some(mut reported) = catch_up(&serving, &leader).await else {
+        return;
+    };
     loop {
         let new: Vec<_> = changes
             .borrow_and_update()

@@ -16,10 +16,15 @@ use pilothouse_domain::negotiation::ProtocolRange;
 
 pub(super) fn register(registry: &mut Registry, leader: Leader, sessions: Sessions) {
     let (node, registry) = (leader.node(), registry.sub_registry_with_prefix("pilothouse"));
-    node.proposal_latency()
-        .register(registry, "raft_proposal", "Time until a proposal is applied or has failed");
-    node.apply_latency().register(registry, "raft_apply", "Time to apply one log entry");
-    node.sync_latency().register(registry, "log_sync", "Time of one fsync of the log");
+    node.proposal_latency().register(
+        registry,
+        "raft_proposal",
+        "Time until a proposal is applied or has failed",
+    );
+    node.apply_latency()
+        .register(registry, "raft_apply", "Time to apply one log entry");
+    node.sync_latency()
+        .register(registry, "log_sync", "Time of one fsync of the log");
     registry.register_collector(Box::new(Gauges { leader, sessions }));
 }
 
@@ -38,7 +43,9 @@ impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         for (name, help, value) in self.single() {
             let Some(value) = value else { continue };
-            encoder.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&value)?;
+            encoder
+                .encode_descriptor(name, help, None, MetricType::Gauge)?
+                .encode_gauge(&value)?;
         }
         for (name, help, label, values) in self.labelled().into_iter().filter(|(.., values)| !values.is_empty()) {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -59,14 +66,39 @@ impl Gauges {
         let node = self.leader.node();
         let leads = node.status().borrow().leads();
         let spare = leads.then(|| tolerance(&node.read(membership), &self.leader.present()).into());
-        let converged = self.sessions.publisher.history().first().and_then(|list| list.converged_ms);
+        let converged = self
+            .sessions
+            .publisher
+            .history()
+            .first()
+            .and_then(|list| list.converged_ms);
         let committed = self.sessions.serving.committed().map(|version| version.index as f64);
         [
-            ("failure_tolerance", "Voters that may fail before writes stop; only on the leader", spare),
-            ("snapshot_age_seconds", "Age of the newest snapshot", node.snapshot_age().map(|age| age.as_secs_f64())),
-            ("log_live_bytes", "Size of the log entries that are not purged", Some(node.log_bytes() as f64)),
-            ("log_disk_bytes", "Size of the files of the log", Some(node.log_file_bytes() as f64)),
-            ("list_committed_index", "Index of the committed list, whether it is published or not", committed),
+            (
+                "failure_tolerance",
+                "Voters that may fail before writes stop; only on the leader",
+                spare,
+            ),
+            (
+                "snapshot_age_seconds",
+                "Age of the newest snapshot",
+                node.snapshot_age().map(|age| age.as_secs_f64()),
+            ),
+            (
+                "log_live_bytes",
+                "Size of the log entries that are not purged",
+                Some(node.log_bytes() as f64),
+            ),
+            (
+                "log_disk_bytes",
+                "Size of the files of the log",
+                Some(node.log_file_bytes() as f64),
+            ),
+            (
+                "list_committed_index",
+                "Index of the committed list, whether it is published or not",
+                committed,
+            ),
             (
                 "list_convergence_seconds",
                 "Time from the commit of the newest list to its last acknowledgement here",
@@ -105,8 +137,18 @@ impl Gauges {
             .map(|(what, used, limit, _)| ((what.to_owned(), used), (what.to_owned(), limit)))
             .unzip();
         [
-            ("raft_lag_entries", "Log entries that a member lacks; only on the leader", "member", lags),
-            ("sessions_by_protocol", "Live sessions by negotiated protocol", "protocol", protocols),
+            (
+                "raft_lag_entries",
+                "Log entries that a member lacks; only on the leader",
+                "member",
+                lags,
+            ),
+            (
+                "sessions_by_protocol",
+                "Live sessions by negotiated protocol",
+                "protocol",
+                protocols,
+            ),
             (
                 "sessions_by_list",
                 "Live sessions by their router's list, compared with the committed one",

@@ -66,5 +66,10 @@ fn denied(why: Denied) -> Status {
 /// The response to a caller that uses the id of another router or controller.
 pub(super) fn wrong_identity(caller: &Caller, name: &str) -> Status {
     let message = format!("{caller} may not speak for {name}");
-    refusal(Code::PermissionDenied, "wrong_identity", message, "use the certificate of that id")
+    refusal(
+        Code::PermissionDenied,
+        "wrong_identity",
+        message,
+        "use the certificate of that id",
+    )
 }

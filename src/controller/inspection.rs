@@ -42,7 +42,11 @@ pub(super) struct Inspector {
 
 impl Inspector {
     pub(super) fn new(
-        Sessions { serving, publisher, config }: Sessions,
+        Sessions {
+            serving,
+            publisher,
+            config,
+        }: Sessions,
         security: Security,
         registry: Registry,
     ) -> Self {
@@ -76,10 +80,16 @@ impl Inspector {
                 .newest()
                 .map(|newest| newest.held().list.version().to_string())
                 .unwrap_or_default(),
-            readiness: checks(self).iter().map(|check| probe(check.name.to_owned(), (check.run)())).collect(),
+            readiness: checks(self)
+                .iter()
+                .map(|check| probe(check.name.to_owned(), (check.run)()))
+                .collect(),
             conditions: self.serving.conditions(),
             certificates: certificates
-                .map(|(name, validity)| Certificate { name: (*name).to_owned(), not_after_s: validity.not_after })
+                .map(|(name, validity)| Certificate {
+                    name: (*name).to_owned(),
+                    not_after_s: validity.not_after,
+                })
                 .collect(),
             log_filter: log_filter::current().unwrap_or_default(),
             ..Inspection::default()
@@ -102,7 +112,11 @@ impl Inspector {
         let members = node.read(membership);
         let mut probes = Vec::new();
         for member in members.members().filter(|member| Some(member.id) != node.me().id) {
-            for (port, endpoints) in [("peer", &member.peer), ("router", &member.router), ("admin", &member.admin)] {
+            for (port, endpoints) in [
+                ("peer", &member.peer),
+                ("router", &member.router),
+                ("admin", &member.admin),
+            ] {
                 probes.extend(endpoints.iter().map(|at| self.probe_address(member.id, port, at)));
             }
         }
@@ -110,7 +124,9 @@ impl Inspector {
     }
 
     async fn probe_address(&self, id: ControllerId, port: &str, at: &Endpoint) -> Probe {
-        let dialing = self.security.dial_expecting(at, RESPONDS_WITHIN, expect_controller(Some(id)));
+        let dialing = self
+            .security
+            .dial_expecting(at, RESPONDS_WITHIN, expect_controller(Some(id)));
         let outcome = match tokio::time::timeout(RESPONDS_WITHIN, dialing).await {
             Ok(dialed) => dialed.map(drop).map_err(|why| why.to_string()),
             Err(_) => Err("no response in time".to_owned()),
@@ -119,15 +135,24 @@ impl Inspector {
     }
 
     pub(super) async fn diagnose(&self, router: &RouterId) -> Result<Diagnosis, AdminError> {
-        let failed = |reason: &str| AdminError::NotAsked { whom: format!("router {router}"), reason: reason.into() };
-        let session = self.publisher.session_of(router).ok_or_else(|| failed("its session has ended"))?;
+        let failed = |reason: &str| AdminError::NotAsked {
+            whom: format!("router {router}"),
+            reason: reason.into(),
+        };
+        let session = self
+            .publisher
+            .session_of(router)
+            .ok_or_else(|| failed("its session has ended"))?;
         let diagnosis = tokio::time::timeout(RESPONDS_WITHIN, session.diagnose()).await;
         diagnosis.map_err(|_| failed("it does not respond, or its version does not know the request"))
     }
 }
 
 fn probe(name: String, outcome: Result<(), String>) -> Probe {
-    Probe { name, failure: outcome.err().unwrap_or_default() }
+    Probe {
+        name,
+        failure: outcome.err().unwrap_or_default(),
+    }
 }
 
 /// The checks of `/readyz`.
@@ -137,18 +162,24 @@ pub(super) fn checks(controller: &Inspector) -> Vec<Check> {
         Check::new(name, move || run(&controller))
     };
     vec![
-        check("storage", |controller| match controller.serving.node().status().borrow().role {
-            RaftRole::Stopped => Err("Raft has stopped; see the log".into()),
-            _ => Ok(()),
+        check("storage", |controller| {
+            match controller.serving.node().status().borrow().role {
+                RaftRole::Stopped => Err("Raft has stopped; see the log".into()),
+                _ => Ok(()),
+            }
         }),
-        check("member", |controller| match (controller.serving.is_removed(), controller.serving.node().me().cluster) {
-            (true, _) => Err("this controller was removed from its cluster".into()),
-            (false, None) => Err("this controller belongs to no cluster yet".into()),
-            (false, Some(_)) => Ok(()),
+        check("member", |controller| {
+            match (controller.serving.is_removed(), controller.serving.node().me().cluster) {
+                (true, _) => Err("this controller was removed from its cluster".into()),
+                (false, None) => Err("this controller belongs to no cluster yet".into()),
+                (false, Some(_)) => Ok(()),
+            }
         }),
         check("leader", |controller| match controller.serving.leader() {
             LeaderView { leader: Some(_), .. } => Ok(()),
-            LeaderView { contact_age: Some(age), .. } => Err(format!("no contact to a leader for {} s", age.as_secs())),
+            LeaderView {
+                contact_age: Some(age), ..
+            } => Err(format!("no contact to a leader for {} s", age.as_secs())),
             LeaderView { contact_age: None, .. } => Err("no contact to a leader since the start".into()),
         }),
         check("caught-up", |controller| {
@@ -158,12 +189,20 @@ pub(super) fn checks(controller: &Inspector) -> Vec<Check> {
                 Err("has not caught up with the cluster since the start".into())
             }
         }),
-        check("history", |controller| match controller.serving.node().conflicting_leader() {
-            None => Ok(()),
-            Some(leader) => Err(format!("leader {leader} contradicts what is committed here; see `pilothouse events`")),
+        check("history", |controller| {
+            match controller.serving.node().conflicting_leader() {
+                None => Ok(()),
+                Some(leader) => Err(format!(
+                    "leader {leader} contradicts what is committed here; see `pilothouse events`"
+                )),
+            }
         }),
         check("list", |controller| {
-            controller.publisher.newest().map(|_| ()).ok_or_else(|| "no list is known yet".into())
+            controller
+                .publisher
+                .newest()
+                .map(|_| ())
+                .ok_or_else(|| "no list is known yet".into())
         }),
         check("addresses", |controller| match controller.addresses.finding() {
             Some(moved @ Finding::AddressDiffers { .. }) => Err(moved.to_string()),
@@ -173,9 +212,11 @@ pub(super) fn checks(controller: &Inspector) -> Vec<Check> {
             true => Err("this controller is drained; `pilothouse cluster undrain` ends that".into()),
             false => Ok(()),
         }),
-        check("draining", |controller| match controller.serving.stage() == Stage::Draining {
-            true => Err("this controller is stopping".into()),
-            false => Ok(()),
+        check("draining", |controller| {
+            match controller.serving.stage() == Stage::Draining {
+                true => Err("this controller is stopping".into()),
+                false => Ok(()),
+            }
         }),
     ]
 }

@@ -53,7 +53,12 @@ impl Origin {
     /// The origin of a request that was not forwarded.
     pub(super) fn here(operator: impl Into<String>) -> Self {
         let operator = operator.into();
-        Self { hops: 0, caller: operator.clone(), operator, through: None }
+        Self {
+            hops: 0,
+            caller: operator.clone(),
+            operator,
+            through: None,
+        }
     }
 }
 
@@ -84,7 +89,12 @@ pub(super) struct Leader {
 
 impl Leader {
     pub(super) fn new(serving: Serving, security: Security) -> Self {
-        Self { node: serving.node().clone(), serving, security, client: Arc::default() }
+        Self {
+            node: serving.node().clone(),
+            serving,
+            security,
+            client: Arc::default(),
+        }
     }
 
     pub(super) fn node(&self) -> &Node {
@@ -138,7 +148,9 @@ impl Leader {
     /// Waits until this controller has applied everything that the leader had applied when asked, and returns that
     /// index.
     pub(super) async fn catch_up(&self, within: Duration) -> Result<u64, AdminError> {
-        timeout(within, self.catch_up_now(within)).await.unwrap_or(Err(AdminError::NoLeader))
+        timeout(within, self.catch_up_now(within))
+            .await
+            .unwrap_or(Err(AdminError::NoLeader))
     }
 
     async fn catch_up_now(&self, within: Duration) -> Result<u64, AdminError> {
@@ -151,8 +163,10 @@ impl Leader {
             Location::Unknown => return Err(AdminError::NoLeader),
         };
         let applied = peers::applied_by_leader(&self.node, leader, within).await;
-        let target =
-            applied.map_err(|why| AdminError::LeaderUnreachable { leader, reason: why.message().to_owned() })?;
+        let target = applied.map_err(|why| AdminError::LeaderUnreachable {
+            leader,
+            reason: why.message().to_owned(),
+        })?;
         let mut status = self.node.status();
         let reached = status
             .wait_for(|status| status.applied.is_some_and(|applied| applied.index >= target))
@@ -202,11 +216,21 @@ impl Leader {
         };
         if origin.hops > 0 {
             let reason = "its admin address leads to another controller".to_owned();
-            return Err(AdminError::NotAsked { whom: format!("controller {id}"), reason });
+            return Err(AdminError::NotAsked {
+                whom: format!("controller {id}"),
+                reason,
+            });
         }
         // A client of its own, so that the connection to the leader stays.
-        let client = Self { client: Arc::default(), ..self.clone() }.client_for(id, origin);
-        Ok(Place::There(id, Box::new(client.map_err(|_| Refusal::NotAMember { id })?)))
+        let client = Self {
+            client: Arc::default(),
+            ..self.clone()
+        }
+        .client_for(id, origin);
+        Ok(Place::There(
+            id,
+            Box::new(client.map_err(|_| Refusal::NotAMember { id })?),
+        ))
     }
 
     /// A client for the admin port of a member.
@@ -215,10 +239,16 @@ impl Leader {
             let applied = state.membership.as_ref()?;
             applied.membership.member(member).map(|member| member.admin.clone())
         });
-        let unknown = || AdminError::LeaderUnreachable { leader: member, reason: "its address is unknown".into() };
+        let unknown = || AdminError::LeaderUnreachable {
+            leader: member,
+            reason: "its address is unknown".into(),
+        };
         let endpoints = endpoints.ok_or_else(unknown)?;
         let mut kept = self.client.lock();
-        if !kept.as_ref().is_some_and(|(id, at, _)| *id == member && *at == endpoints) {
+        if !kept
+            .as_ref()
+            .is_some_and(|(id, at, _)| *id == member && *at == endpoints)
+        {
             let client = AdminClient::forwarding(&endpoints, self.security.clone()).of(member);
             *kept = Some((member, endpoints, client));
         }
@@ -229,7 +259,9 @@ impl Leader {
     /// The same, on behalf of an operator.
     pub(super) fn client_for(&self, member: ControllerId, origin: &Origin) -> Result<AdminClient, AdminError> {
         let through = origin.through.or(self.node.me().id).ok_or(AdminError::NotMember)?;
-        Ok(self.client_of(member, origin.hops)?.on_behalf_of(&origin.operator, through))
+        Ok(self
+            .client_of(member, origin.hops)?
+            .on_behalf_of(&origin.operator, through))
     }
 
     /// Waits for the first response of every voter. A new leader has not heard from any of them yet, and would plan a
@@ -275,21 +307,39 @@ impl Leader {
 pub(super) fn unproposed(error: ProposeError) -> AdminError {
     match error {
         ProposeError::NotRunning { .. } => AdminError::NotMember,
-        ProposeError::TooLarge { .. } => AdminError::Invalid { what: "the request", reason: error.to_string() },
+        ProposeError::TooLarge { .. } => AdminError::Invalid {
+            what: "the request",
+            reason: error.to_string(),
+        },
         ProposeError::NotLeader { .. } | ProposeError::NoQuorum => AdminError::NoLeader,
-        ProposeError::Unknown { .. } | ProposeError::Deadline { .. } => {
-            AdminError::StepFailed { step: "the request".into(), reason: error.to_string() }
-        }
+        ProposeError::Unknown { .. } | ProposeError::Deadline { .. } => AdminError::StepFailed {
+            step: "the request".into(),
+            reason: error.to_string(),
+        },
     }
 }
 
 /// Passes on the leader's error unchanged.
 pub(super) fn forwarded(leader: ControllerId, error: ClientError) -> AdminError {
     match error {
-        ClientError::Refused { reason, message, hint, code, .. } => {
+        ClientError::Refused {
+            reason,
+            message,
+            hint,
+            code,
+            ..
+        } => {
             let (message, hint) = message_and_hint(&message, hint.as_deref());
-            AdminError::Forwarded(ForwardedError { code, reason, message, hint })
+            AdminError::Forwarded(ForwardedError {
+                code,
+                reason,
+                message,
+                hint,
+            })
         }
-        other => AdminError::LeaderUnreachable { leader, reason: other.to_string() },
+        other => AdminError::LeaderUnreachable {
+            leader,
+            reason: other.to_string(),
+        },
     }
 }

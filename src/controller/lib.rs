@@ -121,7 +121,11 @@ pub enum ControllerError {
     #[error(transparent)]
     Directory(#[from] OpenError),
     #[error("cannot listen on {address} ({key}): {source}; stop the process that uses it, or choose another port")]
-    Bind { key: &'static str, address: SocketAddr, source: io::Error },
+    Bind {
+        key: &'static str,
+        address: SocketAddr,
+        source: io::Error,
+    },
     #[error("cannot create the socket {} (admin_socket): {source}; choose another path", path.display())]
     Socket { path: PathBuf, source: io::Error },
     #[error("cannot read the address of a bound port: {0}; set advertise.peer, advertise.router and advertise.admin")]
@@ -191,7 +195,11 @@ impl Running {
         let opened = tokio::task::spawn_blocking(open).await;
         let (directory, saved) = opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
         let dialer = parts.dialer.unwrap_or_else(|| Arc::new(Dialer(security.clone())));
-        let seams = Seams { check_list: Arc::new(|list| list_codec::judge(list, None)), dialer, ..parts.raft };
+        let seams = Seams {
+            check_list: Arc::new(|list| list_codec::judge(list, None)),
+            dialer,
+            ..parts.raft
+        };
         let mut settings = settings(config, advertise, certified);
         settings.checkpoint_every = parts.soak_intervals.hash_every;
         let node = Node::start(settings, directory, seams).await?;
@@ -233,7 +241,12 @@ impl Running {
         };
         let ports = Ports::start(&controller, listeners, surface, parts.session_timeouts, operators);
         tracing::info!(name = %config.name, data_dir = %config.data_dir.display(), "controller started");
-        Ok(Self { controller, liveness, ports, drain: config.drain })
+        Ok(Self {
+            controller,
+            liveness,
+            ports,
+            drain: config.drain,
+        })
     }
 
     pub fn node(&self) -> &Node {
@@ -263,7 +276,10 @@ impl Running {
     pub fn service_status(&self) -> ServiceStatus {
         let (serving, publisher) = (self.controller.serving.clone(), self.controller.publisher.clone());
         let status = Arc::new(move || status_line::line(&serving, &publisher));
-        ServiceStatus { alive: self.liveness.check(), status }
+        ServiceStatus {
+            alive: self.liveness.check(),
+            status,
+        }
     }
 
     /// Runs until `stop`, then shuts down in order. Returns early when it cannot continue.
@@ -302,7 +318,10 @@ fn send_alerts(
 ) -> Vec<AlertSource> {
     let (node, drawing) = (node.clone(), node.clone());
     let cluster = Arc::new(move || node.me().cluster.map(|(cluster, _)| cluster.to_string()));
-    let reporter = Reporter { instance: format!("controller {}", config.name), cluster };
+    let reporter = Reporter {
+        instance: format!("controller {}", config.name),
+        cluster,
+    };
     let (metrics, random) = (AlertMetrics::new(registry), Arc::new(move || drawing.random()));
     let start = |alerts: &AlertsConfig| {
         let (source, remote) = pilothouse_ops::alerts::remote_alerts(metrics.clone(), alerts.severity);
@@ -333,7 +352,11 @@ const fn configured_id(bootstrap: &Bootstrap) -> Option<ControllerId> {
 fn certified(security: &Security, bootstrap: &Bootstrap) -> Result<Option<ControllerId>, ControllerError> {
     let Some(store) = security.store() else { return Ok(None) };
     let certificate = store.current().leaf().principal.role.clone();
-    let certified = if let Role::Controller(id) = certificate { Some(id) } else { None };
+    let certified = if let Role::Controller(id) = certificate {
+        Some(id)
+    } else {
+        None
+    };
     match configured_id(bootstrap) {
         Some(id) if certified != Some(id) => Err(ControllerError::OtherCertificate { certificate, id }),
         _ => Ok(certified),

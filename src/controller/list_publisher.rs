@@ -87,7 +87,9 @@ impl Occupancy {
     fn add_leaving(&mut self, router: &RouterId) -> Result<(), NotServing> {
         let leaving = self.leaving_by_router.entry(router.clone()).or_default();
         if *leaving >= LEAVING_PER_ROUTER_MAX {
-            return Err(NotServing::TooOften { retry_after_ms: LEAVING_RETRY_MS });
+            return Err(NotServing::TooOften {
+                retry_after_ms: LEAVING_RETRY_MS,
+            });
         }
         *leaving += 1;
         self.leaving += 1;
@@ -142,7 +144,10 @@ impl ListPublisher {
             Err(refusal) => {
                 self.metrics.withheld(refusal.code());
                 let message = format!("version {}: {refusal}", list.version());
-                self.events.raise(Event::PublicationWithheld { reason: refusal.code(), message });
+                self.events.raise(Event::PublicationWithheld {
+                    reason: refusal.code(),
+                    message,
+                });
                 false
             }
         }
@@ -240,7 +245,9 @@ impl ListPublisher {
         if let Some(older) = older {
             let rival = older.boot != session.boot || session.boot.is_none();
             if older.end(Farewell::Superseded) && rival {
-                self.events.raise(Event::SessionSuperseded { router: router.to_string() });
+                self.events.raise(Event::SessionSuperseded {
+                    router: router.to_string(),
+                });
             }
         }
         Ok(self.subscription(SlotOwner::Session(session)))
@@ -249,7 +256,9 @@ impl ListPublisher {
     /// Ends a session whose router has registered from a later start of its process, on any controller.
     pub fn outdated(&self, session: &LiveSession) {
         if session.end(Farewell::Superseded) {
-            self.events.raise(Event::SessionSuperseded { router: session.router.to_string() });
+            self.events.raise(Event::SessionSuperseded {
+                router: session.router.to_string(),
+            });
         }
     }
 
@@ -279,7 +288,9 @@ impl ListPublisher {
         if let Some(router) = router {
             let watches = occupancy.watches.entry(router.clone()).or_default();
             if *watches >= WATCHES_PER_ROUTER_MAX {
-                return Err(NotServing::TooManyWatches { limit: WATCHES_PER_ROUTER_MAX });
+                return Err(NotServing::TooManyWatches {
+                    limit: WATCHES_PER_ROUTER_MAX,
+                });
             }
             *watches += 1;
         }
@@ -300,7 +311,13 @@ impl ListPublisher {
     pub fn ahead(&self) -> (usize, Option<ListVersion>) {
         let Some(newest) = self.newest() else { return (0, None) };
         let newest = newest.held().held_version();
-        let versions: Vec<_> = self.occupancy.lock().sessions.values().filter_map(|live| live.held()).collect();
+        let versions: Vec<_> = self
+            .occupancy
+            .lock()
+            .sessions
+            .values()
+            .filter_map(|live| live.held())
+            .collect();
         let ahead: Vec<_> = versions.into_iter().filter(|held| held.is_ahead_of(&newest)).collect();
         (ahead.len(), ahead.iter().map(|held| held.version).max())
     }
@@ -308,7 +325,9 @@ impl ListPublisher {
     /// How many routers with a session here hold the list of this index, or a newer one.
     #[must_use]
     pub fn holders(&self, index: u64) -> u64 {
-        let Some(epoch) = self.newest().map(|newest| newest.held().list.version().epoch) else { return 0 };
+        let Some(epoch) = self.newest().map(|newest| newest.held().list.version().epoch) else {
+            return 0;
+        };
         let holds = |version: ListVersion| version >= ListVersion { epoch, index };
         self.sessions()
             .iter()
@@ -372,7 +391,10 @@ impl ListPublisher {
     }
 
     fn subscription(self: &Arc<Self>, owner: SlotOwner) -> Subscription {
-        let slot = Slot { publisher: self.clone(), owner };
+        let slot = Slot {
+            publisher: self.clone(),
+            owner,
+        };
         Subscription {
             lists: self.published.subscribe(),
             closing: self.closing.subscribe(),
@@ -381,7 +403,8 @@ impl ListPublisher {
     }
 
     fn count(&self, occupancy: &Occupancy) {
-        self.metrics.sessions_and_watchers(occupancy.sessions.len(), occupancy.watchers);
+        self.metrics
+            .sessions_and_watchers(occupancy.sessions.len(), occupancy.watchers);
         self.occupied.send_replace(occupancy.taken());
     }
 }

@@ -92,7 +92,9 @@ fn advertised(configured: &[Endpoint], bound: &TcpListener, scheme: Scheme) -> R
     }
     let address = bound.local_addr().map_err(ControllerError::Address)?;
     let endpoint = format!("{}://{address}", scheme.as_str()).parse();
-    Ok(vec![endpoint.map_err(|_| ControllerError::Address(io::Error::other("it has no port")))?])
+    Ok(vec![endpoint.map_err(|_| {
+        ControllerError::Address(io::Error::other("it has no port"))
+    })?])
 }
 
 /// A unix socket that only its owner may use; removed when it is dropped.
@@ -106,10 +108,17 @@ pub struct AdminSocket {
 impl AdminSocket {
     /// Binds the socket. Replaces one that a dead process left behind, but not one that is in use.
     pub async fn bind(path: &Path) -> Result<Self, ControllerError> {
-        let failed = |source| ControllerError::Socket { path: path.to_path_buf(), source };
+        let failed = |source| ControllerError::Socket {
+            path: path.to_path_buf(),
+            source,
+        };
         let listener = listen_on_socket(path, SOCKET_MODE).await.map_err(failed)?;
         let inode = fs::symlink_metadata(path).map_err(failed)?.ino();
-        Ok(Self { path: path.to_path_buf(), inode, listener: Some(listener) })
+        Ok(Self {
+            path: path.to_path_buf(),
+            inode,
+            listener: Some(listener),
+        })
     }
 
     /// The listener, once.
@@ -146,6 +155,9 @@ mod tests {
 
     #[test]
     fn reports_a_system_that_caps_the_backlog() {
-        assert_eq!(["128\n", "4096\n", ""].map(shortage), [Some(Finding::BacklogShort { limit: 128 }), None, None]);
+        assert_eq!(
+            ["128\n", "4096\n", ""].map(shortage),
+            [Some(Finding::BacklogShort { limit: 128 }), None, None]
+        );
     }
 }

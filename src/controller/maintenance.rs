@@ -30,7 +30,11 @@ const REACH_CHECKED_EVERY: Duration = Duration::from_millis(300);
 const ROUTERS_RETURN_WITHIN: Duration = Duration::from_secs(15);
 
 pub(super) fn membership(state: &ClusterState) -> Membership {
-    state.membership.as_ref().map(|applied| applied.membership.clone()).unwrap_or_default()
+    state
+        .membership
+        .as_ref()
+        .map(|applied| applied.membership.clone())
+        .unwrap_or_default()
 }
 
 pub(super) fn tolerance(membership: &Membership, present: &BTreeSet<ControllerId>) -> u32 {
@@ -75,7 +79,11 @@ async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(
         .map(|(id, _)| id.as_str())
         .collect();
     match stranded.chunks(EXAMPLES).next() {
-        Some(first) => Err(AdminError::StrandsRouters { leaving, routers: stranded.len(), examples: first.join(", ") }),
+        Some(first) => Err(AdminError::StrandsRouters {
+            leaving,
+            routers: stranded.len(),
+            examples: first.join(", "),
+        }),
         None => Ok(()),
     }
 }
@@ -87,7 +95,15 @@ pub(super) async fn drain(
     id: ControllerId,
     request: DrainRequest,
 ) -> Result<ChangePlan, AdminError> {
-    let (node, DrainRequest { lift, dry_run, accept_stranded_routers, .. }) = (leader.node(), request);
+    let (
+        node,
+        DrainRequest {
+            lift,
+            dry_run,
+            accept_stranded_routers,
+            ..
+        },
+    ) = (leader.node(), request);
     leader.confirm().await?;
     leader.await_first_answers().await;
     node.read(|state| state.require_level(FeatureLevel::SIX))?;
@@ -95,8 +111,16 @@ pub(super) async fn drain(
     members.member(id).ok_or(Refusal::NotAMember { id })?;
     let before = leader.present();
     let (step, after) = if lift {
-        let returning = node.status().borrow().caught_up(LIVE_WITHIN).filter(|member| *member == id).collect();
-        (format!("letting controller {id} serve routers again"), &before | &returning)
+        let returning = node
+            .status()
+            .borrow()
+            .caught_up(LIVE_WITHIN)
+            .filter(|member| *member == id)
+            .collect();
+        (
+            format!("letting controller {id} serve routers again"),
+            &before | &returning,
+        )
     } else {
         (
             format!("moving leadership and sessions away from controller {id}"),
@@ -107,7 +131,9 @@ pub(super) async fn drain(
         check_reach(sessions, id).await?;
     }
     if !dry_run {
-        node.propose(Change::Drain { controller: id, lift }).await.map_err(unproposed)?;
+        node.propose(Change::Drain { controller: id, lift })
+            .await
+            .map_err(unproposed)?;
     }
     Ok(ChangePlan {
         steps: vec![step],
@@ -123,14 +149,23 @@ pub(super) async fn move_sessions(
     count: u64,
 ) -> Result<MoveSessionsResponse, AdminError> {
     let there = peers::sessions(sessions.serving.node(), to, false, "", GATHER_WITHIN).await;
-    let there = there
-        .map_err(|why| AdminError::NotAsked { whom: format!("controller {to}"), reason: why.message().to_owned() })?;
-    let there: BTreeSet<_> = there.sessions.iter().map(|session| session.router_id.as_str()).collect();
+    let there = there.map_err(|why| AdminError::NotAsked {
+        whom: format!("controller {to}"),
+        reason: why.message().to_owned(),
+    })?;
+    let there: BTreeSet<_> = there
+        .sessions
+        .iter()
+        .map(|session| session.router_id.as_str())
+        .collect();
     let mut moving = sessions.publisher.sessions();
     moving.retain(|session| !there.contains(session.router.as_str()));
     // Routers that could not move have returned with a new session. They come last.
     moving.sort_by_key(|session| session.opened);
     moving.truncate(usize::try_from(count).unwrap_or(usize::MAX));
     let within = send_away(&moving, Some(to)) + STAYS_AFTER_GOODBYE;
-    Ok(MoveSessionsResponse { sessions: moving.len() as u64, within_ms: millis(within) })
+    Ok(MoveSessionsResponse {
+        sessions: moving.len() as u64,
+        within_ms: millis(within),
+    })
 }

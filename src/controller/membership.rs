@@ -2,6 +2,7 @@
 //! progress. `domain::membership` decides what is allowed; Raft executes the steps.
 
 mod newcomer;
+mod progress;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,6 +11,9 @@ use std::time::Duration;
 use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio::time::Instant;
 
+pub(super) use self::progress::pass_on;
+
+use self::progress::{ProgressReporter, Report, describe, failed};
 use super::audit::{Action, Audit, outcome};
 use super::endorsing::Endorsing;
 use super::leader::{LIVE_WITHIN, Leader, Origin, forwarded};
@@ -23,7 +27,6 @@ use pilothouse_domain::membership_change::{CAUGHT_UP_LAG_ENTRIES_MAX, Current, P
 use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_proto::admin;
 use pilothouse_raft::{ChangeError, Node};
-use pilothouse_rpc::client;
 use pilothouse_rpc::convert::change::RequestedChange;
 use pilothouse_rpc::errors::AdminError;
 use pilothouse_rpc::list_codec;
@@ -40,27 +43,6 @@ const COUNTS_WITHIN: Duration = Duration::from_secs(1);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// How often the operator is informed that the wait continues.
 const REPORT_EVERY: Duration = Duration::from_secs(2);
-
-type Report = mpsc::Sender<Result<admin::ChangeProgress, AdminError>>;
-
-/// Reports progress to the operator. The change continues if the operator disconnects.
-#[derive(Clone)]
-struct ProgressReporter(Report);
-
-impl ProgressReporter {
-    async fn report(&self, message: impl Into<String>) {
-        let message = message.into();
-        tracing::info!("membership change: {message}");
-        let _ = self.0.send(Ok(admin::ChangeProgress { message, ..Default::default() })).await;
-    }
-
-    async fn end(&self, end: Result<admin::ChangeProgress, AdminError>) {
-        if let Err(error) = &end {
-            tracing::warn!(%error, "membership change failed");
-        }
-        let _ = self.0.send(end).await;
-    }
-}
 
 /// Changes the membership. Clones share everything.
 #[derive(Clone)]
@@ -90,7 +72,8 @@ impl MembershipChanges {
                 .run(origin, Action::of(&asked), async { Err(AdminError::ChangeInProgress) })
                 .await;
         };
-        self.tasks.spawn("membership change", self.clone().run(turn, asked, wire, origin, report));
+        self.tasks
+            .spawn("membership change", self.clone().run(turn, asked, wire, origin, report));
         Ok(())
     }
 
@@ -105,7 +88,11 @@ impl MembershipChanges {
         let (_, plan) = change.prepare(asked).await?;
         let (now, present) = (self.leader.node().read(membership), self.leader.present());
         Ok(admin::ChangePlan {
-            steps: plan.steps.iter().map(|step| describe(step, change.absent(&plan))).collect(),
+            steps: plan
+                .steps
+                .iter()
+                .map(|step| describe(step, change.absent(&plan)))
+                .collect(),
             failure_tolerance_before: tolerance(&now, &present),
             failure_tolerance_after: tolerance(plan.memberships.last().unwrap_or(&now), &present),
         })
@@ -113,7 +100,11 @@ impl MembershipChanges {
 
     /// Makes a change that no operator asked for.
     pub(super) async fn make(&self, request: Request) -> Result<(), AdminError> {
-        let turn = self.changing.clone().try_lock_owned().map_err(|_| AdminError::ChangeInProgress)?;
+        let turn = self
+            .changing
+            .clone()
+            .try_lock_owned()
+            .map_err(|_| AdminError::ChangeInProgress)?;
         let change = MembershipChange {
             changes: self,
             reporter: ProgressReporter(mpsc::channel(1).0),
@@ -173,33 +164,6 @@ impl MembershipChanges {
     }
 }
 
-/// Forwards the progress of a change that another controller runs.
-pub(super) async fn pass_on<M>(
-    leader: ControllerId,
-    mut stream: client::Progress<M>,
-    report: mpsc::Sender<Result<M, AdminError>>,
-) {
-    loop {
-        let next = tokio::select! {
-            next = stream.next() => next,
-            // The leader notices it because this stream ends.
-            () = report.closed() => return,
-        };
-        match next {
-            Ok(Some(progress)) => {
-                if report.send(Ok(progress)).await.is_err() {
-                    return;
-                }
-            }
-            Ok(None) => return,
-            Err(error) => {
-                let _ = report.send(Err(forwarded(leader, error))).await;
-                return;
-            }
-        }
-    }
-}
-
 /// Whether the signatures of the current list cannot be collected any more after this step. Routers need them to follow
 /// a cluster that shrinks to one voter.
 fn needs_saved_list(step: &Step) -> bool {
@@ -242,7 +206,9 @@ impl MembershipChange<'_> {
         if !promoted(&request).is_empty() && voters.is_multiple_of(2) {
             let fewer = voters.saturating_sub(1);
             self.reporter
-                .report(format!("{voters} voters tolerate no more failures than {fewer}: aim for an odd number"))
+                .report(format!(
+                    "{voters} voters tolerate no more failures than {fewer}: aim for an odd number"
+                ))
                 .await;
         }
         let id = subject(&request);
@@ -260,7 +226,9 @@ impl MembershipChange<'_> {
         self.changes.leader.await_first_answers().await;
         let request = match asked {
             RequestedChange::Add { peer } => {
-                self.reporter.report(format!("identifying the controller at {peer}")).await;
+                self.reporter
+                    .report(format!("identifying the controller at {peer}"))
+                    .await;
                 Request::Add(newcomer::new_member(self.node(), &peer).await?)
             }
             RequestedChange::Change(request) => request,
@@ -305,10 +273,14 @@ impl MembershipChange<'_> {
         let mut live: BTreeSet<_> = raft.live(LIVE_WITHIN).collect();
         if let Request::Remove(leaving) | Request::Demote(leaving) = request {
             // A drained member may be stopped at any time, so the remaining voters must not depend on it.
-            self.node().read(|state| live.retain(|id| id == leaving || !state.drained.contains(id)));
+            self.node()
+                .read(|state| live.retain(|id| id == leaving || !state.drained.contains(id)));
         }
-        let lag_entries: BTreeMap<_, _> =
-            raft.members.keys().filter_map(|id| Some((*id, raft.lag_entries(*id)?))).collect();
+        let lag_entries: BTreeMap<_, _> = raft
+            .members
+            .keys()
+            .filter_map(|id| Some((*id, raft.lag_entries(*id)?)))
+            .collect();
         let newest = self.changes.sessions.publisher.newest();
         let judge = |list: &pilothouse_domain::controller_list::ControllerList| {
             list_codec::judge(list, newest.as_deref().map(list_codec::Publication::held))
@@ -339,7 +311,10 @@ impl MembershipChange<'_> {
             self.reporter.report(what.clone()).await;
             match step {
                 Step::HandOver { to } => {
-                    self.node().transfer_leadership(*to).await.map_err(|why| failed(&what, &why))?;
+                    self.node()
+                        .transfer_leadership(*to)
+                        .await
+                        .map_err(|why| failed(&what, &why))?;
                     return Ok(Some(*to));
                 }
                 Step::NotifyRemoved(member) => {
@@ -354,7 +329,10 @@ impl MembershipChange<'_> {
                 step => {
                     if needs_saved_list(step) {
                         let endorsed = self.changes.endorsing.until_endorsed(ENDORSED_WITHIN).await;
-                        endorsed.map_err(|reason| AdminError::StepFailed { step: what.clone(), reason })?;
+                        endorsed.map_err(|reason| AdminError::StepFailed {
+                            step: what.clone(),
+                            reason,
+                        })?;
                     }
                     let done = self.execute(step, precondition).await;
                     precondition = done.map_err(|why| failed(&what, &why))?;
@@ -404,18 +382,27 @@ impl MembershipChange<'_> {
             if !raft.leads() {
                 return Err(AdminError::NoLeader);
             }
-            let lag = raft.lag_entries(id).filter(|_| raft.live(LIVE_WITHIN).any(|live| live == id));
+            let lag = raft
+                .lag_entries(id)
+                .filter(|_| raft.live(LIVE_WITHIN).any(|live| live == id));
             if lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG_ENTRIES_MAX) {
                 return Ok(());
             }
             let member = |state: &ClusterState| {
-                state.membership.as_ref().is_some_and(|applied| applied.membership.member(id).is_some())
+                state
+                    .membership
+                    .as_ref()
+                    .is_some_and(|applied| applied.membership.member(id).is_some())
             };
             if !self.node().read(member) {
                 return Err(Refusal::NotAMember { id }.into());
             }
             let transfer = self.node().links().transfers().to(id);
-            let matched = raft.members.get(&id).and_then(|progress| progress.matched).map(|matched| matched.index);
+            let matched = raft
+                .members
+                .get(&id)
+                .and_then(|progress| progress.matched)
+                .map(|matched| matched.index);
             let reaches = (matched, transfer.map(|transfer| transfer.received_bytes));
             if reaches != reached {
                 (deadline, reached) = (Instant::now() + CATCH_UP_WITHIN, reaches);
@@ -424,9 +411,14 @@ impl MembershipChange<'_> {
                 return Err(Refusal::NotCaughtUp { id, lag_entries: lag }.into());
             }
             if Instant::now() >= report_at {
-                let lag = lag.map_or_else(|| "has not responded yet".into(), |lag| format!("lags by {lag} entries"));
+                let lag = lag.map_or_else(
+                    || "has not responded yet".into(),
+                    |lag| format!("lags by {lag} entries"),
+                );
                 let state = transfer.map_or(lag, |transfer| transfer.to_string());
-                self.reporter.report(format!("waiting for controller {id} to catch up: it {state}")).await;
+                self.reporter
+                    .report(format!("waiting for controller {id} to catch up: it {state}"))
+                    .await;
                 report_at = Instant::now() + REPORT_EVERY;
             }
             tokio::time::sleep(CHECK_EVERY).await;
@@ -462,29 +454,5 @@ fn subject(request: &Request) -> ControllerId {
         | Request::Remove(id)
         | Request::SetZone(id, _)
         | Request::Readdress { id, .. } => *id,
-    }
-}
-
-fn describe(step: &Step, absent: Option<ControllerId>) -> String {
-    let ids = |ids: &BTreeSet<ControllerId>| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    match step {
-        Step::HandOver { to } => format!("handing leadership to controller {to}"),
-        Step::AddLearner(member) => format!("adding {} as learner {}", member.name, member.id),
-        Step::SetVoters(voters) => format!("changing the voters to {}", ids(voters)),
-        Step::AwaitApplied(id) if Some(*id) == absent => {
-            format!("controller {id} does not respond; it learns of this when it returns")
-        }
-        Step::AwaitApplied(id) => format!("waiting until controller {id} has applied this"),
-        Step::ReplaceMember(member) => format!("changing the record of controller {}", member.id),
-        Step::ConfirmAddresses { id, .. } => format!("making sure that controller {id} is at its new addresses"),
-        Step::RemoveLearner(id) => format!("removing controller {id}"),
-        Step::NotifyRemoved(member) => format!("notifying controller {} of its removal", member.id),
-    }
-}
-
-fn failed(step: &str, why: &ChangeError) -> AdminError {
-    match why {
-        ChangeError::InProgress => Refusal::ChangeInProgress.into(),
-        why => AdminError::StepFailed { step: step.to_owned(), reason: why.to_string() },
     }
 }

@@ -35,16 +35,23 @@ pub(super) struct Files {
 
 impl Files {
     pub(super) fn of(data_dir: &Path) -> Self {
-        Self { events: SideFile::events(data_dir), audit: SideFile::audit(data_dir) }
+        Self {
+            events: SideFile::events(data_dir),
+            audit: SideFile::audit(data_dir),
+        }
     }
 
     /// Reads both files. Blocks on the disk.
     pub(super) fn load(&self) -> SavedEvents {
-        let (reported, mut earlier): (Vec<_>, Vec<_>) =
-            read(&self.events).into_iter().partition(|record| router_of(&record.source).is_some());
+        let (reported, mut earlier): (Vec<_>, Vec<_>) = read(&self.events)
+            .into_iter()
+            .partition(|record| router_of(&record.source).is_some());
         let members = end_conditions(&mut earlier, since_1970());
-        let sections =
-            [(Section::Earlier, earlier), (Section::Reported, reported), (Section::Audit, read(&self.audit))];
+        let sections = [
+            (Section::Earlier, earlier),
+            (Section::Reported, reported),
+            (Section::Audit, read(&self.audit)),
+        ];
         let mut archive = Archive::default();
         for (section, records) in sections {
             records.into_iter().for_each(|record| _ = archive.add(section, record));
@@ -144,11 +151,21 @@ impl EventSaver {
         let own = own.iter().map(|event| EventRecord::of(event, instance, &source));
         let (earlier, reported) = self.feed.read(|archive| {
             let reported = archive.of(Section::Reported).rev().take(REPORTED_SAVED_MAX);
-            (Vec::from_iter(archive.of(Section::Earlier).cloned()), Vec::from_iter(reported.cloned()))
+            (
+                Vec::from_iter(archive.of(Section::Earlier).cloned()),
+                Vec::from_iter(reported.cloned()),
+            )
         });
         let mut kept = Archive::default();
-        earlier.into_iter().chain(own).for_each(|record| _ = kept.add(Section::Earlier, record));
-        let records = kept.of(Section::Earlier).cloned().chain(reported.into_iter().rev()).collect();
+        earlier
+            .into_iter()
+            .chain(own)
+            .for_each(|record| _ = kept.add(Section::Earlier, record));
+        let records = kept
+            .of(Section::Earlier)
+            .cloned()
+            .chain(reported.into_iter().rev())
+            .collect();
         save(&self.file, records, self.node.me().id).await;
     }
 }
@@ -160,13 +177,29 @@ mod tests {
 
     fn record(number: u64, phase: Phase, finding: Finding) -> EventRecord {
         let at = Duration::from_secs(number);
-        EventRecord::of(&NumberedEvent { number, at, phase, event: finding }, 7, "controller 1")
+        EventRecord::of(
+            &NumberedEvent {
+                number,
+                at,
+                phase,
+                event: finding,
+            },
+            7,
+            "controller 1",
+        )
     }
 
     #[test]
     fn conditions_end_with_the_process_except_those_of_members() {
         let controller = ControllerId::new(3).unwrap();
-        let down = record(2, Phase::Started, Finding::MemberDown { controller, urgent: true });
+        let down = record(
+            2,
+            Phase::Started,
+            Finding::MemberDown {
+                controller,
+                urgent: true,
+            },
+        );
         let mut earlier = vec![
             record(1, Phase::Started, Finding::DiskHangs),
             down.clone(),

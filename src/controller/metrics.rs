@@ -81,66 +81,138 @@ impl Metrics {
     #[must_use]
     pub fn new(registry: &mut Registry) -> Self {
         let m = Self::default();
-        registry.register("pilothouse_raft_leader", "Id of the known leader, or 0", m.leader.clone());
-        registry.register("pilothouse_raft_has_leader", "1 while a leader is known", m.has_leader.clone());
-        registry.register("pilothouse_raft_leads", "1 while this controller leads", m.leads.clone());
-        registry.register("pilothouse_raft_term", "Raft term", m.term.clone());
-        registry.register("pilothouse_raft_last_log_index", "Index of the last log entry", m.last_log.clone());
-        registry.register("pilothouse_raft_committed_index", "Highest known committed index", m.committed.clone());
-        registry.register("pilothouse_raft_applied_index", "Last applied index", m.applied.clone());
-        registry.register("pilothouse_raft_purged_index", "Index of the last purged log entry", m.purged.clone());
-        registry.register("pilothouse_sessions", "Live router sessions", m.sessions.clone());
-        registry.register(
-            "pilothouse_routers_ahead",
-            "Routers with a session here that hold newer lists than the published one",
-            m.ahead.clone(),
-        );
-        registry.register("pilothouse_watchers", "Open watch streams", m.watchers.clone());
-        registry.register("pilothouse_list_epoch", "Epoch of the published list, or 0", m.list_epoch.clone());
-        registry.register("pilothouse_list_index", "Index of the published list, or 0", m.list_index.clone());
-        registry.register(
-            "pilothouse_lists_withheld",
-            "Lists that were not published because routers would reject them",
-            m.withheld.clone(),
-        );
-        registry.register("pilothouse_offers_refused", "Lists that routers rejected", m.refused.clone());
-        registry.register("pilothouse_registrations", "Registrations by effect", m.registrations.clone());
-        registry.register(
-            "pilothouse_registration_entries",
-            "Log entries written for batches of registrations",
-            m.registration_entries.clone(),
-        );
-        registry.register("pilothouse_enrolments", "Requests for router certificates by effect", m.enrolments.clone());
+        m.register_raft(registry);
+        m.register_routers(registry);
         registry.register(
             "pilothouse_connections_refused",
             "Connections rejected before their first request",
             m.connections_refused.clone(),
         );
-        registry.register("pilothouse_feature_level", "Feature level of the cluster, or 0", m.level.clone());
+        m.register_upkeep(registry);
+        registry.register(
+            "pilothouse_calls_denied",
+            "Calls rejected as unauthorized",
+            m.calls_denied.clone(),
+        );
+        m.acknowledgements.register(
+            registry,
+            "pilothouse_list_adoption",
+            "Time from a commit to each acknowledgement",
+        );
+        m
+    }
+
+    fn register_raft(&self, registry: &mut Registry) {
+        registry.register(
+            "pilothouse_raft_leader",
+            "Id of the known leader, or 0",
+            self.leader.clone(),
+        );
+        registry.register(
+            "pilothouse_raft_has_leader",
+            "1 while a leader is known",
+            self.has_leader.clone(),
+        );
+        registry.register(
+            "pilothouse_raft_leads",
+            "1 while this controller leads",
+            self.leads.clone(),
+        );
+        registry.register("pilothouse_raft_term", "Raft term", self.term.clone());
+        registry.register(
+            "pilothouse_raft_last_log_index",
+            "Index of the last log entry",
+            self.last_log.clone(),
+        );
+        registry.register(
+            "pilothouse_raft_committed_index",
+            "Highest known committed index",
+            self.committed.clone(),
+        );
+        registry.register(
+            "pilothouse_raft_applied_index",
+            "Last applied index",
+            self.applied.clone(),
+        );
+        registry.register(
+            "pilothouse_raft_purged_index",
+            "Index of the last purged log entry",
+            self.purged.clone(),
+        );
+    }
+
+    fn register_routers(&self, registry: &mut Registry) {
+        registry.register("pilothouse_sessions", "Live router sessions", self.sessions.clone());
+        registry.register(
+            "pilothouse_routers_ahead",
+            "Routers with a session here that hold newer lists than the published one",
+            self.ahead.clone(),
+        );
+        registry.register("pilothouse_watchers", "Open watch streams", self.watchers.clone());
+        registry.register(
+            "pilothouse_list_epoch",
+            "Epoch of the published list, or 0",
+            self.list_epoch.clone(),
+        );
+        registry.register(
+            "pilothouse_list_index",
+            "Index of the published list, or 0",
+            self.list_index.clone(),
+        );
+        registry.register(
+            "pilothouse_lists_withheld",
+            "Lists that were not published because routers would reject them",
+            self.withheld.clone(),
+        );
+        registry.register(
+            "pilothouse_offers_refused",
+            "Lists that routers rejected",
+            self.refused.clone(),
+        );
+        registry.register(
+            "pilothouse_registrations",
+            "Registrations by effect",
+            self.registrations.clone(),
+        );
+        registry.register(
+            "pilothouse_registration_entries",
+            "Log entries written for batches of registrations",
+            self.registration_entries.clone(),
+        );
+        registry.register(
+            "pilothouse_enrolments",
+            "Requests for router certificates by effect",
+            self.enrolments.clone(),
+        );
+    }
+
+    /// Upgrades, snapshots and backups.
+    fn register_upkeep(&self, registry: &mut Registry) {
+        registry.register(
+            "pilothouse_feature_level",
+            "Feature level of the cluster, or 0",
+            self.level.clone(),
+        );
         registry.register(
             "pilothouse_feature_level_newest",
             "Newest feature level that a member supports, as seen by the leader; 0 on other controllers",
-            m.level_newest.clone(),
+            self.level_newest.clone(),
         );
         registry.register(
             "pilothouse_states_differ",
             "Members whose replicated state differs from that of this leader",
-            m.states_differ.clone(),
+            self.states_differ.clone(),
         );
         registry.register(
             "pilothouse_snapshots_without_room",
             "Snapshots of the log that were skipped since the start because the disk was too full",
-            m.snapshots_without_room.clone(),
+            self.snapshots_without_room.clone(),
         );
         registry.register(
             "pilothouse_backup_time_seconds",
             "Time of the last complete backup, in seconds since 1970, or 0",
-            m.backed_up.clone(),
+            self.backed_up.clone(),
         );
-        registry.register("pilothouse_calls_denied", "Calls rejected as unauthorized", m.calls_denied.clone());
-        m.acknowledgements
-            .register(registry, "pilothouse_list_adoption", "Time from a commit to each acknowledgement");
-        m
     }
 
     pub(super) fn raft(&self, status: &Status, leader: Option<ControllerId>) {
@@ -161,7 +233,8 @@ impl Metrics {
     }
 
     pub(super) fn backed_up(&self, saved: SystemTime) {
-        self.backed_up.set(saved.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+        self.backed_up
+            .set(saved.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
     }
 
     pub(super) fn backup_age(&self) -> Option<Duration> {
@@ -208,7 +281,11 @@ impl Metrics {
     }
 
     pub(super) fn registration_too_fast(&self) {
-        self.registrations.get_or_create(&Effect { effect: Name("too_fast") }).inc();
+        self.registrations
+            .get_or_create(&Effect {
+                effect: Name("too_fast"),
+            })
+            .inc();
     }
 
     /// `effect` is `enrolled`, `renewed`, or the code of an error.
@@ -218,7 +295,9 @@ impl Metrics {
 
     /// The counter of one port: `peer`, `router`, `admin`, `socket` or `http`.
     pub(super) fn connections_refused(&self, port: &'static str) -> Counter {
-        self.connections_refused.get_or_create(&Port { port: Name(port) }).clone()
+        self.connections_refused
+            .get_or_create(&Port { port: Name(port) })
+            .clone()
     }
 
     /// `reason` is `Denied::code`.
@@ -256,10 +335,17 @@ mod tests {
     #[test]
     fn counts_every_rejection_by_a_router_by_its_code() {
         for refusal in fixtures::offer_refusals() {
-            assert_eq!(Refusal::known_code(refusal.code()), Some(refusal.code()), "it is counted as other");
+            assert_eq!(
+                Refusal::known_code(refusal.code()),
+                Some(refusal.code()),
+                "it is counted as other"
+            );
         }
         let metrics = Metrics::default();
         metrics.refused_by_router("whatever a router may say");
-        assert_eq!(metrics.refused.get_or_create(&Reason { reason: Name("other") }).get(), 1);
+        assert_eq!(
+            metrics.refused.get_or_create(&Reason { reason: Name("other") }).get(),
+            1
+        );
     }
 }

@@ -61,7 +61,11 @@ pub(super) async fn register(
 ) -> Result<(Registered, ClusterId), Status> {
     let answer = ask(node, to, within, |mut client, header| async move {
         let wire = registration::to_wire(registration);
-        let mut request = Request::new(RelayRegister { header: Some(header), hops, request: Some(wire) });
+        let mut request = Request::new(RelayRegister {
+            header: Some(header),
+            hops,
+            request: Some(wire),
+        });
         request.set_timeout(within);
         Ok(client.register(request).await?.into_inner())
     });
@@ -77,7 +81,10 @@ pub(super) async fn register_many<'r>(
 ) -> Result<Vec<Option<Registered>>, Status> {
     let requests = registrations.map(registration::to_wire).collect();
     let answer = ask(node, to, within, |mut client, header| async move {
-        let mut request = Request::new(RelayRegisterMany { header: Some(header), requests });
+        let mut request = Request::new(RelayRegisterMany {
+            header: Some(header),
+            requests,
+        });
         request.set_timeout(within);
         Ok(client.register_many(request).await?.into_inner())
     });
@@ -114,9 +121,19 @@ pub(super) async fn sessions(
     only: &str,
     within: Duration,
 ) -> Result<SessionsResponse, Status> {
-    let request = SessionsRequest { count_only, only: only.to_owned(), ..Default::default() };
+    let request = SessionsRequest {
+        count_only,
+        only: only.to_owned(),
+        ..Default::default()
+    };
     ask(node, of, within, |mut client, header| async move {
-        let mut pages = client.sessions(SessionsRequest { header: Some(header), ..request }).await?.into_inner();
+        let mut pages = client
+            .sessions(SessionsRequest {
+                header: Some(header),
+                ..request
+            })
+            .await?
+            .into_inner();
         let mut all = pages.message().await?.unwrap_or_default();
         while let Some(mut page) = pages.message().await? {
             all.sessions.append(&mut page.sessions);
@@ -137,7 +154,10 @@ async fn first_page(
 ) -> Result<SessionsResponse, Status> {
     let page = ask(node, of, within, |mut client, header| async move {
         client
-            .sessions(SessionsRequest { header: Some(header), ..request })
+            .sessions(SessionsRequest {
+                header: Some(header),
+                ..request
+            })
             .await?
             .into_inner()
             .message()
@@ -149,21 +169,32 @@ async fn first_page(
 /// How many routers are connected to a controller, and how many of them hold a list. Both are 0 for an older build,
 /// which does not report them. `None` if the controller does not respond.
 pub(super) async fn holders(node: &Node, of: ControllerId, list_index: u64, within: Duration) -> Option<(u64, u64)> {
-    let request = SessionsRequest { count_only: true, list_index, ..Default::default() };
+    let request = SessionsRequest {
+        count_only: true,
+        list_index,
+        ..Default::default()
+    };
     let page = first_page(node, of, request, within).await.ok()?;
     Some(page.holders.map_or((0, 0), |holders| (page.count, holders)))
 }
 
 /// The index that a leader has applied, after a majority has confirmed that it leads.
 pub(super) async fn applied_by_leader(node: &Node, leader: ControllerId, within: Duration) -> Result<u64, Status> {
-    let request = SessionsRequest { count_only: true, confirm_leads: true, ..Default::default() };
+    let request = SessionsRequest {
+        count_only: true,
+        confirm_leads: true,
+        ..Default::default()
+    };
     Ok(first_page(node, leader, request, within).await?.applied_index)
 }
 
 /// The newest state hashes of a controller. `Unimplemented` if its build has none.
 pub(super) async fn checkpoints(node: &Node, of: ControllerId, within: Duration) -> Result<Checkpoints, Status> {
     let answer = ask(node, of, within, |mut client, header| async move {
-        Ok(client.checkpoints(CheckpointsRequest { header: Some(header) }).await?.into_inner())
+        Ok(client
+            .checkpoints(CheckpointsRequest { header: Some(header) })
+            .await?
+            .into_inner())
     });
     Ok(upgrade::checkpoints_from_wire(answer.await?))
 }
@@ -176,7 +207,10 @@ pub(super) async fn try_level(
     within: Duration,
 ) -> Result<TryLevelResponse, Status> {
     ask(node, of, within, |mut client, header| async move {
-        let request = TryLevelRequest { header: Some(header), level: level.get() };
+        let request = TryLevelRequest {
+            header: Some(header),
+            level: level.get(),
+        };
         Ok(client.try_level(request).await?.into_inner())
     })
     .await
@@ -190,7 +224,13 @@ pub(super) async fn events(
     within: Duration,
 ) -> Result<EventsResponse, Status> {
     ask(node, of, within, |mut client, header| async move {
-        Ok(client.events(EventsRequest { header: Some(header), ..request }).await?.into_inner())
+        Ok(client
+            .events(EventsRequest {
+                header: Some(header),
+                ..request
+            })
+            .await?
+            .into_inner())
     })
     .await
 }
@@ -203,7 +243,13 @@ pub(super) async fn endorse(
     within: Duration,
 ) -> Result<EndorseResponse, Status> {
     ask(node, with, within, |mut client, header| async move {
-        Ok(client.endorse(EndorseRequest { header: Some(header), ..request }).await?.into_inner())
+        Ok(client
+            .endorse(EndorseRequest {
+                header: Some(header),
+                ..request
+            })
+            .await?
+            .into_inner())
     })
     .await
 }
@@ -216,7 +262,14 @@ pub(super) async fn reset_trust(
     within: Duration,
 ) -> Result<Vec<String>, Status> {
     ask(node, of, within, |mut client, header| async move {
-        Ok(client.reset_trust(RelayResetTrust { header: Some(header), ids }).await?.into_inner().ids)
+        Ok(client
+            .reset_trust(RelayResetTrust {
+                header: Some(header),
+                ids,
+            })
+            .await?
+            .into_inner()
+            .ids)
     })
     .await
 }
@@ -224,15 +277,16 @@ pub(super) async fn reset_trust(
 /// Whether another controller reports that this one was removed.
 pub(super) async fn reports_removal(node: &Node, other: ControllerId, within: Duration) -> bool {
     let me = node.me();
-    let (Some(id), Some((cluster, _))) = (me.id, me.cluster) else { return false };
-    let request = MembershipRequest { cluster_id: cluster.to_bytes().to_vec(), id: id.get() };
-    let answer =
-        ask(
-            node,
-            other,
-            within,
-            |mut client, _| async move { Ok(client.membership(request).await?.into_inner().removed) },
-        );
+    let (Some(id), Some((cluster, _))) = (me.id, me.cluster) else {
+        return false;
+    };
+    let request = MembershipRequest {
+        cluster_id: cluster.to_bytes().to_vec(),
+        id: id.get(),
+    };
+    let answer = ask(node, other, within, |mut client, _| async move {
+        Ok(client.membership(request).await?.into_inner().removed)
+    });
     match answer.await {
         Ok(removed) => removed,
         // The certificate of a removed controller is rejected for every request, this one included.
@@ -245,7 +299,11 @@ pub(super) async fn notify_removed(node: &Node, member: &Member) -> Result<(), S
     let mut last = unreachable(member.id, &"it has no address");
     for address in &member.peer {
         let header = Some(node.header_to(member));
-        let notify = async { client(node.channel_at(address, member.id)).removed(RemovedRequest { header }).await };
+        let notify = async {
+            client(node.channel_at(address, member.id))
+                .removed(RemovedRequest { header })
+                .await
+        };
         match tokio::time::timeout(NOTIFY_WITHIN, notify).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(status)) => last = status,

@@ -56,7 +56,11 @@ pub(super) async fn follow(changes: MembershipChanges, steady: Duration) {
         {
             preference = LeaderPreference::default();
             let handed = node.transfer_leadership(to).await;
-            failures = if handed.is_ok() { 0 } else { DOUBLINGS_MAX.min(failures + 1) };
+            failures = if handed.is_ok() {
+                0
+            } else {
+                DOUBLINGS_MAX.min(failures + 1)
+            };
             match handed {
                 Ok(()) => tracing::info!(%to, drained, moved, "handed leadership to a preferred voter"),
                 Err(error) => tracing::warn!(%to, %error, "cannot hand leadership to a preferred voter; retrying"),
@@ -73,7 +77,9 @@ async fn copy_zones(changes: &MembershipChanges, answers: &Answers, changed: &mu
     }
     changed.retain(|_, at| at.elapsed() < ZONE_CHANGED_EVERY);
     for member in node.read(membership).members() {
-        let Some(Some(answer)) = answers.get(&member.id) else { continue };
+        let Some(Some(answer)) = answers.get(&member.id) else {
+            continue;
+        };
         let zone = answer.zone.parse().ok();
         if zone != member.zone && !changed.contains_key(&member.id) {
             match changes.make(Request::SetZone(member.id, zone)).await {

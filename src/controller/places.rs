@@ -28,7 +28,9 @@ pub(super) struct Places {
 
 /// Most sessions of this process, if each has its own connection.
 pub(super) fn session_capacity() -> u64 {
-    Places::within(pilothouse_ops::descriptors::limit()).routers.min(SESSIONS_MAX) as u64
+    Places::within(pilothouse_ops::descriptors::limit())
+        .routers
+        .min(SESSIONS_MAX) as u64
 }
 
 impl Places {
@@ -43,7 +45,13 @@ impl Places {
         let left = descriptors.saturating_sub(KEPT_DESCRIPTORS + admins + socket + peers + probes);
         // More than the sessions, because a router that moves has two connections for a moment.
         let routers = (SESSIONS_MAX + SESSIONS_MAX / 4).min(left).max(1);
-        Self { routers, admins, socket, peers, probes }
+        Self {
+            routers,
+            admins,
+            socket,
+            peers,
+            probes,
+        }
     }
 }
 
@@ -54,12 +62,24 @@ mod tests {
     #[test]
     fn ports_leave_descriptors_for_the_log_whatever_the_limit_is() {
         let places = Places::within(1 << 20);
-        assert_eq!((places.routers, places.peers), (SESSIONS_MAX + SESSIONS_MAX / 4, PEER_CONNECTIONS_MAX));
+        assert_eq!(
+            (places.routers, places.peers),
+            (SESSIONS_MAX + SESSIONS_MAX / 4, PEER_CONNECTIONS_MAX)
+        );
         for limit in [512, 1_024, 4_096, 20_000] {
-            let Places { routers, admins, socket, peers, probes } = Places::within(limit);
+            let Places {
+                routers,
+                admins,
+                socket,
+                peers,
+                probes,
+            } = Places::within(limit);
             let all = routers + admins + socket + peers + probes;
             assert!(all + KEPT_DESCRIPTORS <= limit as usize, "{all} of {limit}");
-            assert!(routers > limit as usize / 4 && peers >= 32, "{routers} and {peers} of {limit}");
+            assert!(
+                routers > limit as usize / 4 && peers >= 32,
+                "{routers} and {peers} of {limit}"
+            );
         }
     }
 }

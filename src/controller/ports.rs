@@ -65,28 +65,22 @@ impl Ports {
         operators: Threads,
     ) -> Self {
         let (stop, stop_peers) = (CancellationToken::new(), CancellationToken::new());
-        let metrics = controller.metrics.clone();
-        let places = Places::within(descriptors::limit());
-        let connections = |port, limits| Connections::new(limits, metrics.connections_refused(port));
-        let routers =
-            connections("router", Limits::of(places.routers).with_few_anonymous().with_pace(CONNECTIONS_PER_ROUTER));
-        let admins = connections("admin", Limits::of(places.admins));
-        let peers =
-            connections("peer", Limits { per_identity: PEER_CONNECTIONS_PER_IDENTITY_MAX, ..Limits::of(places.peers) });
-        let local = connections("socket", Limits::of(places.socket));
-        let probes = connections("http", Limits::of(places.probes).with_passing_strangers());
+        let connections = port_connections(controller);
+        let [routers, admins, local, peers, probes] = &connections;
         let gate = |kind| Secured(controller.security.clone(), kind);
-        let Listeners { peer, router, admin, http, mut socket } = listeners;
+        let Listeners {
+            peer,
+            router,
+            admin,
+            http,
+            mut socket,
+        } = listeners;
 
         let mut outside = Vec::new();
         let tasks = &controller.tasks;
         let coming = routers.incoming(router, gate(ListenerKind::Router));
-        outside.push(
-            tasks.spawn(
-                "router port",
-                serve(coming, router_handler(controller, timeouts), Protocols::Http2, stop.clone()),
-            ),
-        );
+        let routes = router_handler(controller, timeouts);
+        outside.push(tasks.spawn("router port", serve(coming, routes, Protocols::Http2, stop.clone())));
         // The port and the socket share the limits of this service.
         let service = controller.admin_service();
         let dashboard = dashboard::routes(controller.admin_service(), controller.config.clone(), stop.clone());
@@ -98,19 +92,23 @@ impl Ports {
         outside.push(tasks.spawn("admin port", serve(coming, routes, Protocols::Http2, stop.clone())));
         if let Some(socket) = socket.as_mut().and_then(AdminSocket::take) {
             let coming = local.incoming(socket, LocalSocket);
-            let routes = admin_routes(controller, &service).into_axum_router().merge(dashboard.clone());
-            outside.push(
-                tasks.spawn("admin socket", serve(coming, handler(routes.into()), Protocols::Both, stop.clone())),
-            );
+            let routes = admin_routes(controller, &service)
+                .into_axum_router()
+                .merge(dashboard.clone());
+            outside.push(tasks.spawn(
+                "admin socket",
+                serve(coming, handler(routes.into()), Protocols::Both, stop.clone()),
+            ));
         }
         drop(entered);
-        let surface = HttpService { checks: inspection::checks(&controller.inspector), routes: dashboard, ..surface };
-        let coming = probes.incoming(http, gate(ListenerKind::Http));
-        let serving = serve_callers(coming, |io| io.caller().clone(), surface, stop_peers.clone().cancelled_owned());
-        outside.push(tasks.spawn("http port", serving));
+        let surface = HttpService {
+            checks: inspection::checks(&controller.inspector),
+            routes: dashboard,
+            ..surface
+        };
+        outside.push(serve_probes(controller, probes, http, surface, stop_peers.clone()));
 
-        let peer_port = serve_peers(controller, &peers, peer, stop_peers.clone());
-        let connections = [routers, admins, local, peers, probes];
+        let peer_port = serve_peers(controller, peers, peer, stop_peers.clone());
         follow_revocations(controller, &connections);
         Self {
             stop,
@@ -159,6 +157,41 @@ impl Drop for Ports {
     }
 }
 
+/// The connections of each port, with its limits.
+fn port_connections(controller: &Controller) -> [Connections; 5] {
+    let places = Places::within(descriptors::limit());
+    let connections = |port, limits| Connections::new(limits, controller.metrics.connections_refused(port));
+    let routers = connections(
+        "router",
+        Limits::of(places.routers)
+            .with_few_anonymous()
+            .with_pace(CONNECTIONS_PER_ROUTER),
+    );
+    let admins = connections("admin", Limits::of(places.admins));
+    let peers = connections(
+        "peer",
+        Limits {
+            per_identity: PEER_CONNECTIONS_PER_IDENTITY_MAX,
+            ..Limits::of(places.peers)
+        },
+    );
+    let local = connections("socket", Limits::of(places.socket));
+    let probes = connections("http", Limits::of(places.probes).with_passing_strangers());
+    [routers, admins, local, peers, probes]
+}
+
+fn serve_probes(
+    controller: &Controller,
+    probes: &Connections,
+    listener: TcpListener,
+    surface: HttpService,
+    stop: CancellationToken,
+) -> JoinHandle<()> {
+    let coming = probes.incoming(listener, Secured(controller.security.clone(), ListenerKind::Http));
+    let serving = serve_callers(coming, |io| io.caller().clone(), surface, stop.cancelled_owned());
+    controller.tasks.spawn("http port", serving)
+}
+
 fn serve_peers(
     controller: &Controller,
     peers: &Connections,
@@ -167,13 +200,12 @@ fn serve_peers(
 ) -> JoinHandle<()> {
     let routes = Routes::new(controller.relay_service().server()).add_service(controller.node.peer_service());
     let (routes, node) = (guarded(routes, judge(controller)), controller.node.clone());
-    let incoming =
-        peers
-            .incoming(listener, Secured(controller.security.clone(), ListenerKind::Peer))
-            .map_ok(|connection| {
-                let caller = connection.caller().clone();
-                (connection, caller)
-            });
+    let incoming = peers
+        .incoming(listener, Secured(controller.security.clone(), ListenerKind::Peer))
+        .map_ok(|connection| {
+            let caller = connection.caller().clone();
+            (connection, caller)
+        });
     controller.tasks.spawn("peer port", async move {
         if let Err(error) = node.serve_peers_on(incoming, routes, stop.cancelled_owned()).await {
             tracing::error!(%error, "the peer port ended; restart this controller");
@@ -205,7 +237,9 @@ fn other_router_routes(controller: &Arc<Controller>) -> Routes {
     let health = health(
         controller,
         &[
-            ("pilothouse.router.v1.RouterControl", |controller| controller.serving.check().is_ok()),
+            ("pilothouse.router.v1.RouterControl", |controller| {
+                controller.serving.check().is_ok()
+            }),
             ("pilothouse.enrolment.v1.Enrolment", |controller| {
                 controller.serving.check().is_ok()
                     && controller.enroller.authority.issuer.is_some()
@@ -214,7 +248,10 @@ fn other_router_routes(controller: &Arc<Controller>) -> Routes {
         ],
     );
     let routes = Routes::new(controller.enroller.clone().server()).add_service(health);
-    guarded(with_reflection(routes, "pilothouse.router.v1.RouterControl"), judge(controller))
+    guarded(
+        with_reflection(routes, "pilothouse.router.v1.RouterControl"),
+        judge(controller),
+    )
 }
 
 /// Decides which calls a caller may make, according to the applied state.
@@ -240,7 +277,9 @@ fn admin_routes(controller: &Arc<Controller>, service: &AdminService) -> Routes 
 fn with_reflection(routes: Routes, service: &str) -> Routes {
     let builder = || {
         let builder = tonic_reflection::server::Builder::configure();
-        builder.register_encoded_file_descriptor_set(DESCRIPTORS).with_service_name(service)
+        builder
+            .register_encoded_file_descriptor_set(DESCRIPTORS)
+            .with_service_name(service)
     };
     match (builder().build_v1(), builder().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => routes.add_service(v1).add_service(v1alpha),
@@ -284,7 +323,10 @@ fn health(controller: &Arc<Controller>, services: &'static [ServiceHealth]) -> H
 fn follow_revocations(controller: &Controller, connections: &[Connections; 5]) {
     let Controller { node, tasks, .. } = controller;
     let close = |is_revoked, after| close_the_revoked(node.clone(), connections.clone(), is_revoked, after);
-    tasks.follow("bans", close(|standing| standing.banned || standing.replaced, BANNED_CLOSED_AFTER));
+    tasks.follow(
+        "bans",
+        close(|standing| standing.banned || standing.replaced, BANNED_CLOSED_AFTER),
+    );
     tasks.follow("removals", close(|standing| standing.retired, REMOVED_CLOSED_AFTER));
 }
 
@@ -305,7 +347,11 @@ async fn close_the_revoked(
         standings.borrow_and_update();
         // An identity that is revoked during the wait has its own wait after this one.
         let revoked = connections.each_ref().map(|port| {
-            let bearers = if is_any_revoked() { port.identities() } else { Default::default() };
+            let bearers = if is_any_revoked() {
+                port.identities()
+            } else {
+                Default::default()
+            };
             let bearers = bearers.into_iter().filter(is_revoked);
             (port, bearers.collect::<Vec<_>>())
         });

@@ -10,17 +10,32 @@ use pilothouse_domain::rate_limit::{Bucket, KeyedLimiter, Rate, RateLimited};
 use pilothouse_domain::timing::millis;
 
 /// Registrations per router: 20 at once, which is more than all its sessions need, then 2 per second.
-pub const REGISTRATIONS_PER_ROUTER: Rate = Rate { burst: 20, every_ms: 500 };
+pub const REGISTRATIONS_PER_ROUTER: Rate = Rate {
+    burst: 20,
+    every_ms: 500,
+};
 /// Sessions per router on one controller: 16 at once, for a router that keeps restarting, then one every 2 s.
-pub const SESSIONS_PER_ROUTER: Rate = Rate { burst: 16, every_ms: 2_000 };
+pub const SESSIONS_PER_ROUTER: Rate = Rate {
+    burst: 16,
+    every_ms: 2_000,
+};
 /// Certificate renewals per router: 5 at once, for a router that keeps restarting, then 1 per minute.
-pub const RENEWALS_PER_ROUTER: Rate = Rate { burst: 5, every_ms: 60_000 };
+pub const RENEWALS_PER_ROUTER: Rate = Rate {
+    burst: 5,
+    every_ms: 60_000,
+};
 /// Most routers whose rates are tracked: twice as many as can have sessions here.
 pub const PACED_ROUTERS_MAX: usize = 32_000;
 /// Failed enrolments per token: 5 at once, then 5 per minute.
-pub const FAILED_ENROLMENTS_PER_TOKEN: Rate = Rate { burst: 5, every_ms: 12_000 };
+pub const FAILED_ENROLMENTS_PER_TOKEN: Rate = Rate {
+    burst: 5,
+    every_ms: 12_000,
+};
 /// Failed enrolments with unknown tokens on one controller: more than an operator causes, and few enough to report.
-pub const FAILED_ENROLMENTS: Rate = Rate { burst: 200, every_ms: 100 };
+pub const FAILED_ENROLMENTS: Rate = Rate {
+    burst: 200,
+    every_ms: 100,
+};
 /// Most tokens whose failed attempts are tracked.
 pub const PACED_TOKENS_MAX: usize = 10_000;
 
@@ -46,7 +61,10 @@ impl Default for RateLimits {
         let of_token = KeyedLimiter::new(FAILED_ENROLMENTS_PER_TOKEN, PACED_TOKENS_MAX);
         Self {
             began: Instant::now(),
-            failed: Mutex::new(Failed { of_token, of_unknown: Bucket::default() }),
+            failed: Mutex::new(Failed {
+                of_token,
+                of_unknown: Bucket::default(),
+            }),
             registrations: Mutex::new(KeyedLimiter::new(REGISTRATIONS_PER_ROUTER, PACED_ROUTERS_MAX)),
             renewals: Mutex::new(KeyedLimiter::new(RENEWALS_PER_ROUTER, PACED_ROUTERS_MAX)),
             refused_renewals: Mutex::new(KeyedLimiter::new(RENEWALS_PER_ROUTER, PACED_ROUTERS_MAX)),

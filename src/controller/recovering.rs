@@ -94,7 +94,10 @@ pub fn survey(data_dir: &Path) -> Result<(Option<ControllerId>, ClusterState), R
         return Err(RecoveryError::Blank(data_dir.to_path_buf()));
     }
     let directory = Directory::open(data_dir)?;
-    let found = (directory.marker().assignment.map(|assignment| assignment.id), state_of(&directory)?);
+    let found = (
+        directory.marker().assignment.map(|assignment| assignment.id),
+        state_of(&directory)?,
+    );
     directory.close()?;
     Ok(found)
 }
@@ -109,7 +112,9 @@ pub async fn plan_recovery(config: &ControllerConfig) -> Result<Plan, RecoveryEr
         return Err(RecoveryError::Blank(data_dir));
     }
     let directory = Directory::open(&data_dir)?;
-    let Some(assignment) = directory.marker().assignment else { return Err(RecoveryError::Blank(data_dir)) };
+    let Some(assignment) = directory.marker().assignment else {
+        return Err(RecoveryError::Blank(data_dir));
+    };
     let from = state_of(&directory)?;
     directory.close()?;
     let before = Some(directory.marker().incarnation);
@@ -119,14 +124,25 @@ pub async fn plan_recovery(config: &ControllerConfig) -> Result<Plan, RecoveryEr
         .and_then(|applied| applied.membership.member(assignment.id))
         .cloned();
     let member = member(config, assignment.id, known)?;
-    let voters = from.membership.as_ref().map(|applied| applied.membership.voters()).unwrap_or_default();
+    let voters = from
+        .membership
+        .as_ref()
+        .map(|applied| applied.membership.voters())
+        .unwrap_or_default();
     let live = others_that_answer(config, &from, assignment.id).await?;
     let live_voters = live.iter().filter(|id| voters.contains(id)).count();
     if 2 * live_voters > voters.len() {
         return Err(RecoveryError::Answering(live));
     }
     let recovered = recovered_state(from.clone(), survivor(member.clone(), before))?;
-    Ok(Plan { from, member, recovered, data_dir, keeps: true, _directory: Some(directory) })
+    Ok(Plan {
+        from,
+        member,
+        recovered,
+        data_dir,
+        keeps: true,
+        _directory: Some(directory),
+    })
 }
 
 /// Plans to start a new epoch from a snapshot, on a controller without data.
@@ -141,10 +157,17 @@ pub async fn plan_restore(
     let data_dir = config.data_dir.clone();
     let (_, from) = state_in(snapshot)?;
     let exists = data_dir.exists() && data_dir.read_dir().is_ok_and(|mut entries| entries.next().is_some());
-    let directory = if exists { Some(Directory::open(&data_dir)?) } else { None };
+    let directory = if exists {
+        Some(Directory::open(&data_dir)?)
+    } else {
+        None
+    };
     directory.as_ref().map_or(Ok(()), Directory::close)?;
     if let Some(assignment) = directory.as_ref().and_then(|directory| directory.marker().assignment) {
-        return Err(RecoveryError::NotBlank { path: data_dir, id: assignment.id });
+        return Err(RecoveryError::NotBlank {
+            path: data_dir,
+            id: assignment.id,
+        });
     }
     let id = own_id(config)?.unwrap_or_else(|| next_id(&from.used_ids));
     let member = member(config, id, None)?;
@@ -153,7 +176,14 @@ pub async fn plan_restore(
     if !live.is_empty() && !despite_answers {
         return Err(RecoveryError::Answering(live));
     }
-    Ok(Plan { from, member, recovered, data_dir, keeps: false, _directory: directory })
+    Ok(Plan {
+        from,
+        member,
+        recovered,
+        data_dir,
+        keeps: false,
+        _directory: directory,
+    })
 }
 
 impl Plan {
@@ -162,9 +192,19 @@ impl Plan {
     /// # Errors
     /// [`RecoveryError`]; the old one is then still in its place.
     pub async fn carry_out(self) -> Result<Recovered, RecoveryError> {
-        let Self { from, member, recovered, data_dir, keeps, .. } = &self;
+        let Self {
+            from,
+            member,
+            recovered,
+            data_dir,
+            keeps,
+            ..
+        } = &self;
         let made = replacement::beside(data_dir, MADE);
-        let failed = |source| RecoveryError::Replace { path: data_dir.clone(), source };
+        let failed = |source| RecoveryError::Replace {
+            path: data_dir.clone(),
+            source,
+        };
         if made.exists() {
             // An interrupted attempt has left it.
             std::fs::remove_dir_all(&made).map_err(failed)?;
@@ -183,7 +223,11 @@ impl Plan {
         let names = (since_1970().as_secs()..).map(|time| replacement::beside(data_dir, &format!("{KEPT}-{time}")));
         let kept = if *keeps { names.into_iter().find(free) } else { None };
         replacement::replace(&made, data_dir, kept.as_deref()).map_err(failed)?;
-        Ok(Recovered { id: member.id, state: self.recovered, kept })
+        Ok(Recovered {
+            id: member.id,
+            state: self.recovered,
+            kept,
+        })
     }
 }
 
@@ -215,8 +259,20 @@ fn member(config: &ControllerConfig, id: ControllerId, known: Option<Member>) ->
         name: config.name.clone(),
         incarnation: Incarnation::from_u128(rand::random()),
         peer: addresses("peer", peer, config.listen.peer, scheme, known.map(|known| &known.peer))?,
-        router: addresses("router", router, config.listen.router, scheme, known.map(|known| &known.router))?,
-        admin: addresses("admin", admin, config.listen.admin, scheme, known.map(|known| &known.admin))?,
+        router: addresses(
+            "router",
+            router,
+            config.listen.router,
+            scheme,
+            known.map(|known| &known.router),
+        )?,
+        admin: addresses(
+            "admin",
+            admin,
+            config.listen.admin,
+            scheme,
+            known.map(|known| &known.admin),
+        )?,
         keys: Vec::new(),
         zone: None,
     })

@@ -90,7 +90,14 @@ impl Registrar {
             Some(Err(error)) if is_uncertain(error) => None,
             _ => decided,
         };
-        Ok((decided.unwrap_or_else(|| Err(RegisterError::NoLeader { waited: began.elapsed() }))?, cluster))
+        Ok((
+            decided.unwrap_or_else(|| {
+                Err(RegisterError::NoLeader {
+                    waited: began.elapsed(),
+                })
+            })?,
+            cluster,
+        ))
     }
 
     /// Registers a router whose registration another controller forwarded. That one waits and tries again, so this one
@@ -107,11 +114,22 @@ impl Registrar {
             .await
             .ok()
             .flatten();
-        Ok((decided.unwrap_or_else(|| Err(RegisterError::NoLeader { waited: began.elapsed() }))?, cluster))
+        Ok((
+            decided.unwrap_or_else(|| {
+                Err(RegisterError::NoLeader {
+                    waited: began.elapsed(),
+                })
+            })?,
+            cluster,
+        ))
     }
 
     fn cluster(&self) -> Result<ClusterId, NotServing> {
-        self.node.me().cluster.map(|(cluster, _)| cluster).ok_or(NotServing::NotMember)
+        self.node
+            .me()
+            .cluster
+            .map(|(cluster, _)| cluster)
+            .ok_or(NotServing::NotMember)
     }
 
     async fn attempt(&self, registration: &Arc<Registration>, hops: u32, trace: Option<&Parent>) -> Decision {
@@ -126,9 +144,17 @@ impl Registrar {
         let span = trace.map(|parent| parent.child("decide on the leader"));
         let (answer, outcome) = oneshot::channel();
         let bytes = gather::size(&registration);
-        let queued = self
-            .place(bytes)
-            .and_then(|place| self.queue.try_send(Waiting { registration, answer, bytes, span, _place: place }).ok());
+        let queued = self.place(bytes).and_then(|place| {
+            self.queue
+                .try_send(Waiting {
+                    registration,
+                    answer,
+                    bytes,
+                    span,
+                    _place: place,
+                })
+                .ok()
+        });
         if queued.is_none() {
             return Some(Err(RegisterError::Overloaded { limit: QUEUE_MAX }));
         }
@@ -150,7 +176,11 @@ impl Registrar {
         }
         let (answer, decided) = oneshot::channel();
         let queued = self.place(bytes).and_then(|place| {
-            let waiting = forward::Waiting { registration: registration.clone(), answer, _place: place };
+            let waiting = forward::Waiting {
+                registration: registration.clone(),
+                answer,
+                _place: place,
+            };
             self.to_leader.try_send(waiting).ok()
         });
         match queued {
@@ -166,7 +196,9 @@ impl Registrar {
 }
 
 fn is_stale(error: &RegisterError, registration: &Registration) -> bool {
-    let stale = RegistrationRefusal::Stale { router: registration.router.clone() };
+    let stale = RegistrationRefusal::Stale {
+        router: registration.router.clone(),
+    };
     reason_of(&error.clone().into()) == Some(stale.code())
 }
 

@@ -81,7 +81,12 @@ impl RelayService {
         own.holders = (request.list_index > 0).then(|| self.sessions.publisher().holders(request.list_index));
         let (mut live, mut ended) = (take(&mut own.sessions).into_iter(), take(&mut own.ended).into_iter());
         let mut watching = take(&mut own.watching).into_iter();
-        let pages = live.len().max(ended.len()).max(watching.len()).div_ceil(SESSIONS_PER_MESSAGE).max(1);
+        let pages = live
+            .len()
+            .max(ended.len())
+            .max(watching.len())
+            .div_ceil(SESSIONS_PER_MESSAGE)
+            .max(1);
         let page = |_| SessionsResponse {
             sessions: live.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
             ended: ended.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
@@ -103,7 +108,10 @@ impl Relay for RelayService {
             .ok_or_else(|| Status::invalid_argument("a relayed registration without content"))?;
         let registration = registration::from_wire(wire)?;
         // Zero hops is invalid: the forwarding controller counts itself.
-        let (registered, cluster) = self.registrar.register_forwarded(registration, by, request.hops.max(1)).await?;
+        let (registered, cluster) = self
+            .registrar
+            .register_forwarded(registration, by, request.hops.max(1))
+            .await?;
         Ok(Response::new(registration::answer(registered, cluster)))
     }
 
@@ -113,7 +121,9 @@ impl Relay for RelayService {
     ) -> Result<Response<RelayRegisterManyResponse>, Status> {
         let (by, request) = self.admit(request, |request| request.header.as_ref())?;
         let register = async |wire| {
-            let Ok(registration) = registration::from_wire(wire) else { return Ok(None) };
+            let Ok(registration) = registration::from_wire(wire) else {
+                return Ok(None);
+            };
             match self.registrar.register_forwarded(registration, by, 1).await {
                 // It may have been written. Only a failed call makes the sender remember that when it repeats it.
                 Err(undecided @ RegisterError::NoLeader { .. }) => Err(undecided),
@@ -121,7 +131,9 @@ impl Relay for RelayService {
             }
         };
         if request.requests.len() > FORWARDED_MAX {
-            return Err(Status::invalid_argument(format!("more than {FORWARDED_MAX} registrations in one call")));
+            return Err(Status::invalid_argument(format!(
+                "more than {FORWARDED_MAX} registrations in one call"
+            )));
         }
         // Those without an effect are forwarded again, each alone, which gives the reason.
         let effects = join_all(request.requests.into_iter().map(register)).await;
@@ -148,7 +160,9 @@ impl Relay for RelayService {
             confirmed.map_err(|why| Status::failed_precondition(format!("this controller does not lead: {why}")))?;
         }
         let pages = self.session_pages(&request);
-        Ok(Response::new(Box::pin(futures::stream::iter(pages.into_iter().map(Ok)))))
+        Ok(Response::new(Box::pin(futures::stream::iter(
+            pages.into_iter().map(Ok),
+        ))))
     }
 
     async fn checkpoints(&self, request: Request<CheckpointsRequest>) -> Result<Response<CheckpointsResponse>, Status> {
@@ -175,8 +189,15 @@ impl Relay for RelayService {
 
     async fn membership(&self, request: Request<MembershipRequest>) -> Result<Response<MembershipResponse>, Status> {
         let request = request.into_inner();
-        let ours = self.node().me().cluster.is_some_and(|(own, _)| own.to_bytes()[..] == request.cluster_id);
-        let removed = |id| self.node().read(|state| state.identity_status(&Role::Controller(id), None).retired);
+        let ours = self
+            .node()
+            .me()
+            .cluster
+            .is_some_and(|(own, _)| own.to_bytes()[..] == request.cluster_id);
+        let removed = |id| {
+            self.node()
+                .read(|state| state.identity_status(&Role::Controller(id), None).retired)
+        };
         let removed = ours && ControllerId::new(request.id).is_some_and(removed);
         Ok(Response::new(MembershipResponse { removed }))
     }

@@ -29,7 +29,9 @@ pub(super) async fn follow(serving: Serving) {
 
 async fn others_report_removal(node: &Node) -> bool {
     let membership = node.read(|state| state.membership.as_ref().map(|applied| applied.membership.clone()));
-    let (Some(me), Some(membership)) = (node.me().id, membership) else { return false };
+    let (Some(me), Some(membership)) = (node.me().id, membership) else {
+        return false;
+    };
     let asked = membership
         .voters()
         .into_iter()

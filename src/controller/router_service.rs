@@ -62,7 +62,10 @@ impl RouterControl for RouterService {
         }
         self.0.rate_limits.registration(&registration.router).map_err(|why| {
             self.0.metrics.registration_too_fast();
-            RegisterError::TooFast { router: registration.router.clone(), retry_after_ms: why.retry_after_ms }
+            RegisterError::TooFast {
+                router: registration.router.clone(),
+                retry_after_ms: why.retry_after_ms,
+            }
         })?;
         let (registered, cluster) = self.0.registrar.register(registration).await?;
         Ok(Response::new(registration::answer(registered, cluster)))
@@ -90,7 +93,11 @@ impl RouterControl for RouterService {
             return Err(wrong_identity(&caller, &format!("router {router}")));
         }
         let protocols = registration::protocols(request.protocol_min, request.protocol_max)?;
-        let theirs = ProtocolSupport { protocols, capabilities: Default::default(), needs: Default::default() };
+        let theirs = ProtocolSupport {
+            protocols,
+            capabilities: Default::default(),
+            needs: Default::default(),
+        };
         let info = self.0.info()?;
         let agreed = negotiate(&info.support, &theirs).map_err(|why| incompatible(&why))?;
         // A watch counts for the router in the certificate, even if the request does not state it.
@@ -99,7 +106,9 @@ impl RouterControl for RouterService {
             _ => None,
         };
         let router = router.or(shown);
-        router.as_ref().map_or(Ok(()), |router| bans::check(self.0.serving.node(), router))?;
+        router
+            .as_ref()
+            .map_or(Ok(()), |router| bans::check(self.0.serving.node(), router))?;
         let subscription = self.0.publisher.subscribe_watcher(router.as_ref())?;
         let node = self.0.serving.node().clone();
         let banned = async move {

@@ -4,34 +4,37 @@
 //! other one, and when it reads again it gets the newest list instead of a queue of old ones.
 
 mod offers;
+mod opening;
+mod sender;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::sleep_until;
 use tonic::{Code, Status, Streaming};
 
 use self::offers::{AnswerMatch, Offers};
-use super::guard::wrong_identity;
+use self::opening::{Opened, open};
+pub(super) use self::sender::Outgoing;
+use self::sender::{RouterSender, SessionEnded, ToRouter, unreadable};
 use super::list_publisher::Subscription;
-use super::routers::{Routers, SessionTimeouts};
+use super::routers::Routers;
 use super::traces::Span;
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::controller_list::Digest;
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::ids::ClusterId;
-use pilothouse_domain::negotiation::negotiate;
 use pilothouse_domain::rate_limit::{Bucket, Rate};
 use pilothouse_domain::session_pacing::ack_after_ms;
 use pilothouse_domain::text::excerpt;
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
-use pilothouse_proto::router::{Ack, ControllerMessage, EventReport, EventsTaken, ListUpdate, Nack, RouterMessage};
-use pilothouse_rpc::convert::session::{self as convert, Opening, PACED, SessionIntervals};
+use pilothouse_proto::router::{Ack, EventReport, EventsTaken, ListUpdate, Nack, RouterMessage};
+use pilothouse_rpc::convert::session::{self as convert, SessionIntervals};
 use pilothouse_rpc::list_codec::{Encoded, Publication, digest_from_wire, list_version_from_wire};
 use pilothouse_rpc::session::{
     Farewell, LiveSession, MISSED_HEARTBEATS_MAX, Requests, STAYS_AFTER_GOODBYE, TEXT_CHARS_MAX,
@@ -40,17 +43,13 @@ use pilothouse_rpc::status::refusal;
 
 /// Messages of a router in one session: a burst of 200, then 20 per second. Routers answer lists and heartbeats, and
 /// report events.
-const MESSAGES_PER_SESSION: Rate = Rate { burst: 200, every_ms: 50 };
+const MESSAGES_PER_SESSION: Rate = Rate {
+    burst: 200,
+    every_ms: 50,
+};
 
 /// Heartbeat intervals after which the controller stops waiting for that of the router, and sends its own.
 const LATE_AFTER_INTERVALS: f64 = 1.1;
-
-/// A message to a router. It is boxed, because a channel reserves the space of 32 messages.
-pub(super) type Outgoing = Box<Result<ControllerMessage, Status>>;
-type ToRouter = mpsc::Sender<Outgoing>;
-
-/// The session has ended, and nothing more can be sent.
-struct SessionEnded;
 
 pub(super) async fn run(
     service: Arc<Routers>,
@@ -58,13 +57,23 @@ pub(super) async fn run(
     mut incoming: Box<Streaming<RouterMessage>>,
     to_router: ToRouter,
 ) {
-    let sender = RouterSender { to_router, timeouts: service.timeouts };
+    let sender = RouterSender {
+        to_router,
+        timeouts: service.timeouts,
+    };
     // Boxed, so that its memory is not reserved for the whole session.
     let opened = match Box::pin(open(&service, &caller, &mut incoming)).await {
         Ok(opened) => opened,
         Err(refused) => return sender.send_last(refused).await,
     };
-    let Opened { cluster, live, subscription, intervals, paced, welcome } = opened;
+    let Opened {
+        cluster,
+        live,
+        subscription,
+        intervals,
+        paced,
+        welcome,
+    } = opened;
     if sender.send(welcome).await.is_err() {
         return;
     }
@@ -73,60 +82,29 @@ pub(super) async fn run(
         .boot
         .and_then(|boot| service.traces.of(&live.router, boot))
         .map(|top| Box::new(top.child("deliver the list")));
-    let mut session = Session { service, cluster, live, sender, sent: None, offers, intervals, paced, first_list };
+    let mut session = Session {
+        service,
+        cluster,
+        live,
+        sender,
+        sent: None,
+        offers,
+        intervals,
+        paced,
+        first_list,
+    };
     // Either way, the subscription ends here.
     let _ = session.serve(&mut incoming, subscription).await;
-}
-
-/// A session that has been accepted.
-struct Opened {
-    cluster: ClusterId,
-    live: Arc<LiveSession>,
-    subscription: Subscription,
-    intervals: SessionIntervals,
-    /// Whether the router supports changes of the heartbeat interval during the session.
-    paced: bool,
-    welcome: Kind,
-}
-
-/// Waits for the first message, negotiates the protocol and adds the session. Errors are reported as messages of the
-/// protocol where it has one.
-async fn open(
-    service: &Routers,
-    caller: &Caller,
-    incoming: &mut Streaming<RouterMessage>,
-) -> Result<Opened, Result<Kind, Status>> {
-    let timeouts = service.timeouts;
-    let hello = match tokio::time::timeout(timeouts.hello, incoming.message()).await {
-        Err(_) => return Err(Ok(convert::hello_missing(timeouts.hello))),
-        Ok(Err(status)) => return Err(Err(unreadable(&status))),
-        Ok(Ok(None)) => return Err(Ok(convert::invalid("the stream ended before a hello", "send Hello first"))),
-        Ok(Ok(Some(RouterMessage { kind: Some(FromRouter::Hello(hello)) }))) => hello,
-        Ok(Ok(Some(_))) => {
-            return Err(Ok(convert::invalid("the first message is not a hello", "send Hello first")));
-        }
-    };
-    let opening: Opening =
-        convert::opening(hello).map_err(|why| Ok(convert::invalid(&why.to_string(), "correct the hello")))?;
-    if !caller.may_speak_for_router(&opening.router) {
-        return Err(Err(wrong_identity(caller, &format!("router {}", opening.router))));
-    }
-    let info = service.info().map_err(|why| Ok(convert::not_serving(why)))?;
-    let agreed = negotiate(&info.support, &opening.support)
-        .map_err(|why| Ok(convert::incompatible(&why, info.support.protocols)))?;
-    let Opening { router, boot, software_version, held, .. } = opening;
-    let live = Arc::new(LiveSession::new(router, boot, &software_version, agreed.protocol, held));
-    let subscription = service.subscribe(live.clone()).map_err(|why| Ok(convert::not_serving(why)))?;
-    let intervals = SessionIntervals::of(service.publisher.occupied(), timeouts.heartbeat);
-    let welcome = convert::welcome(&info, &agreed, service.serving.leader(), intervals);
-    let paced = agreed.capabilities.contains(PACED);
-    Ok(Opened { cluster: info.cluster, live, subscription, intervals, paced, welcome })
 }
 
 /// Waits until this session, or all sessions of this controller, must end. If the list publisher is gone, the
 /// controller is shutting down too.
 pub(super) async fn closing(closing: &mut watch::Receiver<Option<Farewell>>) -> Farewell {
-    let farewell = closing.wait_for(Option::is_some).await.ok().and_then(|farewell| *farewell);
+    let farewell = closing
+        .wait_for(Option::is_some)
+        .await
+        .ok()
+        .and_then(|farewell| *farewell);
     farewell.unwrap_or(Farewell::Draining { spread: Duration::ZERO })
 }
 
@@ -144,40 +122,14 @@ async fn ended(
     }
 }
 
-fn unreadable(status: &Status) -> Status {
-    let hint = "send messages of pilothouse.router.v1 within 256 KiB";
-    match status.code() {
-        Code::OutOfRange | Code::ResourceExhausted => {
-            refusal(Code::ResourceExhausted, "oversized", excerpt(status.message(), TEXT_CHARS_MAX), hint)
-        }
-        _ => refusal(Code::InvalidArgument, "invalid", excerpt(status.message(), TEXT_CHARS_MAX), hint),
-    }
-}
-
 fn mute() -> Status {
     let message = format!("the router sent nothing for {MISSED_HEARTBEATS_MAX} heartbeat intervals");
-    refusal(Code::DeadlineExceeded, "mute", message, "send a heartbeat as often as Welcome says")
-}
-
-struct RouterSender {
-    to_router: ToRouter,
-    timeouts: SessionTimeouts,
-}
-
-impl RouterSender {
-    async fn send(&self, kind: Kind) -> Result<(), SessionEnded> {
-        let sent = match self.to_router.try_send(Box::new(Ok(ControllerMessage { kind: Some(kind) }))) {
-            Ok(()) => Ok(()),
-            Err(full) => Box::pin(self.to_router.send_timeout(full.into_inner(), self.timeouts.send)).await,
-        };
-        sent.map_err(|_| SessionEnded)
-    }
-
-    async fn send_last(&self, last: Result<Kind, Status>) {
-        let last = last.map(|kind| ControllerMessage { kind: Some(kind) });
-        // If the router does not read this message, it still sees that the stream ends.
-        let _ = self.to_router.send_timeout(Box::new(last), self.timeouts.send).await;
-    }
+    refusal(
+        Code::DeadlineExceeded,
+        "mute",
+        message,
+        "send a heartbeat as often as Welcome says",
+    )
 }
 
 /// The latest list that was sent to the router.
@@ -280,7 +232,9 @@ impl Session {
     /// Whether the newest published list was already sent. A list is published again when it gets more signatures.
     fn is_offered(&self, subscription: &Subscription) -> bool {
         let newest = subscription.lists.borrow();
-        let Some((newest, sent)) = newest.as_ref().zip(self.sent.as_ref()) else { return false };
+        let Some((newest, sent)) = newest.as_ref().zip(self.sent.as_ref()) else {
+            return false;
+        };
         let same = sent.digest == newest.encoding(self.live.protocol).digest;
         same && sent.rank >= newest.held().rank && sent.answer != Answer::Nack
     }
@@ -324,11 +278,24 @@ impl Session {
         let (encoded, rank) = (list.encoding(self.live.protocol), list.held().rank);
         let (nonce, digest) = (self.offers.make(list.held().list.version()), encoded.digest);
         // Only the first list of a session is not sent to all sessions at once.
-        let ack_after_ms = self.sent.as_ref().map_or(0, |_| ack_after_ms(self.service.publisher.occupied()));
+        let ack_after_ms = self
+            .sent
+            .as_ref()
+            .map_or(0, |_| ack_after_ms(self.service.publisher.occupied()));
         self.sender
-            .send(Kind::Update(ListUpdate { reset_trust, ack_after_ms, ..encoded.update(nonce) }))
+            .send(Kind::Update(ListUpdate {
+                reset_trust,
+                ack_after_ms,
+                ..encoded.update(nonce)
+            }))
             .await?;
-        self.sent = Some(SentOffer { nonce, digest, rank, at: Instant::now(), answer: Answer::None });
+        self.sent = Some(SentOffer {
+            nonce,
+            digest,
+            rank,
+            at: Instant::now(),
+            answer: Answer::None,
+        });
         Ok(())
     }
 
@@ -373,7 +340,10 @@ impl Session {
 
     fn acknowledged(&mut self, ack: &Ack) {
         let cluster = self.cluster;
-        let digest = ack.digest.as_ref().and_then(|digest| digest_from_wire(digest).ok().flatten());
+        let digest = ack
+            .digest
+            .as_ref()
+            .and_then(|digest| digest_from_wire(digest).ok().flatten());
         let said = ack.version.as_ref().and_then(list_version_from_wire);
         // A router of protocol 1 does not state a version. It holds the list that it acknowledges.
         let unversioned = !self.live.protocol.has_versioned_lists();
@@ -388,7 +358,12 @@ impl Session {
         }
         self.live.hear(|facts| {
             if let Some(version) = version {
-                facts.held = Some(HeldVersion { cluster, version, digest, rank: Rank::from_wire(ack.rank) });
+                facts.held = Some(HeldVersion {
+                    cluster,
+                    version,
+                    digest,
+                    rank: Rank::from_wire(ack.rank),
+                });
             }
             facts.last_refusal.clear();
         });
@@ -406,15 +381,22 @@ impl Session {
             AnswerMatch::Unexpected => {
                 let message = "the rejection belongs to no offer, or to one that was already answered";
                 let hint = "answer each offer once, with its nonce";
-                self.sender.send_last(Err(refusal(Code::InvalidArgument, "invalid", message, hint))).await;
+                self.sender
+                    .send_last(Err(refusal(Code::InvalidArgument, "invalid", message, hint)))
+                    .await;
                 return Err(SessionEnded);
             }
         }
-        let (reason, message) = (excerpt(&nack.reason, TEXT_CHARS_MAX), excerpt(&nack.message, TEXT_CHARS_MAX));
+        let (reason, message) = (
+            excerpt(&nack.reason, TEXT_CHARS_MAX),
+            excerpt(&nack.message, TEXT_CHARS_MAX),
+        );
         self.live.hear(|facts| facts.last_refusal.clone_from(&reason));
         // Only a list that is too old can be late, so the flag is ignored for other reasons.
         let late = nack.late && reason == "stale";
-        self.service.publisher.refused_by_router(&self.live.router, &reason, &message, late);
+        self.service
+            .publisher
+            .refused_by_router(&self.live.router, &reason, &message, late);
         self.answered(nack.nonce, Answer::Nack);
         Ok(())
     }
@@ -424,7 +406,11 @@ impl Session {
         self.live.hear(|_| {});
         let instance = report.instance;
         match self.service.feed.take(&self.live.router, report) {
-            Some(number) => self.sender.send(Kind::EventsTaken(EventsTaken { instance, number })).await,
+            Some(number) => {
+                self.sender
+                    .send(Kind::EventsTaken(EventsTaken { instance, number }))
+                    .await
+            }
             None => Ok(()),
         }
     }

@@ -67,7 +67,11 @@ impl Routers {
         Ok(ServingInfo {
             cluster,
             me,
-            support: ProtocolSupport { protocols, capabilities, needs: Default::default() },
+            support: ProtocolSupport {
+                protocols,
+                capabilities,
+                needs: Default::default(),
+            },
         })
     }
 
@@ -76,7 +80,9 @@ impl Routers {
         let node = self.serving.node();
         self.serving.check()?;
         bans::check(node, &session.router)?;
-        let often = |why: RateLimited| NotServing::TooOften { retry_after_ms: why.retry_after_ms };
+        let often = |why: RateLimited| NotServing::TooOften {
+            retry_after_ms: why.retry_after_ms,
+        };
         self.rate_limits.session(&session.router).map_err(often)?;
         if node.read(|state| is_outdated(state, &session)) {
             return self.publisher.subscribe_outdated(session);

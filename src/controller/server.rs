@@ -63,7 +63,12 @@ pub(super) async fn serve<Io: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     while let Some(connection) = incoming.next().await {
         let Ok(connection) = connection else { continue };
         // Each has its own token, because every poll locks it.
-        let serving = serve_one(builder.clone(), Box::new(connection), handler.clone(), stop.child_token());
+        let serving = serve_one(
+            builder.clone(),
+            Box::new(connection),
+            handler.clone(),
+            stop.child_token(),
+        );
         tokio::spawn(connection_task::run(Box::pin(open.track_future(serving))));
     }
     // Closes the listener, so that new clients go elsewhere at once.

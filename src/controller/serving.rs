@@ -50,7 +50,13 @@ pub(super) struct Serving {
 impl Serving {
     pub(super) fn new(node: Node, publisher: Arc<ListPublisher>, events: Events) -> Self {
         let stage = Arc::new(watch::Sender::new(Stage::CatchingUp));
-        Self { node, publisher, events, started: Instant::now(), stage }
+        Self {
+            node,
+            publisher,
+            events,
+            started: Instant::now(),
+            stage,
+        }
     }
 
     pub(super) fn node(&self) -> &Node {
@@ -91,7 +97,9 @@ impl Serving {
             Stage::CatchingUp | Stage::CaughtUp => {}
         }
         let me = self.node.me();
-        let (Some((cluster, _)), Some(id)) = (me.cluster, me.id) else { return Err(NotServing::NotMember) };
+        let (Some((cluster, _)), Some(id)) = (me.cluster, me.id) else {
+            return Err(NotServing::NotMember);
+        };
         if self.node.conflicting_leader().is_some() {
             return Err(NotServing::NotReady);
         }
@@ -116,7 +124,12 @@ impl Serving {
 
     /// What is wrong on this controller at the moment.
     pub(super) fn conditions(&self) -> Vec<ReportedEvent> {
-        events::conditions(&self.events.active_conditions(), self.events.instance(), &own_source(&self.node)).events
+        events::conditions(
+            &self.events.active_conditions(),
+            self.events.instance(),
+            &own_source(&self.node),
+        )
+        .events
     }
 
     /// Whether the membership has outdated addresses of this controller.
@@ -146,7 +159,10 @@ impl Serving {
         let status = self.node.status();
         let status = status.borrow();
         let lease = Duration::from_millis(self.node.settings().election_max_ms);
-        let view = LeaderView { leader: status.leader, contact_age: status.leader_contact_age() };
+        let view = LeaderView {
+            leader: status.leader,
+            contact_age: status.leader_contact_age(),
+        };
         view.within(LEADER_HEARD_WITHIN.max(lease))
     }
 }

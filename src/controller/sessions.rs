@@ -35,7 +35,11 @@ impl RouterPresence {
 
     /// Time since any controller heard the router.
     pub(super) fn silent_ms(&self) -> Option<u64> {
-        let sessions = self.live.iter().chain(&self.ended).map(|(_, session)| session.last_heard_ms);
+        let sessions = self
+            .live
+            .iter()
+            .chain(&self.ended)
+            .map(|(_, session)| session.last_heard_ms);
         sessions.chain(self.watches.iter().map(|_| 0)).min()
     }
 
@@ -47,7 +51,10 @@ impl RouterPresence {
             .chain(&self.ended)
             .filter(|(_, session)| session.last_heard_ms <= millis(within));
         let ids = recent.flat_map(|(controller, session)| session.reached_controllers.iter().chain([controller]));
-        ids.chain(&self.watches).copied().filter_map(ControllerId::new).collect()
+        ids.chain(&self.watches)
+            .copied()
+            .filter_map(ControllerId::new)
+            .collect()
     }
 }
 
@@ -63,10 +70,14 @@ impl Gathered {
     fn add(&mut self, controller: ControllerId, answer: Option<SessionsResponse>) {
         self.remembers_ms
             .insert(controller, answer.as_ref().and_then(|answer| answer.remembers_ms));
-        let Some(answer) = answer else { return self.unreachable.push(controller) };
+        let Some(answer) = answer else {
+            return self.unreachable.push(controller);
+        };
         for (sessions, live) in [(answer.sessions, true), (answer.ended, false)] {
             for session in sessions {
-                let Ok(router) = session.router_id.parse() else { continue };
+                let Ok(router) = session.router_id.parse() else {
+                    continue;
+                };
                 let seen = self.routers.entry(router).or_default();
                 (if live { &mut seen.live } else { &mut seen.ended }).push((controller.get(), session));
             }
@@ -108,15 +119,26 @@ impl Sessions {
             ..SessionsResponse::default()
         };
         if count_only {
-            return SessionsResponse { conditions: self.serving.conditions(), ..own };
+            return SessionsResponse {
+                conditions: self.serving.conditions(),
+                ..own
+            };
         }
         // In this order, a session that ends meanwhile is in both lists instead of in none.
-        let sessions = publisher.sessions_of(only).iter().map(|live| live_session(live)).collect();
+        let sessions = publisher
+            .sessions_of(only)
+            .iter()
+            .map(|live| live_session(live))
+            .collect();
         let (ended, complete_for) = publisher.departures(only);
         SessionsResponse {
             sessions,
             ended: ended.iter().map(|ended| live_session(ended)).collect(),
-            watching: if only.is_empty() { publisher.watching() } else { Vec::new() },
+            watching: if only.is_empty() {
+                publisher.watching()
+            } else {
+                Vec::new()
+            },
             remembers_ms: Some(millis(complete_for)),
             ..own
         }
@@ -130,9 +152,12 @@ impl Sessions {
     ) -> Vec<(ControllerId, Option<SessionsResponse>)> {
         let node = self.serving.node();
         let others = node.read(members).into_iter().filter(|id| Some(*id) != node.me().id);
-        join_all(
-            others.map(|id| async move { (id, peers::sessions(node, id, count_only, only, GATHER_WITHIN).await.ok()) }),
-        )
+        join_all(others.map(|id| async move {
+            (
+                id,
+                peers::sessions(node, id, count_only, only, GATHER_WITHIN).await.ok(),
+            )
+        }))
         .await
     }
 
@@ -145,7 +170,13 @@ impl Sessions {
         let others = self.ask_members(count_only, only).await;
         others
             .into_iter()
-            .chain(self.serving.node().me().id.map(|me| (me, Some(self.own(count_only, only)))))
+            .chain(
+                self.serving
+                    .node()
+                    .me()
+                    .id
+                    .map(|me| (me, Some(self.own(count_only, only)))),
+            )
             .collect()
     }
 

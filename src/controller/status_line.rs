@@ -21,7 +21,12 @@ struct Summary {
 
 pub(super) fn line(serving: &Serving, publisher: &ListPublisher) -> String {
     let node = serving.node();
-    let voters = node.read(|state| state.membership.as_ref().map_or(0, |applied| applied.membership.voters().len()));
+    let voters = node.read(|state| {
+        state
+            .membership
+            .as_ref()
+            .map_or(0, |applied| applied.membership.voters().len())
+    });
     let summary = Summary {
         member: node.me().cluster.is_some(),
         removed: serving.is_removed(),
@@ -52,7 +57,12 @@ impl std::fmt::Display for Summary {
             Some(version) => write!(f, ", list {version}")?,
             None => f.write_str(", no list yet")?,
         }
-        write!(f, ", {}, {}", counted(self.voters, "voter"), counted(self.sessions, "session"))
+        write!(
+            f,
+            ", {}, {}",
+            counted(self.voters, "voter"),
+            counted(self.sessions, "session")
+        )
     }
 }
 
@@ -63,7 +73,10 @@ mod tests {
 
     #[test]
     fn shows_role_leader_list_and_session_counts() {
-        let version = ListVersion { epoch: Epoch::FIRST, index: 7 };
+        let version = ListVersion {
+            epoch: Epoch::FIRST,
+            index: 7,
+        };
         let summary = Summary {
             member: true,
             removed: false,
@@ -73,7 +86,10 @@ mod tests {
             voters: 3,
             sessions: 1,
         };
-        assert_eq!(summary.to_string(), "follower of controller 2, list 1.7, 3 voters, 1 session");
+        assert_eq!(
+            summary.to_string(),
+            "follower of controller 2, list 1.7, 3 voters, 1 session"
+        );
         let leads = Summary {
             role: RaftRole::Leader,
             leader: ControllerId::new(1),
@@ -81,9 +97,31 @@ mod tests {
             ..summary.clone()
         };
         assert_eq!(leads.to_string(), "leader, list 1.7, 3 voters, 0 sessions");
-        let alone = Summary { role: RaftRole::Candidate, leader: None, list: None, ..summary.clone() };
-        assert_eq!(alone.to_string(), "candidate, no leader known, no list yet, 3 voters, 1 session");
-        assert_eq!(Summary { member: false, ..summary.clone() }.to_string(), "blank: belongs to no cluster yet");
-        assert!(Summary { removed: true, ..summary }.to_string().starts_with("removed"));
+        let alone = Summary {
+            role: RaftRole::Candidate,
+            leader: None,
+            list: None,
+            ..summary.clone()
+        };
+        assert_eq!(
+            alone.to_string(),
+            "candidate, no leader known, no list yet, 3 voters, 1 session"
+        );
+        assert_eq!(
+            Summary {
+                member: false,
+                ..summary.clone()
+            }
+            .to_string(),
+            "blank: belongs to no cluster yet"
+        );
+        assert!(
+            Summary {
+                removed: true,
+                ..summary
+            }
+            .to_string()
+            .starts_with("removed")
+        );
     }
 }

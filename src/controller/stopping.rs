@@ -35,7 +35,9 @@ impl Running {
 
     async fn hand_over(&self) {
         let leads = self.controller.node.status().borrow().leads();
-        let Some(to) = self.controller.leader.successor().filter(|_| leads) else { return };
+        let Some(to) = self.controller.leader.successor().filter(|_| leads) else {
+            return;
+        };
         match tokio::time::timeout(HAND_OVER_WITHIN, self.controller.node.transfer_leadership(to)).await {
             Ok(Ok(())) => tracing::info!(%to, "stopping: leadership handed over"),
             Ok(Err(error)) => tracing::warn!(%to, %error, "stopping: leadership was not handed over"),
@@ -46,7 +48,8 @@ impl Running {
     async fn drain(&self) {
         let spread = self.controller.publisher.drain(self.drain);
         let emptied = tokio::time::timeout(spread + LEAVE_WITHIN, self.controller.publisher.emptied());
-        let (emptied, _) = tokio::join!(emptied, tokio::time::timeout(LEAVE_WITHIN, self.controller.saver.save()));
+        let saver = self.controller.event_saver();
+        let (emptied, _) = tokio::join!(emptied, tokio::time::timeout(LEAVE_WITHIN, saver.save()));
         if emptied.is_err() {
             let sessions = self.controller.publisher.session_count();
             tracing::info!(sessions, "stopping: sessions did not end in time");
@@ -61,7 +64,10 @@ impl Running {
 
     async fn stop_raft(&self) {
         self.controller.tasks.stop();
-        if tokio::time::timeout(RAFT_STOPS_WITHIN, self.controller.node.shutdown()).await.is_err() {
+        if tokio::time::timeout(RAFT_STOPS_WITHIN, self.controller.node.shutdown())
+            .await
+            .is_err()
+        {
             tracing::warn!("stopping: Raft did not stop in time; what was acknowledged is on disk");
         }
     }
@@ -87,6 +93,9 @@ mod tests {
     fn time_limits_exceed_the_steps_that_they_cover() {
         assert!(LEAVE_WITHIN > STAYS_AFTER_GOODBYE);
         let flush = Duration::from_millis(500);
-        assert!(RAFT_STOPS_WITHIN >= Duration::from_millis(RAFT_STOP_MS_MAX) + flush, "the log is flushed after it");
+        assert!(
+            RAFT_STOPS_WITHIN >= Duration::from_millis(RAFT_STOP_MS_MAX) + flush,
+            "the log is flushed after it"
+        );
     }
 }

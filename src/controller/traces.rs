@@ -72,19 +72,30 @@ impl Traces {
         called: impl FnOnce() -> Option<ControllerId>,
     ) -> Option<Parent> {
         let top = self.of(&registration.router, registration.boot)?;
-        Some(Parent { id: registration.sequence << 32 | called()?.get(), ..top })
+        Some(Parent {
+            id: registration.sequence << 32 | called()?.get(),
+            ..top
+        })
     }
 }
 
 impl Parent {
     /// Begins the span of this place itself, at the top of the trace.
     pub(super) fn begin(self, name: &'static str) -> Span {
-        Span { place: self, parent: 0, name, began: since_1970() }
+        Span {
+            place: self,
+            parent: 0,
+            name,
+            began: since_1970(),
+        }
     }
 
     pub(super) fn child(&self, name: &'static str) -> Span {
         Span {
-            place: Self { id: rand::random::<u64>().max(1), ..self.clone() },
+            place: Self {
+                id: rand::random::<u64>().max(1),
+                ..self.clone()
+            },
             parent: self.id,
             name,
             began: since_1970(),
@@ -94,7 +105,9 @@ impl Parent {
 
 impl Drop for Span {
     fn drop(&mut self) {
-        let Ok(room) = self.place.spans.try_reserve() else { return };
+        let Ok(room) = self.place.spans.try_reserve() else {
+            return;
+        };
         room.send(json!({
             "traceId": format!("{:032x}", self.place.trace),
             "spanId": format!("{:016x}", self.place.id),
@@ -113,16 +126,28 @@ fn attribute(key: &str, value: &str) -> Value {
 
 /// Posts spans in the JSON encoding of OTLP. Those that the collector does not take are dropped.
 async fn export(config: TracesConfig, controller: String, mut waiting: mpsc::Receiver<Value>) {
-    let attributes = [attribute("service.name", "pilothouse"), attribute("service.instance.id", &controller)];
+    let attributes = [
+        attribute("service.name", "pilothouse"),
+        attribute("service.instance.id", &controller),
+    ];
     let (mut spans, throttle) = (Vec::new(), LogThrottle::new());
     while waiting.recv_many(&mut spans, SPANS_WAITING_MAX).await > 0 {
         let own = json!({ "resource": { "attributes": attributes }, "scopeSpans": [{ "spans": spans }] });
         spans.clear();
         let post = async {
             let stream = webhook_tls::dial(&config.to, config.ca.clone()).await?;
-            post_json(stream, &config.to.authority(), "/v1/traces", json!({ "resourceSpans": [own] }).to_string()).await
+            post_json(
+                stream,
+                &config.to.authority(),
+                "/v1/traces",
+                json!({ "resourceSpans": [own] }).to_string(),
+            )
+            .await
         };
-        let failure = match tokio::time::timeout(EXPORT_WITHIN, post).await.unwrap_or_else(|late| Err(late.into())) {
+        let failure = match tokio::time::timeout(EXPORT_WITHIN, post)
+            .await
+            .unwrap_or_else(|late| Err(late.into()))
+        {
             Ok(status) => (!status.is_success()).then(|| status.to_string()),
             Err(error) => Some(error.to_string()),
         };

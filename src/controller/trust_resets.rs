@@ -29,7 +29,10 @@ pub(super) async fn everywhere(node: &Node, publisher: &ListPublisher, ids: Vec<
             Err(_) => unreachable.push(id.get()),
         }
     }
-    ResetTrustResponse { offered: offered.into_iter().collect(), unreachable }
+    ResetTrustResponse {
+        offered: offered.into_iter().collect(),
+        unreachable,
+    }
 }
 
 /// Offers the list to those of them that have a session here, and returns their ids.

@@ -42,6 +42,10 @@ impl View {
             respondent: respondent.as_str().to_owned(),
             leader_heard_ms: heard.map(millis),
         };
-        Self { respondent, leader, wire }
+        Self {
+            respondent,
+            leader,
+            wire,
+        }
     }
 }

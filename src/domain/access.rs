@@ -34,7 +34,10 @@ impl Caller {
     #[must_use]
     pub fn bearer(&self) -> Option<Bearer> {
         match self {
-            Self::Verified(principal, made_s) => Some(Bearer { role: principal.role.clone(), made_s: *made_s }),
+            Self::Verified(principal, made_s) => Some(Bearer {
+                role: principal.role.clone(),
+                made_s: *made_s,
+            }),
             Self::Plain | Self::Local(_) | Self::Anonymous => None,
         }
     }
@@ -62,7 +65,13 @@ impl Caller {
     pub fn may_speak_for_router(&self, router: &RouterId) -> bool {
         match self {
             Self::Plain => true,
-            Self::Verified(Principal { role: Role::Router(own), .. }, _) => own == router,
+            Self::Verified(
+                Principal {
+                    role: Role::Router(own),
+                    ..
+                },
+                _,
+            ) => own == router,
             _ => false,
         }
     }
@@ -72,7 +81,13 @@ impl Caller {
     pub fn may_speak_for_controller(&self, id: ControllerId) -> bool {
         match self {
             Self::Plain => true,
-            Self::Verified(Principal { role: Role::Controller(own), .. }, _) => *own == id,
+            Self::Verified(
+                Principal {
+                    role: Role::Controller(own),
+                    ..
+                },
+                _,
+            ) => *own == id,
             _ => false,
         }
     }
@@ -163,14 +178,23 @@ pub const TABLE: &[(&str, Access)] = &[
     ("/pilothouse.admin.v1.Admin/SetLogFilter", Access::Admin),
     ("/grpc.health.v1.Health/Check", Access::Anyone),
     ("/grpc.health.v1.Health/Watch", Access::Identified),
-    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Access::Identified),
-    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Access::Identified),
+    (
+        "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+        Access::Identified,
+    ),
+    (
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+        Access::Identified,
+    ),
 ];
 
 /// The access rule of an RPC, given its path (`/package.Service/Method`).
 #[must_use]
 pub fn access(path: &str) -> Option<Access> {
-    TABLE.iter().find(|(known, _)| *known == path).map(|(_, access)| *access)
+    TABLE
+        .iter()
+        .find(|(known, _)| *known == path)
+        .map(|(_, access)| *access)
 }
 
 /// Why a call is rejected.
@@ -290,7 +314,11 @@ pub fn grant(access: Access, caller: &Caller, status: IdentityStatus) -> Result<
         Access::Admin => matches!(role, Role::Admin(_) | Role::Controller(_)),
         Access::Viewer => !matches!(role, Role::Router(_)),
     };
-    if allowed { Ok(access) } else { Err(Denied::WrongRole(access)) }
+    if allowed {
+        Ok(access)
+    } else {
+        Err(Denied::WrongRole(access))
+    }
 }
 
 #[cfg(test)]
@@ -331,31 +359,59 @@ mod tests {
         assert_eq!(allowed(Access::Member), [true, false, false, false, false, true]);
         assert_eq!(allowed(Access::Admin), [true, false, true, true, false, true]);
         assert_eq!(allowed(Access::Viewer), [true, false, true, true, false, true]);
-        assert_eq!(judge("/x.Y/Z", &Caller::Plain, IdentityStatus::default()), Err(Denied::Unknown));
+        assert_eq!(
+            judge("/x.Y/Z", &Caller::Plain, IdentityStatus::default()),
+            Err(Denied::Unknown)
+        );
     }
 
     #[test]
     fn removed_and_banned_callers_may_call_nothing() {
         for (path, _) in TABLE {
-            let retired = IdentityStatus { retired: true, ..IdentityStatus::default() };
-            assert_eq!(judge(path, &verified("spiffe://x/controller/1"), retired), Err(Denied::Retired));
-            let banned = IdentityStatus { banned: true, ..IdentityStatus::default() };
-            assert_eq!(judge(path, &verified("spiffe://x/router/r"), banned), Err(Denied::Banned));
-            let replaced = IdentityStatus { replaced: true, ..IdentityStatus::default() };
-            assert_eq!(judge(path, &verified("spiffe://x/router/r"), replaced), Err(Denied::Replaced));
+            let retired = IdentityStatus {
+                retired: true,
+                ..IdentityStatus::default()
+            };
+            assert_eq!(
+                judge(path, &verified("spiffe://x/controller/1"), retired),
+                Err(Denied::Retired)
+            );
+            let banned = IdentityStatus {
+                banned: true,
+                ..IdentityStatus::default()
+            };
+            assert_eq!(
+                judge(path, &verified("spiffe://x/router/r"), banned),
+                Err(Denied::Banned)
+            );
+            let replaced = IdentityStatus {
+                replaced: true,
+                ..IdentityStatus::default()
+            };
+            assert_eq!(
+                judge(path, &verified("spiffe://x/router/r"), replaced),
+                Err(Denied::Replaced)
+            );
         }
     }
 
     #[test]
     fn joining_controller_may_call_only_what_it_needs() {
-        let joining = IdentityStatus { joining: true, ..IdentityStatus::default() };
+        let joining = IdentityStatus {
+            joining: true,
+            ..IdentityStatus::default()
+        };
         for (path, access) in TABLE {
             let expected = match access {
                 Access::Member | Access::Admin | Access::Viewer => Err(Denied::NotAMember),
                 Access::Router => Err(Denied::WrongRole(Access::Router)),
                 access => Ok(*access),
             };
-            assert_eq!(judge(path, &verified("spiffe://x/controller/9"), joining), expected, "{path}");
+            assert_eq!(
+                judge(path, &verified("spiffe://x/controller/9"), joining),
+                expected,
+                "{path}"
+            );
         }
     }
 

@@ -33,7 +33,10 @@ impl Reading {
     /// Whether both can be readings of one clock that was not set in between.
     #[must_use]
     pub const fn agrees_with(self, other: Self) -> bool {
-        let slack_ms = self.uncertainty_ms.saturating_add(other.uncertainty_ms).saturating_add(CLOCK_STEP_MS);
+        let slack_ms = self
+            .uncertainty_ms
+            .saturating_add(other.uncertainty_ms)
+            .saturating_add(CLOCK_STEP_MS);
         self.offset_ms.abs_diff(other.offset_ms) <= slack_ms
     }
 }
@@ -54,10 +57,16 @@ impl OwnClock {
         let jumped = was_set && held_ms.abs_diff(offset_ms) > FOLLOWED_MS_MAX.unsigned_abs();
         let since_ms = self.jumped_at_ms.unwrap_or(now_ms);
         if jumped && now_ms.saturating_sub(since_ms) < JUMP_FOLLOWED_AFTER_MS {
-            *self = Self { held_ms: Some(held_ms), jumped_at_ms: Some(since_ms) };
+            *self = Self {
+                held_ms: Some(held_ms),
+                jumped_at_ms: Some(since_ms),
+            };
             return held_ms;
         }
-        *self = Self { held_ms: Some(offset_ms), jumped_at_ms: None };
+        *self = Self {
+            held_ms: Some(offset_ms),
+            jumped_at_ms: None,
+        };
         offset_ms
     }
 }
@@ -82,7 +91,10 @@ pub fn followed_ms(own_ms: i64, held_ms: i64, others_ms: &[i64]) -> i64 {
         [other_ms] => held_ms.min(other_ms.saturating_add(FOLLOWED_MS_MAX)),
         _ => {
             let median_ms = median(others_ms.iter().copied().chain([own_ms])).unwrap_or(own_ms);
-            own_ms.clamp(median_ms.saturating_sub(FOLLOWED_MS_MAX), median_ms.saturating_add(FOLLOWED_MS_MAX))
+            own_ms.clamp(
+                median_ms.saturating_sub(FOLLOWED_MS_MAX),
+                median_ms.saturating_add(FOLLOWED_MS_MAX),
+            )
         }
     }
 }
@@ -92,10 +104,17 @@ pub fn followed_ms(own_ms: i64, held_ms: i64, others_ms: &[i64]) -> i64 {
 #[must_use]
 pub fn clocks_off(clocks: &BTreeMap<ControllerId, Reading>) -> Vec<(ControllerId, i64)> {
     let reference_ms = |member: ControllerId| match clocks.len() {
-        2 => clocks.iter().find(|(other, _)| **other != member).map(|(_, reading)| reading.offset_ms),
+        2 => clocks
+            .iter()
+            .find(|(other, _)| **other != member)
+            .map(|(_, reading)| reading.offset_ms),
         _ => median(clocks.values().map(|reading| reading.offset_ms)),
     };
-    let slack_ms = clocks.values().map(|reading| reading.uncertainty_ms).max().unwrap_or_default();
+    let slack_ms = clocks
+        .values()
+        .map(|reading| reading.uncertainty_ms)
+        .max()
+        .unwrap_or_default();
     let off = |(member, reading): (&ControllerId, &Reading)| {
         let by_ms = reading.offset_ms.saturating_sub(reference_ms(*member)?);
         let certain_ms = by_ms.unsigned_abs().saturating_sub(slack_ms);
@@ -114,7 +133,10 @@ mod tests {
     const CENTURY: i64 = 100 * 365 * 24 * 3_600_000;
 
     fn clocks(offsets_ms: &[i64], uncertainty_ms: u64) -> BTreeMap<ControllerId, Reading> {
-        let reading = |offset_ms: &i64| Reading { offset_ms: *offset_ms, uncertainty_ms };
+        let reading = |offset_ms: &i64| Reading {
+            offset_ms: *offset_ms,
+            uncertainty_ms,
+        };
         (1..)
             .map(|id| ControllerId::new(id).unwrap())
             .zip(offsets_ms.iter().map(reading))
@@ -136,7 +158,10 @@ mod tests {
 
     #[test]
     fn leader_is_never_far_ahead_of_the_only_other_clock() {
-        assert_eq!(followed_ms(TODAY + CENTURY, TODAY + CENTURY, &[TODAY]), TODAY + FOLLOWED_MS_MAX);
+        assert_eq!(
+            followed_ms(TODAY + CENTURY, TODAY + CENTURY, &[TODAY]),
+            TODAY + FOLLOWED_MS_MAX
+        );
         assert_eq!(followed_ms(TODAY, TODAY, &[TODAY + CENTURY]), TODAY);
     }
 
@@ -144,7 +169,11 @@ mod tests {
     fn follows_a_clock_ten_minutes_after_it_jumped() {
         let mut own = OwnClock::default();
         assert_eq!(own.look(TODAY, NOW), TODAY);
-        assert_eq!(own.look(TODAY + FOLLOWED_MS_MAX, NOW), TODAY + FOLLOWED_MS_MAX, "small steps are followed");
+        assert_eq!(
+            own.look(TODAY + FOLLOWED_MS_MAX, NOW),
+            TODAY + FOLLOWED_MS_MAX,
+            "small steps are followed"
+        );
         let (before, after) = (TODAY + FOLLOWED_MS_MAX, TODAY + CENTURY);
         assert_eq!(own.look(after, NOW), before);
         assert_eq!(own.look(after, NOW + 599_999), before);
@@ -176,12 +205,19 @@ mod tests {
     #[test]
     fn reports_the_clock_that_differs_from_the_median() {
         let off = |offsets: &[i64]| {
-            clocks_off(&clocks(offsets, 0)).iter().map(|(id, by)| (id.get(), *by)).collect::<Vec<_>>()
+            clocks_off(&clocks(offsets, 0))
+                .iter()
+                .map(|(id, by)| (id.get(), *by))
+                .collect::<Vec<_>>()
         };
         assert_eq!(off(&[TODAY, TODAY + CLOCK_OFF_MS, TODAY]), []);
         assert_eq!(off(&[TODAY, TODAY, TODAY + CENTURY]), [(3, CENTURY)]);
         assert_eq!(off(&[TODAY - 9_000, TODAY, TODAY + 2]), [(1, -9_000)]);
-        assert_eq!(off(&[TODAY, TODAY + 7_000]), [(1, -7_000), (2, 7_000)], "it is unknown which one is right");
+        assert_eq!(
+            off(&[TODAY, TODAY + 7_000]),
+            [(1, -7_000), (2, 7_000)],
+            "it is unknown which one is right"
+        );
         assert_eq!(off(&[TODAY]), []);
     }
 
@@ -193,7 +229,10 @@ mod tests {
 
     #[test]
     fn readings_agree_within_their_uncertainties_and_one_step() {
-        let at = |offset_ms| Reading { offset_ms, uncertainty_ms: 10 };
+        let at = |offset_ms| Reading {
+            offset_ms,
+            uncertainty_ms: 10,
+        };
         assert!(at(0).agrees_with(at(120)) && !at(0).agrees_with(at(121)));
     }
 

@@ -315,7 +315,11 @@ impl fmt::Display for Change {
             Self::Register(routers) => write!(f, "register {} routers", routers.len()),
             Self::Forget(router) => write!(f, "forget router {router}"),
             Self::Announce(announcement) => {
-                write!(f, "announce {} of controller {}", announcement.software_version, announcement.controller)
+                write!(
+                    f,
+                    "announce {} of controller {}",
+                    announcement.software_version, announcement.controller
+                )
             }
             Self::Ban(router) => write!(f, "ban router {router}"),
             Self::Allow(router) => write!(f, "allow router {router}"),
@@ -325,7 +329,10 @@ impl fmt::Display for Change {
             Self::ResetTime { time_ms } => write!(f, "set the replicated time back to {time_ms}"),
             Self::BanAdmin { admin, lift: false } => write!(f, "ban admin {admin}"),
             Self::BanAdmin { admin, .. } => write!(f, "allow admin {admin}"),
-            Self::Drain { controller, lift: false } => write!(f, "drain controller {controller}"),
+            Self::Drain {
+                controller,
+                lift: false,
+            } => write!(f, "drain controller {controller}"),
             Self::Drain { controller, .. } => write!(f, "undrain controller {controller}"),
             Self::RevokeToken(id) => write!(f, "revoke token {id}"),
         }

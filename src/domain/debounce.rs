@@ -26,7 +26,11 @@ impl Debounce {
     /// A condition that is already active.
     #[must_use]
     pub fn lasting() -> Self {
-        Self { present_since: Some(Duration::ZERO), absent_since: None, lasts: true }
+        Self {
+            present_since: Some(Duration::ZERO),
+            absent_since: None,
+            lasts: true,
+        }
     }
 
     /// Whether the condition is active.
@@ -55,7 +59,10 @@ impl Debounce {
 mod tests {
     use super::*;
 
-    const BOUNDS: Bounds = Bounds { begins_after: Duration::from_secs(60), ends_after: Duration::from_secs(10) };
+    const BOUNDS: Bounds = Bounds {
+        begins_after: Duration::from_secs(60),
+        ends_after: Duration::from_secs(10),
+    };
 
     /// The result of each observation, given as a second and whether the condition was present.
     fn looks(debounce: &mut Debounce, looks: &[(u64, bool)]) -> Vec<bool> {
@@ -68,16 +75,36 @@ mod tests {
     #[test]
     fn condition_changes_only_after_its_delays() {
         let mut debounce = Debounce::default();
-        assert_eq!(looks(&mut debounce, &[(0, true), (59, true), (60, true)]), [false, false, true]);
-        assert_eq!(looks(&mut debounce, &[(61, false), (70, false), (71, false)]), [true, true, false]);
-        assert_eq!(looks(&mut debounce, &[(72, true), (131, true), (132, true)]), [false, false, true]);
+        assert_eq!(
+            looks(&mut debounce, &[(0, true), (59, true), (60, true)]),
+            [false, false, true]
+        );
+        assert_eq!(
+            looks(&mut debounce, &[(61, false), (70, false), (71, false)]),
+            [true, true, false]
+        );
+        assert_eq!(
+            looks(&mut debounce, &[(72, true), (131, true), (132, true)]),
+            [false, false, true]
+        );
     }
 
     #[test]
     fn flickering_condition_stays_active() {
         let mut debounce = Debounce::default();
-        let flickers = [(0, true), (30, false), (39, true), (58, false), (60, true), (65, false), (74, true)];
-        assert_eq!(looks(&mut debounce, &flickers), [false, false, false, false, true, true, true]);
+        let flickers = [
+            (0, true),
+            (30, false),
+            (39, true),
+            (58, false),
+            (60, true),
+            (65, false),
+            (74, true),
+        ];
+        assert_eq!(
+            looks(&mut debounce, &flickers),
+            [false, false, false, false, true, true, true]
+        );
         assert!(Debounce::lasting().look(false, Duration::ZERO, BOUNDS));
     }
 

@@ -34,9 +34,16 @@ pub struct Shortage {
 /// The member with the least free space if that is too little. `before` tells whether there was a shortage already.
 #[must_use]
 pub fn shortage(before: bool, free_bytes: impl IntoIterator<Item = (ControllerId, u64)>) -> Option<Shortage> {
-    let needed = if before { ACCEPTED_FROM_BYTES } else { REFUSED_BELOW_BYTES };
+    let needed = if before {
+        ACCEPTED_FROM_BYTES
+    } else {
+        REFUSED_BELOW_BYTES
+    };
     let (controller, least) = free_bytes.into_iter().min_by_key(|(_, free)| *free)?;
-    (least < needed).then_some(Shortage { controller, free_mib: least / MIB })
+    (least < needed).then_some(Shortage {
+        controller,
+        free_mib: least / MIB,
+    })
 }
 
 #[cfg(test)]
@@ -45,9 +52,16 @@ mod tests {
 
     #[test]
     fn shortage_depends_on_the_member_with_the_least_free_space() {
-        let members = |free: [u64; 3]| (1..).zip(free).map(|(id, free)| (ControllerId::new(id).unwrap(), free * MIB));
+        let members = |free: [u64; 3]| {
+            (1..)
+                .zip(free)
+                .map(|(id, free)| (ControllerId::new(id).unwrap(), free * MIB))
+        };
         assert_eq!(shortage(false, members([1_000, 128, 5_000])), None);
-        let short = Some(Shortage { controller: ControllerId::new(2).unwrap(), free_mib: 127 });
+        let short = Some(Shortage {
+            controller: ControllerId::new(2).unwrap(),
+            free_mib: 127,
+        });
         assert_eq!(shortage(false, members([1_000, 127, 5_000])), short);
         assert!(shortage(true, members([1_000, 191, 5_000])).is_some());
         assert_eq!(shortage(true, members([1_000, 192, 5_000])), None);

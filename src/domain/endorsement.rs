@@ -72,7 +72,11 @@ impl fmt::Display for Rank {
 /// shrinks the cluster. After that, the remaining voter signs alone.
 #[must_use]
 pub fn rank(list: &ControllerList, held: Option<(&ControllerList, Rank)>, signers: &BTreeSet<ControllerId>) -> Rank {
-    if !list.voter_sets().iter().all(|set| 2 * set.intersection(signers).count() > set.len()) {
+    if !list
+        .voter_sets()
+        .iter()
+        .all(|set| 2 * set.intersection(signers).count() > set.len())
+    {
         return Rank::Unsigned;
     }
     let voters = list.voters();
@@ -97,7 +101,11 @@ pub fn is_enough(
 ) -> bool {
     let alone = list.voters().len() == 1;
     let before = published.map_or(Rank::Unsigned, |(_, rank)| rank);
-    let needed = if alone { before.max(Rank::Single) } else { Rank::Majority };
+    let needed = if alone {
+        before.max(Rank::Single)
+    } else {
+        Rank::Majority
+    };
     rank(list, published, signers) >= needed
 }
 
@@ -105,7 +113,12 @@ pub fn is_enough(
 #[must_use]
 pub fn signers_needed(list: &ControllerList) -> usize {
     let majority = |set: &BTreeSet<ControllerId>| set.len() / 2 + 1;
-    list.voter_sets().iter().map(majority).max().unwrap_or_default().max(SIGNERS_MIN)
+    list.voter_sets()
+        .iter()
+        .map(majority)
+        .max()
+        .unwrap_or_default()
+        .max(SIGNERS_MIN)
 }
 
 /// The signers whose signatures are sent with a list: as many as its rank requires, and one more in case a certificate
@@ -159,7 +172,12 @@ mod tests {
             (&one, Some((&one, Unsigned)), &[1], Single),
         ];
         for (list, held, signers, expected) in cases {
-            assert_eq!(rank(list, held, &ids(signers)), expected, "{signers:?} under {:?}", list.voter_sets());
+            assert_eq!(
+                rank(list, held, &ids(signers)),
+                expected,
+                "{signers:?} under {:?}",
+                list.voter_sets()
+            );
         }
     }
 
@@ -169,7 +187,10 @@ mod tests {
         assert!(!is_enough(&three, None, &ids(&[1])));
         assert!(is_enough(&three, Some((&three, Rank::Unsigned)), &ids(&[1, 3])));
         assert!(is_enough(&one, None, &ids(&[1])), "the cluster has one voter");
-        assert!(!is_enough(&one, Some((&three, Rank::Majority)), &ids(&[1])), "no leaving voter has signed yet");
+        assert!(
+            !is_enough(&one, Some((&three, Rank::Majority)), &ids(&[1])),
+            "no leaving voter has signed yet"
+        );
         assert!(is_enough(&one, Some((&three, Rank::Majority)), &ids(&[1, 2])));
         assert!(is_enough(&one, Some((&one, Rank::Majority)), &ids(&[1])));
     }
@@ -188,14 +209,25 @@ mod tests {
         assert_eq!(sent(&[&[1, 2, 3, 4, 5]], &[1, 2, 3, 4, 5]), ids(&[1, 2, 3, 4]));
         assert_eq!(sent(&[&[1, 2, 3, 4, 5, 6]], &[1, 2, 3, 4, 5, 6]), ids(&[1, 2, 3, 4, 5]));
         assert_eq!(sent(&[&[1, 2, 3]], &[1, 2, 3]), ids(&[1, 2, 3]));
-        assert_eq!(sent(&[&[1]], &[1, 2, 3]), ids(&[1, 2, 3]), "two former voters signed as well");
+        assert_eq!(
+            sent(&[&[1]], &[1, 2, 3]),
+            ids(&[1, 2, 3]),
+            "two former voters signed as well"
+        );
         assert_eq!(sent(&[&[1, 2, 3], &[4]], &[1, 4]), ids(&[1, 4]));
     }
 
     #[test]
     fn at_least_two_signers_are_needed() {
         let needed = |sets: &[&[u64]]| signers_needed(&list(sets));
-        assert_eq!([needed(&[&[1]]), needed(&[&[1, 2, 3]]), needed(&[&[1, 2, 3], &[1, 2, 3, 4, 5]])], [2, 2, 3]);
+        assert_eq!(
+            [
+                needed(&[&[1]]),
+                needed(&[&[1, 2, 3]]),
+                needed(&[&[1, 2, 3], &[1, 2, 3, 4, 5]])
+            ],
+            [2, 2, 3]
+        );
     }
 
     #[test]

@@ -155,7 +155,10 @@ impl Endpoint {
     /// The same endpoint without TLS, to check whether anything listens there.
     #[must_use]
     pub fn plain(&self) -> Self {
-        Self { scheme: Scheme::Plain, ..self.clone() }
+        Self {
+            scheme: Scheme::Plain,
+            ..self.clone()
+        }
     }
 
     /// Host and port. Two endpoints with the same host and port are the same listener, whatever their schemes.
@@ -193,7 +196,12 @@ impl FromStr for Endpoint {
         let host = canonical_host(host)?;
         let digits = !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
         let port = port.parse().ok().filter(|_| digits).ok_or(InvalidEndpoint::Port)?;
-        Ok(Self { scheme, host, port, absolute })
+        Ok(Self {
+            scheme,
+            host,
+            port,
+            absolute,
+        })
     }
 }
 
@@ -246,7 +254,9 @@ fn named_host(host: &str) -> Result<String, InvalidEndpoint> {
     }
     let odd = |label: &&str| label.is_empty() || label.starts_with('-') || label.ends_with('-');
     if let Some(label) = host.split('.').find(odd) {
-        return Err(InvalidEndpoint::HostLabel { label: label.to_owned() });
+        return Err(InvalidEndpoint::HostLabel {
+            label: label.to_owned(),
+        });
     }
     // Resolvers interpret `0` or `10.1` as addresses, but not all in the same way.
     let last = host.rsplit('.').next().unwrap_or(host);
@@ -266,16 +276,29 @@ mod tests {
 
     #[test]
     fn trailing_dot_is_kept_only_for_resolving() {
-        let (absolute, relative): (Endpoint, Endpoint) =
-            ("https://Ctl.test.:7002".parse().unwrap(), "https://ctl.test:7002".parse().unwrap());
-        assert_eq!((absolute.name_to_resolve(), relative.name_to_resolve()), ("ctl.test.".into(), "ctl.test".into()));
-        assert_eq!((absolute.host(), absolute.to_string()), ("ctl.test", relative.to_string()));
+        let (absolute, relative): (Endpoint, Endpoint) = (
+            "https://Ctl.test.:7002".parse().unwrap(),
+            "https://ctl.test:7002".parse().unwrap(),
+        );
+        assert_eq!(
+            (absolute.name_to_resolve(), relative.name_to_resolve()),
+            ("ctl.test.".into(), "ctl.test".into())
+        );
+        assert_eq!(
+            (absolute.host(), absolute.to_string()),
+            ("ctl.test", relative.to_string())
+        );
         assert_eq!(absolute, relative);
     }
 
     #[test]
     fn distinguishes_addresses_from_names() {
-        let address = |text: &str| text.parse::<Endpoint>().unwrap().address().map(|address| address.to_string());
+        let address = |text: &str| {
+            text.parse::<Endpoint>()
+                .unwrap()
+                .address()
+                .map(|address| address.to_string())
+        };
         assert_eq!(address("http://10.0.0.1:1"), Some("10.0.0.1".into()));
         assert_eq!(address("http://[2001:DB8::1]:1"), Some("2001:db8::1".into()));
         assert_eq!(address("http://ctl.test:1"), None);
@@ -283,6 +306,9 @@ mod tests {
 
     #[test]
     fn names_the_zone_of_a_link_local_address_as_the_problem() {
-        assert_eq!("https://[fe80::1%eth0]:1".parse::<Endpoint>(), Err(InvalidEndpoint::Zone));
+        assert_eq!(
+            "https://[fe80::1%eth0]:1".parse::<Endpoint>(),
+            Err(InvalidEndpoint::Zone)
+        );
     }
 }

@@ -88,7 +88,13 @@ impl Announcement {
     /// Whether both announce the same build, even if from different starts.
     #[must_use]
     pub fn is_same_build(&self, other: &Self) -> bool {
-        Self { start: None, ..self.clone() } == Self { start: None, ..other.clone() }
+        Self {
+            start: None,
+            ..self.clone()
+        } == Self {
+            start: None,
+            ..other.clone()
+        }
     }
 
     /// Whether the build can read what a cluster of this level writes.

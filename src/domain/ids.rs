@@ -89,7 +89,9 @@ impl FromStr for ControllerId {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let digits = text.bytes().all(|b| b.is_ascii_digit());
         let id = text.parse().ok().filter(|_| digits).and_then(Self::new);
-        id.ok_or_else(|| InvalidId::NotAControllerId { text: excerpt(text, NAME_BYTES_MAX) })
+        id.ok_or_else(|| InvalidId::NotAControllerId {
+            text: excerpt(text, NAME_BYTES_MAX),
+        })
     }
 }
 
@@ -262,7 +264,10 @@ fn check_name(kind: &'static str, text: &str) -> Result<(), InvalidId> {
         return Err(InvalidId::Empty { kind });
     }
     if text.len() > NAME_BYTES_MAX {
-        return Err(InvalidId::TooLong { kind, length: text.len() });
+        return Err(InvalidId::TooLong {
+            kind,
+            length: text.len(),
+        });
     }
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     match text.chars().find(|c| !allowed(*c)) {

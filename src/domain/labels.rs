@@ -28,7 +28,12 @@ impl Labels {
 
 impl From<BTreeMap<String, String>> for Labels {
     fn from(labels: BTreeMap<String, String>) -> Self {
-        Self(labels.into_iter().map(|(name, value)| (name.into(), value.into())).collect())
+        Self(
+            labels
+                .into_iter()
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect(),
+        )
     }
 }
 
@@ -41,6 +46,9 @@ impl FromIterator<(String, String)> for Labels {
 /// For messages.
 impl From<&Labels> for BTreeMap<String, String> {
     fn from(labels: &Labels) -> Self {
-        labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+        labels
+            .iter()
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect()
     }
 }

@@ -70,9 +70,15 @@ impl TryFrom<Bounds> for ProtocolRange {
 
 impl ProtocolRange {
     /// The versions that this build supports.
-    pub const SUPPORTED: Self = Self { min: ProtocolVersion::FLAT, max: ProtocolVersion::STRUCTURED };
+    pub const SUPPORTED: Self = Self {
+        min: ProtocolVersion::FLAT,
+        max: ProtocolVersion::STRUCTURED,
+    };
     /// The range of a router that does not state any version, because it is older than this field.
-    pub const UNVERSIONED: Self = Self { min: ProtocolVersion::FLAT, max: ProtocolVersion::FLAT };
+    pub const UNVERSIONED: Self = Self {
+        min: ProtocolVersion::FLAT,
+        max: ProtocolVersion::FLAT,
+    };
 
     /// Returns `None` if `min` is newer than `max`.
     #[must_use]
@@ -211,11 +217,20 @@ pub fn negotiate(ours: &ProtocolSupport, theirs: &ProtocolSupport) -> Result<Agr
     let common = ours
         .protocols
         .intersect(theirs.protocols)
-        .ok_or(Incompatible::Protocol { ours: ours.protocols, theirs: theirs.protocols })?;
+        .ok_or(Incompatible::Protocol {
+            ours: ours.protocols,
+            theirs: theirs.protocols,
+        })?;
     let missing: BTreeSet<_> = theirs.needs.difference(&ours.capabilities).cloned().collect();
     if !missing.is_empty() {
-        return Err(Incompatible::Capability { missing, ours: ours.capabilities.clone() });
+        return Err(Incompatible::Capability {
+            missing,
+            ours: ours.capabilities.clone(),
+        });
     }
     let capabilities = ours.capabilities.intersection(&theirs.capabilities).cloned().collect();
-    Ok(Agreed { protocol: common.max(), capabilities })
+    Ok(Agreed {
+        protocol: common.max(),
+        capabilities,
+    })
 }

@@ -58,9 +58,15 @@ impl LeaderPreference {
         now: Duration,
         steady: Duration,
     ) -> Option<ControllerId> {
-        self.fit_since = fit.keys().map(|id| (*id, self.fit_since.get(id).copied().unwrap_or(now))).collect();
+        self.fit_since = fit
+            .keys()
+            .map(|id| (*id, self.fit_since.get(id).copied().unwrap_or(now)))
+            .collect();
         let is_better = |id: &ControllerId| own.is_none_or(|own| fit[id] > own && now >= self.fit_since[id] + steady);
-        fit.keys().copied().filter(is_better).max_by_key(|id| (fit[id], Reverse(*id)))
+        fit.keys()
+            .copied()
+            .filter(is_better)
+            .max_by_key(|id| (fit[id], Reverse(*id)))
     }
 }
 
@@ -134,7 +140,11 @@ mod tests {
         };
         assert_eq!(at(0, Some(1), &[(2, 5), (3, 1)]), None);
         assert_eq!(at(9, Some(1), &[(3, 1)]), None);
-        assert_eq!(at(10, Some(1), &[(2, 5), (3, 1)]), None, "controller 2 lagged a moment ago");
+        assert_eq!(
+            at(10, Some(1), &[(2, 5), (3, 1)]),
+            None,
+            "controller 2 lagged a moment ago"
+        );
         assert_eq!(at(20, Some(1), &[(2, 5), (3, 1)]), Some(id(2)));
         assert_eq!(at(21, None, &[(4, 0)]), Some(id(4)), "a drained leader does not wait");
         assert_eq!(at(22, None, &[]), None);
@@ -171,12 +181,19 @@ mod tests {
     fn move_brings_one_controller_to_the_mean() {
         let moved = |counts: [u64; 3]| next_move(&(1..).map(id).zip(counts).collect()).map(|next| next.sessions);
         assert_eq!([[130, 90, 80], [120, 110, 70]].map(moved), [Some(20); 2]);
-        assert_eq!([[105, 100, 95], [106, 100, 95]].map(moved), [None, Some(5)], "a tenth is tolerated");
+        assert_eq!(
+            [[105, 100, 95], [106, 100, 95]].map(moved),
+            [None, Some(5)],
+            "a tenth is tolerated"
+        );
     }
 
     #[test]
     fn leadership_stays_among_voters_of_equal_priority() {
         let (fit, now) = ([(id(2), 1)].into(), Duration::ZERO);
-        assert_eq!(LeaderPreference::default().successor(Some(1), &fit, now, Duration::ZERO), None);
+        assert_eq!(
+            LeaderPreference::default().successor(Some(1), &fit, now, Duration::ZERO),
+            None
+        );
     }
 }

@@ -190,7 +190,10 @@ impl FromStr for Principal {
         else {
             return Err(InvalidPrincipal::Form);
         };
-        Ok(Self { domain: TrustDomain::new(domain)?, role: Role::parse(kind, id)? })
+        Ok(Self {
+            domain: TrustDomain::new(domain)?,
+            role: Role::parse(kind, id)?,
+        })
     }
 }
 
@@ -217,9 +220,11 @@ mod tests {
 
     #[test]
     fn each_identity_has_only_one_text_form() {
-        for text in
-            ["spiffe://example.org/controller/1", "spiffe://net-1.example/router/edge-7.B_2", "spiffe://x/admin/alice"]
-        {
+        for text in [
+            "spiffe://example.org/controller/1",
+            "spiffe://net-1.example/router/edge-7.B_2",
+            "spiffe://x/admin/alice",
+        ] {
             assert_eq!(text.parse::<Principal>().unwrap().to_string(), text);
         }
         for text in [

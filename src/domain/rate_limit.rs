@@ -45,7 +45,9 @@ impl Bucket {
         let full_at_ms = self.full_at_ms.max(now_ms).saturating_add(rate.every_ms);
         let latest_ms = now_ms.saturating_add(rate.depth_ms());
         if full_at_ms > latest_ms {
-            return Err(RateLimited { retry_after_ms: full_at_ms - latest_ms });
+            return Err(RateLimited {
+                retry_after_ms: full_at_ms - latest_ms,
+            });
         }
         self.full_at_ms = full_at_ms;
         Ok(())
@@ -69,7 +71,11 @@ impl<K: Eq + Hash + Clone> KeyedLimiter<K> {
     /// `kept_max` is the number of stored buckets, at least 1.
     #[must_use]
     pub fn new(rate: Rate, kept_max: usize) -> Self {
-        Self { rate, kept_max, buckets: HashMap::new() }
+        Self {
+            rate,
+            kept_max,
+            buckets: HashMap::new(),
+        }
     }
 
     /// Takes one permit of a key.
@@ -106,7 +112,10 @@ impl<K: Eq + Hash + Clone> KeyedLimiter<K> {
     /// because this looks at each bucket.
     fn evict(&mut self, now_ms: u64) {
         self.buckets.retain(|_, bucket| bucket.full_at_ms > now_ms);
-        let excess = self.buckets.len().saturating_sub(self.kept_max - self.kept_max.div_ceil(8));
+        let excess = self
+            .buckets
+            .len()
+            .saturating_sub(self.kept_max - self.kept_max.div_ceil(8));
         if excess == 0 {
             return;
         }
@@ -129,7 +138,10 @@ impl<K: Eq + Hash + Clone> KeyedLimiter<K> {
 mod tests {
     use super::*;
 
-    const RATE: Rate = Rate { burst: 3, every_ms: 500 };
+    const RATE: Rate = Rate {
+        burst: 3,
+        every_ms: 500,
+    };
 
     #[test]
     fn allows_a_burst_and_then_the_steady_rate() {

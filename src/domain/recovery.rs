@@ -50,21 +50,39 @@ pub enum NotRecoverable {
 /// # Errors
 /// Returns [`NotRecoverable`] with the reason.
 pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<ClusterState, NotRecoverable> {
-    let Survivor { member, before, now_s, recovery } = survivor;
+    let Survivor {
+        member,
+        before,
+        now_s,
+        recovery,
+    } = survivor;
     let (Some(identity), Some(applied)) = (state.identity, state.applied) else {
         return Err(NotRecoverable::NotFounded);
     };
-    let known = state.membership.as_ref().and_then(|applied| applied.membership.member(member.id));
+    let known = state
+        .membership
+        .as_ref()
+        .and_then(|applied| applied.membership.member(member.id));
     let same = known.is_some_and(|known| Some(known.incarnation) == before);
     if state.used_ids.contains(&member.id) && !same {
-        return Err(NotRecoverable::IdUsed { id: member.id, next: next_id(&state.used_ids) });
+        return Err(NotRecoverable::IdUsed {
+            id: member.id,
+            next: next_id(&state.used_ids),
+        });
     }
     let later = identity.epoch.get().checked_add(1).ok_or(NotRecoverable::NoRoom)?;
     let epoch = Epoch::new(later.max(u32::try_from(now_s).unwrap_or(0))).ok_or(NotRecoverable::NoRoom)?;
     let next = |number: u64| number.checked_add(1).ok_or(NotRecoverable::NoRoom);
-    let position = LogPosition { term: next(applied.term)?, index: next(applied.index)? };
+    let position = LogPosition {
+        term: next(applied.term)?,
+        index: next(applied.index)?,
+    };
     let mut state = state;
-    state.identity = Some(ClusterIdentity { cluster: identity.cluster, epoch, recovery: Some(recovery) });
+    state.identity = Some(ClusterIdentity {
+        cluster: identity.cluster,
+        epoch,
+        recovery: Some(recovery),
+    });
     // The announced builds and starts belong to the previous epoch.
     state.announcements.clear();
     state.drained.clear();
@@ -84,7 +102,10 @@ mod tests {
     use crate::ids::ClusterId;
 
     fn member(n: u64, incarnation: u128) -> Member {
-        Member { incarnation: Incarnation::from_u128(incarnation), ..fixtures::member(n) }
+        Member {
+            incarnation: Incarnation::from_u128(incarnation),
+            ..fixtures::member(n)
+        }
     }
 
     fn survivor(n: u64, before: Option<u128>, now_s: u64) -> Survivor {
@@ -102,10 +123,17 @@ mod tests {
         let members: Vec<_> = (1..=3).map(|n| member(n, n.into())).collect();
         let voters = members.iter().map(|member| member.id).collect();
         let mut state = ClusterState {
-            identity: Some(ClusterIdentity { cluster, epoch: Epoch::new(5).unwrap(), recovery: None }),
+            identity: Some(ClusterIdentity {
+                cluster,
+                epoch: Epoch::new(5).unwrap(),
+                recovery: None,
+            }),
             ..ClusterState::default()
         };
-        state.apply_membership(LogPosition { term: 3, index: 40 }, Membership::new(vec![voters], members));
+        state.apply_membership(
+            LogPosition { term: 3, index: 40 },
+            Membership::new(vec![voters], members),
+        );
         state
     }
 
@@ -113,11 +141,19 @@ mod tests {
     fn survivor_continues_in_a_later_epoch_without_the_other_members() {
         for (now_s, epoch) in [(0, 6), (1_800_000_000, 1_800_000_000)] {
             let recovered = recovered_state(state(), survivor(2, Some(2), now_s)).unwrap();
-            let ListState::Known(list) = recovered.list().unwrap() else { panic!("it has a list") };
+            let ListState::Known(list) = recovered.list().unwrap() else {
+                panic!("it has a list")
+            };
             assert_eq!(list.version().to_string(), format!("{epoch}.42"));
-            assert_eq!(list.controllers().iter().map(|one| one.id.get()).collect::<Vec<_>>(), [2]);
+            assert_eq!(
+                list.controllers().iter().map(|one| one.id.get()).collect::<Vec<_>>(),
+                [2]
+            );
             assert_eq!(list.retired().iter().map(|id| id.get()).collect::<Vec<_>>(), [1, 3]);
-            assert_eq!((list.predecessor(), recovered.applied), (None, Some(LogPosition { term: 4, index: 41 })));
+            assert_eq!(
+                (list.predecessor(), recovered.applied),
+                (None, Some(LogPosition { term: 4, index: 41 }))
+            );
         }
     }
 
@@ -126,9 +162,18 @@ mod tests {
         let next = ControllerId::new(4).unwrap();
         for before in [None, Some(9)] {
             let refused = recovered_state(state(), survivor(2, before, 0)).unwrap_err();
-            assert_eq!(refused, NotRecoverable::IdUsed { id: ControllerId::new(2).unwrap(), next });
+            assert_eq!(
+                refused,
+                NotRecoverable::IdUsed {
+                    id: ControllerId::new(2).unwrap(),
+                    next
+                }
+            );
         }
         assert!(recovered_state(state(), survivor(4, None, 0)).is_ok());
-        assert_eq!(recovered_state(ClusterState::default(), survivor(4, None, 0)), Err(NotRecoverable::NotFounded));
+        assert_eq!(
+            recovered_state(ClusterState::default(), survivor(4, None, 0)),
+            Err(NotRecoverable::NotFounded)
+        );
     }
 }

@@ -74,14 +74,20 @@ mod tests {
     fn pauses_shrink_with_the_remaining_lifetime() {
         let hour = Duration::from_secs(60 * 60);
         let pause = |left| pause_max(hour, 1_000 + left, 1_000).as_secs();
-        assert_eq!([pause(45 * DAY), pause(600), pause(3), pause(0), pause(-1)], [3_600, 60, 1, 3_600, 3_600]);
+        assert_eq!(
+            [pause(45 * DAY), pause(600), pause(3), pause(0), pause(-1)],
+            [3_600, 60, 1, 3_600, 3_600]
+        );
     }
 
     #[test]
     fn router_with_a_clock_far_ahead_renews_once_a_day() {
         let pause = |now| pause_if_clock_is_ahead(0, 90 * DAY, now);
         assert_eq!([-DAY, 0, 90 * DAY / 4].map(pause), [None; 3]);
-        assert_eq!([35 * DAY, 60 * DAY, 90 * DAY - 1, 100 * DAY].map(pause), [Some(Duration::from_hours(24)); 4]);
+        assert_eq!(
+            [35 * DAY, 60 * DAY, 90 * DAY - 1, 100 * DAY].map(pause),
+            [Some(Duration::from_hours(24)); 4]
+        );
         assert_eq!(pause_if_clock_is_ahead(0, 3_600, 3_000), Some(Duration::from_secs(360)));
     }
 

@@ -17,9 +17,15 @@ pub struct Backoff {
 impl Backoff {
     /// For a router that looks for a controller: it waits at most 200 ms before the first retry and at most 5 s before
     /// later ones, and never gives up.
-    pub const DIAL: Self = Self { base: Duration::from_millis(200), cap: Duration::from_secs(5) };
+    pub const DIAL: Self = Self {
+        base: Duration::from_millis(200),
+        cap: Duration::from_secs(5),
+    };
     /// For connections between controllers, which are short because Raft waits for them.
-    pub const PEER: Self = Self { base: Duration::from_millis(50), cap: Duration::from_secs(1) };
+    pub const PEER: Self = Self {
+        base: Duration::from_millis(50),
+        cap: Duration::from_secs(1),
+    };
 }
 
 /// The delay before retry number `attempt`, counted from 0. The caller draws `random` uniformly from all of `u32`.

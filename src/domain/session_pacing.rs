@@ -20,7 +20,9 @@ pub const ACK_AFTER_MS_MAX: u32 = 500;
 /// The heartbeat interval of each session, in milliseconds.
 #[must_use]
 pub fn heartbeat_ms(sessions: usize) -> u32 {
-    u32::try_from(sessions).unwrap_or(u32::MAX).clamp(HEARTBEAT_MS_MIN, HEARTBEAT_MS_MAX)
+    u32::try_from(sessions)
+        .unwrap_or(u32::MAX)
+        .clamp(HEARTBEAT_MS_MIN, HEARTBEAT_MS_MAX)
 }
 
 /// The period over which routers spread their reconnects after they all lost this controller at once, in milliseconds.
@@ -45,7 +47,16 @@ mod tests {
     fn intervals_grow_with_the_number_of_sessions() {
         let paces =
             [0, 1_000, 5_000, 10_000, usize::MAX].map(|count| (heartbeat_ms(count), reconnect_spread_ms(count)));
-        assert_eq!(paces, [(1_000, 0), (1_000, 800), (5_000, 4_000), (10_000, 8_000), (10_000, 10_000)]);
+        assert_eq!(
+            paces,
+            [
+                (1_000, 0),
+                (1_000, 800),
+                (5_000, 4_000),
+                (10_000, 8_000),
+                (10_000, 10_000)
+            ]
+        );
         assert_eq!([39, 10_000, usize::MAX].map(ack_after_ms), [0, 250, 500]);
     }
 }

@@ -105,7 +105,9 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
 
     /// The chunk that contains the key or would contain it, and the result of a binary search in that chunk.
     fn search(&self, key: &K) -> (usize, Result<usize, usize>) {
-        let Some((last, others)) = self.chunks.split_last() else { return (0, Err(0)) };
+        let Some((last, others)) = self.chunks.split_last() else {
+            return (0, Err(0));
+        };
         let ends_before = |chunk: &Chunk<K, V>| chunk.last().is_some_and(|(last, _)| last < key);
         // A snapshot is read in order.
         if ends_before(last) {
@@ -118,7 +120,10 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
 
 impl<K, V> Default for SharedMap<K, V> {
     fn default() -> Self {
-        Self { chunks: Vec::new(), length: 0 }
+        Self {
+            chunks: Vec::new(),
+            length: 0,
+        }
     }
 }
 

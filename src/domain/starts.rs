@@ -37,12 +37,21 @@ impl Lineage {
     #[must_use]
     pub fn next(last: Option<Self>, boot: BootId) -> Self {
         let Some(Self { start, mut earlier }) = last else {
-            return Self { start: Start { number: 1, boot }, earlier: Vec::new() };
+            return Self {
+                start: Start { number: 1, boot },
+                earlier: Vec::new(),
+            };
         };
         earlier.push(start.boot);
         let excess = earlier.len().saturating_sub(EARLIER_BOOTS_MAX);
         earlier.drain(..excess);
-        Self { start: Start { number: start.number.saturating_add(1), boot }, earlier }
+        Self {
+            start: Start {
+                number: start.number.saturating_add(1),
+                boot,
+            },
+            earlier,
+        }
     }
 
     /// Whether this start has all data that the directory held at the start `seen`, because it is the same start or a
@@ -90,7 +99,9 @@ mod tests {
     /// A data directory after this many starts, whose boot ids count up from `first`.
     fn started(times: u64, first: u128) -> Lineage {
         (0..times)
-            .fold(None, |last, nth| Some(Lineage::next(last, BootId::from_u128(first + u128::from(nth)))))
+            .fold(None, |last, nth| {
+                Some(Lineage::next(last, BootId::from_u128(first + u128::from(nth))))
+            })
             .unwrap()
     }
 
@@ -104,7 +115,10 @@ mod tests {
         assert!(seen.continues(seen.start));
         assert!(again(&seen, 77).continues(seen.start));
         assert!(again(&again(&seen, 77), 78).continues(seen.start));
-        assert!(!seen.continues(again(&seen, 77).start), "the earlier process is outdated once the later one was seen");
+        assert!(
+            !seen.continues(again(&seen, 77).start),
+            "the earlier process is outdated once the later one was seen"
+        );
     }
 
     #[test]
@@ -138,6 +152,9 @@ mod tests {
         // Another leader may have replaced uncommitted entries in a later term.
         assert!(known.has_lost(5, 95) && !known.has_lost(5, 96));
         known.matched(5, 90, Some(98));
-        assert!(known.has_lost(5, 95) && !known.has_lost(5, 96), "a lower index does not replace a higher one");
+        assert!(
+            known.has_lost(5, 95) && !known.has_lost(5, 96),
+            "a lower index does not replace a higher one"
+        );
     }
 }

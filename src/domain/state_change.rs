@@ -55,13 +55,19 @@ pub enum MemberChange {
 #[must_use]
 pub fn member_changes(before: &Membership, after: &Membership, index: u64) -> Vec<StateChange> {
     let change = |member: &Member, how| {
-        let what = Changed::Member { controller: member.id, name: member.name.clone(), how };
+        let what = Changed::Member {
+            controller: member.id,
+            name: member.name.clone(),
+            how,
+        };
         StateChange { index, what }
     };
     let removed = before.members().filter(|member| after.member(member.id).is_none());
     let removed = removed.map(|member| change(member, MemberChange::Removed));
     let others = after.members().flat_map(|member| {
-        let Some(known) = before.member(member.id) else { return vec![change(member, MemberChange::Added)] };
+        let Some(known) = before.member(member.id) else {
+            return vec![change(member, MemberChange::Added)];
+        };
         let votes = [before, after].map(|membership| membership.voters().contains(&member.id));
         let voting = match votes {
             [false, true] => Some(MemberChange::Promoted),
@@ -77,7 +83,12 @@ pub fn member_changes(before: &Membership, after: &Membership, index: u64) -> Ve
 
 fn addresses(member: &Member) -> String {
     let listed = |endpoints: &[Endpoint]| endpoints.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(" ");
-    format!("peer {}, router {}, admin {}", listed(&member.peer), listed(&member.router), listed(&member.admin))
+    format!(
+        "peer {}, router {}, admin {}",
+        listed(&member.peer),
+        listed(&member.router),
+        listed(&member.admin)
+    )
 }
 
 #[cfg(test)]
@@ -104,15 +115,24 @@ mod tests {
             membership(&[&[1, 2, 4]], &[3]),
             membership(&[&[1, 2, 4]], &[]),
         ];
-        let told: Vec<_> = steps.windows(2).map(|pair| told(&pair[0], &pair[1]).join(", ")).collect();
+        let told: Vec<_> = steps
+            .windows(2)
+            .map(|pair| told(&pair[0], &pair[1]).join(", "))
+            .collect();
         assert_eq!(told, ["4 Added", "4 Promoted", "", "", "3 Demoted", "3 Removed"]);
     }
 
     #[test]
     fn changed_addresses_are_reported_in_full() {
-        let moved = Member { router: vec![endpoint("http://10.9.9.9:7002")], ..member(2) };
+        let moved = Member {
+            router: vec![endpoint("http://10.9.9.9:7002")],
+            ..member(2)
+        };
         let after = Membership::new(membership(&[&[1, 2]], &[]).voter_sets().to_vec(), [member(1), moved]);
         let told = told(&membership(&[&[1, 2]], &[]), &after);
-        assert!(told.len() == 1 && told[0].contains("router http://10.9.9.9:7002"), "{told:?}");
+        assert!(
+            told.len() == 1 && told[0].contains("router http://10.9.9.9:7002"),
+            "{told:?}"
+        );
     }
 }

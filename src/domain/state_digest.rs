@@ -85,13 +85,19 @@ pub enum Agreement {
 #[must_use]
 pub fn compare(ours: &Checkpoints, theirs: &Checkpoints) -> Agreement {
     let common = ours.0.iter().rev().find_map(|our| {
-        let their = theirs.at(our.position).filter(|their| their.hash.scheme == our.hash.scheme)?;
+        let their = theirs
+            .at(our.position)
+            .filter(|their| their.hash.scheme == our.hash.scheme)?;
         Some((our, their))
     });
     match common {
         None => Agreement::Unknown,
-        Some((our, their)) if our.hash == their.hash => Agreement::Equal { index: our.position.index },
-        Some((our, _)) => Agreement::Differs { index: our.position.index },
+        Some((our, their)) if our.hash == their.hash => Agreement::Equal {
+            index: our.position.index,
+        },
+        Some((our, _)) => Agreement::Differs {
+            index: our.position.index,
+        },
     }
 }
 
@@ -106,7 +112,10 @@ mod tests {
     fn hashed(term: u64, index: u64, scheme: u32, content: u8) -> Checkpoint {
         Checkpoint {
             position: LogPosition { term, index },
-            hash: StateHash { scheme, sha256: [content; 32] },
+            hash: StateHash {
+                scheme,
+                sha256: [content; 32],
+            },
         }
     }
 
@@ -117,10 +126,22 @@ mod tests {
     #[test]
     fn newest_common_checkpoint_decides() {
         let table = [
-            (vec![at(3, 1), at(5, 2)], vec![at(3, 1), at(5, 2)], Agreement::Equal { index: 5 }),
+            (
+                vec![at(3, 1), at(5, 2)],
+                vec![at(3, 1), at(5, 2)],
+                Agreement::Equal { index: 5 },
+            ),
             (vec![at(3, 1), at(5, 2)], vec![at(3, 1)], Agreement::Equal { index: 3 }),
-            (vec![at(3, 1), at(5, 2)], vec![at(3, 9), at(5, 2)], Agreement::Equal { index: 5 }),
-            (vec![at(3, 1), at(5, 2)], vec![at(3, 1), at(5, 9)], Agreement::Differs { index: 5 }),
+            (
+                vec![at(3, 1), at(5, 2)],
+                vec![at(3, 9), at(5, 2)],
+                Agreement::Equal { index: 5 },
+            ),
+            (
+                vec![at(3, 1), at(5, 2)],
+                vec![at(3, 1), at(5, 9)],
+                Agreement::Differs { index: 5 },
+            ),
             (vec![at(3, 1)], vec![at(4, 1)], Agreement::Unknown),
             (vec![], vec![at(4, 1)], Agreement::Unknown),
         ];
@@ -132,10 +153,19 @@ mod tests {
 
     #[test]
     fn different_schemes_and_terms_are_not_compared() {
-        assert_eq!(compared(&[hashed(1, 4, 1, 7)], &[hashed(1, 4, 2, 8)]), Agreement::Unknown);
-        assert_eq!(compared(&[hashed(1, 4, 1, 7)], &[hashed(2, 4, 1, 8)]), Agreement::Unknown);
+        assert_eq!(
+            compared(&[hashed(1, 4, 1, 7)], &[hashed(1, 4, 2, 8)]),
+            Agreement::Unknown
+        );
+        assert_eq!(
+            compared(&[hashed(1, 4, 1, 7)], &[hashed(2, 4, 1, 8)]),
+            Agreement::Unknown
+        );
         let older_scheme_at_4 = [hashed(1, 3, 1, 7), hashed(1, 4, 2, 8)];
-        assert_eq!(compared(&older_scheme_at_4, &[at(3, 7), at(4, 9)]), Agreement::Equal { index: 3 });
+        assert_eq!(
+            compared(&older_scheme_at_4, &[at(3, 7), at(4, 9)]),
+            Agreement::Equal { index: 3 }
+        );
     }
 
     #[test]
@@ -151,6 +181,9 @@ mod tests {
 
     #[test]
     fn later_checkpoint_of_the_same_position_counts() {
-        assert_eq!(compared(&[at(3, 2)], &[at(3, 1), at(3, 2)]), Agreement::Equal { index: 3 });
+        assert_eq!(
+            compared(&[at(3, 2)], &[at(3, 1), at(3, 2)]),
+            Agreement::Equal { index: 3 }
+        );
     }
 }

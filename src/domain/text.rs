@@ -38,6 +38,9 @@ mod tests {
 
     #[test]
     fn only_one_is_singular() {
-        assert_eq!([0, 1, 11].map(|count| counted(count, "seed")), ["0 seeds", "1 seed", "11 seeds"]);
+        assert_eq!(
+            [0, 1, 11].map(|count| counted(count, "seed")),
+            ["0 seeds", "1 seed", "11 seeds"]
+        );
     }
 }

@@ -29,15 +29,30 @@ impl Timing {
     /// and such a controller rejects one that announces others. Both work together.
     #[must_use]
     pub fn announced(self) -> Self {
-        let until_0_3 = Self { heartbeat_ms: 100, election_min_ms: 500, election_max_ms: 1_000 };
-        if self == Profile::Local.timing() { until_0_3 } else { self }
+        let until_0_3 = Self {
+            heartbeat_ms: 100,
+            election_min_ms: 500,
+            election_max_ms: 1_000,
+        };
+        if self == Profile::Local.timing() {
+            until_0_3
+        } else {
+            self
+        }
     }
 }
 
 impl fmt::Display for Timing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { heartbeat_ms, election_min_ms, election_max_ms } = self;
-        write!(f, "heartbeat {heartbeat_ms} ms, election {election_min_ms} to {election_max_ms} ms")
+        let Self {
+            heartbeat_ms,
+            election_min_ms,
+            election_max_ms,
+        } = self;
+        write!(
+            f,
+            "heartbeat {heartbeat_ms} ms, election {election_min_ms} to {election_max_ms} ms"
+        )
     }
 }
 
@@ -65,8 +80,16 @@ impl Profile {
     #[must_use]
     pub const fn timing(self) -> Timing {
         match self {
-            Self::Local => Timing { heartbeat_ms: 100, election_min_ms: 400, election_max_ms: 500 },
-            Self::Far => Timing { heartbeat_ms: 600, election_min_ms: 1_800, election_max_ms: 3_000 },
+            Self::Local => Timing {
+                heartbeat_ms: 100,
+                election_min_ms: 400,
+                election_max_ms: 500,
+            },
+            Self::Far => Timing {
+                heartbeat_ms: 600,
+                election_min_ms: 1_800,
+                election_max_ms: 3_000,
+            },
         }
     }
 
@@ -116,7 +139,10 @@ pub fn steady(reported: Option<i64>, measured: i64) -> i64 {
 /// A duration in whole milliseconds, at most `u64::MAX`.
 #[must_use]
 pub const fn millis(duration: Duration) -> u64 {
-    duration.as_secs().saturating_mul(1_000).saturating_add(duration.subsec_millis() as u64)
+    duration
+        .as_secs()
+        .saturating_mul(1_000)
+        .saturating_add(duration.subsec_millis() as u64)
 }
 
 #[cfg(test)]
@@ -125,7 +151,10 @@ mod tests {
 
     #[test]
     fn each_profile_tolerates_the_documented_round_trips() {
-        assert_eq!([Profile::Local, Profile::Far].map(|profile| profile.timing().round_trip_ms_max()), [50, 300]);
+        assert_eq!(
+            [Profile::Local, Profile::Far].map(|profile| profile.timing().round_trip_ms_max()),
+            [50, 300]
+        );
         let needed = [0, 50, 51, 130, 300, 301].map(Profile::for_round_trip);
         let (local, far) = (Some(Profile::Local), Some(Profile::Far));
         assert_eq!(needed, [local, local, far, far, far, None]);
@@ -134,13 +163,20 @@ mod tests {
     #[test]
     fn announces_the_profiles_that_version_0_3_knows() {
         let announced = [Profile::Local, Profile::Far].map(|profile| profile.timing().announced().to_string());
-        let known = ["heartbeat 100 ms, election 500 to 1000 ms", "heartbeat 600 ms, election 1800 to 3000 ms"];
+        let known = [
+            "heartbeat 100 ms, election 500 to 1000 ms",
+            "heartbeat 600 ms, election 1800 to 3000 ms",
+        ];
         assert_eq!(announced, known);
     }
 
     #[test]
     fn profile_is_parsed_from_its_name() {
-        assert!(Profile::VARIANTS.iter().all(|profile| profile.as_str().parse() == Ok(*profile)));
+        assert!(
+            Profile::VARIANTS
+                .iter()
+                .all(|profile| profile.as_str().parse() == Ok(*profile))
+        );
         assert_eq!("near".parse::<Profile>(), Err(UnknownProfile));
     }
 

@@ -99,11 +99,22 @@ impl fmt::Display for Blocker {
         match self {
             Self::JointChange => f.write_str("a membership change is in progress"),
             Self::Down { controller } => write!(f, "controller {controller} does not answer"),
-            Self::CannotRead { controller, version, min, max } => {
-                write!(f, "controller {controller} runs {version}, which reads feature levels {min} to {max}")
+            Self::CannotRead {
+                controller,
+                version,
+                min,
+                max,
+            } => {
+                write!(
+                    f,
+                    "controller {controller} runs {version}, which reads feature levels {min} to {max}"
+                )
             }
             Self::NotAnnounced { controller, version } => {
-                write!(f, "the log does not contain yet that controller {controller} runs {version}")
+                write!(
+                    f,
+                    "the log does not contain yet that controller {controller} runs {version}"
+                )
             }
             Self::StateDiffers { controller, index } => {
                 write!(f, "the state of controller {controller} differs at log index {index}")
@@ -123,28 +134,45 @@ pub fn blockers(
     level: FeatureLevel,
     seen: &BTreeMap<ControllerId, MemberObservation>,
 ) -> Vec<Blocker> {
-    let Some(applied) = &state.membership else { return Vec::new() };
+    let Some(applied) = &state.membership else {
+        return Vec::new();
+    };
     let joint = applied.membership.is_joint().then_some(Blocker::JointChange);
     let of_member = |controller| {
         let observation = seen.get(&controller).filter(|observation| observation.runs.is_some());
-        let Some(MemberObservation { runs: Some(runs), agreement }) = observation else {
+        let Some(MemberObservation {
+            runs: Some(runs),
+            agreement,
+        }) = observation
+        else {
             return Some(Blocker::Down { controller });
         };
         let version = || runs.software_version.clone();
         if !runs.reads(level.raised_by()) {
             let (min, max) = (runs.level_min, runs.level_max);
-            return Some(Blocker::CannotRead { controller, version: version(), min, max });
+            return Some(Blocker::CannotRead {
+                controller,
+                version: version(),
+                min,
+                max,
+            });
         }
         if !state
             .announcements
             .get(&controller)
             .is_some_and(|announced| announced.is_same_build(runs))
         {
-            return Some(Blocker::NotAnnounced { controller, version: version() });
+            return Some(Blocker::NotAnnounced {
+                controller,
+                version: version(),
+            });
         }
         match agreement {
             Agreement::Equal { .. } => None,
-            Agreement::Differs { index } => Some(Blocker::StateDiffers { controller, index: *index }),
+            Agreement::Differs { index } => Some(Blocker::StateDiffers {
+                controller,
+                index: *index,
+            }),
             Agreement::Unknown => Some(Blocker::NotCompared { controller }),
         }
     };
@@ -180,7 +208,12 @@ pub enum RouterEffect {
 /// `None` if it is not affected.
 #[must_use]
 pub fn router_effect(speaks: ProtocolRange, now: ProtocolRange, then: ProtocolRange) -> Option<RouterEffect> {
-    let Some(to) = then.intersect(speaks) else { return Some(RouterEffect::Refused) };
+    let Some(to) = then.intersect(speaks) else {
+        return Some(RouterEffect::Refused);
+    };
     let from = now.intersect(speaks)?;
-    (from.max() != to.max()).then_some(RouterEffect::ProtocolChange { from: from.max(), to: to.max() })
+    (from.max() != to.max()).then_some(RouterEffect::ProtocolChange {
+        from: from.max(),
+        to: to.max(),
+    })
 }

@@ -35,7 +35,9 @@ impl Window {
             0..=SLOW_MS => self.bytes,
             _ => self.bytes.min(under_way_bytes) / 2,
         };
-        Self { bytes: bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX) }
+        Self {
+            bytes: bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX),
+        }
     }
 }
 

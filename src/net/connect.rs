@@ -49,10 +49,16 @@ pub async fn connect<T>(
                 .map(|won| (won, address))
         }
     };
-    let schedule = Schedule { interval: ATTEMPT_INTERVAL, concurrent_max: ADDRESSES_MAX };
+    let schedule = Schedule {
+        interval: ATTEMPT_INTERVAL,
+        concurrent_max: ADDRESSES_MAX,
+    };
     if let Some(address) = to.address() {
         let only = attempt(address).await.map(|(won, _)| won);
-        return only.map_err(|failure| DialError::Unreached { failures: vec![failure], unresolved: None });
+        return only.map_err(|failure| DialError::Unreached {
+            failures: vec![failure],
+            unresolved: None,
+        });
     }
     let name = to.name_to_resolve();
     let progress = resolver.resolve(&name);
@@ -68,10 +74,14 @@ pub async fn connect<T>(
         }
         Err(failures) => {
             let unresolved = match &*progress.borrow() {
-                Progress { outcome: Some(Err(why)), .. } => Some(why.clone()),
-                Progress { outcome: None, addresses } if addresses.is_empty() => {
-                    Some("the look-up was cancelled".to_owned())
-                }
+                Progress {
+                    outcome: Some(Err(why)),
+                    ..
+                } => Some(why.clone()),
+                Progress {
+                    outcome: None,
+                    addresses,
+                } if addresses.is_empty() => Some("the look-up was cancelled".to_owned()),
                 _ => None,
             };
             match unresolved {
@@ -84,7 +94,11 @@ pub async fn connect<T>(
 
 /// Opens a TCP connection to one address, without a timeout.
 pub async fn connect_to(at: SocketAddr) -> io::Result<TcpStream> {
-    let socket = if at.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = if at.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
     let stream = socket.connect(at).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
@@ -115,7 +129,12 @@ struct Addresses {
 
 impl Addresses {
     fn new(progress: watch::Receiver<Progress>, remembered: Vec<IpAddr>) -> Self {
-        Self { progress, remembered, given: Vec::new(), late: Instant::now() + LATE_AFTER }
+        Self {
+            progress,
+            remembered,
+            given: Vec::new(),
+            late: Instant::now() + LATE_AFTER,
+        }
     }
 
     async fn next(&mut self) -> Option<IpAddr> {
@@ -124,7 +143,10 @@ impl Addresses {
             let closed = self.progress.has_changed().is_err();
             let (resolved, over) = {
                 let progress = self.progress.borrow_and_update();
-                (choose(&progress.addresses, &self.given), closed || progress.outcome.is_some())
+                (
+                    choose(&progress.addresses, &self.given),
+                    closed || progress.outcome.is_some(),
+                )
             };
             let late = Instant::now() >= self.late;
             let remembered = || choose(&self.remembered, &self.given).filter(|_| over || late);
@@ -148,5 +170,7 @@ impl Addresses {
 fn choose(addresses: &[IpAddr], given: &[IpAddr]) -> Option<IpAddr> {
     let wants_ipv6 = given.last().is_none_or(IpAddr::is_ipv4);
     let left = || addresses.iter().copied().filter(|address| !given.contains(address));
-    left().find(|address| address.is_ipv6() == wants_ipv6).or_else(|| left().next())
+    left()
+        .find(|address| address.is_ipv6() == wants_ipv6)
+        .or_else(|| left().next())
 }

@@ -55,16 +55,21 @@ impl DialError {
         match self {
             Self::Unsupported(_) => Stage::Connect,
             Self::Unresolved { .. } => Stage::Resolve,
-            Self::Unreached { failures, .. } => {
-                failures.iter().map(|failure| failure.stage).max().unwrap_or(Stage::Connect)
-            }
+            Self::Unreached { failures, .. } => failures
+                .iter()
+                .map(|failure| failure.stage)
+                .max()
+                .unwrap_or(Stage::Connect),
         }
     }
 }
 
 fn failures_in_words(failures: &[Failure], unresolved: Option<&str>) -> String {
     let known = unresolved.map(|why| format!("resolve: {why}, the last good addresses were tried"));
-    let each: Vec<_> = known.into_iter().chain(failures.iter().map(Failure::to_string)).collect();
+    let each: Vec<_> = known
+        .into_iter()
+        .chain(failures.iter().map(Failure::to_string))
+        .collect();
     each.join("; ")
 }
 
@@ -85,7 +90,11 @@ mod tests {
 
     #[test]
     fn names_the_stage_of_each_address() {
-        let failure = |at: &str, stage, reason: &str| Failure { at: at.parse().unwrap(), stage, reason: reason.into() };
+        let failure = |at: &str, stage, reason: &str| Failure {
+            at: at.parse().unwrap(),
+            stage,
+            reason: reason.into(),
+        };
         let error = DialError::Unreached {
             failures: vec![
                 failure("[2001:db8::1]:7002", Stage::Connect, "no answer within 2000 ms"),

@@ -23,17 +23,27 @@ impl ResolvConf {
     /// `attempts`, because all nameservers are queried until the deadline of the look-up, and skips link-local
     /// addresses with a zone.
     pub(super) fn parse(text: &str) -> Self {
-        let mut parsed = Self { nameservers: Vec::new(), search: Vec::new(), ndots: 1 };
+        let mut parsed = Self {
+            nameservers: Vec::new(),
+            search: Vec::new(),
+            ndots: 1,
+        };
         for line in text.lines() {
             let mut words = line.split_whitespace();
             match words.next() {
-                Some("nameserver") => parsed.nameservers.extend(words.next().and_then(|ip| ip.parse::<IpAddr>().ok())),
+                Some("nameserver") => parsed
+                    .nameservers
+                    .extend(words.next().and_then(|ip| ip.parse::<IpAddr>().ok())),
                 Some("search" | "domain") => {
-                    let domains = words.map(|domain| domain.trim_matches('.')).filter(|domain| !domain.is_empty());
+                    let domains = words
+                        .map(|domain| domain.trim_matches('.'))
+                        .filter(|domain| !domain.is_empty());
                     parsed.search = domains.take(SEARCH_MAX).map(str::to_owned).collect();
                 }
                 Some("options") => {
-                    let ndots = words.filter_map(|option| option.strip_prefix("ndots:")?.parse().ok()).next_back();
+                    let ndots = words
+                        .filter_map(|option| option.strip_prefix("ndots:")?.parse().ok())
+                        .next_back();
                     parsed.ndots = ndots.unwrap_or(parsed.ndots).min(NDOTS_MAX);
                 }
                 _ => {}
@@ -74,7 +84,9 @@ pub(super) fn in_hosts_file(text: &str, name: &str) -> Vec<IpAddr> {
 /// Whether a name always means this host (RFC 6761, section 6.3).
 pub(super) fn is_localhost(name: &str) -> bool {
     let name = name.trim_end_matches('.');
-    name.rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case("localhost"))
+    name.rsplit('.')
+        .next()
+        .is_some_and(|last| last.eq_ignore_ascii_case("localhost"))
 }
 
 #[cfg(test)]
@@ -87,10 +99,17 @@ mod tests {
     #[test]
     fn reads_nameservers_search_domains_and_ndots() {
         let parsed = ResolvConf::parse(KUBERNETES);
-        assert_eq!(parsed.nameservers, ["10.96.0.10", "10.0.0.2"].map(|ip| ip.parse::<IpAddr>().unwrap()));
+        assert_eq!(
+            parsed.nameservers,
+            ["10.96.0.10", "10.0.0.2"].map(|ip| ip.parse::<IpAddr>().unwrap())
+        );
         assert_eq!(
             parsed.absolute("ctl.test"),
-            ["ctl.test.default.svc.cluster.local.", "ctl.test.svc.cluster.local.", "ctl.test."]
+            [
+                "ctl.test.default.svc.cluster.local.",
+                "ctl.test.svc.cluster.local.",
+                "ctl.test."
+            ]
         );
     }
 
@@ -122,6 +141,10 @@ mod tests {
     #[test]
     fn recognises_localhost_and_its_subdomains() {
         assert!(["localhost", "LocalHost.", "a.localhost"].into_iter().all(is_localhost));
-        assert!(["localhost.test", "mylocalhost", ""].into_iter().all(|name| !is_localhost(name)));
+        assert!(
+            ["localhost.test", "mylocalhost", ""]
+                .into_iter()
+                .all(|name| !is_localhost(name))
+        );
     }
 }

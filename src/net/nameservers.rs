@@ -46,7 +46,11 @@ pub(super) struct HostLookup {
 
 impl Default for HostLookup {
     fn default() -> Self {
-        Self { hosts: "/etc/hosts".into(), resolv_conf: "/etc/resolv.conf".into(), port: 53 }
+        Self {
+            hosts: "/etc/hosts".into(),
+            resolv_conf: "/etc/resolv.conf".into(),
+            port: 53,
+        }
     }
 }
 
@@ -98,7 +102,10 @@ fn read(path: PathBuf) -> String {
 
 fn server(ip: IpAddr, port: u16) -> NameServerConfig {
     let mut server = NameServerConfig::udp_and_tcp(ip);
-    server.connections.iter_mut().for_each(|connection| connection.port = port);
+    server
+        .connections
+        .iter_mut()
+        .for_each(|connection| connection.port = port);
     server
 }
 
@@ -127,8 +134,13 @@ async fn ask_both(servers: &[NameServerConfig], name: &str, found: &AddressSink)
 
 /// Queries the nameservers, staggered, and returns the first answer.
 async fn ask(servers: &[NameServerConfig], name: &Name, kind: RecordType) -> Result<Vec<IpAddr>, String> {
-    let questions = servers.iter().map(|server| ask_one(server.clone(), Query::query(name.clone(), kind)));
-    let schedule = Schedule { interval: NAMESERVER_INTERVAL, concurrent_max: servers.len() };
+    let questions = servers
+        .iter()
+        .map(|server| ask_one(server.clone(), Query::query(name.clone(), kind)));
+    let schedule = Schedule {
+        interval: NAMESERVER_INTERVAL,
+        concurrent_max: servers.len(),
+    };
     match stagger::first(stream::iter(questions), schedule).await {
         Ok((addresses, _)) => Ok(addresses),
         Err(refusals) => Err(refusals.join("; ")),
@@ -147,7 +159,11 @@ async fn ask_one(server: NameServerConfig, question: Query) -> Result<Vec<IpAddr
     loop {
         let answer = pool.lookup(question.clone(), DnsRequestOptions::default()).next().await;
         return match answer {
-            Some(Ok(answer)) => Ok(answer.answers.iter().filter_map(|record| record.data.ip_addr()).collect()),
+            Some(Ok(answer)) => Ok(answer
+                .answers
+                .iter()
+                .filter_map(|record| record.data.ip_addr())
+                .collect()),
             Some(Err(NetError::Dns(DnsError::NoRecordsFound(_)))) => Ok(Vec::new()),
             Some(Err(NetError::Timeout)) => continue,
             Some(Err(why)) => Err(failed(why)),

@@ -98,7 +98,11 @@ impl Resolver {
     pub(super) fn resolve(&self, name: &str) -> watch::Receiver<Progress> {
         if is_localhost(name) {
             let addresses = vec![IpAddr::from([127, 0, 0, 1]), IpAddr::V6(std::net::Ipv6Addr::LOCALHOST)];
-            return watch::channel(Progress { addresses, outcome: Some(Ok(())) }).1;
+            return watch::channel(Progress {
+                addresses,
+                outcome: Some(Ok(())),
+            })
+            .1;
         }
         let mut running = self.running();
         // A look-up whose runtime has shut down is closed without an outcome.
@@ -171,7 +175,9 @@ impl Resolver {
 
     /// Forgets the last good addresses of a name, because another process answers there.
     pub fn forget(&self, name: &str) {
-        self.0.remembered.send_if_modified(|known| known.remove(&key(name)).is_some());
+        self.0
+            .remembered
+            .send_if_modified(|known| known.remove(&key(name)).is_some());
     }
 
     fn running(&self) -> MutexGuard<'_, HashMap<String, watch::Receiver<Progress>>> {

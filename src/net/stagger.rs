@@ -59,7 +59,10 @@ mod tests {
     use super::*;
 
     /// An interval long enough to notice if an attempt was awaited before the next one started.
-    const SCHEDULE: Schedule = Schedule { interval: Duration::from_millis(100), concurrent_max: 2 };
+    const SCHEDULE: Schedule = Schedule {
+        interval: Duration::from_millis(100),
+        concurrent_max: 2,
+    };
 
     type Attempt = BoxFuture<'static, Result<u32, u32>>;
 
@@ -74,7 +77,9 @@ mod tests {
     #[tokio::test]
     async fn starts_the_next_attempt_while_one_hangs() {
         let began = Instant::now();
-        let (won, others) = first(stream::iter([hanging(), attempt(Ok(2))]), SCHEDULE).await.unwrap();
+        let (won, others) = first(stream::iter([hanging(), attempt(Ok(2))]), SCHEDULE)
+            .await
+            .unwrap();
         assert_eq!((won, others.len()), (2, 1));
         assert!(began.elapsed() >= SCHEDULE.interval);
     }
@@ -82,8 +87,13 @@ mod tests {
     #[tokio::test]
     async fn starts_the_next_attempt_immediately_after_a_failure() {
         let began = Instant::now();
-        let long = Schedule { interval: Duration::from_secs(60), ..SCHEDULE };
-        let (won, _) = first(stream::iter([attempt(Err(1)), attempt(Ok(2))]), long).await.unwrap();
+        let long = Schedule {
+            interval: Duration::from_secs(60),
+            ..SCHEDULE
+        };
+        let (won, _) = first(stream::iter([attempt(Err(1)), attempt(Ok(2))]), long)
+            .await
+            .unwrap();
         assert!(won == 2 && began.elapsed() < long.interval);
     }
 
@@ -95,6 +105,11 @@ mod tests {
 
     #[tokio::test]
     async fn returns_every_failure_when_no_attempt_is_left() {
-        assert_eq!(first(stream::iter([attempt(Err(1)), attempt(Err(2))]), SCHEDULE).await.unwrap_err(), [1, 2]);
+        assert_eq!(
+            first(stream::iter([attempt(Err(1)), attempt(Err(2))]), SCHEDULE)
+                .await
+                .unwrap_err(),
+            [1, 2]
+        );
     }
 }

@@ -115,7 +115,10 @@ async fn uses_one_address_family_while_the_other_is_not_answered() {
     let (resolver, scripted) = resolver();
     let (_listener, port) = listen([127, 0, 0, 1], 0).await;
     scripted.script("ctl.test", &[(0, ip(1))], None);
-    assert_eq!(dial(&resolver, &endpoint("ctl.test", port), handshake(None, None)).await, Ok(ip(1)));
+    assert_eq!(
+        dial(&resolver, &endpoint("ctl.test", port), handshake(None, None)).await,
+        Ok(ip(1))
+    );
 }
 
 #[tokio::test]
@@ -123,7 +126,10 @@ async fn tries_an_address_that_arrives_after_others_failed() {
     let (resolver, scripted) = resolver();
     let (_listener, port) = listen([127, 0, 0, 1], 0).await;
     scripted.script("ctl.test", &[(0, DEAD), (100, ip(1))], Some(Ok(())));
-    assert_eq!(dial(&resolver, &endpoint("ctl.test", port), handshake(None, None)).await, Ok(ip(1)));
+    assert_eq!(
+        dial(&resolver, &endpoint("ctl.test", port), handshake(None, None)).await,
+        Ok(ip(1))
+    );
 }
 
 #[tokio::test]
@@ -182,7 +188,10 @@ async fn a_look_up_ends_at_its_deadline_and_the_error_names_the_stage() {
     let to = endpoint("ctl.test", 1);
     let dialling = tokio::time::timeout(LOOKUP_TIMEOUT * 3, dial(&resolver, &to, handshake(None, None)));
     let error = dialling.await.expect("a look-up has a deadline").unwrap_err();
-    assert_eq!(error.to_string(), "cannot resolve ctl.test: no nameserver answered within 2s");
+    assert_eq!(
+        error.to_string(),
+        "cannot resolve ctl.test: no nameserver answered within 2s"
+    );
     assert_eq!(error.stage(), Stage::Resolve);
     assert!(began.elapsed() >= LOOKUP_TIMEOUT);
 }
@@ -218,8 +227,14 @@ async fn queries_absolute_names_unchanged_and_never_localhost() {
     let (resolver, scripted) = resolver();
     let (_listener, port) = listen([127, 0, 0, 1], 0).await;
     scripted.script("ctl.test.", &[(0, ip(1))], Some(Ok(())));
-    assert_eq!(dial(&resolver, &endpoint("ctl.test.", port), handshake(None, None)).await, Ok(ip(1)));
-    assert_eq!(dial(&resolver, &endpoint("localhost", port), handshake(None, None)).await, Ok(ip(1)));
+    assert_eq!(
+        dial(&resolver, &endpoint("ctl.test.", port), handshake(None, None)).await,
+        Ok(ip(1))
+    );
+    assert_eq!(
+        dial(&resolver, &endpoint("localhost", port), handshake(None, None)).await,
+        Ok(ip(1))
+    );
     assert_eq!(*scripted.asked.lock(), ["ctl.test."]);
 }
 
@@ -229,8 +244,12 @@ async fn limits_the_addresses_of_a_name() {
     let (_listener, port) = listen([127, 0, 0, 1], 0).await;
     let dead: Vec<_> = (10..30).map(|last| (0, ip(last))).collect();
     scripted.script("ctl.test", &dead, Some(Ok(())));
-    let DialError::Unreached { failures, unresolved: None } =
-        dial(&resolver, &endpoint("ctl.test", port), handshake(None, None)).await.unwrap_err()
+    let DialError::Unreached {
+        failures,
+        unresolved: None,
+    } = dial(&resolver, &endpoint("ctl.test", port), handshake(None, None))
+        .await
+        .unwrap_err()
     else {
         panic!("it was resolved")
     };

@@ -14,13 +14,18 @@ pub struct Check {
 
 impl Check {
     pub fn new(name: &'static str, run: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Self {
-        Self { name, run: Arc::new(run) }
+        Self {
+            name,
+            run: Arc::new(run),
+        }
     }
 }
 
 impl fmt::Debug for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Check").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("Check")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
     }
 }
 
@@ -48,7 +53,10 @@ mod tests {
 
     #[test]
     fn one_failed_check_makes_the_process_unready() {
-        let checks = [Check::new("leader", || Ok(())), Check::new("disk", || Err("it is full".into()))];
+        let checks = [
+            Check::new("leader", || Ok(())),
+            Check::new("disk", || Err("it is full".into())),
+        ];
         let (ready, lines) = report(&checks);
         assert!(!ready);
         assert_eq!(lines, "[+] leader ok\n[-] disk failed: it is full\nnot ready\n");
@@ -56,7 +64,10 @@ mod tests {
 
     #[test]
     fn a_process_without_failed_checks_is_ready() {
-        assert_eq!(report(&[Check::new("leader", || Ok(()))]), (true, "[+] leader ok\nready\n".into()));
+        assert_eq!(
+            report(&[Check::new("leader", || Ok(()))]),
+            (true, "[+] leader ok\nready\n".into())
+        );
         assert!(report(&[]).0);
     }
 }

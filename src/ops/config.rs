@@ -46,7 +46,10 @@ impl LogFile {
                 LogFormat::Text
             }
         };
-        Log { format, level: self.level.unwrap_or_else(|| "info".into()) }
+        Log {
+            format,
+            level: self.level.unwrap_or_else(|| "info".into()),
+        }
     }
 }
 
@@ -74,7 +77,10 @@ pub const SOCKET_PATH_BYTES_MAX: usize = 94;
 pub fn check_socket(key: &str, path: &Path, problems: &mut Problems) {
     let bytes = path.as_os_str().len();
     if bytes > SOCKET_PATH_BYTES_MAX {
-        let reason = format!("{} has {bytes} bytes, the limit for a socket is {SOCKET_PATH_BYTES_MAX}", path.display());
+        let reason = format!(
+            "{} has {bytes} bytes, the limit for a socket is {SOCKET_PATH_BYTES_MAX}",
+            path.display()
+        );
         problems.add(key, reason, "choose a shorter path, as in /run/pilothouse/admin.sock");
     }
 }
@@ -85,7 +91,11 @@ pub struct Problems(Vec<Problem>);
 
 impl Problems {
     pub fn add(&mut self, key: impl Into<String>, reason: impl Into<String>, remedy: impl Into<String>) {
-        self.0.push(Problem { key: key.into(), reason: reason.into(), remedy: remedy.into() });
+        self.0.push(Problem {
+            key: key.into(),
+            reason: reason.into(),
+            remedy: remedy.into(),
+        });
     }
 
     #[must_use]

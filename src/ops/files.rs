@@ -23,7 +23,10 @@ const HOLDER_BYTES_MAX: u64 = 64;
 /// # Errors
 /// The error of the operating system; [`io::ErrorKind::InvalidInput`] for a directory, FIFO, socket or device.
 pub fn open_regular(path: &Path) -> io::Result<File> {
-    let file = OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)?;
+    let file = OpenOptions::new()
+        .read(true)
+        .custom_flags(OFlag::O_NONBLOCK.bits())
+        .open(path)?;
     if file.metadata()?.is_file() {
         return Ok(file);
     }
@@ -42,7 +45,10 @@ pub fn make_private(path: &Path) -> io::Result<()> {
 /// Creates a missing directory for its owner alone, and missing parents as usual. Their names are synced: otherwise a
 /// loss of power takes all files in them, even synced ones.
 pub fn create_durably(path: &Path) -> io::Result<()> {
-    let missing = path.ancestors().take_while(|one| one.file_name().is_some() && !one.exists()).count();
+    let missing = path
+        .ancestors()
+        .take_while(|one| one.file_name().is_some() && !one.exists())
+        .count();
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }
@@ -81,7 +87,11 @@ pub fn write_lock_holder(mut file: &File) {
 #[must_use]
 pub fn lock_holder(path: &Path) -> Option<String> {
     let mut text = String::new();
-    open_regular(path).ok()?.take(HOLDER_BYTES_MAX).read_to_string(&mut text).ok()?;
+    open_regular(path)
+        .ok()?
+        .take(HOLDER_BYTES_MAX)
+        .read_to_string(&mut text)
+        .ok()?;
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
 }
 
@@ -92,12 +102,20 @@ pub fn lock_holder(path: &Path) -> Option<String> {
 /// socket, else the error of the operating system.
 pub async fn listen_on_socket(path: &Path, mode: u32) -> io::Result<UnixListener> {
     if fs::symlink_metadata(path).is_ok_and(|found| !found.file_type().is_socket()) {
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path exists and is not a socket"));
+        return Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            "the path exists and is not a socket",
+        ));
     }
     match UnixStream::connect(path).await {
         // The queue of a process that accepts no connections is full, which ends the attempt with this error.
         Err(error) if error.kind() != io::ErrorKind::WouldBlock => {}
-        _ => return Err(io::Error::new(io::ErrorKind::AddrInUse, "another process listens there")),
+        _ => {
+            return Err(io::Error::new(
+                io::ErrorKind::AddrInUse,
+                "another process listens there",
+            ));
+        }
     }
     // Created under a temporary name, so that the socket never appears under its own name without its permissions.
     let made = path.with_extension(format!("new-{}", std::process::id()));
@@ -124,7 +142,12 @@ mod tests {
         nix::unistd::mkfifo(&fifo, Mode::S_IRUSR | Mode::S_IWUSR).unwrap();
         assert!(open_regular(&file).is_ok() && open_regular(&link).is_ok());
         for other in [fifo.as_path(), folder.path(), Path::new("/dev/null")] {
-            assert_eq!(open_regular(other).unwrap_err().kind(), io::ErrorKind::InvalidInput, "{}", other.display());
+            assert_eq!(
+                open_regular(other).unwrap_err().kind(),
+                io::ErrorKind::InvalidInput,
+                "{}",
+                other.display()
+            );
         }
     }
 
@@ -133,7 +156,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("precious");
         fs::write(&path, "kept").unwrap();
-        assert_eq!(listen_on_socket(&path, 0o600).await.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(
+            listen_on_socket(&path, 0o600).await.unwrap_err().kind(),
+            io::ErrorKind::AlreadyExists
+        );
         assert_eq!(fs::read_to_string(path).unwrap(), "kept");
     }
 
@@ -146,6 +172,9 @@ mod tests {
         // Its queue has room for one connection.
         let _stuck = stuck.listen(0).unwrap();
         let _waiting = UnixStream::connect(&path).await.unwrap();
-        assert_eq!(listen_on_socket(&path, 0o600).await.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(
+            listen_on_socket(&path, 0o600).await.unwrap_err().kind(),
+            io::ErrorKind::AddrInUse
+        );
     }
 }

@@ -72,7 +72,9 @@ mod tests {
     #[test]
     fn limits_library_warnings_per_call_site_but_not_our_own() {
         let lines = Lines::default();
-        let heard = tracing_subscriber::registry().with(lines.clone()).with(LibraryLogThrottle::default());
+        let heard = tracing_subscriber::registry()
+            .with(lines.clone())
+            .with(LibraryLogThrottle::default());
         let count = |say: &dyn Fn()| {
             let before = lines.0.load(Ordering::Relaxed);
             (0..100).for_each(|_| say());
@@ -81,7 +83,10 @@ mod tests {
         tracing::subscriber::with_default(heard, || {
             assert_eq!(count(&|| tracing::warn!(target: "h2::proto", "reset")), 1);
             assert_eq!(count(&|| tracing::error!(target: "h2::proto", "another place")), 1);
-            assert_eq!(count(&|| tracing::debug!(target: "h2::proto", "debug records pass")), 100);
+            assert_eq!(
+                count(&|| tracing::debug!(target: "h2::proto", "debug records pass")),
+                100
+            );
             assert_eq!(count(&|| tracing::warn!("own")), 100);
         });
     }

@@ -53,7 +53,12 @@ impl Liveness {
     /// A check that fails while the component is stuck.
     #[must_use]
     pub fn check(&self) -> Check {
-        let Self { component, within, answered, .. } = self.clone();
+        let Self {
+            component,
+            within,
+            answered,
+            ..
+        } = self.clone();
         Check::new("progress", move || {
             let at = *answered.lock();
             judge(component, at.elapsed(), within)
@@ -65,7 +70,10 @@ fn judge(component: &str, silent: Duration, within: Duration) -> Result<(), Stri
     if silent <= within {
         return Ok(());
     }
-    Err(format!("{component} has not answered for {} s: it is stuck; restart this process", silent.as_secs()))
+    Err(format!(
+        "{component} has not answered for {} s: it is stuck; restart this process",
+        silent.as_secs()
+    ))
 }
 
 #[cfg(test)]
@@ -78,7 +86,10 @@ mod tests {
     fn reports_a_component_that_has_not_answered_for_too_long() {
         assert_eq!(judge("Raft", STUCK_AFTER, STUCK_AFTER), Ok(()));
         let stuck = judge("Raft", STUCK_AFTER + Duration::from_secs(1), STUCK_AFTER).unwrap_err();
-        assert_eq!(stuck, "Raft has not answered for 61 s: it is stuck; restart this process");
+        assert_eq!(
+            stuck,
+            "Raft has not answered for 61 s: it is stuck; restart this process"
+        );
     }
 
     fn quick() -> Liveness {

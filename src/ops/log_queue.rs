@@ -51,7 +51,9 @@ impl LogQueue {
     fn to(output: impl Write + Send + 'static) -> io::Result<Self> {
         let queue = Self { shared: Arc::default() };
         let shared = Arc::clone(&queue.shared);
-        std::thread::Builder::new().name("log".into()).spawn(move || shared.write_to(output))?;
+        std::thread::Builder::new()
+            .name("log".into())
+            .spawn(move || shared.write_to(output))?;
         Ok(queue)
     }
 
@@ -81,7 +83,11 @@ impl Waiting {
     fn keep(&mut self, line: &[u8]) {
         self.tail.extend(line);
         while self.tail.len() > TAIL_BYTES_MAX {
-            let end = self.tail.iter().position(|byte| *byte == b'\n').map_or(self.tail.len(), |at| at + 1);
+            let end = self
+                .tail
+                .iter()
+                .position(|byte| *byte == b'\n')
+                .map_or(self.tail.len(), |at| at + 1);
             self.tail.drain(..end);
         }
     }
@@ -157,7 +163,9 @@ mod tests {
     }
 
     fn next(read: &Receiver<Vec<u8>>) -> usize {
-        read.recv_timeout(Duration::from_secs(60)).expect("the thread writes").len()
+        read.recv_timeout(Duration::from_secs(60))
+            .expect("the thread writes")
+            .len()
     }
 
     #[test]

@@ -25,7 +25,9 @@ impl LogThrottle {
     /// Allows the first line.
     #[must_use]
     pub const fn new() -> Self {
-        Self { last_ms: AtomicU64::new(0) }
+        Self {
+            last_ms: AtomicU64::new(0),
+        }
     }
 
     /// Whether the line may be written now. If so, the next minute begins.
@@ -37,7 +39,10 @@ impl LogThrottle {
     fn at(&self, now_ms: u64) -> bool {
         let last = self.last_ms.load(Ordering::Relaxed);
         (last == 0 || now_ms.saturating_sub(last) >= EVERY_MS)
-            && self.last_ms.compare_exchange(last, now_ms, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+            && self
+                .last_ms
+                .compare_exchange(last, now_ms, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
     }
 }
 
@@ -51,7 +56,9 @@ impl KeyedLogThrottle {
     /// Allows the first line of each kind.
     #[must_use]
     pub const fn new() -> Self {
-        Self { kinds: Mutex::new(BTreeMap::new()) }
+        Self {
+            kinds: Mutex::new(BTreeMap::new()),
+        }
     }
 
     /// If the line may be written now, returns how many lines it stands for: itself, and those left out before it.

@@ -19,7 +19,9 @@ use super::events::since_1970;
 pub fn register(registry: &mut Registry) {
     let build = Info::new(vec![("version", env!("CARGO_PKG_VERSION"))]);
     registry.register("pilothouse_build", "Version of this build", build);
-    registry.register_collector(Box::new(Process { started_s: since_1970().as_secs_f64() }));
+    registry.register_collector(Box::new(Process {
+        started_s: since_1970().as_secs_f64(),
+    }));
 }
 
 #[derive(Debug)]
@@ -29,23 +31,47 @@ struct Process {
 
 impl Collector for Process {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let used = getrusage(UsageWho::RUSAGE_SELF)
-            .map_or(0, |usage| usage.user_time().num_microseconds() + usage.system_time().num_microseconds());
+        let used = getrusage(UsageWho::RUSAGE_SELF).map_or(0, |usage| {
+            usage.user_time().num_microseconds() + usage.system_time().num_microseconds()
+        });
         let cpu = ConstCounter::new(used as f64 / 1e6);
         let help = "User and system time spent in seconds";
         cpu.encode(encoder.encode_descriptor("process_cpu_seconds", help, None, cpu.metric_type())?)?;
-        let resident_kib = fs::read_to_string("/proc/self/status").ok().and_then(|status| resident_kib(&status));
+        let resident_kib = fs::read_to_string("/proc/self/status")
+            .ok()
+            .and_then(|status| resident_kib(&status));
         let open = crate::descriptors::open().unwrap_or(0);
         let runtime = tokio::runtime::Handle::try_current().map(|runtime| runtime.metrics());
-        let (tasks, queued) =
-            runtime.map_or((0, 0), |runtime| (runtime.num_alive_tasks(), runtime.global_queue_depth()));
+        let (tasks, queued) = runtime.map_or((0, 0), |runtime| {
+            (runtime.num_alive_tasks(), runtime.global_queue_depth())
+        });
         for (name, help, value) in [
-            ("pilothouse_runtime_tasks", "Async tasks that have not ended", tasks as f64),
-            ("pilothouse_runtime_queued_tasks", "Async tasks in the queue that all threads share", queued as f64),
-            ("process_start_time_seconds", "Start time of the process since 1970 in seconds", self.started_s),
-            ("process_resident_memory_bytes", "Resident memory in bytes", resident_kib.unwrap_or(0) as f64 * 1_024.0),
+            (
+                "pilothouse_runtime_tasks",
+                "Async tasks that have not ended",
+                tasks as f64,
+            ),
+            (
+                "pilothouse_runtime_queued_tasks",
+                "Async tasks in the queue that all threads share",
+                queued as f64,
+            ),
+            (
+                "process_start_time_seconds",
+                "Start time of the process since 1970 in seconds",
+                self.started_s,
+            ),
+            (
+                "process_resident_memory_bytes",
+                "Resident memory in bytes",
+                resident_kib.unwrap_or(0) as f64 * 1_024.0,
+            ),
             ("process_open_fds", "Open file descriptors", open as f64),
-            ("process_max_fds", "Most open file descriptors", descriptors::limit() as f64),
+            (
+                "process_max_fds",
+                "Most open file descriptors",
+                descriptors::limit() as f64,
+            ),
         ] {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
@@ -83,8 +109,18 @@ mod tests {
                 .unwrap_or_else(|| panic!("{name}: {text}"));
             line.trim().parse::<f64>().unwrap()
         };
-        assert_eq!(value(&format!("pilothouse_build_info{{version=\"{}\"}}", env!("CARGO_PKG_VERSION"))), 1.0);
-        for name in ["process_start_time_seconds ", "process_resident_memory_bytes ", "process_open_fds "] {
+        assert_eq!(
+            value(&format!(
+                "pilothouse_build_info{{version=\"{}\"}}",
+                env!("CARGO_PKG_VERSION")
+            )),
+            1.0
+        );
+        for name in [
+            "process_start_time_seconds ",
+            "process_resident_memory_bytes ",
+            "process_open_fds ",
+        ] {
             assert!(value(name) > 0.0, "{text}");
         }
         assert!(value("process_cpu_seconds_total ") >= 0.0 && value("process_max_fds ") >= value("process_open_fds "));

@@ -59,7 +59,9 @@ pub struct ServiceStatus {
 
 impl fmt::Debug for ServiceStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ServiceStatus").field("alive", &self.alive).finish_non_exhaustive()
+        f.debug_struct("ServiceStatus")
+            .field("alive", &self.alive)
+            .finish_non_exhaustive()
     }
 }
 
@@ -89,7 +91,10 @@ impl ServiceManager {
     /// Reads `NOTIFY_SOCKET` and `WATCHDOG_USEC`.
     #[must_use]
     pub fn from_env() -> Self {
-        Self::at(std::env::var_os("NOTIFY_SOCKET").as_deref().map(Path::new), sd_notify::watchdog_enabled())
+        Self::at(
+            std::env::var_os("NOTIFY_SOCKET").as_deref().map(Path::new),
+            sd_notify::watchdog_enabled(),
+        )
     }
 
     fn at(path: Option<&Path>, watchdog: Option<Duration>) -> Self {
@@ -114,7 +119,10 @@ impl ServiceManager {
     pub fn notify_in_background(self, stop: CancellationToken) -> (ReadySignal, NotifierHandle) {
         let (ready, status) = oneshot::channel();
         let end = CancellationToken::new();
-        let task = self.socket.is_some().then(|| tokio::spawn(self.watch(status, stop, end.clone())));
+        let task = self
+            .socket
+            .is_some()
+            .then(|| tokio::spawn(self.watch(status, stop, end.clone())));
         (ReadySignal(ready), NotifierHandle { end, task })
     }
 
@@ -131,7 +139,8 @@ impl ServiceManager {
                 () = self.serve(status) => {}
             }
         }
-        self.send(&[NotifyState::Stopping, NotifyState::Status("stopping")]).await;
+        self.send(&[NotifyState::Stopping, NotifyState::Status("stopping")])
+            .await;
         if let Some(status) = &serves {
             end.run_until_cancelled(self.send_watchdog(status)).await;
         }
@@ -170,7 +179,9 @@ impl ServiceManager {
 
     /// Sends watchdog notifications while the daemon is alive. Never returns.
     async fn send_watchdog(&self, status: &ServiceStatus) {
-        let Some(within) = self.watchdog else { return std::future::pending().await };
+        let Some(within) = self.watchdog else {
+            return std::future::pending().await;
+        };
         let mut ticks = ticks(watchdog_interval(within));
         loop {
             ticks.tick().await;

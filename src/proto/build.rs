@@ -52,14 +52,23 @@ fn schema(message: MessageDescriptor) -> String {
         "pilothouse.relay.v1" => "RELAYED_ELEMENTS_MAX",
         _ => "ELEMENTS_MAX",
     };
-    let path = |message: &MessageDescriptor| message.full_name().replacen("pilothouse", "crate", 1).replace('.', "::");
+    let path = |message: &MessageDescriptor| {
+        message
+            .full_name()
+            .replacen("pilothouse", "crate", 1)
+            .replace('.', "::")
+    };
     let arms = message.fields().filter(|field| !field.is_map()).filter_map(|field| {
         let nested = match field.kind() {
             Kind::Message(inner) => format!("Some(<{} as Schema>::field)", path(&inner)),
             Kind::String | Kind::Bytes if field.is_list() => "None".to_owned(),
             _ => return None,
         };
-        Some(format!("{} => Field {{ is_counted: {}, nested: {nested} }},\n", field.number(), field.is_list()))
+        Some(format!(
+            "{} => Field {{ is_counted: {}, nested: {nested} }},\n",
+            field.number(),
+            field.is_list()
+        ))
     });
     let (name, arms) = (path(&message), arms.collect::<String>());
     format!(

@@ -35,12 +35,20 @@ enum Obstacle {
     #[error("waiting for controller {id}: {reason}")]
     Unreachable { id: ControllerId, reason: PeerError },
     #[error("{at} responds as {found}, but initial_members has {expected}: correct initial_members on all members")]
-    WrongName { at: String, found: String, expected: String },
+    WrongName {
+        at: String,
+        found: String,
+        expected: String,
+    },
     #[error(
         "initial_members differs, so no cluster is formed: controller {id} has {theirs}; this one has {own}: give all of \
          them the same list"
     )]
-    WrongMembers { id: ControllerId, theirs: String, own: String },
+    WrongMembers {
+        id: ControllerId,
+        theirs: String,
+        own: String,
+    },
     #[error("controller {id} is configured with `join = true`: give it the same initial_members as the others")]
     Joins { id: ControllerId },
     #[error("two of initial_members are the same process: give each its own address")]
@@ -65,7 +73,9 @@ impl Node {
     pub async fn start(settings: Settings, directory: Directory, seams: Seams) -> Result<Self, StartError> {
         settings.check()?;
         directory.check_owner(settings.id, None)?;
-        let node = Self { inner: Arc::new(NodeInner::new(settings, directory, seams)?) };
+        let node = Self {
+            inner: Arc::new(NodeInner::new(settings, directory, seams)?),
+        };
         if node.me().is_blank() {
             log_blank(&node);
         } else {
@@ -82,7 +92,9 @@ impl Node {
         header: Option<&Header>,
     ) -> Result<(), EnlistRefusal> {
         let assignment = check_enlistment(self, caller, header)?;
-        self.assign(assignment).await.map_err(|reason| EnlistRefusal::Disk { reason })?;
+        self.assign(assignment)
+            .await
+            .map_err(|reason| EnlistRefusal::Disk { reason })?;
         let (cluster, id) = (assignment.cluster, assignment.id);
         tracing::info!(%cluster, id = id.get(), "this controller was enlisted");
         Ok(())
@@ -102,8 +114,12 @@ fn log_blank(node: &Node) {
 
 /// Forms the cluster if this controller is its founder. Otherwise waits to be enlisted, and logs what prevents it.
 async fn run(node: Node) {
-    let Bootstrap::InitialMembers(members) = node.settings().bootstrap.clone() else { return };
-    let Some(founder) = members.iter().map(|member| member.id).min() else { return };
+    let Bootstrap::InitialMembers(members) = node.settings().bootstrap.clone() else {
+        return;
+    };
+    let Some(founder) = members.iter().map(|member| member.id).min() else {
+        return;
+    };
     let founds = node.settings().id == Some(founder);
     let mut last_logged: Option<(tokio::time::Instant, Obstacle)> = None;
     for attempt in 0.. {
@@ -131,30 +147,34 @@ async fn form_cluster(node: &Node, members: &[InitialMember]) -> Result<(), Obst
         return Ok(());
     }
     let others = identify_all(node, members).await?;
-    let cluster = match node.me().cluster {
-        Some(minted) => minted,
-        None => {
-            // Never 0, which means absent on the wire.
-            let random = (0..4).fold(0_u128, |bits, _| bits << 32 | u128::from(node.random())).max(1);
-            (ClusterId::from_u128(random), Epoch::FIRST)
-        }
-    };
+    let cluster = node
+        .me()
+        .cluster
+        .unwrap_or_else(|| (mint_cluster_id(node), Epoch::FIRST));
     // Check all of them before changing any.
     for (id, record) in &others {
         match record.cluster {
             Some(theirs) if theirs != cluster || record.id != Some(*id) || record.last_log.is_some() => {
-                return Err(Obstacle::InOtherCluster { id: *id, cluster: theirs.0 });
+                return Err(Obstacle::InOtherCluster {
+                    id: *id,
+                    cluster: theirs.0,
+                });
             }
             _ => {}
         }
     }
-    let own = node
-        .settings()
-        .id
-        .ok_or_else(|| Obstacle::Disk { reason: "no id is configured".to_owned() })?;
+    let own = node.settings().id.ok_or_else(|| Obstacle::Disk {
+        reason: "no id is configured".to_owned(),
+    })?;
     check_list(node, cluster, own, &others)?;
-    let assignment = Assignment { cluster: cluster.0, epoch: cluster.1, id: own };
-    node.assign(assignment).await.map_err(|reason| Obstacle::Disk { reason })?;
+    let assignment = Assignment {
+        cluster: cluster.0,
+        epoch: cluster.1,
+        id: own,
+    };
+    node.assign(assignment)
+        .await
+        .map_err(|reason| Obstacle::Disk { reason })?;
     for (id, record) in others.iter().filter(|(_, record)| record.is_blank()) {
         let unreachable = |reason| Obstacle::Unreachable { id: *id, reason };
         let peer = members
@@ -162,7 +182,12 @@ async fn form_cluster(node: &Node, members: &[InitialMember]) -> Result<(), Obst
             .filter(|member| member.id == *id)
             .map(|member| member.peer.clone())
             .collect();
-        node.enlist(&Member { peer, ..record.member(*id) }).await.map_err(unreachable)?;
+        node.enlist(&Member {
+            peer,
+            ..record.member(*id)
+        })
+        .await
+        .map_err(unreachable)?;
     }
     let enlisted = identify_all(node, members).await?;
     for ((id, record), (_, before)) in enlisted.iter().zip(&others) {
@@ -174,8 +199,17 @@ async fn form_cluster(node: &Node, members: &[InitialMember]) -> Result<(), Obst
     }
     // Check again: a member may have been restarted with other addresses.
     check_list(node, cluster, own, &enlisted)?;
-    let all = enlisted.iter().map(|(id, record)| record.member(*id)).chain([node.record().member(own)]);
+    let all = enlisted
+        .iter()
+        .map(|(id, record)| record.member(*id))
+        .chain([node.record().member(own)]);
     initialize(node, all.collect(), cluster.0).await
+}
+
+/// Never 0, which means absent on the wire.
+fn mint_cluster_id(node: &Node) -> ClusterId {
+    let random = (0..4).fold(0_u128, |bits, _| bits << 32 | u128::from(node.random()));
+    ClusterId::from_u128(random.max(1))
 }
 
 /// Checks that the records make a valid controller list. With an invalid one, the new cluster could never be repaired.
@@ -185,10 +219,17 @@ fn check_list(
     own: ControllerId,
     others: &[(ControllerId, PeerRecord)],
 ) -> Result<(), Obstacle> {
-    let members = others.iter().map(|(id, record)| record.member(*id)).chain([node.record().member(own)]);
+    let members = others
+        .iter()
+        .map(|(id, record)| record.member(*id))
+        .chain([node.record().member(own)]);
     let mut members: Vec<_> = members.collect();
     members.sort_by_key(|member| member.id);
-    let identity = ClusterIdentity { cluster, epoch, recovery: None };
+    let identity = ClusterIdentity {
+        cluster,
+        epoch,
+        recovery: None,
+    };
     membership_change::found(&identity, members, &*node.inner.seams.check_list)?;
     Ok(())
 }
@@ -198,7 +239,10 @@ async fn initialize(node: &Node, members: Vec<Member>, cluster: ClusterId) -> Re
     let raft = node.running().map_err(|reason| disk(reason.to_owned()))?;
     let count = members.len();
     let nodes = members.into_iter().map(|member| (member.id.get(), member));
-    match raft.initialize(nodes.collect::<std::collections::BTreeMap<_, _>>()).await {
+    match raft
+        .initialize(nodes.collect::<std::collections::BTreeMap<_, _>>())
+        .await
+    {
         Ok(()) => {
             tracing::info!(%cluster, controllers = count, "founded a cluster");
             Ok(())
@@ -221,7 +265,11 @@ async fn identify_all(node: &Node, members: &[InitialMember]) -> Result<Vec<(Con
         }
         if record.name != member.name {
             let (found, expected) = (record.name.as_str().to_owned(), member.name.as_str().to_owned());
-            return Err(Obstacle::WrongName { at: member.peer.to_string(), found, expected });
+            return Err(Obstacle::WrongName {
+                at: member.peer.to_string(),
+                found,
+                expected,
+            });
         }
         if record.joins && record.is_blank() {
             return Err(Obstacle::Joins { id });
@@ -248,7 +296,11 @@ fn check_initial_members(id: ControllerId, own: &[InitialMember], record: &PeerR
         let one = |member: &InitialMember| format!("{} ({} at {})", member.id, member.name, member.peer);
         members.iter().map(one).collect::<Vec<_>>().join(", ")
     };
-    Err(Obstacle::WrongMembers { id, theirs: shown(theirs), own: shown(own) })
+    Err(Obstacle::WrongMembers {
+        id,
+        theirs: shown(theirs),
+        own: shown(own),
+    })
 }
 
 /// Waits to be enlisted. A member whose data directory was wiped waits in vain; the returned obstacle says so.
@@ -263,7 +315,10 @@ async fn await_enlistment(node: &Node, members: &[InitialMember]) -> Result<(), 
         let record = node.identify(&member.peer, Some(id)).await.map_err(unreachable)?;
         check_initial_members(id, members, &record)?;
         // While a cluster is being formed, its members have its id but no log entry.
-        formed = formed.or(record.cluster.filter(|_| record.last_log.is_some()).map(|(cluster, _)| (id, cluster)));
+        formed = formed.or(record
+            .cluster
+            .filter(|_| record.last_log.is_some())
+            .map(|(cluster, _)| (id, cluster)));
     }
     match formed {
         Some((id, cluster)) if node.me().is_blank() => Err(Obstacle::InOtherCluster { id, cluster }),
@@ -279,32 +334,53 @@ async fn await_enlistment(node: &Node, members: &[InitialMember]) -> Result<(), 
 
 /// Decides whether this controller accepts an enlistment, and returns its assignment.
 fn check_enlistment(node: &Node, caller: &Caller, header: Option<&Header>) -> Result<Assignment, EnlistRefusal> {
-    let ParsedHeader { sender, target: (id, incarnation) } = ParsedHeader::new(header)?;
+    let ParsedHeader {
+        sender,
+        target: (id, incarnation),
+    } = ParsedHeader::new(header)?;
     if !caller.may_speak_for_controller(sender.id) {
-        return Err(PeerRejected::WrongCertificate { caller: caller.to_string(), id: sender.id }.into());
+        return Err(PeerRejected::WrongCertificate {
+            caller: caller.to_string(),
+            id: sender.id,
+        }
+        .into());
     }
     let me = node.me();
     if incarnation != me.incarnation {
-        return Err(PeerRejected::WrongIncarnation { id, meant: incarnation, own: me.incarnation }.into());
+        return Err(PeerRejected::WrongIncarnation {
+            id,
+            meant: incarnation,
+            own: me.incarnation,
+        }
+        .into());
     }
     let (cluster, epoch) = sender.cluster;
     let assignment = Assignment { cluster, epoch, id };
     if let Some((own_cluster, own_epoch)) = me.cluster {
         if (own_cluster, own_epoch) != sender.cluster || me.id != Some(id) {
-            return Err(EnlistRefusal::Taken { cluster: own_cluster, epoch: own_epoch });
+            return Err(EnlistRefusal::Taken {
+                cluster: own_cluster,
+                epoch: own_epoch,
+            });
         }
         // The response to an earlier request was lost. The sender must now pass the same checks as any peer.
         node.read(|state| identity::admit(&me, MembershipView::new(state, node.live_leader()), caller, header))?;
         return Ok(assignment);
     }
     if let Some(configured) = node.settings().id.filter(|configured| *configured != id) {
-        return Err(EnlistRefusal::OtherId { configured, offered: id });
+        return Err(EnlistRefusal::OtherId {
+            configured,
+            offered: id,
+        });
     }
     if let Bootstrap::InitialMembers(members) = &node.settings().bootstrap
         && let Some(founder) = members.iter().map(|member| member.id).min()
         && (sender.id != founder || id == founder)
     {
-        return Err(EnlistRefusal::NotTheFounder { sender: sender.id, founder });
+        return Err(EnlistRefusal::NotTheFounder {
+            sender: sender.id,
+            founder,
+        });
     }
     Ok(assignment)
 }

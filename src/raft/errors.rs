@@ -46,7 +46,10 @@ pub enum ProposeError {
 }
 
 fn leader_hint(leader: Option<ControllerId>) -> String {
-    leader.map_or_else(|| ": no leader is known".to_owned(), |id| format!(": controller {id} leads"))
+    leader.map_or_else(
+        || ": no leader is known".to_owned(),
+        |id| format!(": controller {id} leads"),
+    )
 }
 
 /// Why a step of a membership plan failed. The steps before it took effect.
@@ -79,7 +82,11 @@ pub enum ChangeError {
         "controller {id} could not be confirmed at {at} ({reason}): its old addresses stay beside the new ones; make it \
          listen there and repeat the command, or undo it with `pilothouse cluster set-address` and the old addresses"
     )]
-    Unconfirmed { id: ControllerId, at: Endpoint, reason: String },
+    Unconfirmed {
+        id: ControllerId,
+        at: Endpoint,
+        reason: String,
+    },
     #[error("this step is not a Raft operation")]
     NotHere,
     #[error("this controller {reason}")]
@@ -107,10 +114,16 @@ pub enum EnlistRefusal {
     #[error("this controller already belongs to cluster {cluster} (epoch {epoch}): wipe its data directory first")]
     Taken { cluster: ClusterId, epoch: Epoch },
     #[error("this controller is configured as controller {configured}, not {offered}: correct `id`")]
-    OtherId { configured: ControllerId, offered: ControllerId },
+    OtherId {
+        configured: ControllerId,
+        offered: ControllerId,
+    },
     /// The sender is not the founder: only the initial member with the lowest id forms the cluster.
     #[error("controller {sender} may not enlist this controller: controller {founder} forms the cluster")]
-    NotTheFounder { sender: ControllerId, founder: ControllerId },
+    NotTheFounder {
+        sender: ControllerId,
+        founder: ControllerId,
+    },
     #[error("this controller cannot write its identity to disk: {reason}")]
     Disk { reason: String },
 }

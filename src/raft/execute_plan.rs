@@ -55,9 +55,12 @@ impl Node {
                 Ok(last)
             }
             Step::ReplaceMember(member) => change(self, Changing::SetNodes(one(member)), last).await,
-            Step::ConfirmAddresses { id, incarnation, peer, services } => {
-                confirm(self, (*id, *incarnation), peer, services).await.map(|()| last)
-            }
+            Step::ConfirmAddresses {
+                id,
+                incarnation,
+                peer,
+                services,
+            } => confirm(self, (*id, *incarnation), peer, services).await.map(|()| last),
             Step::RemoveLearner(id) => change(self, Changing::RemoveNodes([id.get()].into()), last).await,
             Step::NotifyRemoved(_) => Err(ChangeError::NotHere),
         }
@@ -109,10 +112,14 @@ fn one(member: &Member) -> BTreeMap<u64, Member> {
 /// Runs in a separate task to the end, so that a cancelled caller does not leave a change half done.
 async fn change(node: &Node, members: Changing, last: LogPosition) -> Result<LogPosition, ChangeError> {
     let raft = node.running().map_err(|reason| ChangeError::NotRunning { reason })?;
-    let guard = Precondition::LastMembershipLogId { last_membership_log_id: Some(log_id_at(last)) };
+    let guard = Precondition::LastMembershipLogId {
+        last_membership_log_id: Some(log_id_at(last)),
+    };
     let request = ChangeMembershipRequest::<TypeConfig>::new(members, true).with_preconditions([guard]);
     let _changing = node.inner.changing.read().await;
-    let task = node.runtime().spawn(async move { raft.change_membership_with_payload(request).await });
+    let task = node
+        .runtime()
+        .spawn(async move { raft.change_membership_with_payload(request).await });
     let deadline = Duration::from_millis(CHANGE_MS_MAX);
     match tokio::time::timeout(deadline, task).await {
         Ok(Ok(Ok(outcome))) => Ok(position(outcome.uniform.log_id())),
@@ -124,19 +131,19 @@ async fn change(node: &Node, members: Changing, last: LogPosition) -> Result<Log
 
 fn change_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ChangeError {
     match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
-            ChangeError::NotLeader { leader: forward.leader_id.and_then(ControllerId::new) }
-        }
-        RaftError::APIError(ClientWriteError::LogEntryDiscarded(forward)) => {
-            ChangeError::Unknown { leader: forward.leader_id.and_then(ControllerId::new) }
-        }
+        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => ChangeError::NotLeader {
+            leader: forward.leader_id.and_then(ControllerId::new),
+        },
+        RaftError::APIError(ClientWriteError::LogEntryDiscarded(forward)) => ChangeError::Unknown {
+            leader: forward.leader_id.and_then(ControllerId::new),
+        },
         RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => ChangeError::Stale,
         RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
             ChangeError::InProgress
         }
-        RaftError::APIError(ClientWriteError::ChangeMembershipError(other)) => {
-            ChangeError::Refused { reason: other.to_string() }
-        }
+        RaftError::APIError(ClientWriteError::ChangeMembershipError(other)) => ChangeError::Refused {
+            reason: other.to_string(),
+        },
         RaftError::Fatal(_) => ChangeError::NotRunning { reason: STOPPED },
     }
 }
@@ -148,7 +155,9 @@ async fn enlist(node: &Node, member: &Member) -> Result<(), PeerError> {
     let at = || member.peer.first().map_or_else(String::new, ToString::to_string);
     let rejected = |reason: String| PeerError::Refused { at: at(), reason };
     if record.incarnation != member.incarnation {
-        return Err(rejected("its data directory was replaced since the change was planned: try again".to_owned()));
+        return Err(rejected(
+            "its data directory was replaced since the change was planned: try again".to_owned(),
+        ));
     }
     match record.cluster {
         None => node.enlist(member).await,
@@ -162,7 +171,9 @@ async fn enlist(node: &Node, member: &Member) -> Result<(), PeerError> {
 
 /// Waits until a member has applied an entry, unless it does not respond.
 async fn await_applied(node: &Node, id: ControllerId, entry: LogPosition) {
-    let Some(member) = node.inner.applied.member(id) else { return };
+    let Some(member) = node.inner.applied.member(id) else {
+        return;
+    };
     let deadline = Instant::now() + Duration::from_millis(APPLIED_MS_MAX);
     let mut failed = 0;
     while Instant::now() < deadline && failed < FAILED_REQUESTS_MAX {
@@ -179,7 +190,11 @@ async fn await_applied(node: &Node, id: ControllerId, entry: LogPosition) {
         }
         tokio::time::sleep(APPLIED_POLL_INTERVAL).await;
     }
-    tracing::warn!(controller = id.get(), index = entry.index, "a controller has not applied the change yet");
+    tracing::warn!(
+        controller = id.get(),
+        index = entry.index,
+        "a controller has not applied the change yet"
+    );
 }
 
 /// The controller that must respond: its id and incarnation.
@@ -199,7 +214,11 @@ async fn confirm(node: &Node, expected: Expected, peer: &[Endpoint], services: &
             match response {
                 Ok(()) => break,
                 Err(reason) if Instant::now() >= deadline => {
-                    return Err(ChangeError::Unconfirmed { id: expected.0, at: at.clone(), reason });
+                    return Err(ChangeError::Unconfirmed {
+                        id: expected.0,
+                        at: at.clone(),
+                        reason,
+                    });
                 }
                 Err(_) => tokio::time::sleep(CONFIRM_RETRY_INTERVAL).await,
             }
@@ -215,9 +234,10 @@ async fn responds_as(node: &Node, at: &Endpoint, (id, incarnation): Expected) ->
     if record.id == Some(id) && record.incarnation == incarnation && record.cluster == node.me().cluster {
         return Ok(());
     }
-    let other = record
-        .id
-        .map_or_else(|| "a blank controller".to_owned(), |other| format!("controller {other}"));
+    let other = record.id.map_or_else(
+        || "a blank controller".to_owned(),
+        |other| format!("controller {other}"),
+    );
     Err(format!("{} ({other}) responds there", record.name))
 }
 

@@ -29,8 +29,13 @@ pub(super) async fn run(node: Node) {
         let disk = node.sync_times();
         let status = node.status().borrow().clone();
         let voters = node.read(|state| state.membership.as_ref().map(|applied| applied.membership.voters()));
-        let (voters, lease) = (voters.unwrap_or_default(), Duration::from_millis(node.settings().election_max_ms));
-        let Some(to) = successor(&status, &voters, lease) else { continue };
+        let (voters, lease) = (
+            voters.unwrap_or_default(),
+            Duration::from_millis(node.settings().election_max_ms),
+        );
+        let Some(to) = successor(&status, &voters, lease) else {
+            continue;
+        };
         // Of three voters, the leader and its successor are a quorum.
         let lacks_quorum = voters.len() > 3 && status.leader_contact_age() > Some(lease * LEASES_WITHOUT_QUORUM);
         if disk.is_hung() || disk.disk_full {
@@ -69,8 +74,14 @@ mod tests {
     #[test]
     fn chooses_the_most_caught_up_live_voter() {
         let id = |id| ControllerId::new(id).unwrap();
-        let at = |index| Progress { matched: Some(LogPosition { term: 1, index }), contact: Some(Instant::now()) };
-        let silent = Progress { contact: None, ..at(100) };
+        let at = |index| Progress {
+            matched: Some(LogPosition { term: 1, index }),
+            contact: Some(Instant::now()),
+        };
+        let silent = Progress {
+            contact: None,
+            ..at(100)
+        };
         let members = [(1, at(100)), (2, at(98)), (3, at(99)), (4, silent), (5, at(100))];
         let mut status = Status {
             id: Some(id(1)),

@@ -32,9 +32,9 @@ impl Identity {
 
     /// Header of a message from this start of the controller to a member.
     pub(super) fn header_to(&self, start: &Lineage, member: &Member) -> Header {
-        let (cluster, epoch) = self
-            .cluster
-            .map_or((Vec::new(), 0), |(cluster, epoch)| (cluster.to_bytes().to_vec(), epoch.get()));
+        let (cluster, epoch) = self.cluster.map_or((Vec::new(), 0), |(cluster, epoch)| {
+            (cluster.to_bytes().to_vec(), epoch.get())
+        });
         Header {
             cluster_id: cluster,
             epoch,
@@ -74,7 +74,11 @@ pub(super) struct MembershipView<'a> {
 impl<'a> MembershipView<'a> {
     pub(super) fn new(state: &'a ClusterState, live_leader: Option<ControllerId>) -> Self {
         let membership = state.membership.as_ref().map(|applied| &applied.membership);
-        Self { membership, used_ids: &state.used_ids, live_leader }
+        Self {
+            membership,
+            used_ids: &state.used_ids,
+            live_leader,
+        }
     }
 }
 
@@ -104,7 +108,11 @@ pub enum PeerRejected {
         "the message is for incarnation {meant} of controller {id}, this is incarnation {own}: its data directory was \
          replaced, and it may not return under its old id; remove controller {id} and add it again as a new one"
     )]
-    WrongIncarnation { id: ControllerId, meant: Incarnation, own: Incarnation },
+    WrongIncarnation {
+        id: ControllerId,
+        meant: Incarnation,
+        own: Incarnation,
+    },
     #[error(
         "the sender calls itself controller {id}, which is this controller's own id: give every controller its own"
     )]
@@ -141,7 +149,11 @@ pub enum PeerRejected {
         "the sender is incarnation {theirs} of controller {id}, the member is incarnation {known}: its data directory \
          was replaced; remove controller {id} and add it again as a new one"
     )]
-    ReplacedDirectory { id: ControllerId, theirs: Incarnation, known: Incarnation },
+    ReplacedDirectory {
+        id: ControllerId,
+        theirs: Incarnation,
+        known: Incarnation,
+    },
 }
 
 impl From<PeerRejected> for tonic::Status {
@@ -175,7 +187,14 @@ impl ParsedHeader {
         let epoch = Epoch::new(header.epoch).ok_or(missing("epoch"))?;
         let (id, incarnation) = parse(header.sender.as_ref()).ok_or(missing("sender"))?;
         let target = parse(header.target.as_ref()).ok_or(missing("target"))?;
-        Ok(Self { sender: Sender { id, incarnation, cluster: (cluster, epoch) }, target })
+        Ok(Self {
+            sender: Sender {
+                id,
+                incarnation,
+                cluster: (cluster, epoch),
+            },
+            target,
+        })
     }
 }
 
@@ -186,24 +205,42 @@ pub(super) fn admit(
     caller: &Caller,
     header: Option<&Header>,
 ) -> Result<Sender, PeerRejected> {
-    let ParsedHeader { sender, target: (meant, meant_incarnation) } = ParsedHeader::new(header)?;
+    let ParsedHeader {
+        sender,
+        target: (meant, meant_incarnation),
+    } = ParsedHeader::new(header)?;
     if !caller.may_speak_for_controller(sender.id) {
-        return Err(PeerRejected::WrongCertificate { caller: caller.to_string(), id: sender.id });
+        return Err(PeerRejected::WrongCertificate {
+            caller: caller.to_string(),
+            id: sender.id,
+        });
     }
     let (Some((cluster, epoch)), Some(id)) = (own.cluster, own.id) else {
-        return Err(PeerRejected::Blank { incarnation: own.incarnation });
+        return Err(PeerRejected::Blank {
+            incarnation: own.incarnation,
+        });
     };
     if sender.cluster.0 != cluster {
-        return Err(PeerRejected::WrongCluster { theirs: sender.cluster.0, own: cluster });
+        return Err(PeerRejected::WrongCluster {
+            theirs: sender.cluster.0,
+            own: cluster,
+        });
     }
     if sender.cluster.1 != epoch {
-        return Err(PeerRejected::WrongEpoch { theirs: sender.cluster.1, own: epoch });
+        return Err(PeerRejected::WrongEpoch {
+            theirs: sender.cluster.1,
+            own: epoch,
+        });
     }
     if meant != id {
         return Err(PeerRejected::WrongTarget { meant, own: id });
     }
     if meant_incarnation != own.incarnation {
-        return Err(PeerRejected::WrongIncarnation { id, meant: meant_incarnation, own: own.incarnation });
+        return Err(PeerRejected::WrongIncarnation {
+            id,
+            meant: meant_incarnation,
+            own: own.incarnation,
+        });
     }
     if sender.id == id {
         return Err(PeerRejected::DuplicateId { id });
@@ -215,15 +252,19 @@ pub(super) fn admit(
 fn check_membership(view: MembershipView<'_>, sender: &Sender) -> Option<PeerRejected> {
     let id = sender.id;
     match view.membership?.member(id) {
-        Some(member) if member.incarnation != sender.incarnation => {
-            Some(PeerRejected::ReplacedDirectory { id, theirs: sender.incarnation, known: member.incarnation })
-        }
+        Some(member) if member.incarnation != sender.incarnation => Some(PeerRejected::ReplacedDirectory {
+            id,
+            theirs: sender.incarnation,
+            known: member.incarnation,
+        }),
         Some(_) => None,
         None if view.used_ids.contains(&id) => Some(PeerRejected::Removed { id }),
         // Hearing from a known leader means that this controller's membership is current.
         None => {
             let leader = view.live_leader.filter(|leader| *leader != id)?;
-            view.membership?.member(leader).map(|_| PeerRejected::NotAMember { id, leader })
+            view.membership?
+                .member(leader)
+                .map(|_| PeerRejected::NotAMember { id, leader })
         }
     }
 }
@@ -239,17 +280,31 @@ pub(super) fn parse_start(number: u64, boot: &[u8], earlier: &[Vec<u8>]) -> Resu
     }
     let parse = |boot: &[u8]| BootId::from_slice(boot).ok_or(PeerRejected::Incomplete { what: "boot id" });
     let from = earlier.len().saturating_sub(EARLIER_BOOTS_MAX);
-    let earlier = earlier[from..].iter().map(|boot| parse(boot)).collect::<Result<_, _>>()?;
-    Ok(Some(Lineage { start: Start { number, boot: parse(boot)? }, earlier }))
+    let earlier = earlier[from..]
+        .iter()
+        .map(|boot| parse(boot))
+        .collect::<Result<_, _>>()?;
+    Ok(Some(Lineage {
+        start: Start {
+            number,
+            boot: parse(boot)?,
+        },
+        earlier,
+    }))
 }
 
 pub(super) fn start_of(party: Option<&Party>) -> Result<Option<Lineage>, PeerRejected> {
-    party.map_or(Ok(None), |party| parse_start(party.start, &party.boot, &party.earlier_boots))
+    party.map_or(Ok(None), |party| {
+        parse_start(party.start, &party.boot, &party.earlier_boots)
+    })
 }
 
 pub(super) fn parse(party: Option<&Party>) -> Option<(ControllerId, Incarnation)> {
     let party = party?;
-    Some((ControllerId::new(party.id)?, Incarnation::from_slice(&party.incarnation)?))
+    Some((
+        ControllerId::new(party.id)?,
+        Incarnation::from_slice(&party.incarnation)?,
+    ))
 }
 
 #[cfg(test)]
@@ -261,10 +316,25 @@ mod tests {
         let id = |id| ControllerId::new(id).unwrap();
         let membership = Membership::new(Vec::new(), []);
         let used_ids = BTreeSet::from([id(1), id(4)]);
-        let view = MembershipView { membership: Some(&membership), used_ids: &used_ids, live_leader: None };
+        let view = MembershipView {
+            membership: Some(&membership),
+            used_ids: &used_ids,
+            live_leader: None,
+        };
         let cluster = (ClusterId::from_u128(1), Epoch::FIRST);
-        let sender = |id| Sender { id, incarnation: Incarnation::from_u128(1), cluster };
-        assert_eq!(check_membership(view, &sender(id(4))), Some(PeerRejected::Removed { id: id(4) }));
-        assert_eq!(check_membership(view, &sender(id(5))), None, "it may have been added meanwhile");
+        let sender = |id| Sender {
+            id,
+            incarnation: Incarnation::from_u128(1),
+            cluster,
+        };
+        assert_eq!(
+            check_membership(view, &sender(id(4))),
+            Some(PeerRejected::Removed { id: id(4) })
+        );
+        assert_eq!(
+            check_membership(view, &sender(id(5))),
+            None,
+            "it may have been added meanwhile"
+        );
     }
 }

@@ -52,7 +52,10 @@ pub(super) async fn run(node: Node, raft: RaftHandle) {
         match leads {
             Some(number) => {
                 if number != term.number {
-                    term = Term { number, ..Term::default() };
+                    term = Term {
+                        number,
+                        ..Term::default()
+                    };
                 }
                 round(&node, &raft, &mut term).await;
                 tokio::time::sleep(ROUND_INTERVAL).await;
@@ -92,9 +95,14 @@ async fn finish_joint(node: &Node, raft: &RaftHandle, term: &Term) {
     if membership.get_joint_config().len() < 2 || node.inner.changing.try_write().is_err() {
         return;
     }
-    tracing::warn!(term = term.number, "finishing a membership change that was left in its joint phase");
+    tracing::warn!(
+        term = term.number,
+        "finishing a membership change that was left in its joint phase"
+    );
     // The metrics may lag behind a change that has just ended.
-    let guard = Precondition::LastMembershipLogId { last_membership_log_id: *membership.log_id() };
+    let guard = Precondition::LastMembershipLogId {
+        last_membership_log_id: *membership.log_id(),
+    };
     let request = ChangeMembershipRequest::<TypeConfig>::new(ChangeMembers::AddVoterIds([].into()), true);
     let change = raft.change_membership_with_payload(request.with_preconditions([guard]));
     match tokio::time::timeout(ENTRY_TIMEOUT, change).await {
@@ -105,7 +113,9 @@ async fn finish_joint(node: &Node, raft: &RaftHandle, term: &Term) {
 }
 
 async fn write_identity(node: &Node, term: &mut Term) {
-    let Some((cluster, epoch)) = node.me().cluster else { return };
+    let Some((cluster, epoch)) = node.me().cluster else {
+        return;
+    };
     if node.read(|state| state.identity.is_some()) {
         return;
     }
@@ -121,7 +131,11 @@ async fn write_identity(node: &Node, term: &mut Term) {
             FeatureLevel::ONE
         }
     };
-    let identity = ClusterIdentity { cluster, epoch, recovery: None };
+    let identity = ClusterIdentity {
+        cluster,
+        epoch,
+        recovery: None,
+    };
     match node.propose(Change::Found { identity, level }).await {
         Ok(_) => tracing::info!(%cluster, %epoch, %level, "wrote the identity of the new cluster"),
         Err(error) => tracing::warn!(%error, "cannot write the identity of the new cluster yet; retrying"),

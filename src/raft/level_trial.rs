@@ -28,7 +28,9 @@ impl Node {
 
     /// Asks a member for its build. `None` if it does not respond, or another controller does.
     pub async fn build_of(&self, member: &Member) -> Option<Announcement> {
-        let record = discovery::identify_any(self.dialer(), member.id, &member.peer).await.ok()?;
+        let record = discovery::identify_any(self.dialer(), member.id, &member.peer)
+            .await
+            .ok()?;
         let same = record.incarnation == member.incarnation && record.id == Some(member.id);
         same.then(|| record.announcement(member.id))
     }
@@ -60,7 +62,10 @@ impl Node {
     pub async fn try_level(&self, level: FeatureLevel) -> Result<Trial, snapshot::Error> {
         let files = self.inner.directory.snapshots();
         let state = || self.read(ClusterState::clone);
-        run_trial(&self.inner.trials, state, move |state| snapshot::try_level(&files, &state, level)).await
+        run_trial(&self.inner.trials, state, move |state| {
+            snapshot::try_level(&files, &state, level)
+        })
+        .await
     }
 }
 
@@ -70,14 +75,18 @@ async fn run_trial<T: Send + 'static>(
     state: impl FnOnce() -> ClusterState,
     trial: impl FnOnce(ClusterState) -> Result<T, snapshot::Error> + Send + 'static,
 ) -> Result<T, snapshot::Error> {
-    let permit = Arc::clone(permits).try_acquire_owned().map_err(|_| snapshot::Error::Busy)?;
+    let permit = Arc::clone(permits)
+        .try_acquire_owned()
+        .map_err(|_| snapshot::Error::Busy)?;
     let state = state();
     let trial = tokio::task::spawn_blocking(move || {
         // Held by the blocking task, which continues if the caller is cancelled.
         let _permit = permit;
         trial(state)
     });
-    trial.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    trial
+        .await
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
 #[cfg(test)]
@@ -103,7 +112,10 @@ mod tests {
             .unwrap_err();
         assert!(matches!(busy, snapshot::Error::Busy), "{busy}");
         end.send(()).unwrap();
-        let free = tokio::time::timeout(Duration::from_secs(10), permits.acquire()).await.unwrap().unwrap();
+        let free = tokio::time::timeout(Duration::from_secs(10), permits.acquire())
+            .await
+            .unwrap()
+            .unwrap();
         drop(free);
         run_trial(&permits, ClusterState::default, |_| Ok(())).await.unwrap();
     }

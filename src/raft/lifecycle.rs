@@ -27,8 +27,13 @@ impl Node {
         let node = self.clone();
         let assigning = self.runtime().spawn(async move {
             let directory = node.inner.directory.clone();
-            let assigned = node.runtime().spawn_blocking(move || directory.assign(assignment)).await;
-            assigned.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+            let assigned = node
+                .runtime()
+                .spawn_blocking(move || directory.assign(assignment))
+                .await;
+            assigned
+                .map_err(|error| error.to_string())?
+                .map_err(|error| error.to_string())?;
             node.start_raft().await.map_err(|error| error.to_string())
         });
         assigning.await.map_err(|error| error.to_string())?
@@ -38,9 +43,17 @@ impl Node {
     pub(super) async fn start_raft(&self) -> Result<(), StartError> {
         let inner = &self.inner;
         let mut parts = inner.parts.lock().await;
-        let (Some((log, machine)), Some(id)) = (parts.take(), self.me().id) else { return Ok(()) };
+        let (Some((log, machine)), Some(id)) = (parts.take(), self.me().id) else {
+            return Ok(());
+        };
         let unusable = |reason: String| StartError::Storage { reason };
-        let config = Arc::new(inner.settings.raft().validate().map_err(|error| unusable(error.to_string()))?);
+        let config = Arc::new(
+            inner
+                .settings
+                .raft()
+                .validate()
+                .map_err(|error| unusable(error.to_string()))?,
+        );
         let local = (Arc::clone(&inner.applied), log.clone(), Arc::clone(&inner.peers));
         let context = ChannelContext {
             timing: inner.settings.timing(),
@@ -119,7 +132,10 @@ async fn watch_status(node: Node, raft: RaftHandle) {
     loop {
         let (status, ended) = {
             let now = metrics.borrow_and_update();
-            (Status::new(&now, inner.contact.at()), now.running_state.as_ref().err().map(ToString::to_string))
+            (
+                Status::new(&now, inner.contact.at()),
+                now.running_state.as_ref().err().map(ToString::to_string),
+            )
         };
         inner.status.send_replace(status);
         if let Some(reason) = ended {

@@ -79,7 +79,10 @@ impl Links {
 
     fn round_trips_at(&self, now: Instant) -> Vec<RoundTrip> {
         let typical = |(member, link): (&ControllerId, &mut Link)| {
-            Some(RoundTrip { member: *member, typical_ms: link.typical_ms(now)? })
+            Some(RoundTrip {
+                member: *member,
+                typical_ms: link.typical_ms(now)?,
+            })
         };
         self.observed.lock().iter_mut().filter_map(typical).collect()
     }
@@ -112,9 +115,17 @@ impl Links {
 
 impl Link {
     fn typical_ms(&mut self, now: Instant) -> Option<u64> {
-        let recent = self.round_trips.iter().filter(|(at, _)| is_recent(*at, now)).map(|(_, ms)| *ms);
+        let recent = self
+            .round_trips
+            .iter()
+            .filter(|(at, _)| is_recent(*at, now))
+            .map(|(_, ms)| *ms);
         let recent: Vec<u64> = recent.collect();
-        let measured = if recent.len() < ROUND_TRIPS_MIN { None } else { median(recent) };
+        let measured = if recent.len() < ROUND_TRIPS_MIN {
+            None
+        } else {
+            median(recent)
+        };
         let reported = measured.map(|ms| steady(self.reported_ms, i64::try_from(ms).unwrap_or(i64::MAX)));
         self.reported_ms = reported;
         reported.map(i64::unsigned_abs)
@@ -131,15 +142,31 @@ fn is_recent(at: Instant, now: Instant) -> bool {
 }
 
 pub(super) fn timing_to_wire(timing: Timing) -> peer::Timing {
-    let Timing { heartbeat_ms, election_min_ms, election_max_ms } = timing.announced();
-    peer::Timing { heartbeat_ms, election_min_ms, election_max_ms }
+    let Timing {
+        heartbeat_ms,
+        election_min_ms,
+        election_max_ms,
+    } = timing.announced();
+    peer::Timing {
+        heartbeat_ms,
+        election_min_ms,
+        election_max_ms,
+    }
 }
 
 /// Decodes timing settings; `None` if the sender has an older build, or a value is 0.
 pub(super) fn timing_from_wire(timing: Option<&peer::Timing>) -> Option<Timing> {
-    let &peer::Timing { heartbeat_ms, election_min_ms, election_max_ms } = timing?;
+    let &peer::Timing {
+        heartbeat_ms,
+        election_min_ms,
+        election_max_ms,
+    } = timing?;
     let whole = heartbeat_ms > 0 && election_min_ms > 0 && election_max_ms > 0;
-    whole.then_some(Timing { heartbeat_ms, election_min_ms, election_max_ms })
+    whole.then_some(Timing {
+        heartbeat_ms,
+        election_min_ms,
+        election_max_ms,
+    })
 }
 
 #[cfg(test)]
@@ -155,7 +182,13 @@ mod tests {
         (1..ROUND_TRIPS_MIN).for_each(|_| answer(130));
         assert_eq!(links.round_trips_at(now), []);
         answer(900);
-        assert_eq!(links.round_trips_at(now), [RoundTrip { member: id(2), typical_ms: 130 }]);
+        assert_eq!(
+            links.round_trips_at(now),
+            [RoundTrip {
+                member: id(2),
+                typical_ms: 130
+            }]
+        );
         assert_eq!(links.round_trips_at(now + OBSERVATION_MAX_AGE), []);
     }
 
@@ -175,6 +208,12 @@ mod tests {
         let wire = timing_to_wire(timing);
         assert_eq!(timing_from_wire(Some(&wire)), Some(timing));
         assert_eq!(timing_from_wire(None), None);
-        assert_eq!(timing_from_wire(Some(&peer::Timing { heartbeat_ms: 0, ..wire })), None);
+        assert_eq!(
+            timing_from_wire(Some(&peer::Timing {
+                heartbeat_ms: 0,
+                ..wire
+            })),
+            None
+        );
     }
 }

@@ -45,7 +45,11 @@ pub(super) async fn run(node: Node, raft: RaftHandle) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let purged = log.purged().map(|position| position.index);
-        let pinned = transfers.pinned().into_iter().chain(slowest(&node.inner.status.borrow(), purged)).min();
+        let pinned = transfers
+            .pinned()
+            .into_iter()
+            .chain(slowest(&node.inner.status.borrow(), purged))
+            .min();
         let pinned_bytes = pinned.map_or(0, |pinned| sizes.after(pinned, purged));
         let target = purge_target(files.fallback().map(|position| position.index), pinned, pinned_bytes);
         if let Some(target) = target.filter(|target| Some(*target) > purged)
@@ -68,7 +72,11 @@ mod tests {
 
     #[test]
     fn pins_keep_the_log_up_to_a_size_limit() {
-        assert_eq!(purge_target(None, None, 0), None, "without an older snapshot, only the log can replace the newest");
+        assert_eq!(
+            purge_target(None, None, 0),
+            None,
+            "without an older snapshot, only the log can replace the newest"
+        );
         assert_eq!(purge_target(Some(50), None, 0), Some(50));
         assert_eq!(purge_target(Some(50), Some(20), 1), Some(20));
         assert_eq!(purge_target(Some(50), Some(70), 1), Some(50));

@@ -28,7 +28,11 @@ impl LogSizes {
         while sizes.marks.back().is_some_and(|(marked, _)| *marked >= index) {
             sizes.marks.pop_back();
         }
-        if sizes.marks.back().is_none_or(|(_, marked)| before - marked >= MARK_EVERY_BYTES) {
+        if sizes
+            .marks
+            .back()
+            .is_none_or(|(_, marked)| before - marked >= MARK_EVERY_BYTES)
+        {
             sizes.marks.push_back((index, before));
         }
         sizes.total += bytes as u64;
@@ -40,8 +44,13 @@ impl LogSizes {
         while sizes.marks.get(1).is_some_and(|(next, _)| Some(*next) <= purged) {
             sizes.marks.pop_front();
         }
-        let place = sizes.marks.partition_point(|(marked, _)| *marked <= index.saturating_add(1));
-        let before = sizes.marks.get(place.saturating_sub(1)).map_or(sizes.total, |(_, before)| *before);
+        let place = sizes
+            .marks
+            .partition_point(|(marked, _)| *marked <= index.saturating_add(1));
+        let before = sizes
+            .marks
+            .get(place.saturating_sub(1))
+            .map_or(sizes.total, |(_, before)| *before);
         sizes.total - before
     }
 }
@@ -57,13 +66,19 @@ mod tests {
         (0..1_000).for_each(|index| sizes.appended(index, entry));
         for index in [0, 1, 499, 998, 999] {
             let (exact, measured) = ((999 - index) * entry as u64, sizes.after(index, None));
-            assert!((exact..=exact + MARK_EVERY_BYTES + entry as u64).contains(&measured), "{index}: {measured}");
+            assert!(
+                (exact..=exact + MARK_EVERY_BYTES + entry as u64).contains(&measured),
+                "{index}: {measured}"
+            );
         }
         for index in 400..1_000 {
             sizes.appended(index, entry);
         }
         for index in [100, 450, 700, 999] {
-            assert!(sizes.after(index, None) >= (999 - index) * entry as u64, "{index}, after a truncation");
+            assert!(
+                sizes.after(index, None) >= (999 - index) * entry as u64,
+                "{index}, after a truncation"
+            );
         }
         let all = sizes.inner.lock().marks.len();
         sizes.after(999, Some(500));

@@ -87,7 +87,9 @@ impl LogStore {
             recent: RecentEntries::default(),
             base_term: BaseTerm::new(vote.map_or(0, |vote| vote.term)),
         };
-        let durable = Durable { below: last.map_or(0, |last| last.index.saturating_add(1)) };
+        let durable = Durable {
+            below: last.map_or(0, |last| last.index.saturating_add(1)),
+        };
         let shared = Shared {
             flusher,
             cache: Mutex::new(cache),
@@ -96,7 +98,9 @@ impl LogStore {
             sizes,
             _directory: directory,
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Ok(Self {
+            shared: Arc::new(shared),
+        })
     }
 
     pub fn durable(&self) -> watch::Receiver<Durable> {
@@ -120,9 +124,14 @@ impl LogStore {
     /// The same for a message with this vote, which may raise them.
     pub(super) fn bounds_for(&self, claimed: Option<&store::Vote>) -> Bounds {
         self.cache(|cache| {
-            let (own, claimed) =
-                (cache.vote.map_or(0, |vote| vote.leader_id.term), claimed.map_or(0, |vote| vote.term));
-            Bounds::new(cache.base_term.follow(own, claimed, std::time::Instant::now()), cache.last.map(|id| id.index))
+            let (own, claimed) = (
+                cache.vote.map_or(0, |vote| vote.leader_id.term),
+                claimed.map_or(0, |vote| vote.term),
+            );
+            Bounds::new(
+                cache.base_term.follow(own, claimed, std::time::Instant::now()),
+                cache.last.map(|id| id.index),
+            )
         })
     }
 
@@ -133,12 +142,19 @@ impl LogStore {
 
     /// The newest known term, and the index of the last entry known to be committed.
     pub(super) fn progress(&self) -> (u64, Option<u64>) {
-        self.cache(|cache| (cache.vote.map_or(0, |vote| vote.leader_id.term), cache.committed.map(|id| id.index)))
+        self.cache(|cache| {
+            (
+                cache.vote.map_or(0, |vote| vote.leader_id.term),
+                cache.committed.map(|id| id.index),
+            )
+        })
     }
 
     /// Whether another entry is committed at the index of this one.
     pub(super) fn contradicts(&self, entry: &LogId) -> bool {
-        let Some(committed) = self.cache(|cache| cache.committed) else { return false };
+        let Some(committed) = self.cache(|cache| cache.committed) else {
+            return false;
+        };
         match entry.index.cmp(&committed.index) {
             Ordering::Greater => false,
             Ordering::Equal => *entry != committed,
@@ -219,7 +235,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let last_purged_log_id = self.log().purged().map(codec::log_id_at);
-        Ok(LogState { last_purged_log_id, last_log_id: self.cache(|cache| cache.last) })
+        Ok(LogState {
+            last_purged_log_id,
+            last_log_id: self.cache(|cache| cache.last),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
@@ -227,7 +246,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let saved = self.log().save(MetaKey::Vote, &codec::encode_vote(vote).encode_to_vec());
+        let saved = self
+            .log()
+            .save(MetaKey::Vote, &codec::encode_vote(vote).encode_to_vec());
         self.check_written(saved)?;
         self.shared.flusher.sync().await?;
         self.cache(|cache| cache.vote = Some(*vote));
@@ -238,7 +259,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // Not synced, because openraft calls this before each apply. After a crash, the next leader sends the position
         // again.
         if let Some(committed) = &committed {
-            let saved = self.log().save(MetaKey::Committed, &codec::encode_log_id(committed).encode_to_vec());
+            let saved = self
+                .log()
+                .save(MetaKey::Committed, &codec::encode_log_id(committed).encode_to_vec());
             self.check_written(saved)?;
         }
         self.cache(|cache| cache.committed = committed);
@@ -255,7 +278,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        let record = |entry: &Entry| Record { index: entry.log_id.index, bytes: codec::encode_entry(entry) };
+        let record = |entry: &Entry| Record {
+            index: entry.log_id.index,
+            bytes: codec::encode_entry(entry),
+        };
         let records: Vec<Record> = entries.iter().map(record).collect();
         self.check_written(self.log().append(&records))?;
         let below = records.last().map(|last| last.index.saturating_add(1));
@@ -288,7 +314,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             cache.last
         });
         let below = last.map_or(0, |last| last.index.saturating_add(1));
-        self.shared.durable.send_modify(|durable| durable.below = durable.below.min(below));
+        self.shared
+            .durable
+            .send_modify(|durable| durable.below = durable.below.min(below));
         Ok(())
     }
 
@@ -375,14 +403,22 @@ fn checked<T>(
     let entry = decode(record.bytes.clone()).map_err(unreadable)?;
     let found = index(&entry);
     if found != record.index {
-        return Err(LogError::Gap { expected: record.index, found });
+        return Err(LogError::Gap {
+            expected: record.index,
+            found,
+        });
     }
     Ok(entry)
 }
 
 fn load<M: prost::Message + Default>(log: &dyn Log, key: MetaKey) -> Result<Option<M>, LogError> {
-    let damaged = |error: prost::DecodeError| LogError::Damaged { what: key.to_string(), reason: error.to_string() };
-    log.load(key)?.map(|bytes| M::decode(bytes.as_slice()).map_err(damaged)).transpose()
+    let damaged = |error: prost::DecodeError| LogError::Damaged {
+        what: key.to_string(),
+        reason: error.to_string(),
+    };
+    log.load(key)?
+        .map(|bytes| M::decode(bytes.as_slice()).map_err(damaged))
+        .transpose()
 }
 
 #[cfg(test)]

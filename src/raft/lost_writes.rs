@@ -75,7 +75,10 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, _: &Member) -> Link {
-        Link { network: self.clone(), target }
+        Link {
+            network: self.clone(),
+            target,
+        }
     }
 }
 
@@ -144,7 +147,11 @@ struct Cluster {
 /// The configuration of a controller, with shorter times.
 fn config() -> openraft::Config {
     let mut settings = Settings::new(ControllerName::new("controller-1").unwrap(), None, Bootstrap::Join);
-    (settings.heartbeat_ms, settings.election_min_ms, settings.election_max_ms) = (50, 200, 400);
+    (
+        settings.heartbeat_ms,
+        settings.election_min_ms,
+        settings.election_max_ms,
+    ) = (50, 200, 400);
     settings.raft()
 }
 
@@ -180,11 +187,22 @@ impl Cluster {
         let machine = StateMachine::restore(snapshots, log.durable(), IoMode::Threads, ignored).unwrap();
         let applied = machine.applied();
         let config = Arc::new(config().validate().unwrap());
-        let network = Network { peers: self.peers.clone(), runs: Arc::new(AtomicBool::new(true)) };
+        let network = Network {
+            peers: self.peers.clone(),
+            runs: Arc::new(AtomicBool::new(true)),
+        };
         let runs = network.runs.clone();
         let raft = Raft::new(id, config, network, log, machine).await.unwrap();
         self.peers.lock().insert(id, raft.clone());
-        self.nodes.insert(id, Node { raft, disk, applied, runs });
+        self.nodes.insert(
+            id,
+            Node {
+                raft,
+                disk,
+                applied,
+                runs,
+            },
+        );
     }
 
     /// Cuts the power of a node while its disk is writing, and restarts the node at once.
@@ -217,7 +235,11 @@ impl Cluster {
         let deadline = tokio::time::Instant::now() + SOON;
         let goal = self.acknowledged.len() + count;
         while self.acknowledged.len() < goal {
-            assert!(tokio::time::Instant::now() < deadline, "seed {}: nothing is acknowledged any more", self.seed);
+            assert!(
+                tokio::time::Instant::now() < deadline,
+                "seed {}: nothing is acknowledged any more",
+                self.seed
+            );
             self.written += 1;
             let router = RouterId::new(format!("router-{}", self.written)).unwrap();
             let raft = self.nodes[&self.leader().await].raft.clone();
@@ -232,7 +254,11 @@ impl Cluster {
     async fn read(&self) {
         let deadline = tokio::time::Instant::now() + SOON;
         loop {
-            assert!(tokio::time::Instant::now() < deadline, "seed {}: no read is answered any more", self.seed);
+            assert!(
+                tokio::time::Instant::now() < deadline,
+                "seed {}: no read is answered any more",
+                self.seed
+            );
             let node = &self.nodes[&self.leader().await];
             let within = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(Duration::from_secs(1));
             if let Ok(position) = node.raft.get_read_linearizer(within).await
@@ -244,7 +270,11 @@ impl Cluster {
     }
 
     fn holds_everything(&self, state: &ClusterState, what: &str) {
-        let lost: Vec<_> = self.acknowledged.iter().filter(|router| !state.routers.contains_key(router)).collect();
+        let lost: Vec<_> = self
+            .acknowledged
+            .iter()
+            .filter(|router| !state.routers.contains_key(router))
+            .collect();
         assert!(lost.is_empty(), "seed {}: {what} lacks {lost:?}", self.seed);
     }
 
@@ -254,7 +284,11 @@ impl Cluster {
             if let Some(found) = look() {
                 return found;
             }
-            assert!(tokio::time::Instant::now() < deadline, "seed {}: timed out: {what}", self.seed);
+            assert!(
+                tokio::time::Instant::now() < deadline,
+                "seed {}: timed out: {what}",
+                self.seed
+            );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -283,7 +317,11 @@ impl Cluster {
     async fn check(&self) {
         let states = self
             .eventually("all have applied the same entries", || {
-                let states: Vec<_> = self.nodes.values().map(|node| node.applied.read(ClusterState::clone)).collect();
+                let states: Vec<_> = self
+                    .nodes
+                    .values()
+                    .map(|node| node.applied.read(ClusterState::clone))
+                    .collect();
                 let last = self
                     .nodes
                     .values()
@@ -297,7 +335,11 @@ impl Cluster {
             .await;
         for (id, state) in self.nodes.keys().zip(&states) {
             self.holds_everything(state, &format!("node {id}"));
-            assert!(*state == states[0], "seed {}: the states of nodes 1 and {id} differ", self.seed);
+            assert!(
+                *state == states[0],
+                "seed {}: the states of nodes 1 and {id} differ",
+                self.seed
+            );
         }
     }
 }
@@ -312,7 +354,10 @@ fn registration(router: &RouterId) -> Command {
         labels: Default::default(),
         keys: Vec::new(),
     };
-    Command { time_ms: 1, change: Change::Register(vec![registration.into()]) }
+    Command {
+        time_ms: 1,
+        change: Change::Register(vec![registration.into()]),
+    }
 }
 
 /// Runs on its own runtime, so that a hung disk cannot keep the test from ending.
@@ -329,7 +374,9 @@ fn run_seed(seed: u64, done: mpsc::SyncSender<()>) {
 
 #[test]
 fn no_acknowledged_write_is_lost_when_disks_lose_unsynced_data() {
-    let one = std::env::var("PILOTHOUSE_SEED").ok().map(|seed| seed.parse().expect("a number"));
+    let one = std::env::var("PILOTHOUSE_SEED")
+        .ok()
+        .map(|seed| seed.parse().expect("a number"));
     let seeds = one.map_or_else(|| (1..=SEEDS).collect(), |seed| vec![seed]);
     for seed in seeds {
         let (done, ended) = mpsc::sync_channel(1);
@@ -354,7 +401,12 @@ async fn uncommitted_membership_gives_no_list_even_after_a_restart() {
     cluster.start(1, Arc::new(MemoryLog::new())).await;
     let entries = vec![membership_of(0, &[1, 2, 3]), identity(1), membership_of(2, &[1, 2])];
     let leader_commit = Some(entries[1].log_id);
-    let request = AppendEntriesRequest { vote: Vote::new_committed(1, 2), prev_log_id: None, entries, leader_commit };
+    let request = AppendEntriesRequest {
+        vote: Vote::new_committed(1, 2),
+        prev_log_id: None,
+        entries,
+        leader_commit,
+    };
     cluster.nodes[&1].raft.append_entries(request).await.unwrap();
     assert_eq!(cluster.eventually("a list is published", || listed(&cluster)).await, 3);
     cluster.crash(1).await;

@@ -35,6 +35,14 @@ impl Node {
     /// Time since the newest snapshot was written; `None` before the first.
     pub fn snapshot_age(&self) -> Option<Duration> {
         let file = self.inner.directory.snapshots().newest()?;
-        Some(file.path().metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default())
+        Some(
+            file.path()
+                .metadata()
+                .ok()?
+                .modified()
+                .ok()?
+                .elapsed()
+                .unwrap_or_default(),
+        )
     }
 }

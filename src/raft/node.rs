@@ -64,7 +64,9 @@ impl Node {
         Identity {
             id: marker.assignment.map(|assignment| assignment.id),
             incarnation: marker.incarnation,
-            cluster: marker.assignment.map(|assignment| (assignment.cluster, assignment.epoch)),
+            cluster: marker
+                .assignment
+                .map(|assignment| (assignment.cluster, assignment.epoch)),
         }
     }
 
@@ -117,7 +119,9 @@ impl Node {
     pub fn live_leader(&self) -> Option<ControllerId> {
         let status = self.inner.status.borrow();
         let lease = Duration::from_millis(self.settings().election_max_ms);
-        status.leader.filter(|_| status.leader_contact_age().is_some_and(|age| age <= lease))
+        status
+            .leader
+            .filter(|_| status.leader_contact_age().is_some_and(|age| age <= lease))
     }
 
     pub fn clocks(&self) -> &Timekeeping {
@@ -156,7 +160,9 @@ impl Node {
             Some(applied) if leads => applied.membership.members().map(|member| member.id).collect(),
             _ => vec![me],
         });
-        self.inner.disk_space.shortage(&members, self.free_bytes().map(|free| (me, free)))
+        self.inner
+            .disk_space
+            .shortage(&members, self.free_bytes().map(|free| (me, free)))
     }
 
     /// How long fsyncs of the log take. Never waits for the disk.
@@ -195,7 +201,10 @@ impl Node {
     /// includes this.
     pub async fn enlist(&self, member: &Member) -> Result<(), PeerError> {
         let (id, header) = (member.id, self.me().header_to(self.inner.peers.own(), member));
-        let nowhere = PeerError::Unreachable { at: format!("controller {id}"), reason: "it has no address".to_owned() };
+        let nowhere = PeerError::Unreachable {
+            at: format!("controller {id}"),
+            reason: "it has no address".to_owned(),
+        };
         let mut result = Err(nowhere);
         for at in &member.peer {
             result = discovery::enlist(self.dialer(), id, at, header.clone()).await;
@@ -209,7 +218,10 @@ impl Node {
     #[must_use]
     pub fn header_to(&self, member: &Member) -> Header {
         let timing = Some(timing_to_wire(self.settings().timing()));
-        Header { timing, ..self.me().header_to(self.inner.peers.own(), member) }
+        Header {
+            timing,
+            ..self.me().header_to(self.inner.peers.own(), member)
+        }
     }
 
     /// A channel to the peer port of a member. It connects on first use and follows changes of the member's addresses.
@@ -225,7 +237,11 @@ impl Node {
     #[must_use]
     pub fn channel_at(&self, address: &Endpoint, expected: ControllerId) -> Channel {
         let addresses = vec![address.clone()];
-        dial::channel(Arc::clone(self.dialer()), Some(expected), Arc::new(move || addresses.clone()))
+        dial::channel(
+            Arc::clone(self.dialer()),
+            Some(expected),
+            Arc::new(move || addresses.clone()),
+        )
     }
 
     pub(super) fn dialer(&self) -> &Arc<dyn Dial> {
@@ -306,7 +322,10 @@ impl Node {
         let at = self.read(|state| state.applied);
         let set_first = |fatal: &mut Option<Fatal>| {
             let first = fatal.is_none();
-            fatal.get_or_insert(Fatal::Outdated { at, reason: reason.clone() });
+            fatal.get_or_insert(Fatal::Outdated {
+                at,
+                reason: reason.clone(),
+            });
             first
         };
         if self.inner.fatal.send_if_modified(set_first) {

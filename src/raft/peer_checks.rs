@@ -38,9 +38,12 @@ pub(super) async fn run(node: Node) {
 fn others(node: &Node) -> Vec<Member> {
     let Some(own) = node.me().id else { return Vec::new() };
     node.read(|state| match &state.membership {
-        Some(applied) if applied.membership.member(own).is_some() => {
-            applied.membership.members().filter(|member| member.id != own).cloned().collect()
-        }
+        Some(applied) if applied.membership.member(own).is_some() => applied
+            .membership
+            .members()
+            .filter(|member| member.id != own)
+            .cloned()
+            .collect(),
         _ => Vec::new(),
     })
 }
@@ -48,8 +51,12 @@ fn others(node: &Node) -> Vec<Member> {
 async fn identify(node: &Node, member: &Member) {
     let Some(pool) = node.pool() else { return };
     let mut client = pool.channel(member, Traffic::Relay).client();
-    let Ok(Ok(answer)) = timeout(IDENTIFY_TIMEOUT, client.identify(IdentifyRequest {})).await else { return };
-    let Ok(record) = PeerRecord::from_wire(answer.into_inner()) else { return };
+    let Ok(Ok(answer)) = timeout(IDENTIFY_TIMEOUT, client.identify(IdentifyRequest {})).await else {
+        return;
+    };
+    let Ok(record) = PeerRecord::from_wire(answer.into_inner()) else {
+        return;
+    };
     if let Err(rejection) = node.check_record(member, &record) {
         node.inner.log_rejection(&rejection);
         pool.reconnect(member.id);
@@ -68,7 +75,10 @@ impl Node {
         });
         let checked = admitted.and_then(|(id, announced)| {
             let start = identity::start_of(header.and_then(|header| header.sender.as_ref()))?;
-            self.inner.peers.check_request(id, start.as_ref(), announced, Instant::now()).map(|()| id)
+            self.inner
+                .peers
+                .check_request(id, start.as_ref(), announced, Instant::now())
+                .map(|()| id)
         });
         match checked {
             Ok(id) => {
@@ -111,7 +121,9 @@ impl Node {
             return Err(PeerRejected::WrongIncarnation { id, meant, own });
         }
         let announced = self.read(|state| state.started(member.id));
-        self.inner.peers.check_answer(member.id, record.start.as_ref(), announced, Instant::now())
+        self.inner
+            .peers
+            .check_answer(member.id, record.start.as_ref(), announced, Instant::now())
     }
 
     /// Rejects entries that contradict what is committed here. openraft does not compare them, and would continue as if
@@ -130,12 +142,17 @@ impl Node {
         }
         let comparable = |at: &&super::types::LogId| committed.is_some_and(|committed| at.index <= committed);
         let entries = request.entries.iter().map(|entry| &entry.log_id);
-        let Some(last) = request.prev_log_id.iter().chain(entries).take_while(comparable).last() else { return Ok(()) };
+        let Some(last) = request.prev_log_id.iter().chain(entries).take_while(comparable).last() else {
+            return Ok(());
+        };
         if !self.inner.log.contradicts(last) {
             return Ok(());
         }
         self.inner.peers.set_conflicting_leader(leader, Instant::now());
-        let rejection = PeerRejected::DivergentLog { leader, index: last.index };
+        let rejection = PeerRejected::DivergentLog {
+            leader,
+            index: last.index,
+        };
         self.inner.log_rejection(&rejection);
         Err(rejection.into())
     }
@@ -143,8 +160,13 @@ impl Node {
     /// Called when the sender of log entries was rejected. If it leads all the same, a majority has lost the same
     /// entries.
     pub(super) fn note_rejected_leader(&self, message: &AppendRequest) {
-        let sender = message.header.as_ref().and_then(|header| identity::parse(header.sender.as_ref()));
-        let (Some((leader, _)), Some(vote)) = (sender, &message.vote) else { return };
+        let sender = message
+            .header
+            .as_ref()
+            .and_then(|header| identity::parse(header.sender.as_ref()));
+        let (Some((leader, _)), Some(vote)) = (sender, &message.vote) else {
+            return;
+        };
         let leads = vote.committed && vote.voted_for == leader.get() && vote.term >= self.status().borrow().term;
         if leads && self.inner.peers.is_rejected(leader, Instant::now()) {
             self.inner.peers.set_conflicting_leader(leader, Instant::now());

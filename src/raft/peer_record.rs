@@ -91,17 +91,25 @@ impl PeerRecord {
             .as_ref()
             .map(|lineage| lineage.start)
             .filter(|_| level >= Some(FeatureLevel::FOUR));
-        Announcement { start, ..self.announcement(controller) }
+        Announcement {
+            start,
+            ..self.announcement(controller)
+        }
     }
 
     pub(super) fn to_wire(&self) -> IdentifyResponse {
         let texts = |endpoints: &[Endpoint]| endpoints.iter().map(ToString::to_string).collect();
-        let key = |key: &PublicKey| pilothouse_proto::store::PublicKey { scheme: key.scheme, value: key.bytes.clone() };
+        let key = |key: &PublicKey| pilothouse_proto::store::PublicKey {
+            scheme: key.scheme,
+            value: key.bytes.clone(),
+        };
         let next = |index: Option<u64>| index.map_or(0, |index| index.saturating_add(1));
         IdentifyResponse {
             incarnation: self.incarnation.to_bytes().to_vec(),
             id: self.id.map_or(0, ControllerId::get),
-            cluster_id: self.cluster.map_or_else(Vec::new, |(cluster, _)| cluster.to_bytes().to_vec()),
+            cluster_id: self
+                .cluster
+                .map_or_else(Vec::new, |(cluster, _)| cluster.to_bytes().to_vec()),
             epoch: self.cluster.map_or(0, |(_, epoch)| epoch.get()),
             name: self.name.as_str().to_owned(),
             peer: texts(&self.peer),
@@ -119,7 +127,10 @@ impl PeerRecord {
             free_mib: next(self.free_bytes.map(|free| free / MIB)),
             timing: self.timing.map(timing_to_wire),
             start: self.start.as_ref().map_or(0, |start| start.start.number),
-            boot: self.start.as_ref().map_or_else(Vec::new, |start| start.start.boot.to_bytes().to_vec()),
+            boot: self
+                .start
+                .as_ref()
+                .map_or_else(Vec::new, |start| start.start.boot.to_bytes().to_vec()),
             earlier_boots: self.start.as_ref().map_or_else(Vec::new, earlier_boots),
             initial_members: self.initial_members.iter().map(InitialMember::to_wire).collect(),
         }
@@ -127,12 +138,15 @@ impl PeerRecord {
 
     /// The error is the name of the missing or malformed field.
     pub(super) fn from_wire(wire: IdentifyResponse) -> Result<Self, &'static str> {
-        let cluster =
-            match (wire.cluster_id.is_empty(), ClusterId::from_slice(&wire.cluster_id), Epoch::new(wire.epoch)) {
-                (true, ..) => None,
-                (false, Some(cluster), Some(epoch)) => Some((cluster, epoch)),
-                (false, ..) => return Err("cluster id"),
-            };
+        let cluster = match (
+            wire.cluster_id.is_empty(),
+            ClusterId::from_slice(&wire.cluster_id),
+            Epoch::new(wire.epoch),
+        ) {
+            (true, ..) => None,
+            (false, Some(cluster), Some(epoch)) => Some((cluster, epoch)),
+            (false, ..) => return Err("cluster id"),
+        };
         let endpoints = |texts: Vec<String>, what| {
             texts
                 .iter()
@@ -158,7 +172,10 @@ impl PeerRecord {
             keys: wire
                 .keys
                 .into_iter()
-                .map(|key| PublicKey { scheme: key.scheme, bytes: key.value })
+                .map(|key| PublicKey {
+                    scheme: key.scheme,
+                    bytes: key.value,
+                })
                 .collect(),
             last_log: wire.last_log_index.checked_sub(1),
             applied: wire.applied_index.checked_sub(1),
@@ -177,11 +194,19 @@ impl PeerRecord {
 
 impl InitialMember {
     fn to_wire(&self) -> peer::InitialMember {
-        peer::InitialMember { id: self.id.get(), name: self.name.to_string(), peer: self.peer.to_string() }
+        peer::InitialMember {
+            id: self.id.get(),
+            name: self.name.to_string(),
+            peer: self.peer.to_string(),
+        }
     }
 
     fn from_wire(wire: peer::InitialMember) -> Option<Self> {
         let (name, peer) = (ControllerName::new(wire.name).ok()?, wire.peer.parse().ok()?);
-        Some(Self { id: ControllerId::new(wire.id)?, name, peer })
+        Some(Self {
+            id: ControllerId::new(wire.id)?,
+            name,
+            peer,
+        })
     }
 }

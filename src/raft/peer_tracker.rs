@@ -47,7 +47,11 @@ pub struct RejectedMember {
 
 impl PeerTracker {
     pub(super) fn new(own: Lineage) -> Self {
-        Self { own, peers: Mutex::default(), conflicting: Mutex::default() }
+        Self {
+            own,
+            peers: Mutex::default(),
+            conflicting: Mutex::default(),
+        }
     }
 
     /// The starts of this controller.
@@ -119,7 +123,11 @@ impl PeerTracker {
     /// Rejects the vote of a member that lost entries: it may have lost votes too, and voted twice.
     pub(super) fn check_vote(&self, id: ControllerId) -> Result<(), PeerRejected> {
         let has_lost = self.peers.lock().get(&id).is_some_and(|peer| peer.has_lost);
-        if has_lost { Err(PeerRejected::OlderCopy { id }) } else { Ok(()) }
+        if has_lost {
+            Err(PeerRejected::OlderCopy { id })
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) fn rejected(&self, now: Instant) -> Vec<RejectedMember> {
@@ -127,14 +135,20 @@ impl PeerTracker {
             let (first, last) = peer.rejected?;
             let beside_original = !peer.has_lost && peer.last_response.is_some_and(|at| at > first);
             let reported = now.duration_since(last) < REJECTED_FOR && now.duration_since(first) >= REPORT_DELAY;
-            reported.then_some(RejectedMember { controller: *id, beside_original })
+            reported.then_some(RejectedMember {
+                controller: *id,
+                beside_original,
+            })
         };
         self.peers.lock().iter().filter_map(rejected).collect()
     }
 
     /// Whether a message of this member was rejected recently.
     pub(super) fn is_rejected(&self, id: ControllerId, now: Instant) -> bool {
-        let recent = |peer: &Peer| peer.rejected.is_some_and(|(_, last)| now.duration_since(last) < REJECTED_FOR);
+        let recent = |peer: &Peer| {
+            peer.rejected
+                .is_some_and(|(_, last)| now.duration_since(last) < REJECTED_FOR)
+        };
         self.peers.lock().get(&id).is_some_and(recent)
     }
 
@@ -207,10 +221,20 @@ mod tests {
         assert_eq!(peers.check_answer(id(2), Some(&original), None, began), Ok(()));
         assert!(peers.check_request(id(2), Some(&copy), None, began).is_err());
         assert_eq!(peers.check_request(id(2), Some(&original), None, began), Ok(()));
-        assert_eq!(peers.rejected(began), [], "it is not known yet whether the original runs");
+        assert_eq!(
+            peers.rejected(began),
+            [],
+            "it is not known yet whether the original runs"
+        );
         let later = began + REPORT_DELAY;
         assert_eq!(peers.check_answer(id(2), Some(&original), None, later), Ok(()));
-        assert_eq!(peers.rejected(later), [RejectedMember { controller: id(2), beside_original: true }]);
+        assert_eq!(
+            peers.rejected(later),
+            [RejectedMember {
+                controller: id(2),
+                beside_original: true
+            }]
+        );
         assert_eq!(peers.rejected(later + REJECTED_FOR), [], "the copy was stopped");
     }
 
@@ -225,10 +249,20 @@ mod tests {
             assert!(peers.check_answer(id(2), Some(&copy), announced, began).is_err());
             assert!(peers.check_request(id(2), Some(&copy), announced, began).is_err());
             let later = began + REPORT_DELAY;
-            assert_eq!(peers.rejected(later), [RejectedMember { controller: id(2), beside_original: false }]);
+            assert_eq!(
+                peers.rejected(later),
+                [RejectedMember {
+                    controller: id(2),
+                    beside_original: false
+                }]
+            );
             let restarted = after(Some(&seen), 4);
             assert_eq!(peers.check_request(id(2), Some(&restarted), announced, later), Ok(()));
-            assert_eq!(peers.check_request(id(2), None, announced, later), Ok(()), "an older build sends no start");
+            assert_eq!(
+                peers.check_request(id(2), None, announced, later),
+                Ok(()),
+                "an older build sends no start"
+            );
         }
     }
 
@@ -239,7 +273,11 @@ mod tests {
         assert_eq!(peers.check_missing(id(2), 3, 101, now), Ok(()));
         assert!(peers.check_missing(id(2), 4, 80, now).is_err());
         assert!(peers.check_request(id(2), None, None, now).is_err() && peers.check_vote(id(2)).is_err());
-        assert_eq!(peers.check_answer(id(2), None, None, now), Ok(()), "the leader may send it the entries again");
+        assert_eq!(
+            peers.check_answer(id(2), None, None, now),
+            Ok(()),
+            "the leader may send it the entries again"
+        );
         peers.acknowledged(id(2), 4, 50, Some(120));
         assert!(peers.check_request(id(2), None, None, now).is_err());
         peers.acknowledged(id(2), 4, 100, Some(120));

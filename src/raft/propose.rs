@@ -25,10 +25,16 @@ impl Node {
     /// Proposes a change, and waits until this controller has applied it.
     pub async fn propose(&self, change: Change) -> Result<(LogPosition, Outcome), ProposeError> {
         let raft = self.running().map_err(|reason| ProposeError::NotRunning { reason })?;
-        let command = EncodedCommand::from(Command { time_ms: self.clock_ms(), change });
+        let command = EncodedCommand::from(Command {
+            time_ms: self.clock_ms(),
+            change,
+        });
         let bytes = codec::entry_bytes_max(&command);
         if bytes > ENTRY_BYTES_MAX {
-            return Err(ProposeError::TooLarge { bytes, limit: ENTRY_BYTES_MAX });
+            return Err(ProposeError::TooLarge {
+                bytes,
+                limit: ENTRY_BYTES_MAX,
+            });
         }
         let deadline = Duration::from_millis(PROPOSE_MS_MAX);
         let began = Instant::now();
@@ -59,10 +65,16 @@ impl Node {
                     }
                     tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
                     // The first responses also report the members' clocks, which can change the time.
-                    command = Command { time_ms: self.clock_ms(), change: command.change.clone() }.into();
+                    command = Command {
+                        time_ms: self.clock_ms(),
+                        change: command.change.clone(),
+                    }
+                    .into();
                 }
                 Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(forward))) => {
-                    return Err(ProposeError::Unknown { leader: leader(&forward) });
+                    return Err(ProposeError::Unknown {
+                        leader: leader(&forward),
+                    });
                 }
                 // The remaining errors belong to membership changes.
                 Err(RaftError::APIError(_)) => return Err(ProposeError::Unknown { leader: None }),
@@ -103,8 +115,8 @@ fn leader(forward: &ForwardToLeader<TypeConfig>) -> Option<ControllerId> {
 fn forward_error(forward: &ForwardToLeader<TypeConfig>) -> ProposeError {
     match forward.reason {
         ForwardReason::LeaseExpired => ProposeError::NoQuorum,
-        ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => {
-            ProposeError::NotLeader { leader: leader(forward) }
-        }
+        ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => ProposeError::NotLeader {
+            leader: leader(forward),
+        },
     }
 }

@@ -46,7 +46,10 @@ impl RecentEntries {
 
     /// Removes all entries after this one; all entries if it is `None`.
     pub(super) fn truncate_after(&mut self, last: Option<LogId>) {
-        while self.end().is_some_and(|end| last.is_none_or(|last| end > last.index + 1)) {
+        while self
+            .end()
+            .is_some_and(|end| last.is_none_or(|last| end > last.index + 1))
+        {
             let removed = self.entries.pop_back();
             self.bytes -= removed.map_or(0, |(_, bytes)| bytes);
         }
@@ -87,7 +90,15 @@ mod tests {
 
     fn recent(indexes: std::ops::Range<u64>, bytes: usize) -> RecentEntries {
         let mut recent = RecentEntries::default();
-        indexes.for_each(|index| recent.append(Entry { log_id: log_id(index), payload: EntryPayload::Blank }, bytes));
+        indexes.for_each(|index| {
+            recent.append(
+                Entry {
+                    log_id: log_id(index),
+                    payload: EntryPayload::Blank,
+                },
+                bytes,
+            )
+        });
         recent
     }
 
@@ -101,7 +112,10 @@ mod tests {
         let recent = recent(10..20, 100);
         assert_eq!(read(&recent, 9, 12, 1_000), None, "the log has it");
         assert_eq!(read(&recent, 12, 15, usize::MAX), Some(vec![12, 13, 14]));
-        assert_eq!(read(&recent, 12, u64::MAX, 2 * (100 + ENTRY_OVERHEAD_BYTES)), Some(vec![12, 13]));
+        assert_eq!(
+            read(&recent, 12, u64::MAX, 2 * (100 + ENTRY_OVERHEAD_BYTES)),
+            Some(vec![12, 13])
+        );
         assert_eq!(read(&recent, 12, u64::MAX, 1), Some(vec![12]));
         assert_eq!(read(&recent, 20, u64::MAX, 1_000), Some(vec![]));
         assert_eq!(read(&RecentEntries::default(), 0, 1, 1_000), None);
@@ -110,7 +124,10 @@ mod tests {
     #[test]
     fn the_oldest_entries_leave_when_there_are_too_many_bytes() {
         let recent = recent(0..10, RECENT_BYTES_MAX / 4 - ENTRY_OVERHEAD_BYTES);
-        assert_eq!((recent.first(), recent.end(), recent.bytes), (Some(6), Some(10), RECENT_BYTES_MAX));
+        assert_eq!(
+            (recent.first(), recent.end(), recent.bytes),
+            (Some(6), Some(10), RECENT_BYTES_MAX)
+        );
     }
 
     #[test]
@@ -122,8 +139,17 @@ mod tests {
             (recent.first(), recent.end(), recent.bytes),
             (Some(13), Some(17), 4 * (100 + ENTRY_OVERHEAD_BYTES))
         );
-        recent.append(Entry { log_id: log_id(30), payload: EntryPayload::Blank }, 100);
-        assert_eq!((recent.first(), recent.end(), recent.bytes), (Some(30), Some(31), 100 + ENTRY_OVERHEAD_BYTES));
+        recent.append(
+            Entry {
+                log_id: log_id(30),
+                payload: EntryPayload::Blank,
+            },
+            100,
+        );
+        assert_eq!(
+            (recent.first(), recent.end(), recent.bytes),
+            (Some(30), Some(31), 100 + ENTRY_OVERHEAD_BYTES)
+        );
         recent.truncate_after(None);
         assert_eq!((recent.first(), recent.bytes), (None, 0));
     }

@@ -76,7 +76,11 @@ pub enum InvalidSettings {
     #[error("initial_members does not name this controller (id {id}): add it, the list is the same on all of them")]
     NotAmongInitialMembers { id: ControllerId },
     #[error("initial_members calls controller {id} {theirs}, but its own name is {own}: make them the same")]
-    NameDiffers { id: ControllerId, theirs: ControllerName, own: ControllerName },
+    NameDiffers {
+        id: ControllerId,
+        theirs: ControllerName,
+        own: ControllerName,
+    },
     #[error("initial_members has {what} twice: every member has an id, a name and an address of its own")]
     Duplicate { what: String },
     #[error("initial_members is empty: name every controller of the new cluster, or set `join = true`")]
@@ -91,7 +95,11 @@ pub enum InvalidSettings {
          not fit: heartbeat_ms is at least {HEARTBEAT_MS_MIN}, election_min_ms at least three times that, and \
          election_max_ms larger still"
     )]
-    Timing { heartbeat_ms: u64, election_min_ms: u64, election_max_ms: u64 },
+    Timing {
+        heartbeat_ms: u64,
+        election_min_ms: u64,
+        election_max_ms: u64,
+    },
 }
 
 impl Settings {
@@ -115,14 +123,32 @@ impl Settings {
     }
 
     pub const fn timing(&self) -> Timing {
-        let &Self { heartbeat_ms, election_min_ms, election_max_ms, .. } = self;
-        Timing { heartbeat_ms, election_min_ms, election_max_ms }
+        let &Self {
+            heartbeat_ms,
+            election_min_ms,
+            election_max_ms,
+            ..
+        } = self;
+        Timing {
+            heartbeat_ms,
+            election_min_ms,
+            election_max_ms,
+        }
     }
 
     #[must_use]
     pub fn with_timing(self, timing: Timing) -> Self {
-        let Timing { heartbeat_ms, election_min_ms, election_max_ms } = timing;
-        Self { heartbeat_ms, election_min_ms, election_max_ms, ..self }
+        let Timing {
+            heartbeat_ms,
+            election_min_ms,
+            election_max_ms,
+        } = timing;
+        Self {
+            heartbeat_ms,
+            election_min_ms,
+            election_max_ms,
+            ..self
+        }
     }
 
     /// Checks all constraints between the settings.
@@ -132,10 +158,19 @@ impl Settings {
                 return Err(InvalidSettings::NoAddress { kind });
             }
         }
-        let &Self { heartbeat_ms, election_min_ms, election_max_ms, .. } = self;
+        let &Self {
+            heartbeat_ms,
+            election_min_ms,
+            election_max_ms,
+            ..
+        } = self;
         let orderly = heartbeat_ms.saturating_mul(3) <= election_min_ms && election_min_ms < election_max_ms;
         if heartbeat_ms < HEARTBEAT_MS_MIN || !orderly {
-            return Err(InvalidSettings::Timing { heartbeat_ms, election_min_ms, election_max_ms });
+            return Err(InvalidSettings::Timing {
+                heartbeat_ms,
+                election_min_ms,
+                election_max_ms,
+            });
         }
         match &self.bootstrap {
             Bootstrap::Join => Ok(()),
@@ -153,12 +188,19 @@ impl Settings {
             .find(|m| m.id == id)
             .ok_or(InvalidSettings::NotAmongInitialMembers { id })?;
         if own.name != self.name {
-            return Err(InvalidSettings::NameDiffers { id, theirs: own.name.clone(), own: self.name.clone() });
+            return Err(InvalidSettings::NameDiffers {
+                id,
+                theirs: own.name.clone(),
+                own: self.name.clone(),
+            });
         }
         let mut seen = BTreeSet::new();
         for member in members {
-            for what in [format!("id {}", member.id), format!("name {}", member.name.as_str()), member.peer.to_string()]
-            {
+            for what in [
+                format!("id {}", member.id),
+                format!("name {}", member.name.as_str()),
+                member.peer.to_string(),
+            ] {
                 if !seen.insert(what.clone()) {
                     return Err(InvalidSettings::Duplicate { what });
                 }
@@ -219,7 +261,11 @@ pub struct Seams {
 
 impl Default for Seams {
     fn default() -> Self {
-        let since_1970 = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let since_1970 = || {
+            SystemTime::now()
+                .duration_since(SystemTime::UNIX_EPOCH)
+                .unwrap_or_default()
+        };
         Self {
             dialer: Arc::new(Tcp),
             clock: Arc::new(move || millis(since_1970())),
@@ -246,6 +292,9 @@ mod tests {
     fn a_restarted_leader_does_not_resume_its_term() {
         let name = ControllerName::new("controller-1").unwrap();
         let config = Settings::new(name, None, Bootstrap::Join).raft();
-        assert_eq!((config.enable_leader_restore, config.enable_pre_vote), (Some(false), Some(true)));
+        assert_eq!(
+            (config.enable_leader_restore, config.enable_pre_vote),
+            (Some(false), Some(true))
+        );
     }
 }

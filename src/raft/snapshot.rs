@@ -27,7 +27,11 @@ pub enum Error {
     #[error("snapshot {} cannot be used: {source}", path.display())]
     Content { path: PathBuf, source: CodecError },
     #[error("snapshot {} is inconsistent: it states {stated:?} and contains {contained:?}", path.display())]
-    Inconsistent { path: PathBuf, stated: Option<LogPosition>, contained: Option<LogPosition> },
+    Inconsistent {
+        path: PathBuf,
+        stated: Option<LogPosition>,
+        contained: Option<LogPosition>,
+    },
     #[error("cannot make a snapshot: no log entry was applied yet")]
     NothingApplied,
     #[error("another trial of a feature level is running on this controller: try again when it has ended")]
@@ -85,12 +89,17 @@ pub struct Trial {
 /// Checks that this build can write and read a state at a feature level: writes it to a temporary file and reads it
 /// back.
 pub fn try_level(files: &SnapshotFiles, state: &ClusterState, level: FeatureLevel) -> Result<Trial, Error> {
-    let state = ClusterState { level: Some(level), ..state.clone() };
+    let state = ClusterState {
+        level: Some(level),
+        ..state.clone()
+    };
     let file = copy(files, &state)?;
     if read(&file)? != state {
         return Err(Error::Changed { level });
     }
-    Ok(Trial { bytes: file.length_bytes() })
+    Ok(Trial {
+        bytes: file.length_bytes(),
+    })
 }
 
 /// Writes a state to a temporary file, which is removed when the returned handle is dropped.
@@ -99,7 +108,11 @@ pub fn copy(files: &SnapshotFiles, state: &ClusterState) -> Result<SnapshotFile,
     let mut writer = files.create(position)?;
     let path = || PathBuf::from(format!("of {}.{}", position.term, position.index));
     for record in encode_snapshot(state) {
-        let failed = |source| SnapshotError::Io { operation: "write", path: path(), source };
+        let failed = |source| SnapshotError::Io {
+            operation: "write",
+            path: path(),
+            source,
+        };
         writer.write_all(&record).map_err(failed)?;
     }
     Ok(writer.finish()?)
@@ -111,7 +124,11 @@ pub fn read(file: &SnapshotFile) -> Result<ClusterState, Error> {
     let state = decoder.finish().map_err(unusable(file))?;
     let (stated, contained) = (Some(file.position()), state.applied);
     if stated != contained {
-        return Err(Error::Inconsistent { path: file.path().to_path_buf(), stated, contained });
+        return Err(Error::Inconsistent {
+            path: file.path().to_path_buf(),
+            stated,
+            contained,
+        });
     }
     Ok(state)
 }
@@ -122,7 +139,9 @@ pub fn meta(file: &SnapshotFile) -> Result<Meta, Error> {
     feed(file, &mut decoder, |decoder| decoder.partial().is_some())?;
     let state = decoder
         .partial()
-        .ok_or(CodecError::Absent { what: "the snapshot's header" })
+        .ok_or(CodecError::Absent {
+            what: "the snapshot's header",
+        })
         .map_err(unusable(file))?;
     meta_of(state).map_err(unusable(file))
 }
@@ -137,9 +156,14 @@ pub fn meta_of(state: &ClusterState) -> Result<Meta, CodecError> {
 
 /// The applied membership in openraft's types.
 pub fn stored_membership(state: &ClusterState) -> Result<StoredMembershipOf<TypeConfig>, CodecError> {
-    let Some(applied) = &state.membership else { return Ok(StoredMembershipOf::<TypeConfig>::default()) };
+    let Some(applied) = &state.membership else {
+        return Ok(StoredMembershipOf::<TypeConfig>::default());
+    };
     let membership = codec::membership_to_raft(&applied.membership)?;
-    Ok(StoredMembershipOf::<TypeConfig>::new(Some(codec::log_id_at(applied.position)), membership))
+    Ok(StoredMembershipOf::<TypeConfig>::new(
+        Some(codec::log_id_at(applied.position)),
+        membership,
+    ))
 }
 
 fn feed(
@@ -152,7 +176,11 @@ fn feed(
     while !enough(decoder) {
         let path = || file.path().to_path_buf();
         let read = content.read(&mut piece);
-        let length = read.map_err(|source| SnapshotError::Io { operation: "read", path: path(), source })?;
+        let length = read.map_err(|source| SnapshotError::Io {
+            operation: "read",
+            path: path(),
+            source,
+        })?;
         if length == 0 {
             break;
         }
@@ -162,7 +190,10 @@ fn feed(
 }
 
 fn unusable(file: &SnapshotFile) -> impl Fn(CodecError) -> Error + '_ {
-    |source| Error::Content { path: file.path().to_path_buf(), source }
+    |source| Error::Content {
+        path: file.path().to_path_buf(),
+        source,
+    }
 }
 
 #[cfg(test)]
@@ -196,18 +227,35 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::open(directory.path()).unwrap();
         let applied = Some(LogPosition { term: 1, index: 7 });
-        let mut state = ClusterState { applied, level: Some(FeatureLevel::ONE), ..ClusterState::default() };
+        let mut state = ClusterState {
+            applied,
+            level: Some(FeatureLevel::ONE),
+            ..ClusterState::default()
+        };
         state.announcements.extend([announcement(1)]);
         let trial = try_level(&files, &state, FeatureLevel::THREE).unwrap();
         assert!(trial.bytes > 0);
 
         // Simulates a field that the other format would lose.
-        state.announcements.insert(ControllerId::new(9).unwrap(), announcement(2).1);
+        state
+            .announcements
+            .insert(ControllerId::new(9).unwrap(), announcement(2).1);
         let lost = try_level(&files, &state, FeatureLevel::THREE);
-        assert!(matches!(lost, Err(Error::Changed { level: FeatureLevel::THREE })), "{lost:?}");
+        assert!(
+            matches!(
+                lost,
+                Err(Error::Changed {
+                    level: FeatureLevel::THREE
+                })
+            ),
+            "{lost:?}"
+        );
         let unread = try_level(&files, &state, FeatureLevel::new(9).unwrap());
         assert!(matches!(unread, Err(Error::Content { .. })), "{unread:?}");
-        assert!(matches!(try_level(&files, &ClusterState::default(), FeatureLevel::THREE), Err(Error::NothingApplied)));
+        assert!(matches!(
+            try_level(&files, &ClusterState::default(), FeatureLevel::THREE),
+            Err(Error::NothingApplied)
+        ));
         assert!(files.newest().is_none());
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
     }
@@ -215,7 +263,11 @@ mod tests {
     #[test]
     fn a_snapshot_needs_as_much_space_as_the_newest_beside_the_log() {
         let applied = Some(LogPosition { term: 1, index: 7 });
-        let mut state = ClusterState { applied, level: Some(FeatureLevel::ONE), ..ClusterState::default() };
+        let mut state = ClusterState {
+            applied,
+            level: Some(FeatureLevel::ONE),
+            ..ClusterState::default()
+        };
         state.announcements.extend((1..50).map(announcement));
         let (directory, free) = (tempfile::tempdir().unwrap(), Arc::new(AtomicU64::new(u64::MAX)));
         let free_bytes = free.clone();
@@ -227,10 +279,18 @@ mod tests {
         free.store(needed, Ordering::Relaxed);
         assert_eq!(try_level(&files, &state, FeatureLevel::ONE).unwrap().bytes, written);
         free.store(needed - 1, Ordering::Relaxed);
-        for error in [try_level(&files, &state, FeatureLevel::ONE).map(drop), write(&files, &state).map(drop)] {
-            let (text, transient) = error.map_err(|error| (error.to_string(), error.is_transient())).unwrap_err();
+        for error in [
+            try_level(&files, &state, FeatureLevel::ONE).map(drop),
+            write(&files, &state).map(drop),
+        ] {
+            let (text, transient) = error
+                .map_err(|error| (error.to_string(), error.is_transient()))
+                .unwrap_err();
             assert!(transient && text.contains("free some space"), "{text}");
-            assert!(text.contains(&format!("{needed} are needed")), "it must fail before anything is written: {text}");
+            assert!(
+                text.contains(&format!("{needed} are needed")),
+                "it must fail before anything is written: {text}"
+            );
         }
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
     }

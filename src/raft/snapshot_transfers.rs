@@ -31,10 +31,19 @@ impl SnapshotTransfers {
     #[must_use]
     pub fn to(&self, member: ControllerId) -> Option<Transfer> {
         let running = self.running.lock();
-        let Running { started, resumed_bytes, received_bytes, total_bytes } = running.get(&member)?;
+        let Running {
+            started,
+            resumed_bytes,
+            received_bytes,
+            total_bytes,
+        } = running.get(&member)?;
         let milliseconds = millis(started.elapsed()).max(1);
         let bytes_per_second = received_bytes.saturating_sub(*resumed_bytes).saturating_mul(1_000) / milliseconds;
-        Some(Transfer { received_bytes: *received_bytes, total_bytes: *total_bytes, bytes_per_second })
+        Some(Transfer {
+            received_bytes: *received_bytes,
+            total_bytes: *total_bytes,
+            bytes_per_second,
+        })
     }
 
     /// Registers a transfer to a member that already has `resumed_bytes`.
@@ -46,7 +55,10 @@ impl SnapshotTransfers {
             total_bytes,
         };
         self.running.lock().insert(member, transfer);
-        Reporter { transfers: self, member }
+        Reporter {
+            transfers: self,
+            member,
+        }
     }
 
     /// Keeps all log entries after `index` until the pin is dropped, or the log exceeds its size limit.

@@ -25,7 +25,10 @@ const HASHING_MAX: usize = 2;
 pub fn hash(state: &ClusterState) -> StateHash {
     let mut hash = Sha256::new();
     encode_snapshot(state).for_each(|record| hash.update(record));
-    StateHash { scheme: STATE_HASH_SCHEME, sha256: hash.finalize().into() }
+    StateHash {
+        scheme: STATE_HASH_SCHEME,
+        sha256: hash.finalize().into(),
+    }
 }
 
 /// Hashes states in the background, and keeps the newest hashes.
@@ -50,7 +53,10 @@ impl StateHasher {
         let Some(position) = state.applied else { return };
         let shared = self.0.clone();
         let job = move || {
-            let checkpoint = Checkpoint { position, hash: hash(&state) };
+            let checkpoint = Checkpoint {
+                position,
+                hash: hash(&state),
+            };
             shared.checkpoints.send_modify(|kept| kept.keep(checkpoint));
             drop(permit);
         };
@@ -82,7 +88,10 @@ mod tests {
     use pilothouse_domain::state::LogPosition;
 
     fn state(index: u64) -> ClusterState {
-        ClusterState { applied: Some(LogPosition { term: 1, index }), ..ClusterState::default() }
+        ClusterState {
+            applied: Some(LogPosition { term: 1, index }),
+            ..ClusterState::default()
+        }
     }
 
     #[test]

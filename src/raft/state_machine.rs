@@ -86,7 +86,9 @@ impl AppliedState {
     }
 
     fn notify_registrations(&self, change: &Change, outcome: &Outcome) {
-        let (Change::Register(routers), Outcome::Registered(outcomes)) = (change, outcome) else { return };
+        let (Change::Register(routers), Outcome::Registered(outcomes)) = (change, outcome) else {
+            return;
+        };
         for (registration, outcome) in routers.iter().zip(outcomes) {
             if *outcome == Ok(Registered::Updated) {
                 // There may be no subscriber.
@@ -151,7 +153,10 @@ impl AppliedState {
 
     fn keep_snapshot(&self, meta: Meta, file: SnapshotFile) {
         let mut newest = self.snapshot.write().unwrap_or_else(PoisonError::into_inner);
-        if newest.as_ref().is_none_or(|(_, newest)| newest.position() <= file.position()) {
+        if newest
+            .as_ref()
+            .is_none_or(|(_, newest)| newest.position() <= file.position())
+        {
             *newest = Some((meta, file));
         }
     }
@@ -170,12 +175,18 @@ pub struct StateMachine {
 impl StateMachine {
     /// Restores the state from the newest snapshot of a data directory. Raft then applies the rest of the log.
     pub fn open(directory: &Directory, log: &LogStore) -> Result<Self, RestoreError> {
-        let machine = Self::restore(directory.snapshots(), log.durable(), directory.io_mode(), directory.on_fatal())?;
+        let machine = Self::restore(
+            directory.snapshots(),
+            log.durable(),
+            directory.io_mode(),
+            directory.on_fatal(),
+        )?;
         let covered = machine.applied.read(|state| state.applied);
         match directory.log().purged() {
-            Some(purged) if covered < Some(purged) => {
-                Err(RestoreError::Gap { covered: covered.map(|covered| covered.index), purged: purged.index })
-            }
+            Some(purged) if covered < Some(purged) => Err(RestoreError::Gap {
+                covered: covered.map(|covered| covered.index),
+                purged: purged.index,
+            }),
             _ => Ok(machine),
         }
     }
@@ -255,8 +266,17 @@ impl StateMachine {
                 let (identity, level) = (state.identity, state.level);
                 let outcome = state.apply(position, &command);
                 self.applied.notify_registrations(&command.change, &outcome);
-                let raised = state.level.filter(|_| level.is_some() && state.level != level).map(Changed::Level);
-                let changes = raised.map(|what| StateChange { index: position.index, what }).into_iter().collect();
+                let raised = state
+                    .level
+                    .filter(|_| level.is_some() && state.level != level)
+                    .map(Changed::Level);
+                let changes = raised
+                    .map(|what| StateChange {
+                        index: position.index,
+                        what,
+                    })
+                    .into_iter()
+                    .collect();
                 ((outcome, state.identity != identity), changes)
             }
         });
@@ -266,7 +286,9 @@ impl StateMachine {
         }
         if announces {
             // No entry is applied concurrently, so this is the state right after the announcement.
-            self.applied.hasher.hash(self.io_mode, || self.applied.read(ClusterState::clone));
+            self.applied
+                .hasher
+                .hash(self.io_mode, || self.applied.read(ClusterState::clone));
         }
         applied
     }
@@ -306,7 +328,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembershipOf<TypeConfig>), io::Error> {
-        let (applied, membership) = self.applied.read(|state| (state.applied, snapshot::stored_membership(state)));
+        let (applied, membership) = self
+            .applied
+            .read(|state| (state.applied, snapshot::stored_membership(state)));
         let membership = membership.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         Ok((applied.map(codec::log_id_at), membership))
     }
@@ -349,7 +373,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         // With `force`, openraft waits for the snapshot; otherwise it can wait for disk space.
-        Some(SnapshotBuilder { waits_for_space: !force, ..self.get_snapshot_builder().await })
+        Some(SnapshotBuilder {
+            waits_for_space: !force,
+            ..self.get_snapshot_builder().await
+        })
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, file: SnapshotFile) -> Result<(), io::Error> {
@@ -358,7 +385,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let state = snapshot::read(&file)?;
             if state.applied != expected {
                 let path = file.path().to_path_buf();
-                return Err(snapshot::Error::Inconsistent { path, stated: expected, contained: state.applied });
+                return Err(snapshot::Error::Inconsistent {
+                    path,
+                    stated: expected,
+                    contained: state.applied,
+                });
             }
             Ok((state, snapshots.install(&file)?))
         };
@@ -405,11 +436,17 @@ pub struct SnapshotBuilder {
 impl SnapshotBuilder {
     async fn attempt(&mut self) -> Result<Result<(Meta, SnapshotFile), snapshot::Error>, io::Error> {
         // A retry uses the current state, so that no copy is kept in memory while it waits.
-        let state = self.state.take().unwrap_or_else(|| self.applied.read(ClusterState::clone));
+        let state = self
+            .state
+            .take()
+            .unwrap_or_else(|| self.applied.read(ClusterState::clone));
         let snapshots = self.snapshots.clone();
         let build = move || {
             let file = snapshot::write(&snapshots, &state)?;
-            let content = |source| snapshot::Error::Content { path: file.path().to_path_buf(), source };
+            let content = |source| snapshot::Error::Content {
+                path: file.path().to_path_buf(),
+                source,
+            };
             Ok((snapshot::meta_of(&state).map_err(content)?, file))
         };
         run_blocking(self.io_mode, build).await

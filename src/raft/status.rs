@@ -109,7 +109,10 @@ impl Status {
 
     /// Live members that can confirm the next entry quickly, because they lack only a few entries.
     pub fn caught_up(&self, timeout: Duration) -> impl Iterator<Item = ControllerId> {
-        let near = |id: &ControllerId| self.lag_entries(*id).is_some_and(|lag| lag <= CAUGHT_UP_LAG_ENTRIES_MAX);
+        let near = |id: &ControllerId| {
+            self.lag_entries(*id)
+                .is_some_and(|lag| lag <= CAUGHT_UP_LAG_ENTRIES_MAX)
+        };
         self.live(timeout).filter(move |id| Some(*id) == self.id || near(id))
     }
 
@@ -150,10 +153,15 @@ fn role(state: ServerState) -> RaftRole {
 }
 
 fn progress(metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<ControllerId, Progress> {
-    let Some(replication) = &metrics.replication else { return BTreeMap::new() };
+    let Some(replication) = &metrics.replication else {
+        return BTreeMap::new();
+    };
     let contact = |id: &u64| metrics.heartbeat.as_ref()?.get(id)?.as_ref().map(instant);
     let known = |(id, matched): (&u64, &Option<LogId>)| {
-        let progress = Progress { matched: matched.as_ref().map(position), contact: contact(id) };
+        let progress = Progress {
+            matched: matched.as_ref().map(position),
+            contact: contact(id),
+        };
         Some((ControllerId::new(*id)?, progress))
     };
     replication.iter().filter_map(known).collect()

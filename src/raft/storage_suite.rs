@@ -61,7 +61,10 @@ fn store_entry(entry: SuiteEntry) -> Entry {
         EntryPayload::Normal(command) => EntryPayload::Normal(command),
         EntryPayload::Membership(membership) => EntryPayload::Membership(store_membership(&membership)),
     };
-    Entry { log_id: entry.log_id, payload }
+    Entry {
+        log_id: entry.log_id,
+        payload,
+    }
 }
 
 fn suite_entry(entry: Entry) -> SuiteEntry {
@@ -70,7 +73,10 @@ fn suite_entry(entry: Entry) -> SuiteEntry {
         EntryPayload::Normal(command) => EntryPayload::Normal(command),
         EntryPayload::Membership(membership) => EntryPayload::Membership(suite_membership(&membership)),
     };
-    SuiteEntry { log_id: entry.log_id, payload }
+    SuiteEntry {
+        log_id: entry.log_id,
+        payload,
+    }
 }
 
 fn suite_stored(stored: &StoredMembershipOf<TypeConfig>) -> StoredMembershipOf<SuiteConfig> {
@@ -82,7 +88,10 @@ fn suite_snapshot(snapshot: SnapshotOf<TypeConfig, SnapshotFile>) -> SnapshotOf<
         last_log_id: snapshot.meta.last_log_id,
         last_membership: suite_stored(&snapshot.meta.last_membership),
     };
-    SnapshotOf::<SuiteConfig, _> { meta, snapshot: snapshot.snapshot }
+    SnapshotOf::<SuiteConfig, _> {
+        meta,
+        snapshot: snapshot.snapshot,
+    }
 }
 
 #[derive(Clone)]
@@ -93,11 +102,23 @@ impl RaftLogReader<SuiteConfig> for SuiteLog {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        Ok(self.0.try_get_log_entries(range).await?.into_iter().map(suite_entry).collect())
+        Ok(self
+            .0
+            .try_get_log_entries(range)
+            .await?
+            .into_iter()
+            .map(suite_entry)
+            .collect())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<SuiteEntry>, io::Error> {
-        Ok(self.0.limited_get_log_entries(start, end).await?.into_iter().map(suite_entry).collect())
+        Ok(self
+            .0
+            .limited_get_log_entries(start, end)
+            .await?
+            .into_iter()
+            .map(suite_entry)
+            .collect())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -110,7 +131,10 @@ impl RaftLogStorage<SuiteConfig> for SuiteLog {
 
     async fn get_log_state(&mut self) -> Result<LogState<SuiteConfig>, io::Error> {
         let state = self.0.get_log_state().await?;
-        Ok(LogState { last_purged_log_id: state.last_purged_log_id, last_log_id: state.last_log_id })
+        Ok(LogState {
+            last_purged_log_id: state.last_purged_log_id,
+            last_log_id: state.last_log_id,
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -169,9 +193,17 @@ impl SuiteBuilder {
     /// In one case, the suite purges a log of which nothing was applied, and expects a snapshot. Our builder rejects
     /// that, because an unknown state must not become an empty one. The case gets a substitute here.
     fn of_nothing(&self) -> SnapshotOf<SuiteConfig, SnapshotFile> {
-        let made = self.1.create(LogPosition { term: 0, index: 0 }).unwrap().finish().unwrap();
+        let made = self
+            .1
+            .create(LogPosition { term: 0, index: 0 })
+            .unwrap()
+            .finish()
+            .unwrap();
         let file = self.1.install(&made).unwrap();
-        SnapshotOf::<SuiteConfig, _> { meta: SnapshotMetaOf::<SuiteConfig>::default(), snapshot: file }
+        SnapshotOf::<SuiteConfig, _> {
+            meta: SnapshotMetaOf::<SuiteConfig>::default(),
+            snapshot: file,
+        }
     }
 }
 
@@ -206,7 +238,13 @@ impl RaftStateMachine<SuiteConfig> for SuiteMachine {
         let membership = store_membership(stored.membership());
         let last_membership = StoredMembershipOf::<TypeConfig>::new(*stored.log_id(), membership);
         self.0
-            .install_snapshot(&Meta { last_log_id: meta.last_log_id, last_membership }, snapshot)
+            .install_snapshot(
+                &Meta {
+                    last_log_id: meta.last_log_id,
+                    last_membership,
+                },
+                snapshot,
+            )
             .await
     }
 
@@ -221,7 +259,10 @@ fn everything_durable() -> watch::Receiver<Durable> {
 }
 
 fn settings() -> Settings {
-    Settings { on_fatal: OnFatal::call(|error| panic!("{error}")), ..Settings::default() }
+    Settings {
+        on_fatal: OnFatal::call(|error| panic!("{error}")),
+        ..Settings::default()
+    }
 }
 
 struct OnSled;

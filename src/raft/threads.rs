@@ -20,7 +20,10 @@ impl Threads {
             .thread_name(name)
             .enable_all()
             .build()?;
-        Ok(Self { handle: own.handle().clone(), own: Some(own) })
+        Ok(Self {
+            handle: own.handle().clone(),
+            own: Some(own),
+        })
     }
 
     #[must_use]

@@ -41,13 +41,19 @@ struct Readings {
 
 impl std::fmt::Debug for Timekeeping {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Timekeeping").field("started", &self.started).finish_non_exhaustive()
+        f.debug_struct("Timekeeping")
+            .field("started", &self.started)
+            .finish_non_exhaustive()
     }
 }
 
 impl Timekeeping {
     pub(super) fn new(clock: Clock) -> Self {
-        Self { clock, started: Instant::now(), readings: Mutex::default() }
+        Self {
+            clock,
+            started: Instant::now(),
+            readings: Mutex::default(),
+        }
     }
 
     /// This machine's clock, right or wrong, in milliseconds since 1970. Sent to the other members.
@@ -82,7 +88,10 @@ impl Timekeeping {
             return;
         }
         let then_ms = self.steady_ms().saturating_sub(uncertainty_ms);
-        let reading = Reading { offset_ms: offset_ms(shows_ms, then_ms), uncertainty_ms };
+        let reading = Reading {
+            offset_ms: offset_ms(shows_ms, then_ms),
+            uncertainty_ms,
+        };
         let mut readings = self.readings.lock();
         let better = |(at, known): &(Instant, Reading)| {
             known.uncertainty_ms < reading.uncertainty_ms
@@ -113,12 +122,22 @@ impl Timekeeping {
             .is_empty()
             .then_some((own, own_ms.saturating_sub(held_ms)))
             .filter(|(_, by_ms)| *by_ms != 0);
-        clocks.insert(own, Reading { offset_ms: own_ms, uncertainty_ms: 0 });
+        clocks.insert(
+            own,
+            Reading {
+                offset_ms: own_ms,
+                uncertainty_ms: 0,
+            },
+        );
         let off = clocks_off(&clocks).into_iter().chain(jumped);
         let before = std::mem::take(&mut readings.reported_s);
         let reported = off.map(|(member, by_ms)| (member, steady(before.get(&member).copied(), by_ms / 1_000)));
         readings.reported_s = reported.collect();
-        readings.reported_s.iter().map(|(member, by_s)| (*member, *by_s)).collect()
+        readings
+            .reported_s
+            .iter()
+            .map(|(member, by_s)| (*member, *by_s))
+            .collect()
     }
 
     /// By how many seconds the time in the log is ahead; `None` if it is within what a correct leader may write.
@@ -175,7 +194,10 @@ mod tests {
         let ahead = keeping.now_ms() - TODAY;
         assert!(ahead <= FOLLOWED_MS_MAX.unsigned_abs() + SLACK, "{ahead} ms ahead");
         let off = keeping.skewed(id(1));
-        assert!(matches!(off[..], [(member, by_s)] if member == id(1) && by_s > 0), "{off:?}");
+        assert!(
+            matches!(off[..], [(member, by_s)] if member == id(1) && by_s > 0),
+            "{off:?}"
+        );
     }
 
     #[test]
@@ -191,7 +213,11 @@ mod tests {
     fn a_time_in_the_log_is_ahead_only_beyond_what_a_leader_may_write() {
         let (keeping, _) = keeping(TODAY);
         assert_eq!(keeping.ahead_s(TODAY + FOLLOWED_MS_MAX.unsigned_abs()), None);
-        assert!(keeping.ahead_s(TODAY + YEAR).is_some_and(|by_s| by_s > 300 * 24 * 3_600));
+        assert!(
+            keeping
+                .ahead_s(TODAY + YEAR)
+                .is_some_and(|by_s| by_s > 300 * 24 * 3_600)
+        );
     }
 
     #[test]

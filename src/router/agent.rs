@@ -32,7 +32,10 @@ use pilothouse_ops::{KeyedLogThrottle, Liveness, ServiceStatus};
 use pilothouse_tls::certificate_monitor::{self, CertificateMetrics};
 
 /// Delay before a restart after a panic, so that a panic that repeats at once does not cause a busy loop.
-const RESTART: Backoff = Backoff { base: Duration::from_millis(200), cap: Duration::from_secs(30) };
+const RESTART: Backoff = Backoff {
+    base: Duration::from_millis(200),
+    cap: Duration::from_secs(30),
+};
 /// Longest time that [`Agent::stop`] waits for sessions, keeper and a save in progress.
 const STOP_MAX: Duration = Duration::from_secs(5);
 
@@ -79,7 +82,9 @@ impl Default for Parts {
 
 impl fmt::Debug for Parts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Parts").field("timing", &self.timing).finish_non_exhaustive()
+        f.debug_struct("Parts")
+            .field("timing", &self.timing)
+            .finish_non_exhaustive()
     }
 }
 
@@ -123,7 +128,9 @@ impl Agent {
         let credentials = load_credentials(&side_tasks, &config, &events, &mut registry);
         let (known, after) = (published.known.subscribe(), config.no_controller_after);
         let (followed, raised) = (status.clone(), events.clone());
-        side_tasks.spawn("reach", move || outage_alarm::follow(followed.clone(), known.clone(), raised.clone(), after));
+        side_tasks.spawn("reach", move || {
+            outage_alarm::follow(followed.clone(), known.clone(), raised.clone(), after)
+        });
         #[cfg(feature = "alerts")]
         super::alerts::send(&config, status.clone(), &side_tasks, &mut registry);
         let verifier = parts.verifier.clone().unwrap_or_else(|| credentials.verifier());
@@ -150,7 +157,14 @@ impl Agent {
             side_tasks.spawn("renewal", move || renewer.clone().run());
         }
         let task = Some(tokio::spawn(runtime.supervise(tasks)));
-        Ok(Self { lists, status, liveness, registry: Arc::new(registry), side_tasks, task })
+        Ok(Self {
+            lists,
+            status,
+            liveness,
+            registry: Arc::new(registry),
+            side_tasks,
+            task,
+        })
     }
 
     /// Subscribes to the list in use. The value is `None` only until the router has held its first list.
@@ -232,8 +246,12 @@ fn load_credentials(
     events: &Events,
     registry: &mut Registry,
 ) -> PendingCredentials {
-    let (loader, credentials) =
-        Loader::new(config.tls.clone(), config.id.clone(), events.clone(), Arc::clone(&tasks.random));
+    let (loader, credentials) = Loader::new(
+        config.tls.clone(),
+        config.id.clone(),
+        events.clone(),
+        Arc::clone(&tasks.random),
+    );
     tasks.spawn("credentials", move || Arc::clone(&loader).run());
     let (awaited, events, metrics) = (credentials.clone(), events.clone(), CertificateMetrics::new(registry));
     let stop = tasks.stop.clone();
@@ -279,7 +297,9 @@ struct AgentRuntime {
 impl AgentRuntime {
     /// Starts all parts from the content of the data directory. The tasks end when `stop` is cancelled.
     async fn start_parts(&self, (store, loaded): (ListStore, SavedState)) -> JoinSet<()> {
-        let Parts { disk, timing, random, .. } = self.parts.clone();
+        let Parts {
+            disk, timing, random, ..
+        } = self.parts.clone();
         let connector = Arc::clone(&self.connector);
         let registry = SessionRegistry::new(self.telemetry.clone());
         let registrar = Registrar::new(description(&self.config), loaded.registration, random.clone());
@@ -296,9 +316,15 @@ impl AgentRuntime {
         self.probe.send_replace(Some(handle.liveness_probe()));
         let mut tasks = JoinSet::new();
         tasks.spawn(keeper.run());
-        let addresses = SavedAddresses { dir: self.config.data_dir.clone(), disk: disk.clone() };
+        let addresses = SavedAddresses {
+            dir: self.config.data_dir.clone(),
+            disk: disk.clone(),
+        };
         addresses.restore(Resolver::system()).await;
-        let saving = self.stop.clone().run_until_cancelled_owned(addresses.follow(Resolver::system().clone()));
+        let saving = self
+            .stop
+            .clone()
+            .run_until_cancelled_owned(addresses.follow(Resolver::system().clone()));
         tasks.spawn(async {
             saving.await;
         });
@@ -323,7 +349,11 @@ impl AgentRuntime {
             tasks.spawn(slot(Arc::clone(&context)));
         }
         tasks.spawn(second_opinions(context, self.config.sessions == 1));
-        let (output, lists, stop) = (self.config.output.clone(), self.published.lists.subscribe(), self.stop.clone());
+        let (output, lists, stop) = (
+            self.config.output.clone(),
+            self.published.lists.subscribe(),
+            self.stop.clone(),
+        );
         let telemetry = self.telemetry.clone();
         tasks.spawn(async move {
             tokio::select! {
@@ -356,9 +386,10 @@ impl AgentRuntime {
                 }
             };
             self.telemetry.metrics.restarted();
-            self.telemetry
-                .events
-                .raise(Event::TaskPanicked { task: "agent", message: panic_message(fault) });
+            self.telemetry.events.raise(Event::TaskPanicked {
+                task: "agent",
+                message: panic_message(fault),
+            });
             tasks.shutdown().await;
             // During a restart there is no keeper to probe, however long the disk is unavailable. The last list stays
             // in use.

@@ -22,7 +22,10 @@ pub(super) fn send(
         return;
     }
     let cluster = Arc::new(move || status.borrow().cluster.map(|cluster| cluster.to_string()));
-    let reporter = Reporter { instance: format!("router {}", config.id), cluster };
+    let reporter = Reporter {
+        instance: format!("router {}", config.id),
+        cluster,
+    };
     let metrics = AlertMetrics::new(registry);
     for alerts in config.alerts.clone() {
         let (dial, metrics, reporter) = (webhook_tls::alert_dialer(&alerts), metrics.clone(), reporter.clone());

@@ -99,7 +99,8 @@ impl KnownControllers {
     /// Whether `cluster` is known and differs from the router's own.
     #[must_use]
     pub fn is_foreign(&self, cluster: Option<ClusterId>) -> bool {
-        self.cluster.is_some_and(|ours| cluster.is_some_and(|theirs| theirs != ours))
+        self.cluster
+            .is_some_and(|ours| cluster.is_some_and(|theirs| theirs != ours))
     }
 
     /// Whether to avoid this controller because it was removed from the cluster.
@@ -131,17 +132,32 @@ impl KnownControllers {
     fn all(&self) -> impl Iterator<Item = (Candidate, usize)> + '_ {
         let listed = |tier, list: &Option<Arc<ControllerList>>| {
             let of = |list: &Arc<ControllerList>| -> Vec<_> {
-                list.controllers().iter().flat_map(|c| ranked(tier, c.id, &c.endpoints)).collect()
+                list.controllers()
+                    .iter()
+                    .flat_map(|c| ranked(tier, c.id, &c.endpoints))
+                    .collect()
             };
             list.as_ref().map(of).unwrap_or_default()
         };
-        let reserve = self.reserve.iter().flat_map(|c| ranked(Tier::Reserve, c.id, &c.endpoints));
+        let reserve = self
+            .reserve
+            .iter()
+            .flat_map(|c| ranked(Tier::Reserve, c.id, &c.endpoints));
         let alive = |(candidate, _): &(Candidate, usize)| {
-            candidate.controller.is_none_or(|controller| !self.is_shunned(controller))
+            candidate
+                .controller
+                .is_none_or(|controller| !self.is_shunned(controller))
         };
         let anonymous = |tier| {
             move |endpoint: &Endpoint| {
-                (Candidate { endpoint: endpoint.clone(), controller: self.owner(endpoint), tier }, 0)
+                (
+                    Candidate {
+                        endpoint: endpoint.clone(),
+                        controller: self.owner(endpoint),
+                        tier,
+                    },
+                    0,
+                )
             }
         };
         listed(Tier::Held, &self.list)
@@ -165,16 +181,24 @@ impl KnownControllers {
 }
 
 fn ranked(tier: Tier, id: ControllerId, endpoints: &[Endpoint]) -> impl Iterator<Item = (Candidate, usize)> {
-    endpoints
-        .iter()
-        .enumerate()
-        .map(move |(rank, endpoint)| (Candidate { endpoint: endpoint.clone(), controller: Some(id), tier }, rank))
+    endpoints.iter().enumerate().map(move |(rank, endpoint)| {
+        (
+            Candidate {
+                endpoint: endpoint.clone(),
+                controller: Some(id),
+                tier,
+            },
+            rank,
+        )
+    })
 }
 
 impl Circumstances {
     fn uses(&self, candidate: &Candidate) -> bool {
         self.busy_endpoints.contains(&candidate.endpoint)
-            || candidate.controller.is_some_and(|controller| self.busy.contains(&controller))
+            || candidate
+                .controller
+                .is_some_and(|controller| self.busy.contains(&controller))
             || self
                 .aliases
                 .get(&candidate.endpoint)

@@ -19,7 +19,10 @@ use pilothouse_tls::store::SETTLE_WITHIN;
 use pilothouse_tls::{Security, TlsConfig};
 
 /// Delay between two attempts to read the files. Short at first, because the files may just be being replaced.
-const READ_AGAIN: Backoff = Backoff { base: Duration::from_millis(200), cap: Duration::from_secs(5) };
+const READ_AGAIN: Backoff = Backoff {
+    base: Duration::from_millis(200),
+    cap: Duration::from_secs(5),
+};
 
 /// TLS settings and connector for connections to controllers.
 #[derive(Clone)]
@@ -30,7 +33,10 @@ pub(super) struct Credentials {
 
 impl Credentials {
     fn new(security: Security) -> Self {
-        Self { security: security.clone(), connector: Arc::new(TcpConnector(security)) }
+        Self {
+            security: security.clone(),
+            connector: Arc::new(TcpConnector(security)),
+        }
     }
 }
 
@@ -41,7 +47,12 @@ pub(super) struct PendingCredentials(watch::Receiver<Option<Credentials>>);
 impl PendingCredentials {
     /// Waits for the credentials. Never returns if the loader ended without any.
     pub(super) async fn get(&mut self) -> Credentials {
-        let credentials = self.0.wait_for(Option::is_some).await.ok().and_then(|credentials| credentials.clone());
+        let credentials = self
+            .0
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|credentials| credentials.clone());
         match credentials {
             Some(credentials) => credentials,
             None => std::future::pending().await,
@@ -63,7 +74,9 @@ impl Connector for PendingCredentials {
         Box::pin(async move {
             match tokio::time::timeout(within, awaited.get()).await {
                 Ok(credentials) => credentials.connector.connect(endpoint, within).await,
-                Err(_) => Err(ConnectError { reason: "this router has no usable certificate".to_owned() }),
+                Err(_) => Err(ConnectError {
+                    reason: "this router has no usable certificate".to_owned(),
+                }),
             }
         })
     }
@@ -86,9 +99,20 @@ impl Loader {
         random: Arc<dyn Fn() -> u32 + Send + Sync>,
     ) -> (Arc<Self>, PendingCredentials) {
         // Plain text needs no files.
-        let plain = matches!(tls, TlsConfig::Insecure { .. }).then(|| tls.open().ok()).flatten();
+        let plain = matches!(tls, TlsConfig::Insecure { .. })
+            .then(|| tls.open().ok())
+            .flatten();
         let (loaded, awaited) = watch::channel(plain.map(Credentials::new));
-        (Arc::new(Self { tls, router, events, random, loaded }), PendingCredentials(awaited))
+        (
+            Arc::new(Self {
+                tls,
+                router,
+                events,
+                random,
+                loaded,
+            }),
+            PendingCredentials(awaited),
+        )
     }
 
     /// Returns once the credentials are loaded.
@@ -124,11 +148,13 @@ impl Loader {
 
 /// Rejects the certificate of another router.
 fn of_router(security: Security, id: &RouterId) -> Result<Security, String> {
-    let certified = security.store().map(|store| store.current().leaf().principal.role.clone());
+    let certified = security
+        .store()
+        .map(|store| store.current().leaf().principal.role.clone());
     match certified {
-        Some(role) if role != Role::Router(id.clone()) => {
-            Err(format!("the certificate is for {role}, but this is router {id} (id): use the certificate for this id"))
-        }
+        Some(role) if role != Role::Router(id.clone()) => Err(format!(
+            "the certificate is for {role}, but this is router {id} (id): use the certificate for this id"
+        )),
         _ => Ok(security),
     }
 }

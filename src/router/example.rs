@@ -13,7 +13,11 @@ pub async fn follow(config: RouterFile, mut apply: impl FnMut(Vec<String>)) -> R
     loop {
         // The last list stays in use while no controller responds, and after a restart.
         if let Some(held) = lists.borrow_and_update().as_ref() {
-            let endpoints = held.list.controllers().iter().flat_map(|controller| &controller.endpoints);
+            let endpoints = held
+                .list
+                .controllers()
+                .iter()
+                .flat_map(|controller| &controller.endpoints);
             apply(endpoints.map(ToString::to_string).collect());
         }
         lists.changed().await?;

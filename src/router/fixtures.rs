@@ -21,18 +21,33 @@ pub(super) const CLUSTER: u128 = 7;
 /// `controller-N` at `10.0.0.N`.
 pub(super) fn member(n: &u64) -> Member {
     let at = |port: u16| vec![format!("http://10.0.0.{n}:{port}").parse().unwrap()];
-    Member { peer: at(7001), router: at(7002), admin: at(7003), ..fixtures::member(*n) }
+    Member {
+        peer: at(7001),
+        router: at(7002),
+        admin: at(7003),
+        ..fixtures::member(*n)
+    }
 }
 
 pub(super) fn draft(voters: &[u64]) -> Draft {
     let membership = Membership::new(vec![ids(voters)], voters.iter().map(member));
-    Draft { membership, ..Draft::new(&[], &[]) }.cluster(CLUSTER)
+    Draft {
+        membership,
+        ..Draft::new(&[], &[])
+    }
+    .cluster(CLUSTER)
 }
 
 /// The list of these controllers at this log index. All lower ids that are not listed are retired.
 pub(super) fn list_of(cluster: u128, log_index: u64, members: &[u64]) -> ControllerList {
     let retired = (1..=*members.iter().max().unwrap()).collect();
-    Draft { log_index, retired, ..draft(members) }.cluster(cluster).list()
+    Draft {
+        log_index,
+        retired,
+        ..draft(members)
+    }
+    .cluster(cluster)
+    .list()
 }
 
 pub(super) fn generation(log_index: u64, members: &[u64]) -> Generation {
@@ -68,7 +83,9 @@ pub(super) struct FailingDisk {
 
 impl FailingDisk {
     pub(super) fn after(steps: usize) -> Arc<Self> {
-        Arc::new(Self { left: AtomicUsize::new(steps) })
+        Arc::new(Self {
+            left: AtomicUsize::new(steps),
+        })
     }
 
     /// Number of steps that will still succeed.
@@ -136,7 +153,11 @@ impl HangingDisk {
 
 impl Disk for HangingDisk {
     fn write_synced(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        drop(self.changed.wait_while(self.hangs.lock().unwrap(), |hangs| *hangs).unwrap());
+        drop(
+            self.changed
+                .wait_while(self.hangs.lock().unwrap(), |hangs| *hangs)
+                .unwrap(),
+        );
         HostDisk.write_synced(path, bytes)
     }
 }

@@ -67,22 +67,70 @@ impl Metrics {
         let metrics = Self::default();
         let registry = registry.sub_registry_with_prefix("pilothouse_router");
         let m = &metrics;
-        registry.register("list_source", "Origin of the list in use: 1 for the current one", m.source.clone());
-        registry.register("held_epoch", "Epoch of the list in use; 0 without a list", m.epoch.clone());
-        registry.register("held_index", "Index of the list in use; 0 without a list", m.index.clone());
+        registry.register(
+            "list_source",
+            "Origin of the list in use: 1 for the current one",
+            m.source.clone(),
+        );
+        registry.register(
+            "held_epoch",
+            "Epoch of the list in use; 0 without a list",
+            m.epoch.clone(),
+        );
+        registry.register(
+            "held_index",
+            "Index of the list in use; 0 without a list",
+            m.index.clone(),
+        );
         registry.register("list_saved", "1 if the list in use is saved on disk", m.saved.clone());
         registry.register("sessions", "Open sessions with controllers", m.sessions.clone());
-        registry.register("reserve", "Former controllers that are kept as a fallback", m.reserve.clone());
+        registry.register(
+            "reserve",
+            "Former controllers that are kept as a fallback",
+            m.reserve.clone(),
+        );
         registry.register("offers_adopted", "Offered lists that were adopted", m.adopted.clone());
-        registry.register("offers_merged", "Offered lists of protocol 1 that added hints", m.merged.clone());
-        registry.register("offers_unchanged", "Offered lists equal to the held one", m.unchanged.clone());
-        registry.register("offers_refused", "Offered lists that were refused, by reason", m.refused.clone());
-        registry.register("hellos_refused", "Hellos that controllers refused, by reason", m.hellos_refused.clone());
-        registry.register("files_rejected", "Unusable saved files that were renamed", m.files_rejected.clone());
-        registry.register("outputs_failed", "Failed updates of outputs for the data plane", m.outputs_failed.clone());
+        registry.register(
+            "offers_merged",
+            "Offered lists of protocol 1 that added hints",
+            m.merged.clone(),
+        );
+        registry.register(
+            "offers_unchanged",
+            "Offered lists equal to the held one",
+            m.unchanged.clone(),
+        );
+        registry.register(
+            "offers_refused",
+            "Offered lists that were refused, by reason",
+            m.refused.clone(),
+        );
+        registry.register(
+            "hellos_refused",
+            "Hellos that controllers refused, by reason",
+            m.hellos_refused.clone(),
+        );
+        registry.register(
+            "files_rejected",
+            "Unusable saved files that were renamed",
+            m.files_rejected.clone(),
+        );
+        registry.register(
+            "outputs_failed",
+            "Failed updates of outputs for the data plane",
+            m.outputs_failed.clone(),
+        );
         registry.register("restarts", "Restarts of the agent after a panic", m.restarts.clone());
-        registry.register("task_restarts", "Restarts of side tasks after a panic, by task", m.task_restarts.clone());
-        registry.register("certificate_renewals", "Attempts to renew the certificate, by effect", m.renewals.clone());
+        registry.register(
+            "task_restarts",
+            "Restarts of side tasks after a panic, by task",
+            m.task_restarts.clone(),
+        );
+        registry.register(
+            "certificate_renewals",
+            "Attempts to renew the certificate, by effect",
+            m.renewals.clone(),
+        );
         metrics
     }
 
@@ -99,15 +147,25 @@ impl Metrics {
     }
 
     pub(super) fn refused(&self, reason: &str) {
-        self.refused.get_or_create(&ReasonLabel { reason: reason.to_owned() }).inc();
+        self.refused
+            .get_or_create(&ReasonLabel {
+                reason: reason.to_owned(),
+            })
+            .inc();
     }
 
     pub(super) fn hello_refused(&self, reason: &'static str) {
-        self.hellos_refused.get_or_create(&ReasonLabel { reason: reason.to_owned() }).inc();
+        self.hellos_refused
+            .get_or_create(&ReasonLabel {
+                reason: reason.to_owned(),
+            })
+            .inc();
     }
 
     pub(super) fn file_rejected(&self, file: &str) {
-        self.files_rejected.get_or_create(&FileLabel { file: file.to_owned() }).inc();
+        self.files_rejected
+            .get_or_create(&FileLabel { file: file.to_owned() })
+            .inc();
     }
 
     pub(super) fn output_failed(&self, output: &'static str) {
@@ -131,15 +189,24 @@ impl Metrics {
     pub(super) fn observe(&self, status: &AgentStatus) {
         for &source in Source::VARIANTS {
             let here = i64::from(source == status.source);
-            self.source.get_or_create(&SourceLabel { source: source.as_str() }).set(here);
+            self.source
+                .get_or_create(&SourceLabel {
+                    source: source.as_str(),
+                })
+                .set(here);
         }
         let version = status.held.as_ref().map(|held| held.version);
         self.epoch.set(version.map_or(0, |version| version.epoch.get().into()));
         self.index
             .set(version.map_or(0, |version| i64::try_from(version.index).unwrap_or(i64::MAX)));
         self.saved.set(status.saved.into());
-        let open = status.sessions.iter().filter(|session| session.state != SessionState::Connecting).count();
+        let open = status
+            .sessions
+            .iter()
+            .filter(|session| session.state != SessionState::Connecting)
+            .count();
         self.sessions.set(i64::try_from(open).unwrap_or(i64::MAX));
-        self.reserve.set(i64::try_from(status.reserve.len()).unwrap_or(i64::MAX));
+        self.reserve
+            .set(i64::try_from(status.reserve.len()).unwrap_or(i64::MAX));
     }
 }

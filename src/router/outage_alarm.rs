@@ -68,11 +68,17 @@ pub(super) async fn follow(
         .active_conditions()
         .iter()
         .any(|active| active.event.kind() == Kind::NoControllerReachable);
-    let mut outage = Outage { raised, ..Outage::default() };
+    let mut outage = Outage {
+        raised,
+        ..Outage::default()
+    };
     loop {
         let (reached, held) = {
             let status = status.borrow_and_update();
-            (reached(&status), status.held.as_ref().map(|held| held.version_text.clone()))
+            (
+                reached(&status),
+                status.held.as_ref().map(|held| held.version_text.clone()),
+            )
         };
         match outage.update(reached, Instant::now(), after) {
             Some(Change::Raise) => {
@@ -103,13 +109,24 @@ mod tests {
         let (mut outage, begin) = (Outage::default(), Instant::now());
         let mut update = |reached, second| outage.update(reached, begin + Duration::from_secs(second), AFTER);
         assert_eq!(
-            [update(false, 0), update(false, 29), update(false, 30), update(false, 31)],
+            [
+                update(false, 0),
+                update(false, 29),
+                update(false, 30),
+                update(false, 31)
+            ],
             [None, None, Some(Change::Raise), None]
         );
         assert_eq!([update(true, 40), update(true, 41)], [Some(Change::Resolve), None]);
         // A shorter outage raises no alert, and the next one is timed from its own start.
         assert_eq!(
-            [update(false, 50), update(false, 79), update(true, 79), update(false, 80), update(false, 109)],
+            [
+                update(false, 50),
+                update(false, 79),
+                update(true, 79),
+                update(false, 80),
+                update(false, 109)
+            ],
             [const { None }; 5]
         );
         assert_eq!(update(false, 110), Some(Change::Raise));

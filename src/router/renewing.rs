@@ -44,7 +44,10 @@ use pilothouse_tls::{CredentialStore, Security};
 /// are replaced manually.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay between two attempts. They may be rare, because weeks remain.
-const AGAIN: Backoff = Backoff { base: Duration::from_secs(60), cap: Duration::from_secs(60 * 60) };
+const AGAIN: Backoff = Backoff {
+    base: Duration::from_secs(60),
+    cap: Duration::from_secs(60 * 60),
+};
 /// Timeout for a connection.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// Timeout for a response.
@@ -98,7 +101,9 @@ pub(super) struct CertificateRenewer {
 impl CertificateRenewer {
     /// Runs forever, starting when there is a certificate. Returns at once over plain text.
     pub(super) async fn run(mut self) {
-        let Some(store) = self.credentials.get().await.security.store().cloned() else { return };
+        let Some(store) = self.credentials.get().await.security.store().cloned() else {
+            return;
+        };
         let drawn = (self.random)();
         let mut failed = 0;
         loop {
@@ -108,10 +113,16 @@ impl CertificateRenewer {
                 Ok(chain) => {
                     failed = 0;
                     self.events.resolve(Kind::NotRenewed, &Subject::Itself);
-                    chain.as_deref().and_then(pause_for_wrong_clock).unwrap_or_else(|| bound(CHECK_INTERVAL))
+                    chain
+                        .as_deref()
+                        .and_then(pause_for_wrong_clock)
+                        .unwrap_or_else(|| bound(CHECK_INTERVAL))
                 }
                 Err(why) => {
-                    let again = Backoff { base: bound(AGAIN.base), cap: bound(AGAIN.cap) };
+                    let again = Backoff {
+                        base: bound(AGAIN.base),
+                        cap: bound(AGAIN.cap),
+                    };
                     let pause = delay(again, failed, (self.random)());
                     failed = failed.saturating_add(1);
                     self.report(&store, failed, &why);
@@ -139,7 +150,10 @@ impl CertificateRenewer {
         }
         let present = store.current();
         let urgent = is_urgent(present.leaf().not_before, present.leaf().not_after, unix_now());
-        self.events.raise(Event::NotRenewed { urgent, message: why.to_string() });
+        self.events.raise(Event::NotRenewed {
+            urgent,
+            message: why.to_string(),
+        });
     }
 
     async fn renew(&self, store: &CredentialStore) -> Result<String, NotRenewed> {
@@ -163,9 +177,15 @@ impl CertificateRenewer {
 /// The time until the next renewal, if a certificate that was just issued shows that this host's clock is ahead.
 fn pause_for_wrong_clock(chain: &str) -> Option<Duration> {
     let leaf = describe(chain).ok()?.into_iter().next()?;
-    let issued = leaf.not_before.unix_timestamp().saturating_add_unsigned(CLOCK_SKEW.as_secs());
+    let issued = leaf
+        .not_before
+        .unix_timestamp()
+        .saturating_add_unsigned(CLOCK_SKEW.as_secs());
     let pause = pause_if_clock_is_ahead(issued, leaf.not_after.unix_timestamp(), unix_now())?;
-    tracing::warn!(ahead_s = unix_now() - issued, "the clock of this host is ahead of the controllers: correct it");
+    tracing::warn!(
+        ahead_s = unix_now() - issued,
+        "the clock of this host is ahead of the controllers: correct it"
+    );
     Some(pause)
 }
 
@@ -184,11 +204,19 @@ fn places(status: &AgentStatus, known: &KnownControllers, random: impl FnMut() -
         .sessions
         .iter()
         .filter(|session| session.state != SessionState::Connecting && !session.foreign);
-    let open = open.map(|session| Place { at: session.endpoint.clone(), member: member(session.controller) });
+    let open = open.map(|session| Place {
+        at: session.endpoint.clone(),
+        member: member(session.controller),
+    });
     let candidates = known.candidates(&Circumstances::default(), random).into_iter();
-    let others = candidates.map(|candidate| Place { member: member(candidate.controller), at: candidate.endpoint });
+    let others = candidates.map(|candidate| Place {
+        member: member(candidate.controller),
+        at: candidate.endpoint,
+    });
     let mut seen = BTreeSet::new();
-    open.chain(others).filter(|place| seen.insert(place.at.clone())).collect()
+    open.chain(others)
+        .filter(|place| seen.insert(place.at.clone()))
+        .collect()
 }
 
 /// Requests a certificate from one controller after the other, until one issues it.
@@ -262,24 +290,39 @@ async fn blocking<T: Send + 'static>(
 }
 
 async fn request_from(security: &Security, at: &Endpoint, request: &[u8]) -> Result<String, String> {
-    let connected = TcpConnector(security.clone()).connect(at.clone(), CONNECT_WITHIN).await.map_err(words)?;
+    let connected = TcpConnector(security.clone())
+        .connect(at.clone(), CONNECT_WITHIN)
+        .await
+        .map_err(words)?;
     let mut client = EnrolmentClient::new(connected.channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let answer = in_time(client.renew(RenewRequest { request: request.to_vec() })).await?;
+    let answer = in_time(client.renew(RenewRequest {
+        request: request.to_vec(),
+    }))
+    .await?;
     Ok(answer.into_inner().certificate)
 }
 
 /// Whether a controller accepts this certificate. The health service requires an identity and responds immediately.
 async fn accepts(security: &Security, at: &Endpoint) -> Result<(), String> {
-    let connected = TcpConnector(security.clone()).connect(at.clone(), CONNECT_WITHIN).await.map_err(words)?;
+    let connected = TcpConnector(security.clone())
+        .connect(at.clone(), CONNECT_WITHIN)
+        .await
+        .map_err(words)?;
     let mut client = HealthClient::new(connected.channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let mut states = in_time(client.watch(HealthCheckRequest { service: String::new() })).await?.into_inner();
+    let mut states = in_time(client.watch(HealthCheckRequest { service: String::new() }))
+        .await?
+        .into_inner();
     in_time(states.message()).await.map(drop)
 }
 
 async fn in_time<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, String> {
     match tokio::time::timeout(ANSWER_WITHIN, call).await {
         Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(status)) => Err(format!("{:?}: {}", status.code(), excerpt(status.message(), TEXT_CHARS_MAX))),
+        Ok(Err(status)) => Err(format!(
+            "{:?}: {}",
+            status.code(),
+            excerpt(status.message(), TEXT_CHARS_MAX)
+        )),
         Err(_) => Err(format!("no response within {} s", ANSWER_WITHIN.as_secs())),
     }
 }
@@ -325,8 +368,11 @@ mod tests {
             .into_iter()
             .map(|place| (place.at.to_string(), place.member))
             .collect();
-        let expected =
-            [("http://10.0.0.2:7002", true), ("http://10.0.0.1:7002", true), ("http://192.0.2.1:7002", false)];
+        let expected = [
+            ("http://10.0.0.2:7002", true),
+            ("http://10.0.0.1:7002", true),
+            ("http://192.0.2.1:7002", false),
+        ];
         assert_eq!(asked, expected.map(|(at, member)| (at.to_owned(), member)));
     }
 
@@ -339,31 +385,51 @@ mod tests {
             (Err(NotRenewed::Untested), Ok(()), true),
             (Err(NotRenewed::Untested), refused(), false),
         ] {
-            let place = |member| Place { at: "https://c1.example:7002".parse().unwrap(), member };
+            let place = |member| Place {
+                at: "https://c1.example:7002".parse().unwrap(),
+                member,
+            };
             let answers = RefCell::new([Some(others), Some(members)]);
             let test_with = |places: Vec<Place>| {
                 std::future::ready(answers.borrow_mut()[usize::from(places[0].member)].take().unwrap())
             };
-            assert_eq!(members_first(vec![place(false), place(true)], test_with).await.is_ok(), renews);
+            assert_eq!(
+                members_first(vec![place(false), place(true)], test_with).await.is_ok(),
+                renews
+            );
         }
     }
 
     #[test]
     fn error_lists_a_bounded_number_of_addresses_in_stable_order() {
-        let attempt = |n| Attempt { at: format!("https://c{n}.example:7002").parse().unwrap(), why: "away".into() };
+        let attempt = |n| Attempt {
+            at: format!("https://c{n}.example:7002").parse().unwrap(),
+            why: "away".into(),
+        };
         let text = list_attempts(&[6, 5, 4, 3, 2, 1].map(attempt));
-        assert!(text.starts_with("; https://c1.example:7002: away; https://c2"), "{text}");
+        assert!(
+            text.starts_with("; https://c1.example:7002: away; https://c2"),
+            "{text}"
+        );
         assert!(text.ends_with("c4.example:7002: away; and 2 more"), "{text}");
     }
 
     #[test]
     fn one_rejection_or_no_test_keeps_the_current_certificate() {
-        let refused = || vec![Attempt { at: "https://c1.example:7002".parse().unwrap(), why: "unknown issuer".into() }];
+        let refused = || {
+            vec![Attempt {
+                at: "https://c1.example:7002".parse().unwrap(),
+                why: "unknown issuer".into(),
+            }]
+        };
         assert!(verdict(1, Vec::new()).is_ok());
         assert!(matches!(verdict(0, Vec::new()), Err(NotRenewed::Untested)));
         for accepted in [0, 2] {
             let why = verdict(accepted, refused()).unwrap_err().to_string();
-            assert!(why.contains("tls.ca_routers; https://c1.example:7002: unknown issuer"), "{why}");
+            assert!(
+                why.contains("tls.ca_routers; https://c1.example:7002: unknown issuer"),
+                "{why}"
+            );
         }
     }
 }

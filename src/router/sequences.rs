@@ -4,43 +4,28 @@
 //!
 //! The lists come from [`super::keeper::model`], which tries them in every order, but without sessions and time.
 
-use std::collections::BTreeMap;
+mod network;
+
 use std::io;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use futures::{Stream, StreamExt as _};
-use hyper_util::rt::TokioIo;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
-use tokio::io::DuplexStream;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
 
+use self::network::Network;
 use super::config::RouterFile;
-use super::fixtures::CLUSTER;
 use super::keeper::Verifier;
 use super::keeper::model::{Era, LIAR, Offered, history, made_up, publications, stale};
 use super::list_store::Disk;
-use super::sessions::{ConnectError, Connected};
-use super::{Agent, Connector, Parts};
+use super::{Agent, Parts};
 use pilothouse_domain::controller_list::Digest;
 use pilothouse_domain::endorsement::Rank;
-use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::{ClusterId, ControllerId};
-use pilothouse_proto::router::controller_message::Kind;
-use pilothouse_proto::router::router_control_server::{RouterControl, RouterControlServer};
-use pilothouse_proto::router::router_message::Kind as FromRouter;
-use pilothouse_proto::router::{
-    ControllerHeartbeat, ControllerMessage, Endorsement, ListUpdate, RegisterRequest, RegisterResponse, RouterMessage,
-    WatchRequest, Welcome,
-};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_proto::router::{Endorsement, ListUpdate};
 use pilothouse_rpc::list_codec;
 use pilothouse_tls::TlsFile;
 
@@ -51,144 +36,6 @@ const STEPS: usize = 12;
 /// Time limit for the router to hold the committed list after all faults have ended. Covers two delays of a minute, and
 /// the time after which removed controllers are tried.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
-const HEARTBEAT_MS: u32 = 30_000;
-const MESSAGES_MAX: usize = 256;
-
-type Outgoing = mpsc::Sender<Result<ControllerMessage, Status>>;
-
-/// A controller as routers see it.
-#[derive(Default)]
-struct Controller {
-    up: bool,
-    /// Lists that each new session receives.
-    lists: Vec<ListUpdate>,
-    sessions: Vec<Outgoing>,
-}
-
-/// All controllers by id, at `10.0.0.ID`.
-#[derive(Clone, Default)]
-struct Network(Arc<Mutex<BTreeMap<u64, Controller>>>);
-
-impl Network {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Controller>> {
-        self.0.lock()
-    }
-
-    /// Sends these lists to the current and later sessions of a controller.
-    fn sends(&self, id: u64, lists: Vec<ListUpdate>) {
-        let mut controllers = self.lock();
-        let controller = controllers.entry(id).or_default();
-        controller.lists = lists;
-        for (session, list) in controller
-            .sessions
-            .iter()
-            .flat_map(|session| controller.lists.iter().map(move |list| (session, list)))
-        {
-            // The send fails if the router has left the session.
-            let _ = session.try_send(Ok(ControllerMessage { kind: Some(Kind::Update(list.clone())) }));
-        }
-    }
-
-    fn set_up(&self, id: u64, up: bool) {
-        let mut controllers = self.lock();
-        let controller = controllers.entry(id).or_default();
-        controller.up = up;
-        if !up {
-            controller.sessions.clear();
-        }
-    }
-}
-
-impl Connector for Network {
-    fn connect(&self, endpoint: Endpoint, _: Duration) -> BoxFuture<'static, Result<Connected, ConnectError>> {
-        let (network, id) = (self.clone(), endpoint.host().rsplit('.').next().unwrap().parse::<u64>().unwrap());
-        Box::pin(async move {
-            let failed = |reason: &str| ConnectError { reason: reason.to_owned() };
-            if !network.lock().get(&id).is_some_and(|controller| controller.up) {
-                return Err(failed("connection refused"));
-            }
-            let (client, server) = tokio::io::duplex(64 * 1024);
-            let service = RouterControlServer::new(Service { id, network });
-            let accepted = futures::stream::iter([Ok::<DuplexStream, io::Error>(server)]);
-            tokio::spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(accepted));
-            let mut client = Some(TokioIo::new(client));
-            let once = tower::service_fn(move |_| {
-                let stream = client.take().ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionRefused));
-                async move { stream }
-            });
-            let channel = tonic::transport::Endpoint::from_static("http://controller")
-                .connect_with_connector(once)
-                .await;
-            let channel = channel.map_err(|why| failed(&why.to_string()))?;
-            let principal = Some(format!("spiffe://test/controller/{id}").parse().unwrap());
-            Ok(Connected { channel, principal })
-        })
-    }
-}
-
-struct Service {
-    id: u64,
-    network: Network,
-}
-
-type Messages<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-#[tonic::async_trait]
-impl RouterControl for Service {
-    type SessionStream = Messages<ControllerMessage>;
-    type WatchStream = Messages<ListUpdate>;
-
-    async fn register(&self, _: Request<RegisterRequest>) -> Result<Response<RegisterResponse>, Status> {
-        Ok(Response::new(RegisterResponse { effect: 1, cluster_id: cluster_bytes() }))
-    }
-
-    async fn session(
-        &self,
-        request: Request<Streaming<RouterMessage>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
-        let (session, messages) = mpsc::channel(MESSAGES_MAX);
-        let welcome = Kind::Welcome(Welcome {
-            protocol: 2,
-            cluster_id: cluster_bytes(),
-            controller_id: self.id,
-            leader_hint: self.id,
-            heartbeat_ms: HEARTBEAT_MS,
-            ..Welcome::default()
-        });
-        let mut controllers = self.network.lock();
-        let controller = controllers.get_mut(&self.id).filter(|controller| controller.up);
-        let controller = controller.ok_or_else(|| Status::unavailable("the controller has stopped"))?;
-        for kind in std::iter::once(welcome).chain(controller.lists.iter().cloned().map(Kind::Update)) {
-            session.try_send(Ok(ControllerMessage { kind: Some(kind) })).unwrap();
-        }
-        tokio::spawn(answer_heartbeats(self.id, request.into_inner(), session.downgrade()));
-        controller.sessions.retain(|session| !session.is_closed());
-        controller.sessions.push(session);
-        Ok(Response::new(Box::pin(ReceiverStream::new(messages))))
-    }
-
-    async fn watch(&self, _: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        Err(Status::unimplemented("current routers use sessions"))
-    }
-}
-
-fn cluster_bytes() -> Vec<u8> {
-    ClusterId::from_u128(CLUSTER).to_bytes().to_vec()
-}
-
-async fn answer_heartbeats(
-    leader_hint: u64,
-    mut incoming: Streaming<RouterMessage>,
-    session: mpsc::WeakSender<Result<ControllerMessage, Status>>,
-) {
-    while let Some(Ok(message)) = incoming.next().await {
-        let Some(session) = session.upgrade() else { return };
-        if matches!(message.kind, Some(FromRouter::Heartbeat(_))) {
-            let heartbeat = Kind::Heartbeat(ControllerHeartbeat { leader_hint, ..ControllerHeartbeat::default() });
-            let _ = session.try_send(Ok(ControllerMessage { kind: Some(heartbeat) }));
-        }
-    }
-}
 
 /// Stands for a signature: it depends on the signer and on the list.
 fn signature(signer: u64, list: &[u8]) -> Vec<u8> {
@@ -198,7 +45,9 @@ fn signature(signer: u64, list: &[u8]) -> Vec<u8> {
 
 fn verifier() -> Verifier {
     Verifier::new(|list, endorsements| {
-        let good = endorsements.iter().filter(|one| one.signature == signature(one.controller_id, list));
+        let good = endorsements
+            .iter()
+            .filter(|one| one.signature == signature(one.controller_id, list));
         good.filter_map(|one| ControllerId::new(one.controller_id)).collect()
     })
 }
@@ -211,8 +60,18 @@ fn update(offered: &Offered, nonce: u64) -> ListUpdate {
         ..Endorsement::default()
     };
     let endorsements = offered.offer.signers.iter().map(endorse).collect();
-    let (list, digest) = (offered.bytes.clone(), Some(list_codec::digest_to_wire(offered.digest())));
-    ListUpdate { nonce, protocol: 2, list, digest, endorsements, ..ListUpdate::default() }
+    let (list, digest) = (
+        offered.bytes.clone(),
+        Some(list_codec::digest_to_wire(offered.digest())),
+    );
+    ListUpdate {
+        nonce,
+        protocol: 2,
+        list,
+        digest,
+        endorsements,
+        ..ListUpdate::default()
+    }
 }
 
 /// The host's file system without fsync, for speed. No test simulates a power failure.
@@ -247,7 +106,11 @@ impl Lists {
             lies.extend(stale(era));
             lies.clone()
         });
-        Self { lies: lies.collect(), published, history }
+        Self {
+            lies: lies.collect(),
+            published,
+            history,
+        }
     }
 }
 
@@ -306,12 +169,15 @@ impl World<'_> {
     fn changes_to(&mut self, era: usize) {
         self.now = era;
         let members = self.members();
-        let published: Vec<_> = self.lists.published[era].iter().map(|list| update(list, self.nonce + 1)).collect();
+        let published: Vec<_> = self.lists.published[era]
+            .iter()
+            .map(|list| update(list, self.nonce + 1))
+            .collect();
         self.nonce();
-        let all: Vec<u64> = self.network.lock().keys().copied().filter(|id| *id != LIAR).collect();
-        all.into_iter()
-            .filter(|id| !members.contains(id))
-            .for_each(|gone| self.network.set_up(gone, false));
+        let honest = self.network.ids().into_iter().filter(|id| *id != LIAR);
+        for gone in honest.filter(|id| !members.contains(id)) {
+            self.network.set_up(gone, false);
+        }
         for member in members {
             self.network.set_up(member, true);
             self.network.sends(member, published.clone());
@@ -322,10 +188,17 @@ impl World<'_> {
         let now = self.now;
         let what = match self.chance.random_range(0..10) {
             0..4 => {
-                let lies: Vec<_> = self.lists.lies[now].choose_multiple(&mut self.chance, 3).cloned().collect();
+                let lies: Vec<_> = self.lists.lies[now]
+                    .choose_multiple(&mut self.chance, 3)
+                    .cloned()
+                    .collect();
                 let nonce = self.nonce();
-                self.network.sends(LIAR, lies.iter().map(|lie| update(lie, nonce)).collect());
-                format!("the liar sends {:?}", lies.iter().map(|lie| &lie.offer).collect::<Vec<_>>())
+                self.network
+                    .sends(LIAR, lies.iter().map(|lie| update(lie, nonce)).collect());
+                format!(
+                    "the liar sends {:?}",
+                    lies.iter().map(|lie| &lie.offer).collect::<Vec<_>>()
+                )
             }
             4..6 if now + 1 < self.lists.history.len() => {
                 self.changes_to(now + 1);
@@ -364,11 +237,20 @@ impl World<'_> {
         let rank = held.as_ref().map_or(Rank::Unsigned, |held| held.rank);
         if rank == Rank::Majority {
             let digest = held.as_ref().unwrap().digest;
-            let honest = self.lists.published.iter().flatten().any(|list| list.digest() == digest);
+            let honest = self
+                .lists
+                .published
+                .iter()
+                .flatten()
+                .any(|list| list.digest() == digest);
             assert!(honest, "it holds a false list: {held:?}\n{:#?}", self.steps);
             self.signed = true;
         }
-        assert!(!self.signed || held.is_none() || rank == Rank::Majority, "it holds {held:?}\n{:#?}", self.steps);
+        assert!(
+            !self.signed || held.is_none() || rank == Rank::Majority,
+            "it holds {held:?}\n{:#?}",
+            self.steps
+        );
     }
 
     /// Ends every fault, except that the lying controller still serves its last lists. Then waits for the router to
@@ -380,7 +262,11 @@ impl World<'_> {
         let (members, agent) = (self.members(), self.agent());
         let recovered = async {
             loop {
-                let adopted = agent.lists().borrow().as_ref().is_some_and(|held| held.digest == newest);
+                let adopted = agent
+                    .lists()
+                    .borrow()
+                    .as_ref()
+                    .is_some_and(|held| held.digest == newest);
                 if adopted && agent.status().borrow().reached().any(|id| members.contains(&id.get())) {
                     return;
                 }
@@ -389,7 +275,10 @@ impl World<'_> {
         };
         if tokio::time::timeout(RECOVERY_TIMEOUT, recovered).await.is_err() {
             let status = agent.status().borrow().clone();
-            panic!("era {winning}: {newest:?} not adopted from {members:?}: {status:#?}\n{:#?}", self.steps);
+            panic!(
+                "era {winning}: {newest:?} not adopted from {members:?}: {status:#?}\n{:#?}",
+                self.steps
+            );
         }
     }
 }
@@ -432,7 +321,10 @@ fn router_recovers_from_random_faults_and_lies() {
             let lists = &lists;
             scope.spawn(move || {
                 for seed in (first..last).filter(|seed| seed % workers == worker) {
-                    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+                    let runtime = tokio::runtime::Builder::new_current_thread()
+                        .enable_all()
+                        .start_paused(true)
+                        .build();
                     runtime.unwrap().block_on(sequence(lists, seed));
                 }
             });

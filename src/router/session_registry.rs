@@ -70,12 +70,14 @@ pub struct ControllerIdentity {
 
 impl Entry {
     fn controller(&self) -> Option<ControllerId> {
-        self.answered.map_or(self.candidate.controller, |answered| answered.by.id)
+        self.answered
+            .map_or(self.candidate.controller, |answered| answered.by.id)
     }
 
     /// The controller of the router's own cluster that this session uses or tries.
     fn occupies(&self) -> Option<ControllerId> {
-        self.controller().filter(|_| !self.answered.is_some_and(|answered| answered.by.foreign))
+        self.controller()
+            .filter(|_| !self.answered.is_some_and(|answered| answered.by.foreign))
     }
 
     /// Whether this is an attempt to reach a member of the held list whose last attempt did not fail.
@@ -88,7 +90,10 @@ impl SessionRegistry {
     /// Starts without sessions.
     #[must_use]
     pub fn new(telemetry: Telemetry) -> Arc<Self> {
-        Arc::new(Self { telemetry, inner: Mutex::default() })
+        Arc::new(Self {
+            telemetry,
+            inner: Mutex::default(),
+        })
     }
 
     /// Controllers of the router's cluster with an open session.
@@ -109,7 +114,12 @@ impl SessionRegistry {
         let inner = self.inner.lock();
         inner.entries.values().any(|entry| match entry.answered {
             Some(Answered { cut_off: true, .. }) => false,
-            Some(Answered { by: ControllerIdentity { id: Some(id), cluster, .. }, .. }) => is_member(cluster, id),
+            Some(Answered {
+                by: ControllerIdentity {
+                    id: Some(id), cluster, ..
+                },
+                ..
+            }) => is_member(cluster, id),
             Some(_) => false,
             None => entry.may_reach_a_member(&inner.unreachable),
         })
@@ -129,8 +139,16 @@ impl SessionRegistry {
         inner.aliases.retain(|_, (_, since)| *since + valid > now);
         Circumstances {
             busy: inner.entries.values().filter_map(Entry::occupies).collect(),
-            busy_endpoints: inner.entries.values().map(|entry| entry.candidate.endpoint.clone()).collect(),
-            aliases: inner.aliases.iter().map(|(endpoint, (id, _))| (endpoint.clone(), *id)).collect(),
+            busy_endpoints: inner
+                .entries
+                .values()
+                .map(|entry| entry.candidate.endpoint.clone())
+                .collect(),
+            aliases: inner
+                .aliases
+                .iter()
+                .map(|(endpoint, (id, _))| (endpoint.clone(), *id))
+                .collect(),
             failures: inner.failures.clone(),
             ..Circumstances::default()
         }
@@ -142,7 +160,9 @@ impl SessionRegistry {
         let mut inner = self.inner.lock();
         let taken = |entry: &Entry| {
             entry.candidate.endpoint == candidate.endpoint
-                || candidate.controller.is_some_and(|controller| entry.occupies() == Some(controller))
+                || candidate
+                    .controller
+                    .is_some_and(|controller| entry.occupies() == Some(controller))
         };
         if inner.entries.values().any(taken) {
             return None;
@@ -150,11 +170,20 @@ impl SessionRegistry {
         let number = inner.next;
         inner.next += 1;
         let displaced = CancellationToken::new();
-        let entry = Entry { candidate: candidate.clone(), answered: None, displaced: displaced.clone() };
+        let entry = Entry {
+            candidate: candidate.clone(),
+            answered: None,
+            displaced: displaced.clone(),
+        };
         inner.entries.insert(number, entry);
         drop(inner);
         self.publish_status();
-        Some(Reservation { registry: self.clone(), number, candidate: candidate.clone(), displaced })
+        Some(Reservation {
+            registry: self.clone(),
+            number,
+            candidate: candidate.clone(),
+            displaced,
+        })
     }
 
     /// Counts a failed session or attempt at this endpoint, so that others are tried first.
@@ -195,8 +224,14 @@ impl SessionRegistry {
                 entry.displaced.cancel();
             }
         }
-        let Some(entry) = inner.entries.get_mut(&number) else { return };
-        entry.answered = Some(Answered { by, order, cut_off: false });
+        let Some(entry) = inner.entries.get_mut(&number) else {
+            return;
+        };
+        entry.answered = Some(Answered {
+            by,
+            order,
+            cut_off: false,
+        });
         let candidate = entry.candidate.clone();
         inner.failures.remove(&candidate.endpoint);
         inner.unreachable.remove(&candidate.endpoint);
@@ -211,7 +246,13 @@ impl SessionRegistry {
     }
 
     fn leader_contact(&self, number: u64, age: Duration) {
-        if let Some(answered) = self.inner.lock().entries.get_mut(&number).and_then(|entry| entry.answered.as_mut()) {
+        if let Some(answered) = self
+            .inner
+            .lock()
+            .entries
+            .get_mut(&number)
+            .and_then(|entry| entry.answered.as_mut())
+        {
             answered.cut_off = age > LEADER_UNHEARD_MAX;
         }
     }
@@ -306,11 +347,25 @@ mod tests {
         let registry = SessionRegistry::new(Telemetry::new(Events::default(), Metrics::default(), status));
         let (id, cluster) = (ControllerId::new(1), Some(ClusterId::from_u128(7)));
         let endpoint = "http://10.0.0.1:7002".parse().unwrap();
-        let reservation = registry.reserve(&Candidate { endpoint, controller: id, tier: Tier::Held }).unwrap();
-        reservation.answered(ControllerIdentity { id, cluster, foreign: false });
+        let reservation = registry
+            .reserve(&Candidate {
+                endpoint,
+                controller: id,
+                tier: Tier::Held,
+            })
+            .unwrap();
+        reservation.answered(ControllerIdentity {
+            id,
+            cluster,
+            foreign: false,
+        });
         let answers = || registry.member_answers(|of, member| of == cluster && Some(member) == id);
         assert!(answers(), "before its first heartbeat");
-        for (age, counts) in [(LEADER_UNHEARD_MAX, true), (LEADER_UNHEARD_MAX * 2, false), (Duration::ZERO, true)] {
+        for (age, counts) in [
+            (LEADER_UNHEARD_MAX, true),
+            (LEADER_UNHEARD_MAX * 2, false),
+            (Duration::ZERO, true),
+        ] {
             reservation.leader_contact(age);
             assert_eq!(answers(), counts, "{age:?}");
         }

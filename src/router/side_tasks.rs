@@ -15,7 +15,10 @@ use pilothouse_ops::events::{Event, Events};
 
 /// Delay between a panic and the restart, so that a panic that repeats at once does not cause a busy loop. A task that
 /// ran for longer than the longest delay starts with the shortest one again.
-const START_AGAIN: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(60) };
+const START_AGAIN: Backoff = Backoff {
+    base: Duration::from_secs(1),
+    cap: Duration::from_secs(60),
+};
 
 /// Starts named tasks and restarts them after a panic.
 #[derive(Clone)]
@@ -28,7 +31,9 @@ pub(super) struct SideTasks {
 
 impl fmt::Debug for SideTasks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SideTasks").field("stop", &self.stop).finish_non_exhaustive()
+        f.debug_struct("SideTasks")
+            .field("stop", &self.stop)
+            .finish_non_exhaustive()
     }
 }
 
@@ -57,12 +62,17 @@ impl SideTasks {
             // Dropping a `JoinSet` aborts its task.
             let mut running = JoinSet::new();
             running.spawn(make());
-            let Some(Err(fault)) = running.join_next().await else { return };
+            let Some(Err(fault)) = running.join_next().await else {
+                return;
+            };
             if began.elapsed() >= START_AGAIN.cap {
                 attempt = 0;
             }
             self.metrics.task_restarted(task);
-            self.events.raise(Event::TaskPanicked { task, message: panic_message(fault) });
+            self.events.raise(Event::TaskPanicked {
+                task,
+                message: panic_message(fault),
+            });
             let pause = retry::delay(START_AGAIN, attempt, (self.random)());
             if self.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                 return;
@@ -73,7 +83,9 @@ impl SideTasks {
 }
 
 pub(super) fn panic_message(fault: JoinError) -> String {
-    let Ok(payload) = fault.try_into_panic() else { return "cancelled".to_owned() };
+    let Ok(payload) = fault.try_into_panic() else {
+        return "cancelled".to_owned();
+    };
     let literal = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
     literal
         .or_else(|| payload.downcast_ref::<String>().cloned())
@@ -92,7 +104,12 @@ mod tests {
 
     fn side_tasks(registry: &mut Registry) -> SideTasks {
         let (events, metrics) = (Events::default(), Metrics::new(registry));
-        SideTasks { events, metrics, random: Arc::new(|| 0), stop: CancellationToken::new() }
+        SideTasks {
+            events,
+            metrics,
+            random: Arc::new(|| 0),
+            stop: CancellationToken::new(),
+        }
     }
 
     #[tokio::test]
@@ -111,9 +128,15 @@ mod tests {
         assert_eq!(end.recv().await, None, "a task that ended is not started again");
         let mut text = String::new();
         encode(&mut text, &registry).unwrap();
-        assert!(text.contains("pilothouse_router_task_restarts_total{task=\"faulty\"} 2"), "{text}");
+        assert!(
+            text.contains("pilothouse_router_task_restarts_total{task=\"faulty\"} 2"),
+            "{text}"
+        );
         let reported: Vec<_> = tasks.events.kept().into_iter().map(|kept| kept.event).collect();
-        let panicked = |start| Event::TaskPanicked { task: "faulty", message: format!("planted fault {start}") };
+        let panicked = |start| Event::TaskPanicked {
+            task: "faulty",
+            message: format!("planted fault {start}"),
+        };
         assert_eq!(reported, [panicked(0), panicked(1)]);
     }
 
@@ -131,7 +154,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_stop_ends_the_pause_after_a_panic() {
-        let tasks = SideTasks { random: Arc::new(|| u32::MAX), ..side_tasks(&mut Registry::default()) };
+        let tasks = SideTasks {
+            random: Arc::new(|| u32::MAX),
+            ..side_tasks(&mut Registry::default())
+        };
         let stop = tasks.stop.clone();
         let make = || {
             let stop = stop.clone();

@@ -176,6 +176,9 @@ impl AgentStatus {
     /// Controllers with an open session.
     pub fn reached(&self) -> impl Iterator<Item = ControllerId> {
         let open = |session: &&SessionStatus| session.state != SessionState::Connecting;
-        self.sessions.iter().filter(open).filter_map(|session| session.controller)
+        self.sessions
+            .iter()
+            .filter(open)
+            .filter_map(|session| session.controller)
     }
 }

@@ -19,7 +19,11 @@ pub(super) fn line(status: &AgentStatus) -> String {
         .filter(|session| session.state != SessionState::Connecting && !session.foreign);
     // The active session comes first. A protocol 1 controller has no id, so its endpoint is shown.
     let with: Vec<_> = open
-        .map(|session| session.controller.map_or_else(|| session.endpoint.to_string(), |id| id.to_string()))
+        .map(|session| {
+            session
+                .controller
+                .map_or_else(|| session.endpoint.to_string(), |id| id.to_string())
+        })
         .collect();
     match with.as_slice() {
         [] => line.push_str(", no controller reached"),
@@ -55,7 +59,10 @@ mod tests {
         status.source = Source::Newest;
         status.held = Some(HeldStatus {
             cluster: ClusterId::from_u128(7),
-            version: ListVersion { epoch: Epoch::FIRST, index: 7 },
+            version: ListVersion {
+                epoch: Epoch::FIRST,
+                index: 7,
+            },
             version_text: "1.7".into(),
             digest: String::new(),
             controllers: Vec::new(),
@@ -70,6 +77,9 @@ mod tests {
         assert_eq!(line(&status), "list 1.7 (in memory only) from controller 2, 2 sessions");
         status.sessions.iter_mut().for_each(|session| session.foreign = true);
         status.source = Source::Previous;
-        assert_eq!(line(&status), "list 1.7 (the one before the newest) (in memory only), no controller reached");
+        assert_eq!(
+            line(&status),
+            "list 1.7 (the one before the newest) (in memory only), no controller reached"
+        );
     }
 }

@@ -23,7 +23,11 @@ impl Telemetry {
     #[must_use]
     pub fn new(events: Events, metrics: Metrics, blank: AgentStatus) -> Self {
         metrics.observe(&blank);
-        Self { events, metrics, status: Arc::new(watch::Sender::new(blank)) }
+        Self {
+            events,
+            metrics,
+            status: Arc::new(watch::Sender::new(blank)),
+        }
     }
 
     /// Subscribes to the status.

@@ -46,7 +46,10 @@ use pilothouse_proto::admin::{
 use pilothouse_tls::Security;
 
 /// The next endpoint is tried after this interval, so that an unreachable controller causes no long delay.
-const TARGETS: Schedule = Schedule { interval: Duration::from_millis(250), concurrent_max: 4 };
+const TARGETS: Schedule = Schedule {
+    interval: Duration::from_millis(250),
+    concurrent_max: 4,
+};
 /// A request that states this number of hops is not forwarded.
 const NO_HOPS_LEFT: u32 = u32::MAX;
 /// Time limit for connecting when a controller forwards a request.
@@ -94,7 +97,11 @@ impl AdminClient {
         socket: Option<PathBuf>,
         security: Security,
     ) -> Result<Self, ClientError> {
-        let mut client = Self { patience: ANSWER_TIMEOUT, hops: 0, ..Self::forwarding(endpoints, security) };
+        let mut client = Self {
+            patience: ANSWER_TIMEOUT,
+            hops: 0,
+            ..Self::forwarding(endpoints, security)
+        };
         client.targets.splice(..0, socket.map(Target::Socket));
         client.channel().await?;
         Ok(client)
@@ -129,7 +136,10 @@ impl AdminClient {
     /// Accepts only this controller, if the connection uses certificates.
     #[must_use]
     pub fn of(self, whom: ControllerId) -> Self {
-        Self { whom: Some(whom), ..self }
+        Self {
+            whom: Some(whom),
+            ..self
+        }
     }
 
     /// States the operator that the requests are forwarded for, and the controller that received them.
@@ -186,7 +196,9 @@ impl AdminClient {
 
     /// Transfers the leadership, by default to the voter with the least lag. Returns the new leader.
     pub async fn transfer(&mut self, to: Option<ControllerId>) -> Result<Option<ControllerId>, ClientError> {
-        let request = TransferRequest { to: to.map_or(0, ControllerId::get) };
+        let request = TransferRequest {
+            to: to.map_or(0, ControllerId::get),
+        };
         let answer = self.ask(request, call!(transfer)).await?;
         Ok(ControllerId::new(answer.leader))
     }
@@ -218,7 +230,10 @@ impl AdminClient {
 
     /// Bans an operator, or lifts the ban with `lift`. Returns whether that changed anything.
     pub async fn ban_admin(&mut self, admin: &AdminId, lift: bool) -> Result<bool, ClientError> {
-        let request = BanAdminRequest { id: admin.to_string(), lift };
+        let request = BanAdminRequest {
+            id: admin.to_string(),
+            lift,
+        };
         let answer = self.ask(request, call!(ban_admin)).await?;
         Ok(answer.changed)
     }
@@ -264,7 +279,10 @@ impl AdminClient {
     }
 
     async fn forget_and(&mut self, router: &RouterId, ban: bool) -> Result<bool, ClientError> {
-        let request = ForgetRouterRequest { id: router.to_string(), ban };
+        let request = ForgetRouterRequest {
+            id: router.to_string(),
+            ban,
+        };
         let answer = self.ask(request, call!(forget_router)).await?;
         Ok(answer.existed)
     }
@@ -299,7 +317,10 @@ impl AdminClient {
                 Ok(Err(status)) => return Err(refused(at, &status)),
                 Err(_) => {
                     *self.connection() = None;
-                    return Err(ClientError::Broken { at, message: format!("no response within {:?}", self.patience) });
+                    return Err(ClientError::Broken {
+                        at,
+                        message: format!("no response within {:?}", self.patience),
+                    });
                 }
             }
         }
@@ -326,10 +347,16 @@ impl AdminClient {
             };
             // The client that is waiting for the forwarded response has a time limit that is shorter than a DNS lookup
             // may take.
-            let patience = if forwards { FORWARDED_CONNECT_TIMEOUT } else { Duration::MAX };
+            let patience = if forwards {
+                FORWARDED_CONNECT_TIMEOUT
+            } else {
+                Duration::MAX
+            };
             let late = || Err(format!("no connection within {FORWARDED_CONNECT_TIMEOUT:?}"));
             let channel = tokio::time::timeout(patience, channel).await.unwrap_or_else(|_| late());
-            channel.map(|channel| (target.clone(), channel)).map_err(|why| (target.clone(), why))
+            channel
+                .map(|channel| (target.clone(), channel))
+                .map_err(|why| (target.clone(), why))
         });
         let (target, channel) = match stagger::first(futures::stream::iter(attempts), TARGETS).await {
             Ok((first, _)) => first,
@@ -357,7 +384,10 @@ async fn dial(security: &Security, whom: Option<ControllerId>, target: &Target) 
             // tonic uses plain text here, because the connector adds TLS if needed.
             let endpoint = tonic::transport::Endpoint::from_shared(endpoint.plain().to_string());
             let endpoint = endpoint.map_err(|e| root_cause(&e))?;
-            endpoint.connect_with_connector(connector).await.map_err(|e| root_cause(&e))
+            endpoint
+                .connect_with_connector(connector)
+                .await
+                .map_err(|e| root_cause(&e))
         }
         Target::Socket(path) => {
             let path = path.clone();
@@ -367,7 +397,10 @@ async fn dial(security: &Security, whom: Option<ControllerId>, target: &Target) 
             });
             // The connector ignores this address.
             let endpoint = tonic::transport::Endpoint::from_static("http://localhost");
-            endpoint.connect_with_connector(connector).await.map_err(|e| root_cause(&e))
+            endpoint
+                .connect_with_connector(connector)
+                .await
+                .map_err(|e| root_cause(&e))
         }
     }
 }
@@ -378,7 +411,9 @@ async fn alive(channel: Channel) -> Result<Channel, String> {
     match tokio::time::timeout(ALIVE_WITHIN, client.check(HealthCheckRequest::default())).await {
         Ok(Err(status)) if lost(&status) => Err(root_cause(&status)),
         Ok(_) => Ok(channel),
-        Err(_) => Err(format!("it accepts connections, but does not respond within {ALIVE_WITHIN:?}")),
+        Err(_) => Err(format!(
+            "it accepts connections, but does not respond within {ALIVE_WITHIN:?}"
+        )),
     }
 }
 

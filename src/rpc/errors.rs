@@ -121,7 +121,10 @@ impl EnrolmentError {
 
 impl From<InvalidId> for EnrolmentError {
     fn from(why: InvalidId) -> Self {
-        Self::Invalid { what: "the router id", reason: why.to_string() }
+        Self::Invalid {
+            what: "the router id",
+            reason: why.to_string(),
+        }
     }
 }
 
@@ -163,13 +166,20 @@ pub enum AdminError {
     TooManyCopies { limit: usize },
     /// Nothing was proposed.
     #[error("the feature level is not raised to {level}: {}", listed(blockers))]
-    UpgradeBlocked { level: FeatureLevel, blockers: Vec<Blocker> },
+    UpgradeBlocked {
+        level: FeatureLevel,
+        blockers: Vec<Blocker>,
+    },
     #[error("controller {leader}, which leads, runs a version that does not know this request")]
     LeaderTooOld { leader: ControllerId },
     #[error("leadership was not handed over: {reason}")]
     TransferFailed { reason: String },
     #[error("routers that have lately reached no serving controller but {leaving}: {routers}, among them {examples}")]
-    StrandsRouters { leaving: ControllerId, routers: usize, examples: String },
+    StrandsRouters {
+        leaving: ControllerId,
+        routers: usize,
+        examples: String,
+    },
     #[error(
         "it is unknown which controllers the routers reach: controller {silent} did not report, or has just started"
     )]

@@ -52,7 +52,10 @@ impl RouterState {
 pub fn matches(filter: &RouterFilter, router: &RouterStatus, silent_ms: u64) -> bool {
     let is = |wanted: &str, actual: &str| wanted.is_empty() || wanted == actual;
     router.id.contains(&filter.id_contains)
-        && filter.labels.iter().all(|(name, value)| router.labels.get(name) == Some(value))
+        && filter
+            .labels
+            .iter()
+            .all(|(name, value)| router.labels.get(name) == Some(value))
         && is(&filter.held, &router.held)
         && is(&filter.source, &router.source)
         && is(&filter.software_version, &router.software_version)
@@ -70,7 +73,10 @@ impl Groups {
         let fits = self.0.len() < GROUPS_MAX || self.0.iter().any(|group| group.name == name);
         let name = if fits { name } else { "other" };
         let place = self.0.iter().position(|group| group.name == name).unwrap_or_else(|| {
-            self.0.push(RouterGroup { name: name.to_owned(), ..RouterGroup::default() });
+            self.0.push(RouterGroup {
+                name: name.to_owned(),
+                ..RouterGroup::default()
+            });
             self.0.len() - 1
         });
         let group = &mut self.0[place];
@@ -112,12 +118,23 @@ pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
         }
     }
     for (controller, lists) in controllers {
-        summary
-            .by_controller
-            .extend(lists.by_size().into_iter().map(|group| RouterGroup { controller, ..group }));
+        summary.by_controller.extend(
+            lists
+                .by_size()
+                .into_iter()
+                .map(|group| RouterGroup { controller, ..group }),
+        );
     }
     let [by_state, by_list, by_refusal, by_source, by_software, by_protocol] = groups.map(Groups::by_size);
-    RouterSummary { by_state, by_list, by_refusal, by_source, by_software, by_protocol, ..summary }
+    RouterSummary {
+        by_state,
+        by_list,
+        by_refusal,
+        by_source,
+        by_software,
+        by_protocol,
+        ..summary
+    }
 }
 
 #[cfg(test)]
@@ -170,7 +187,13 @@ mod tests {
     fn routers_cannot_make_a_summary_grow() {
         let summary = summarize((0..1_000).map(router));
         let other = &summary.by_software[0];
-        assert_eq!((summary.by_software.len(), summary.by_controller.len()), (GROUPS_MAX + 1, 2));
-        assert_eq!((other.name.as_str(), other.count, other.examples.len()), ("other", 968, EXAMPLES));
+        assert_eq!(
+            (summary.by_software.len(), summary.by_controller.len()),
+            (GROUPS_MAX + 1, 2)
+        );
+        assert_eq!(
+            (other.name.as_str(), other.count, other.examples.len()),
+            ("other", 968, EXAMPLES)
+        );
     }
 }

@@ -150,7 +150,10 @@ mod tests {
             router: RouterId::new("edge-7").unwrap(),
             trust_domain: TrustDomain::new("example.org").unwrap(),
             ca_sha256: vec![[9; 32]],
-            controllers: vec!["https://c1.example:7002".parse().unwrap(), "https://10.0.0.2:7002".parse().unwrap()],
+            controllers: vec![
+                "https://c1.example:7002".parse().unwrap(),
+                "https://10.0.0.2:7002".parse().unwrap(),
+            ],
             id: TokenId::from_u128(0x70_ce4),
             secret: Secret::new([0xab; 32]),
             is_prefix: false,
@@ -171,7 +174,10 @@ mod tests {
         assert_eq!(text.parse(), Ok(token()));
         assert_eq!(format!(" {text}\n").parse(), Ok(token()));
         let shown = format!("{:?}", token());
-        assert!(shown.contains("edge-7") && !shown.contains("171") && !shown.contains("abab"), "{shown}");
+        assert!(
+            shown.contains("edge-7") && !shown.contains("171") && !shown.contains("abab"),
+            "{shown}"
+        );
     }
 
     /// Tokens that were handed out must stay readable.
@@ -190,9 +196,15 @@ mod tests {
         let text = token().to_string();
         for end in PREFIX.len()..text.len() {
             let cut: Result<JoinToken, _> = text[..end].parse();
-            assert!(matches!(cut, Err(InvalidJoinToken::CutOff | InvalidJoinToken::Damaged { .. })), "{end}: {cut:?}");
+            assert!(
+                matches!(cut, Err(InvalidJoinToken::CutOff | InvalidJoinToken::Damaged { .. })),
+                "{end}: {cut:?}"
+            );
         }
-        assert_eq!(text[..PREFIX.len() - 1].parse::<JoinToken>(), Err(InvalidJoinToken::Prefix));
+        assert_eq!(
+            text[..PREFIX.len() - 1].parse::<JoinToken>(),
+            Err(InvalidJoinToken::Prefix)
+        );
     }
 
     #[test]
@@ -200,7 +212,10 @@ mod tests {
         let parse = |text: &str| text.parse::<JoinToken>().unwrap_err();
         assert_eq!(parse(""), InvalidJoinToken::Prefix);
         assert_eq!(parse("pht2_CgZy"), InvalidJoinToken::Prefix);
-        assert_eq!(parse(&format!("{PREFIX}{}", "A".repeat(JOIN_TOKEN_CHARS_MAX))), InvalidJoinToken::TooLong);
+        assert_eq!(
+            parse(&format!("{PREFIX}{}", "A".repeat(JOIN_TOKEN_CHARS_MAX))),
+            InvalidJoinToken::TooLong
+        );
         assert_eq!(parse("pht1_Cg Zy"), InvalidJoinToken::Character);
         assert_eq!(with(|token| token.role = "owner".into()), Err(InvalidJoinToken::Role));
         let damaged = |change: fn(&mut wire::JoinToken)| match with(change) {

@@ -46,7 +46,10 @@ impl LeaderView {
     #[must_use]
     pub fn within(self, patience: Duration) -> Self {
         let heard = self.contact_age.is_some_and(|age| age <= patience);
-        Self { leader: self.leader.filter(|_| heard), ..self }
+        Self {
+            leader: self.leader.filter(|_| heard),
+            ..self
+        }
     }
 }
 
@@ -212,7 +215,14 @@ mod tests {
     #[test]
     fn leader_without_recent_contact_is_unknown() {
         let patience = Duration::from_secs(5);
-        let known = |contact_age| LeaderView { leader: ControllerId::new(2), contact_age }.within(patience).leader;
+        let known = |contact_age| {
+            LeaderView {
+                leader: ControllerId::new(2),
+                contact_age,
+            }
+            .within(patience)
+            .leader
+        };
         assert_eq!(known(Some(patience)), ControllerId::new(2));
         assert_eq!(known(Some(patience + Duration::from_millis(1))), None);
         assert_eq!(known(None), None);

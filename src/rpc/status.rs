@@ -41,7 +41,11 @@ pub fn refusal(code: Code, reason: &str, message: impl Into<String>, hint: &str)
         }
     }
     let message = message.into();
-    let message = if hint.is_empty() { message } else { format!("{message}; {hint}") };
+    let message = if hint.is_empty() {
+        message
+    } else {
+        format!("{message}; {hint}")
+    };
     Status::with_metadata(code, message, metadata)
 }
 
@@ -77,7 +81,10 @@ pub fn retry_after_of(status: &Status) -> Option<Duration> {
 #[must_use]
 pub fn message_and_hint(message: &str, hint: Option<&str>) -> (String, String) {
     let hint = hint.unwrap_or_default();
-    let words = message.strip_suffix(hint).and_then(|words| words.strip_suffix("; ")).unwrap_or(message);
+    let words = message
+        .strip_suffix(hint)
+        .and_then(|words| words.strip_suffix("; "))
+        .unwrap_or(message);
     (words.to_owned(), hint.to_owned())
 }
 
@@ -94,7 +101,12 @@ impl ForwardedError {
     pub fn of(status: &Status) -> Self {
         let reason = reason_of(status).unwrap_or("refused").to_owned();
         let (message, hint) = message_and_hint(status.message(), hint_of(status));
-        Self { code: status.code(), reason, message, hint }
+        Self {
+            code: status.code(),
+            reason,
+            message,
+            hint,
+        }
     }
 }
 
@@ -142,9 +154,12 @@ impl From<RegisterError> for Status {
                 message,
                 "repeat the same registration, which is safe; `pilothouse cluster status` shows the leader",
             ),
-            RegisterError::Overloaded { .. } => {
-                refusal(Code::ResourceExhausted, "overloaded", message, "repeat the same registration in a moment")
-            }
+            RegisterError::Overloaded { .. } => refusal(
+                Code::ResourceExhausted,
+                "overloaded",
+                message,
+                "repeat the same registration in a moment",
+            ),
             RegisterError::NoRoom(_) => refusal(
                 Code::ResourceExhausted,
                 "disk_full",
@@ -153,9 +168,12 @@ impl From<RegisterError> for Status {
                  themselves",
             ),
             RegisterError::TooFast { retry_after_ms, .. } => temporary_refusal("too_fast", &message, retry_after_ms),
-            RegisterError::TooManyHops { .. } => {
-                refusal(Code::Unavailable, "too_many_hops", message, "repeat the same registration in a moment")
-            }
+            RegisterError::TooManyHops { .. } => refusal(
+                Code::Unavailable,
+                "too_many_hops",
+                message,
+                "repeat the same registration in a moment",
+            ),
             RegisterError::Forwarded(passed) => refusal(passed.code, &passed.reason, message, &passed.hint),
         }
     }
@@ -168,9 +186,11 @@ fn registration_refused(why: &RegistrationRefusal) -> Status {
             "stale_registration",
             "nothing to do if the router restarted; otherwise give each router its own id",
         ),
-        RegistrationRefusal::Conflict { .. } => {
-            (Code::AlreadyExists, "registration_conflict", "increase the sequence number with every change")
-        }
+        RegistrationRefusal::Conflict { .. } => (
+            Code::AlreadyExists,
+            "registration_conflict",
+            "increase the sequence number with every change",
+        ),
         RegistrationRefusal::Full { .. } => (
             Code::ResourceExhausted,
             "routers_full",
@@ -195,13 +215,19 @@ impl From<EnrolmentError> for Status {
                 message,
                 "ask another controller, or give this one tls.router_issuer",
             ),
-            EnrolmentError::NoTrust => {
-                refusal(Code::FailedPrecondition, code, message, "give it certificates: `pilothouse pki init`")
-            }
+            EnrolmentError::NoTrust => refusal(
+                Code::FailedPrecondition,
+                code,
+                message,
+                "give it certificates: `pilothouse pki init`",
+            ),
             EnrolmentError::NotServing(why) => why.into(),
-            EnrolmentError::NoLeader { .. } => {
-                refusal(Code::Unavailable, code, message, "try again: the same key may use its token again")
-            }
+            EnrolmentError::NoLeader { .. } => refusal(
+                Code::Unavailable,
+                code,
+                message,
+                "try again: the same key may use its token again",
+            ),
             EnrolmentError::NotSigned { .. } => refusal(
                 Code::Internal,
                 code,
@@ -255,9 +281,11 @@ impl From<AdminError> for Status {
                 "not_member",
                 "ask a member of the cluster; `pilothouse cluster add` on a member adds this controller",
             ),
-            AdminError::TooManyHops { .. } => {
-                (Unavailable, "too_many_hops", "the leader is changing: try again in a moment")
-            }
+            AdminError::TooManyHops { .. } => (
+                Unavailable,
+                "too_many_hops",
+                "the leader is changing: try again in a moment",
+            ),
             AdminError::LeaderUnreachable { .. } => (
                 Unavailable,
                 "leader_unreachable",
@@ -280,11 +308,15 @@ impl From<AdminError> for Status {
             AdminError::ReachUnknown { .. } => (FailedPrecondition, "reach_unknown", REACH_UNKNOWN),
             AdminError::NotAsked { .. } => (Unavailable, "not_asked", "`pilothouse check` shows why"),
             AdminError::CopyGone => (NotFound, "copy_gone", "save it again from the beginning"),
-            AdminError::TooManyCopies { .. } => {
-                (ResourceExhausted, "too_many_copies", "wait for one of them, or ask another controller")
-            }
+            AdminError::TooManyCopies { .. } => (
+                ResourceExhausted,
+                "too_many_copies",
+                "wait for one of them, or ask another controller",
+            ),
             AdminError::UpgradeBlocked { blockers, .. } => {
-                let hint = blockers.first().map_or("see `pilothouse cluster upgrade status`", Blocker::hint);
+                let hint = blockers
+                    .first()
+                    .map_or("see `pilothouse cluster upgrade status`", Blocker::hint);
                 (FailedPrecondition, "upgrade_blocked", hint)
             }
             AdminError::LeaderTooOld { .. } => (
@@ -317,13 +349,19 @@ mod tests {
         assert_eq!(reason_of(&status), Some("no_common_protocol"));
         let said = [SUPPORTED, OFFERED].map(|key| status.metadata().get(key).unwrap().to_str().unwrap());
         assert_eq!(said, ["1-2", "7-9"]);
-        assert!(status.message().contains("serves 1 to 2") && status.message().contains("supports 7 to 9"), "{status}");
+        assert!(
+            status.message().contains("serves 1 to 2") && status.message().contains("supports 7 to 9"),
+            "{status}"
+        );
     }
 
     #[test]
     fn status_states_when_to_try_again() {
         let status = temporary_refusal("too_fast", "too often", 500);
-        assert_eq!((reason_of(&status), retry_after_of(&status)), (Some("too_fast"), Some(Duration::from_millis(500))));
+        assert_eq!(
+            (reason_of(&status), retry_after_of(&status)),
+            (Some("too_fast"), Some(Duration::from_millis(500)))
+        );
         assert_eq!(status.message(), "too often; try again in 500 ms");
         assert_eq!(retry_after_of(&Status::unavailable("")), None);
     }

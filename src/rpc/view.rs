@@ -118,7 +118,10 @@ mod tests {
 
     #[test]
     fn derives_the_role_of_an_older_build_from_its_status() {
-        let member = |id| admin::MemberStatus { id, ..Default::default() };
+        let member = |id| admin::MemberStatus {
+            id,
+            ..Default::default()
+        };
         let answer = |cluster: &[u8], answered_by, leader| admin::StatusResponse {
             cluster_id: cluster.to_vec(),
             answered_by,

@@ -44,9 +44,16 @@ pub struct Settings {
 impl Default for Settings {
     /// For production: a disk failure ends the process, and ids are random.
     fn default() -> Self {
-        let (new_incarnation, boot) = (Incarnation::from_u128(rand::random()), BootId::from_u128(rand::random()));
-        let (on_fatal, io_mode, free_space, sync_delay) =
-            (OnFatal::exit(), IoMode::Threads, FreeSpace::of_disk(), SyncDelay::none());
+        let (new_incarnation, boot) = (
+            Incarnation::from_u128(rand::random()),
+            BootId::from_u128(rand::random()),
+        );
+        let (on_fatal, io_mode, free_space, sync_delay) = (
+            OnFatal::exit(),
+            IoMode::Threads,
+            FreeSpace::of_disk(),
+            SyncDelay::none(),
+        );
         Self {
             on_fatal,
             io_mode,
@@ -97,25 +104,37 @@ impl Directory {
         let log_path = path.join(LOG_DIRECTORY);
         let in_log = |source| in_log(path, source);
         if marker.assignment.is_some() && !log_path.join("db").exists() {
-            return Err(OpenError::LogLost { path: path.to_path_buf() });
+            return Err(OpenError::LogLost {
+                path: path.to_path_buf(),
+            });
         }
         let store = SledLog::open(&log_path).map_err(in_log)?;
         check_header(path, &store, &marker)?;
         let orderly = !marker.needs_replay;
-        let Settings { io_mode, free_space, sync_delay, .. } = settings.clone();
-        let journal = JournalSettings { io_mode, free_space, sync_delay, ..JournalSettings::default() };
+        let Settings {
+            io_mode,
+            free_space,
+            sync_delay,
+            ..
+        } = settings.clone();
+        let journal = JournalSettings {
+            io_mode,
+            free_space,
+            sync_delay,
+            ..JournalSettings::default()
+        };
         let log = JournaledLog::open(&log_path, Arc::new(store), orderly, journal);
         let log = Arc::new(log.map_err(in_log)?);
         // Before the first write to the journal, and only once the log was found complete: otherwise a retry after a
         // failed start would skip that check.
-        let marker = Marker { needs_replay: true, ..marker };
+        let marker = Marker {
+            needs_replay: true,
+            ..marker
+        };
         if orderly {
             write_marker(path, &marker)?;
         }
-        let snapshots = SnapshotFiles::open(&path.join(SNAPSHOT_DIRECTORY)).map_err(|error| match error {
-            SnapshotError::Io { operation, path: file, source } => failed(path, operation, &file)(source),
-            source => OpenError::Snapshot { path: path.to_path_buf(), source },
-        })?;
+        let snapshots = open_snapshots(path)?;
         let flusher = Flusher::start(log.clone(), settings.io_mode, settings.on_fatal.clone());
         let flusher = flusher.map_err(failed(path, "start the flusher of", path))?;
         files::write_lock_holder(&lock);
@@ -143,9 +162,15 @@ impl Directory {
             return Ok(());
         }
         self.inner.flusher.stop();
-        self.inner.journaled_log.close().map_err(|source| in_log(path, source))?;
+        self.inner
+            .journaled_log
+            .close()
+            .map_err(|source| in_log(path, source))?;
         let mut marker = self.inner.marker.lock();
-        let closed = Marker { needs_replay: false, ..*marker };
+        let closed = Marker {
+            needs_replay: false,
+            ..*marker
+        };
         write_marker(path, &closed)?;
         *marker = closed;
         Ok(())
@@ -201,7 +226,10 @@ impl Directory {
         if marker.assignment.is_some() {
             return Ok(());
         }
-        let assigned = Marker { assignment: Some(assignment), ..*marker };
+        let assigned = Marker {
+            assignment: Some(assignment),
+            ..*marker
+        };
         write_marker(&self.inner.path, &assigned)?;
         *marker = assigned;
         Ok(())
@@ -214,9 +242,10 @@ fn lock(directory: &Path) -> Result<File, OpenError> {
     let file = file.map_err(failed(directory, "open", &path))?;
     match files::lock(&file) {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => {
-            Err(OpenError::Locked { path: directory.to_path_buf(), holder: files::lock_holder(&path) })
-        }
+        Err(TryLockError::WouldBlock) => Err(OpenError::Locked {
+            path: directory.to_path_buf(),
+            holder: files::lock_holder(&path),
+        }),
         Err(TryLockError::Error(source)) => Err(failed(directory, "lock", &path)(source)),
     }
 }
@@ -230,10 +259,18 @@ fn check_owner(
     let Some(held) = marker.assignment else { return Ok(()) };
     let path = || directory.to_path_buf();
     if let Some(expected) = cluster.filter(|expected| *expected != held.cluster) {
-        return Err(OpenError::OtherCluster { path: path(), held: held.cluster, expected });
+        return Err(OpenError::OtherCluster {
+            path: path(),
+            held: held.cluster,
+            expected,
+        });
     }
     if let Some(expected) = id.filter(|expected| *expected != held.id) {
-        return Err(OpenError::OtherController { path: path(), held: held.id, expected });
+        return Err(OpenError::OtherController {
+            path: path(),
+            held: held.id,
+            expected,
+        });
     }
     Ok(())
 }
@@ -255,11 +292,20 @@ fn write_marker(directory: &Path, marker: &Marker) -> Result<(), OpenError> {
 
 /// Formats a directory without a marker. One that has a log or snapshots is rejected instead.
 fn format(directory: &Path, incarnation: Incarnation) -> Result<Marker, OpenError> {
-    if [LOG_DIRECTORY, SNAPSHOT_DIRECTORY].iter().any(|name| directory.join(name).exists()) {
-        return Err(OpenError::NoMarker { path: directory.to_path_buf() });
+    if [LOG_DIRECTORY, SNAPSHOT_DIRECTORY]
+        .iter()
+        .any(|name| directory.join(name).exists())
+    {
+        return Err(OpenError::NoMarker {
+            path: directory.to_path_buf(),
+        });
     }
     check_free_space(directory)?;
-    let marker = Marker { incarnation, assignment: None, needs_replay: false };
+    let marker = Marker {
+        incarnation,
+        assignment: None,
+        needs_replay: false,
+    };
     write_marker(directory, &marker)?;
     disk::sync_parent(directory).map_err(failed(directory, "sync the parent of", directory))?;
     Ok(marker)
@@ -270,7 +316,11 @@ fn check_free_space(directory: &Path) -> Result<(), OpenError> {
         disk::free_bytes(directory).map_err(failed(directory, "determine the free space of", directory))?;
     if free_bytes < DISK_RESERVE_BYTES {
         let path = directory.to_path_buf();
-        return Err(OpenError::DiskFull { path, free_bytes, needed_bytes: DISK_RESERVE_BYTES });
+        return Err(OpenError::DiskFull {
+            path,
+            free_bytes,
+            needed_bytes: DISK_RESERVE_BYTES,
+        });
     }
     Ok(())
 }
@@ -284,14 +334,22 @@ fn check_header(directory: &Path, log: &SledLog, marker: &Marker) -> Result<(), 
         if marker.assignment.is_some() || !blank {
             return Err(OpenError::LogLost { path: path() });
         }
-        log.save(MetaKey::Header, &marker.incarnation.to_bytes()).map_err(in_log)?;
+        log.save(MetaKey::Header, &marker.incarnation.to_bytes())
+            .map_err(in_log)?;
         return log.sync().map_err(in_log);
     };
     let found = Incarnation::from_slice(&header).ok_or_else(|| {
-        in_log(LogError::Damaged { what: MetaKey::Header.to_string(), reason: "it is not an incarnation".into() })
+        in_log(LogError::Damaged {
+            what: MetaKey::Header.to_string(),
+            reason: "it is not an incarnation".into(),
+        })
     })?;
     if found != marker.incarnation {
-        return Err(OpenError::ForeignLog { path: path(), found, expected: marker.incarnation });
+        return Err(OpenError::ForeignLog {
+            path: path(),
+            found,
+            expected: marker.incarnation,
+        });
     }
     Ok(())
 }
@@ -299,9 +357,30 @@ fn check_header(directory: &Path, log: &SledLog, marker: &Marker) -> Result<(), 
 fn in_log(directory: &Path, source: LogError) -> OpenError {
     let path = directory.to_path_buf();
     match source {
-        LogError::DiskFull { free_bytes, needed_bytes } => OpenError::DiskFull { path, free_bytes, needed_bytes },
+        LogError::DiskFull {
+            free_bytes,
+            needed_bytes,
+        } => OpenError::DiskFull {
+            path,
+            free_bytes,
+            needed_bytes,
+        },
         source => OpenError::Log { path, source },
     }
+}
+
+fn open_snapshots(path: &Path) -> Result<SnapshotFiles, OpenError> {
+    SnapshotFiles::open(&path.join(SNAPSHOT_DIRECTORY)).map_err(|error| match error {
+        SnapshotError::Io {
+            operation,
+            path: file,
+            source,
+        } => failed(path, operation, &file)(source),
+        source => OpenError::Snapshot {
+            path: path.to_path_buf(),
+            source,
+        },
+    })
 }
 
 fn allocated_bytes(directory: &Path) -> u64 {

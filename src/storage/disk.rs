@@ -20,6 +20,9 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let stat = nix::sys::statvfs::statvfs(path)?;
     // The field types depend on the platform; on this one both are u64.
-    #[allow(clippy::useless_conversion, reason = "the width of these fields depends on the platform")]
+    #[allow(
+        clippy::useless_conversion,
+        reason = "the width of these fields depends on the platform"
+    )]
     Ok(u64::from(stat.blocks_available()).saturating_mul(u64::from(stat.fragment_size())))
 }

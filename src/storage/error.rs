@@ -31,7 +31,11 @@ pub enum OpenError {
          nothing is lost, free some space and start again",
         path.display()
     )]
-    DiskFull { path: PathBuf, free_bytes: u64, needed_bytes: u64 },
+    DiskFull {
+        path: PathBuf,
+        free_bytes: u64,
+        needed_bytes: u64,
+    },
     #[error(
         "data directory {} is in use by another process{}: stop it, or give this controller a directory of its own",
         path.display(), holder.as_ref().map_or_else(String::new, |holder| format!(" ({holder})"))
@@ -70,13 +74,21 @@ pub enum OpenError {
          correct `id` or `data_dir` in the configuration",
         path.display()
     )]
-    OtherController { path: PathBuf, held: ControllerId, expected: ControllerId },
+    OtherController {
+        path: PathBuf,
+        held: ControllerId,
+        expected: ControllerId,
+    },
     #[error(
         "data directory {} belongs to cluster {held}, not to cluster {expected}: correct `data_dir`, or start with an \
          empty directory",
         path.display()
     )]
-    OtherCluster { path: PathBuf, held: ClusterId, expected: ClusterId },
+    OtherCluster {
+        path: PathBuf,
+        held: ClusterId,
+        expected: ClusterId,
+    },
     #[error(
         "data directory {} is assigned to a controller, but its log is gone: a controller that lost its votes must not \
          vote again under its old id; restore the directory whole, or remove this controller from the cluster and add \
@@ -89,7 +101,11 @@ pub enum OpenError {
          combined from two; restore all of it from one backup",
         path.display()
     )]
-    ForeignLog { path: PathBuf, found: Incarnation, expected: Incarnation },
+    ForeignLog {
+        path: PathBuf,
+        found: Incarnation,
+        expected: Incarnation,
+    },
     #[error("the snapshots in {} cannot be used: {source}", path.display())]
     Snapshot { path: PathBuf, source: SnapshotError },
     #[error("the log in {} cannot be used: {source}", path.display())]
@@ -103,15 +119,20 @@ pub(super) fn failed<'a>(
     path: &'a Path,
 ) -> impl Fn(io::Error) -> OpenError + 'a {
     move |source| match source.kind() {
-        io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => {
-            OpenError::ReadOnly { path: directory.to_path_buf(), source }
-        }
+        io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => OpenError::ReadOnly {
+            path: directory.to_path_buf(),
+            source,
+        },
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => OpenError::DiskFull {
             path: directory.to_path_buf(),
             free_bytes: disk::free_bytes(directory).unwrap_or(0),
             needed_bytes: DISK_RESERVE_BYTES,
         },
-        _ => OpenError::Io { operation, path: path.to_path_buf(), source },
+        _ => OpenError::Io {
+            operation,
+            path: path.to_path_buf(),
+            source,
+        },
     }
 }
 
@@ -143,7 +164,10 @@ pub enum LogError {
          from the cluster and add it again with an empty data directory",
         held.map_or_else(|| "no vote".to_owned(), |held| format!("the vote of {held}"))
     )]
-    VoteLost { marked: StoredVote, held: Option<StoredVote> },
+    VoteLost {
+        marked: StoredVote,
+        held: Option<StoredVote>,
+    },
     #[error("{what} has record format {found}, this build reads {supported}: use the newer build that wrote it")]
     NewerRecord { what: String, found: u8, supported: u8 },
     /// An entry is undamaged, but this build does not understand it.
@@ -174,7 +198,10 @@ pub enum LogError {
 }
 
 pub(super) fn engine(operation: &'static str) -> impl Fn(io::Error) -> LogError {
-    move |source| LogError::Engine { operation, source: Arc::new(source) }
+    move |source| LogError::Engine {
+        operation,
+        source: Arc::new(source),
+    }
 }
 
 impl From<LogError> for io::Error {

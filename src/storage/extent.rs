@@ -33,9 +33,15 @@ impl Extent {
     pub(super) fn after_append(self, records: &[Record]) -> Result<Self, LogError> {
         let mut next = self;
         for record in records {
-            let expected = next.last.map(|last| last.saturating_add(1)).or(next.purged.map(|_| next.first()));
+            let expected = next
+                .last
+                .map(|last| last.saturating_add(1))
+                .or(next.purged.map(|_| next.first()));
             if let Some(expected) = expected.filter(|expected| *expected != record.index) {
-                return Err(LogError::Gap { expected, found: record.index });
+                return Err(LogError::Gap {
+                    expected,
+                    found: record.index,
+                });
             }
             if expected.is_none() {
                 next.begin = record.index;
@@ -48,7 +54,10 @@ impl Extent {
     /// The extent after all entries behind `index` are removed.
     pub(super) fn after_truncation(self, index: Option<u64>) -> Self {
         let kept = index.filter(|index| *index >= self.first());
-        Self { last: self.last.and_then(|last| kept.map(|kept| kept.min(last))), ..self }
+        Self {
+            last: self.last.and_then(|last| kept.map(|kept| kept.min(last))),
+            ..self
+        }
     }
 
     /// The extent after all entries up to `position` are purged. An older position changes nothing.
@@ -87,13 +96,20 @@ pub(super) struct BatchBuilder {
 
 impl BatchBuilder {
     pub(super) fn new(start: u64, bytes_max: usize) -> Self {
-        Self { next: start, bytes_left: bytes_max, records: Vec::new() }
+        Self {
+            next: start,
+            bytes_left: bytes_max,
+            records: Vec::new(),
+        }
     }
 
     /// Adds the next entry; returns `false` if it exceeds the limit.
     pub(super) fn push(&mut self, record: Record) -> Result<bool, LogError> {
         if record.index != self.next {
-            return Err(LogError::Gap { expected: self.next, found: record.index });
+            return Err(LogError::Gap {
+                expected: self.next,
+                found: record.index,
+            });
         }
         if record.bytes.len() > self.bytes_left && !self.records.is_empty() {
             return Ok(false);
@@ -127,7 +143,10 @@ mod tests {
     fn records(indexes: impl IntoIterator<Item = u64>) -> Vec<Record> {
         indexes
             .into_iter()
-            .map(|index| Record { index, bytes: Bytes::from_static(b"entry") })
+            .map(|index| Record {
+                index,
+                bytes: Bytes::from_static(b"entry"),
+            })
             .collect()
     }
 
@@ -139,14 +158,23 @@ mod tests {
     fn appended_entries_must_be_consecutive() {
         let extent = Extent::default().after_append(&records(0..5)).unwrap();
         assert_eq!(extent.last, Some(4));
-        assert!(matches!(extent.after_append(&records([6])), Err(LogError::Gap { expected: 5, found: 6 })));
-        assert!(matches!(extent.after_append(&records([4])), Err(LogError::Gap { expected: 5, found: 4 })));
+        assert!(matches!(
+            extent.after_append(&records([6])),
+            Err(LogError::Gap { expected: 5, found: 6 })
+        ));
+        assert!(matches!(
+            extent.after_append(&records([4])),
+            Err(LogError::Gap { expected: 5, found: 4 })
+        ));
         assert!(extent.after_append(&records([5, 7])).is_err());
     }
 
     #[test]
     fn a_purged_log_continues_after_the_purged_position() {
-        let extent = Extent::default().after_append(&records(0..5)).unwrap().after_purge(at(10));
+        let extent = Extent::default()
+            .after_append(&records(0..5))
+            .unwrap()
+            .after_purge(at(10));
         assert_eq!((extent.first(), extent.last), (11, None));
         assert!(extent.after_append(&records([5])).is_err());
         assert_eq!(extent.after_append(&records([11])).unwrap().last, Some(11));
@@ -154,7 +182,10 @@ mod tests {
 
     #[test]
     fn truncation_never_adds_entries_and_purging_never_goes_back() {
-        let extent = Extent::default().after_append(&records(0..5)).unwrap().after_purge(at(1));
+        let extent = Extent::default()
+            .after_append(&records(0..5))
+            .unwrap()
+            .after_purge(at(1));
         assert_eq!(extent.after_truncation(Some(3)).last, Some(3));
         assert_eq!(extent.after_truncation(Some(9)).last, Some(4));
         assert_eq!(extent.after_truncation(Some(1)).last, None);
@@ -164,7 +195,10 @@ mod tests {
 
     #[test]
     fn purged_entries_are_removed_in_bounded_steps() {
-        let mut extent = Extent::default().after_append(&records(0..1000)).unwrap().after_purge(at(299));
+        let mut extent = Extent::default()
+            .after_append(&records(0..1000))
+            .unwrap()
+            .after_purge(at(299));
         let mut steps = Vec::new();
         while let Some((from, to)) = extent.purge_step() {
             assert!(to - from <= PURGE_STEP_ENTRIES);
@@ -176,7 +210,10 @@ mod tests {
 
     #[test]
     fn a_range_is_limited_to_existing_entries_and_returns_at_least_one() {
-        let extent = Extent::default().after_append(&records(0..10)).unwrap().after_purge(at(2));
+        let extent = Extent::default()
+            .after_append(&records(0..10))
+            .unwrap()
+            .after_purge(at(2));
         assert_eq!(extent.clamp(0, 100), 3..10);
         assert!(extent.clamp(10, 20).is_empty());
         let mut batch = BatchBuilder::new(3, 1);

@@ -116,8 +116,17 @@ impl Flusher {
         timeout: Duration,
     ) -> std::io::Result<Self> {
         let (stopped, unmarked) = (AtomicBool::new(false), AtomicBool::new(false));
-        let health = Arc::new(Health { on_fatal, stopped, unmarked, watch: SyncWatch::default() });
-        let syncer = Arc::new(Syncer { log, counts: FlushCounts::default(), health: Arc::clone(&health) });
+        let health = Arc::new(Health {
+            on_fatal,
+            stopped,
+            unmarked,
+            watch: SyncWatch::default(),
+        });
+        let syncer = Arc::new(Syncer {
+            log,
+            counts: FlushCounts::default(),
+            health: Arc::clone(&health),
+        });
         let (stop_watching, stop) = std::sync::mpsc::sync_channel(0);
         let (queue, thread) = match io_mode {
             IoMode::Inline => (None, None),
@@ -134,7 +143,12 @@ impl Flusher {
         };
         let thread = Mutex::new(thread);
         Ok(Self {
-            shared: Arc::new(Shared { syncer, queue, thread, _stop_watching: stop_watching }),
+            shared: Arc::new(Shared {
+                syncer,
+                queue,
+                thread,
+                _stop_watching: stop_watching,
+            }),
         })
     }
 
@@ -180,7 +194,8 @@ impl Flusher {
     pub async fn sync(&self) -> Result<(), LogError> {
         let (done, mut result) = oneshot::channel();
         // The receiver may be gone.
-        self.request_sync(Box::new(move |result| drop(done.send(result)))).await?;
+        self.request_sync(Box::new(move |result| drop(done.send(result))))
+            .await?;
         loop {
             match tokio::time::timeout(WATCH_INTERVAL, &mut result).await {
                 Ok(result) => return result.unwrap_or(Err(LogError::Stopped)),
@@ -272,7 +287,11 @@ impl Syncer {
     fn answer(&self, waiting: Vec<SyncCallback>, result: &Result<(), LogError>) {
         self.counts.requests.fetch_add(waiting.len() as u64, Ordering::Relaxed);
         // A full disk is not fatal: either the flusher is being dropped, or the writers can retry.
-        if let Some(error) = result.as_ref().err().filter(|error| !matches!(error, LogError::DiskFull { .. })) {
+        if let Some(error) = result
+            .as_ref()
+            .err()
+            .filter(|error| !matches!(error, LogError::DiskFull { .. }))
+        {
             self.health.fail(error);
         }
         for callback in waiting {

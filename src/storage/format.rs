@@ -73,7 +73,10 @@ impl Marker {
 
     /// Checks the format version before the rest, so that the directory of a newer build does not count as damaged.
     pub fn decode(directory: &Path, path: &Path, content: &[u8]) -> Result<Self, OpenError> {
-        let damaged = |reason: &str| OpenError::DamagedMarker { path: path.to_path_buf(), reason: reason.to_owned() };
+        let damaged = |reason: &str| OpenError::DamagedMarker {
+            path: path.to_path_buf(),
+            reason: reason.to_owned(),
+        };
         let text = std::str::from_utf8(content).map_err(|_| damaged("it is not text"))?;
         let mut lines = text.lines();
         if lines.next() != Some(TITLE) {
@@ -81,9 +84,15 @@ impl Marker {
         }
         let found: u32 = field(&mut lines, "format").ok_or_else(|| damaged("it has no format version"))?;
         if found > FORMAT {
-            return Err(OpenError::NewerFormat { path: PathBuf::from(directory), found, supported: FORMAT });
+            return Err(OpenError::NewerFormat {
+                path: PathBuf::from(directory),
+                found,
+                supported: FORMAT,
+            });
         }
-        let (covered, checksum) = text.rsplit_once("crc32c ").ok_or_else(|| damaged("it has no checksum"))?;
+        let (covered, checksum) = text
+            .rsplit_once("crc32c ")
+            .ok_or_else(|| damaged("it has no checksum"))?;
         if checksum != format!("{:08x}\n", crc32c::crc32c(covered.as_bytes())) {
             return Err(damaged("its checksum does not match"));
         }
@@ -100,7 +109,11 @@ impl Marker {
         if found == 0 || !lines.next().is_some_and(|line| line.starts_with("crc32c ")) {
             return Err(damaged("it does not follow this format"));
         }
-        Ok(Self { incarnation, assignment, needs_replay: found > WITHOUT_JOURNAL })
+        Ok(Self {
+            incarnation,
+            assignment,
+            needs_replay: found > WITHOUT_JOURNAL,
+        })
     }
 }
 
@@ -133,14 +146,22 @@ mod tests {
         let expected = "pilothouse data directory\nformat 1\nincarnation 00000000-0000-0000-0000-000000001234\n\
                         cluster 00000000-0000-0000-0000-000000005678\nepoch 1\ncontroller 3\ncrc32c ";
         assert!(marker().encode().starts_with(expected), "{}", marker().encode());
-        let dirty = Marker { needs_replay: true, ..marker() }.encode();
+        let dirty = Marker {
+            needs_replay: true,
+            ..marker()
+        }
+        .encode();
         assert!(dirty.starts_with(&expected.replace("format 1", "format 2")), "{dirty}");
     }
 
     #[test]
     fn a_marker_survives_a_round_trip() {
         assert_eq!(decode(marker().encode().as_bytes()).unwrap(), marker());
-        let blank = Marker { assignment: None, needs_replay: true, ..marker() };
+        let blank = Marker {
+            assignment: None,
+            needs_replay: true,
+            ..marker()
+        };
         assert_eq!(decode(blank.encode().as_bytes()).unwrap(), blank);
     }
 
@@ -158,6 +179,13 @@ mod tests {
     #[test]
     fn a_newer_format_is_recognized_whatever_follows_it() {
         let newer = b"pilothouse data directory\nformat 3\nsomething else entirely\n";
-        assert!(matches!(decode(newer), Err(OpenError::NewerFormat { found: 3, supported: 2, .. })));
+        assert!(matches!(
+            decode(newer),
+            Err(OpenError::NewerFormat {
+                found: 3,
+                supported: 2,
+                ..
+            })
+        ));
     }
 }

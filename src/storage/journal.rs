@@ -79,21 +79,28 @@ impl Journal {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 content => content.map_err(engine("read the journal"))?,
             };
-            for (number, writes) in
-                journal_group::find(key, &content).into_iter().filter(|(number, _)| *number > stored)
+            for (number, writes) in journal_group::find(key, &content)
+                .into_iter()
+                .filter(|(number, _)| *number > stored)
             {
                 groups.insert(number, journal_group::decode(number, writes)?);
             }
         }
         for (expected, found) in (stored + 1..).zip(groups.keys()) {
             if *found != expected {
-                return Err(damaged("the journal of the log".into(), &format!("group {expected} is missing")));
+                return Err(damaged(
+                    "the journal of the log".into(),
+                    &format!("group {expected} is missing"),
+                ));
             }
         }
         let last = stored + groups.len() as u64;
         let marked = read_mark(directory)?;
         if marked.is_some_and(|marked| marked > last) {
-            return Err(damaged("the journal of the log".into(), &format!("group {} is missing", last + 1)));
+            return Err(damaged(
+                "the journal of the log".into(),
+                &format!("group {} is missing", last + 1),
+            ));
         }
         let open = |name| JournalFile::open(&directory.join(name), GROWTH_BYTES.min(file_bytes_max));
         let files = [open(FILES[0])?, open(FILES[1])?];
@@ -139,15 +146,26 @@ impl Journal {
     /// Makes room for `bytes` in the active file. Fails without a change if less than `kept_free` would stay free.
     pub(super) fn reserve(&mut self, bytes: u64, kept_free: u64) -> Result<(), LogError> {
         let file = &mut self.files[self.active];
-        let Some(growth) = file.growth(bytes) else { return Ok(()) };
-        let free_bytes = self.free_space.free_bytes(&self.directory).map_err(engine("determine the free space"))?;
+        let Some(growth) = file.growth(bytes) else {
+            return Ok(());
+        };
+        let free_bytes = self
+            .free_space
+            .free_bytes(&self.directory)
+            .map_err(engine("determine the free space"))?;
         let needed_bytes = kept_free.saturating_add(growth);
         if free_bytes < needed_bytes {
-            return Err(LogError::DiskFull { free_bytes, needed_bytes });
+            return Err(LogError::DiskFull {
+                free_bytes,
+                needed_bytes,
+            });
         }
         match file.grow(growth) {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-                Err(LogError::DiskFull { free_bytes, needed_bytes })
+                Err(LogError::DiskFull {
+                    free_bytes,
+                    needed_bytes,
+                })
             }
             grown => grown.map_err(engine("extend the journal")),
         }
@@ -161,7 +179,9 @@ impl Journal {
         if let Some(growth) = file.growth(group.len() as u64) {
             file.grow(growth).map_err(engine("extend the journal"))?;
         }
-        file.file.write_all_at(&group, file.used).map_err(engine("write the journal"))?;
+        file.file
+            .write_all_at(&group, file.used)
+            .map_err(engine("write the journal"))?;
         file.file.sync_data().map_err(engine("sync the journal"))?;
         file.used += group.len() as u64;
         self.last += 1;
@@ -174,7 +194,10 @@ impl Journal {
         if self.marked == Some(self.last) {
             return;
         }
-        match disk::replace(&self.directory.join(MARK_FILE), format!("{MARK_TITLE} {}\n", self.last).as_bytes()) {
+        match disk::replace(
+            &self.directory.join(MARK_FILE),
+            format!("{MARK_TITLE} {}\n", self.last).as_bytes(),
+        ) {
             Ok(()) => self.marked = Some(self.last),
             Err(error) => tracing::debug!(%error, "cannot update the end mark of the journal"),
         }
@@ -208,13 +231,20 @@ impl JournalFile {
         let file = File::options().create(true).truncate(false).write(true).open(path);
         let file = file.map_err(engine("open the journal"))?;
         let allocated = file.metadata().map_err(engine("open the journal"))?.len();
-        Ok(Self { file, allocated, used: 0, growth_bytes })
+        Ok(Self {
+            file,
+            allocated,
+            used: 0,
+            growth_bytes,
+        })
     }
 
     /// Starts again at the beginning, and gives back space above the usual size.
     fn reset(&mut self) -> Result<(), LogError> {
         if self.allocated > JOURNAL_BYTES_MAX {
-            self.file.set_len(JOURNAL_BYTES_MAX).map_err(engine("shorten the journal"))?;
+            self.file
+                .set_len(JOURNAL_BYTES_MAX)
+                .map_err(engine("shorten the journal"))?;
             self.allocated = JOURNAL_BYTES_MAX;
         }
         self.used = 0;
@@ -223,14 +253,17 @@ impl JournalFile {
 
     /// How much the file must grow for `bytes` more; `None` if they fit.
     fn growth(&self, bytes: u64) -> Option<u64> {
-        let missing = (self.used + bytes).checked_sub(self.allocated).filter(|missing| *missing > 0)?;
+        let missing = (self.used + bytes)
+            .checked_sub(self.allocated)
+            .filter(|missing| *missing > 0)?;
         Some(missing.next_multiple_of(self.growth_bytes))
     }
 
     fn grow(&mut self, growth: u64) -> std::io::Result<()> {
         let zeros = vec![0; usize::try_from(self.growth_bytes).unwrap_or(usize::MAX)];
         for step in 0..growth / self.growth_bytes {
-            self.file.write_all_at(&zeros, self.allocated + step * self.growth_bytes)?;
+            self.file
+                .write_all_at(&zeros, self.allocated + step * self.growth_bytes)?;
         }
         self.file.sync_all()?;
         self.allocated += growth;
@@ -278,8 +311,14 @@ mod tests {
     #[test]
     fn returns_the_groups_of_both_files_in_order() {
         let folder = used();
-        assert_eq!(open(folder.path(), 0).unwrap().1, (1..=6).map(write).collect::<Vec<_>>());
-        assert_eq!(open(folder.path(), 4).unwrap().1, (5..=6).map(write).collect::<Vec<_>>());
+        assert_eq!(
+            open(folder.path(), 0).unwrap().1,
+            (1..=6).map(write).collect::<Vec<_>>()
+        );
+        assert_eq!(
+            open(folder.path(), 4).unwrap().1,
+            (5..=6).map(write).collect::<Vec<_>>()
+        );
         let (mut journal, unstored) = open(folder.path(), 6).unwrap();
         assert!(unstored.is_empty());
         // The first file is reused; behind the new group are old ones.
@@ -310,7 +349,10 @@ mod tests {
         let free_space = FreeSpace::from_fn(|_| Ok(10 * GROWTH_BYTES));
         let (mut journal, _) = Journal::open(folder.path(), KEY, 0, free_space, JOURNAL_BYTES_MAX).unwrap();
         let full = journal.reserve(1, 10 * GROWTH_BYTES).unwrap_err();
-        assert!(matches!(full, LogError::DiskFull { needed_bytes, .. } if needed_bytes == 11 * GROWTH_BYTES), "{full}");
+        assert!(
+            matches!(full, LogError::DiskFull { needed_bytes, .. } if needed_bytes == 11 * GROWTH_BYTES),
+            "{full}"
+        );
         journal.reserve(1, 9 * GROWTH_BYTES).unwrap();
         // Allocated space is usable however full the disk is.
 

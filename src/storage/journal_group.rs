@@ -76,13 +76,19 @@ impl Write {
     fn decode(rest: &mut &[u8]) -> Option<Self> {
         let [kind] = take(rest)?;
         Some(match kind {
-            ENTRY => Self::Entry(Record { index: number(rest)?, bytes: Bytes::copy_from_slice(content(rest)?) }),
+            ENTRY => Self::Entry(Record {
+                index: number(rest)?,
+                bytes: Bytes::copy_from_slice(content(rest)?),
+            }),
             REMOVAL => Self::RemoveFrom(number(rest)?),
             VALUE => {
                 let [key] = take(rest)?;
                 Self::Save(MetaKey::from_byte(key)?, content(rest)?.to_vec())
             }
-            PURGE => Self::Purge(LogPosition { term: number(rest)?, index: number(rest)? }),
+            PURGE => Self::Purge(LogPosition {
+                term: number(rest)?,
+                index: number(rest)?,
+            }),
             _ => return None,
         })
     }
@@ -173,7 +179,9 @@ pub(super) fn decode(number: u64, mut writes: &[u8]) -> Result<Vec<Write>, LogEr
 }
 
 fn length(bytes: usize) -> [u8; 4] {
-    u32::try_from(bytes).expect("Overlay limits pending writes to far less").to_be_bytes()
+    u32::try_from(bytes)
+        .expect("Overlay limits pending writes to far less")
+        .to_be_bytes()
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
@@ -202,7 +210,10 @@ mod tests {
     fn writes() -> Vec<Write> {
         vec![
             Write::RemoveFrom(6),
-            Write::Entry(Record { index: 6, bytes: Bytes::from_static(b"edge") }),
+            Write::Entry(Record {
+                index: 6,
+                bytes: Bytes::from_static(b"edge"),
+            }),
             Write::Purge(LogPosition { term: 2, index: 5 }),
             Write::Save(MetaKey::Committed, b"c".to_vec()),
         ]
@@ -237,7 +248,10 @@ mod tests {
         file.extend(encode(KEY, 10, &[Write::RemoveFrom(0)], file.len() as u64));
         file.extend(encode(KEY + 1, 11, &writes(), file.len() as u64));
         file.extend(encode(KEY, 4, &writes(), file.len() as u64));
-        assert_eq!(found(&file), [(9, writes()), (10, vec![Write::RemoveFrom(0)]), (4, writes())]);
+        assert_eq!(
+            found(&file),
+            [(9, writes()), (10, vec![Write::RemoveFrom(0)]), (4, writes())]
+        );
         assert_eq!(found(&file[..100]), [(9, writes())]);
         assert_eq!(found(&[]), []);
     }
@@ -264,7 +278,10 @@ mod tests {
                 let mut bad = file.clone();
                 let end = bad.len().min((block + 1) * BLOCK_BYTES);
                 bad[block * BLOCK_BYTES..end].fill(0xff);
-                assert!(found(&bad).contains(&(9, vote.to_vec())), "offset {offset}, block {block}");
+                assert!(
+                    found(&bad).contains(&(9, vote.to_vec())),
+                    "offset {offset}, block {block}"
+                );
             }
         }
     }

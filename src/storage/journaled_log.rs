@@ -102,14 +102,22 @@ impl JournaledLog {
         orderly: bool,
         settings: JournalSettings,
     ) -> Result<Self, LogError> {
-        let JournalSettings { io_mode, free_space, sync_delay, file_bytes_max } = settings;
+        let JournalSettings {
+            io_mode,
+            free_space,
+            sync_delay,
+            file_bytes_max,
+        } = settings;
         let JournalStart { group, key } = match store.load(MetaKey::JournalStart)? {
             Some(value) => JournalStart::decode(&value)?,
             None if Journal::exists(directory) => {
                 return Err(damaged("the log".into(), "its store has lost the start of the journal"));
             }
             None => {
-                let first = JournalStart { group: 0, key: rand::random() };
+                let first = JournalStart {
+                    group: 0,
+                    key: rand::random(),
+                };
                 store.save(MetaKey::JournalStart, &first.encode())?;
                 store.sync()?;
                 first
@@ -117,7 +125,10 @@ impl JournaledLog {
         };
         let (journal, unstored) = Journal::open(directory, key, group, free_space.clone(), file_bytes_max)?;
         if orderly && !unstored.is_empty() {
-            return Err(damaged("the log".into(), "its store lacks writes that it had when it was closed"));
+            return Err(damaged(
+                "the log".into(),
+                "its store lacks writes that it had when it was closed",
+            ));
         }
         let mut replayed = Memtable::default();
         unstored.iter().flatten().try_for_each(|write| replayed.replay(write))?;
@@ -126,7 +137,11 @@ impl JournaledLog {
             key,
             free_space,
             changed: Condvar::new(),
-            memory: Mutex::new(Memory { log: Overlay::new(store.as_ref())?, store: StoreState::Idle, closed: None }),
+            memory: Mutex::new(Memory {
+                log: Overlay::new(store.as_ref())?,
+                store: StoreState::Idle,
+                closed: None,
+            }),
             store,
         };
         if !unstored.is_empty() {
@@ -209,13 +224,20 @@ impl Shared {
     }
 
     fn write_to_store(&self, table: &Memtable, group: u64) -> Result<(), LogError> {
-        let free_bytes = self.free_space.free_bytes(&self.directory).map_err(engine("determine the free space"))?;
+        let free_bytes = self
+            .free_space
+            .free_bytes(&self.directory)
+            .map_err(engine("determine the free space"))?;
         let needed_bytes = DISK_RESERVE_BYTES.saturating_add(table.entry_bytes());
         if free_bytes < needed_bytes {
-            return Err(LogError::DiskFull { free_bytes, needed_bytes });
+            return Err(LogError::DiskFull {
+                free_bytes,
+                needed_bytes,
+            });
         }
         table.write_to(self.store.as_ref())?;
-        self.store.save(MetaKey::JournalStart, &JournalStart { group, key: self.key }.encode())?;
+        self.store
+            .save(MetaKey::JournalStart, &JournalStart { group, key: self.key }.encode())?;
         self.store.sync()
     }
 
@@ -271,14 +293,19 @@ impl Shared {
                 }
                 memory.log.read(&mut batch, wanted.end)?
             };
-            let Some(stored) = stored else { return Ok(Some(batch.finish())) };
+            let Some(stored) = stored else {
+                return Ok(Some(batch.finish()));
+            };
             let read = self.store.range(stored.start, stored.end, batch.bytes_left());
             if self.lock().log.removals() != removals {
                 return Ok(None);
             }
             let records = read?;
             if records.is_empty() {
-                return Err(LogError::Gap { expected: stored.start, found: stored.end });
+                return Err(LogError::Gap {
+                    expected: stored.start,
+                    found: stored.end,
+                });
             }
             for record in records {
                 if !batch.push(record)? {
@@ -337,7 +364,9 @@ impl Log for JournaledLog {
 
     fn sync(&self) -> Result<(), LogError> {
         let mut journal = self.journal();
-        let Some(pending) = self.shared.lock().writable()?.pending() else { return Ok(()) };
+        let Some(pending) = self.shared.lock().writable()?.pending() else {
+            return Ok(());
+        };
         if !journal.fits(pending.bytes) && self.shared.wait_for_store(pending.urgent)? {
             journal.switch_file()?;
         }
@@ -381,7 +410,12 @@ impl Drop for JournaledLog {
     /// Waits a limited time for the store: the journal has all acknowledged writes.
     fn drop(&mut self) {
         self.shared.fail(LogError::Stopped);
-        if let Some(thread) = self.store_thread.get_mut().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(thread) = self
+            .store_thread
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take()
+        {
             wait_for_thread(&thread, STORE_STOP_TIMEOUT);
         }
     }
@@ -403,7 +437,10 @@ impl JournalStart {
 
     fn decode(value: &[u8]) -> Result<Self, LogError> {
         let parsed = value.split_first_chunk().and_then(|(group, key)| {
-            Some(Self { group: u64::from_be_bytes(*group), key: u64::from_be_bytes(key.try_into().ok()?) })
+            Some(Self {
+                group: u64::from_be_bytes(*group),
+                key: u64::from_be_bytes(key.try_into().ok()?),
+            })
         });
         parsed.ok_or_else(|| damaged(MetaKey::JournalStart.to_string(), "its length is wrong"))
     }

@@ -42,15 +42,23 @@ impl LogEndMark {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(engine("read the end mark of the log")(error)),
         };
-        Ok(Self { path, state: Mutex::new(State { marked, truncations: 0, written: None }) })
+        Ok(Self {
+            path,
+            state: Mutex::new(State {
+                marked,
+                truncations: 0,
+                written: None,
+            }),
+        })
     }
 
     /// Rejects a log that ends at `last`, purged entries included, if it had reached further.
     pub(super) fn check(&self, last: Option<u64>) -> Result<(), LogError> {
         match self.state.lock().marked {
-            Some(marked) if last.is_none_or(|last| last < marked) => {
-                Err(LogError::Shortened { marked, last: last.unwrap_or(0) })
-            }
+            Some(marked) if last.is_none_or(|last| last < marked) => Err(LogError::Shortened {
+                marked,
+                last: last.unwrap_or(0),
+            }),
             _ => Ok(()),
         }
     }
@@ -82,7 +90,10 @@ impl LogEndMark {
     pub(super) fn lower(&self, last: Option<u64>) -> Result<(), LogError> {
         let mut state = self.state.lock();
         state.truncations += 1;
-        if state.marked.is_none_or(|marked| last.is_some_and(|last| marked <= last)) {
+        if state
+            .marked
+            .is_none_or(|marked| last.is_some_and(|last| marked <= last))
+        {
             return Ok(());
         }
         let written = match last {
@@ -125,7 +136,10 @@ mod tests {
         mark.closed(42);
         let mark = LogEndMark::open(folder.path()).unwrap();
         assert!(mark.check(Some(42)).is_ok() && mark.check(Some(43)).is_ok());
-        assert!(matches!(mark.check(Some(41)), Err(LogError::Shortened { marked: 42, last: 41 })));
+        assert!(matches!(
+            mark.check(Some(41)),
+            Err(LogError::Shortened { marked: 42, last: 41 })
+        ));
         assert!(mark.check(None).is_err());
         mark.lower(Some(7)).unwrap();
         assert!(LogEndMark::open(folder.path()).unwrap().check(Some(7)).is_ok());

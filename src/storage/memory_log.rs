@@ -94,8 +94,15 @@ impl MemoryLog {
     }
 
     fn with_content(content: Content) -> Self {
-        let inner = Inner { current: content.clone(), synced: content, ..Inner::default() };
-        Self { inner: Mutex::new(inner), changed: Condvar::new() }
+        let inner = Inner {
+            current: content.clone(),
+            synced: content,
+            ..Inner::default()
+        };
+        Self {
+            inner: Mutex::new(inner),
+            changed: Condvar::new(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -118,7 +125,8 @@ impl Content {
             }
             Write::Append(extent, records) => {
                 self.extent = *extent;
-                self.entries.extend(records.iter().map(|record| (record.index, record.bytes.clone())));
+                self.entries
+                    .extend(records.iter().map(|record| (record.index, record.bytes.clone())));
             }
             Write::Truncate(extent) => {
                 self.extent = *extent;
@@ -126,7 +134,10 @@ impl Content {
                 self.entries.split_off(&kept);
             }
             Write::Purge(extent) => {
-                self.extent = Extent { stored_from: extent.first(), ..*extent };
+                self.extent = Extent {
+                    stored_from: extent.first(),
+                    ..*extent
+                };
                 self.entries = self.entries.split_off(&extent.first());
             }
         }
@@ -174,7 +185,10 @@ impl Log for MemoryLog {
         let wanted = inner.current.extent.clamp(start, end);
         let mut batch = BatchBuilder::new(wanted.start, bytes_max);
         for (index, bytes) in inner.current.entries.range(wanted) {
-            if !batch.push(Record { index: *index, bytes: bytes.clone() })? {
+            if !batch.push(Record {
+                index: *index,
+                bytes: bytes.clone(),
+            })? {
                 break;
             }
         }
@@ -195,7 +209,10 @@ impl Log for MemoryLog {
         let covered = inner.pending.len();
         let check = |inner: &Inner| match inner.disk {
             MemoryDisk::PoweredOff => Err(LogError::Stopped),
-            MemoryDisk::Full => Err(LogError::DiskFull { free_bytes: 0, needed_bytes: 1 }),
+            MemoryDisk::Full => Err(LogError::DiskFull {
+                free_bytes: 0,
+                needed_bytes: 1,
+            }),
             MemoryDisk::Ready | MemoryDisk::Slow(_) | MemoryDisk::Hung => Ok(()),
         };
         if let MemoryDisk::Slow(delay) = inner.disk {
@@ -204,7 +221,10 @@ impl Log for MemoryLog {
             inner = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         let hung = |inner: &mut Inner| inner.disk == MemoryDisk::Hung;
-        inner = self.changed.wait_while(inner, hung).unwrap_or_else(PoisonError::into_inner);
+        inner = self
+            .changed
+            .wait_while(inner, hung)
+            .unwrap_or_else(PoisonError::into_inner);
         check(&inner)?;
         let inner = &mut *inner;
         for write in inner.pending.drain(..covered) {
@@ -217,9 +237,11 @@ impl Log for MemoryLog {
 /// Rejects entries over [`ENTRY_BYTES_MAX`], before anything is written.
 pub(super) fn check_sizes(records: &[Record]) -> Result<(), LogError> {
     match records.iter().find(|record| record.bytes.len() > ENTRY_BYTES_MAX) {
-        Some(Record { index, bytes }) => {
-            Err(LogError::TooLarge { index: *index, bytes: bytes.len(), limit: ENTRY_BYTES_MAX })
-        }
+        Some(Record { index, bytes }) => Err(LogError::TooLarge {
+            index: *index,
+            bytes: bytes.len(),
+            limit: ENTRY_BYTES_MAX,
+        }),
         None => Ok(()),
     }
 }

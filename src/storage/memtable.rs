@@ -70,7 +70,10 @@ impl Memtable {
             Write::Entry(record) => {
                 let expected = self.indexes().map_or(record.index, |(_, beyond)| beyond);
                 if record.index != expected {
-                    return Err(LogError::Gap { expected, found: record.index });
+                    return Err(LogError::Gap {
+                        expected,
+                        found: record.index,
+                    });
                 }
                 self.append(record);
             }
@@ -109,7 +112,10 @@ impl Memtable {
                 bytes_left = STORED_AT_ONCE_BYTES;
             }
             bytes_left = bytes_left.saturating_sub(bytes.len());
-            records.push(Record { index, bytes: bytes.clone() });
+            records.push(Record {
+                index,
+                bytes: bytes.clone(),
+            });
         }
         store.append(&records)?;
         self.values.iter().try_for_each(|(key, value)| store.save(*key, value))
@@ -122,7 +128,10 @@ mod tests {
     use crate::MemoryLog;
 
     fn record(index: u64, content: &'static str) -> Record {
-        Record { index, bytes: Bytes::from_static(content.as_bytes()) }
+        Record {
+            index,
+            bytes: Bytes::from_static(content.as_bytes()),
+        }
     }
 
     fn content(store: &dyn Log) -> Vec<(u64, Bytes)> {
@@ -137,7 +146,9 @@ mod tests {
     #[test]
     fn writing_a_memtable_twice_has_the_same_result() {
         let store = MemoryLog::new();
-        store.append(&(0..6).map(|index| record(index, "old")).collect::<Vec<_>>()).unwrap();
+        store
+            .append(&(0..6).map(|index| record(index, "old")).collect::<Vec<_>>())
+            .unwrap();
         let mut table = Memtable::default();
         table.append(&record(6, "gone"));
         table.remove_from(4);
@@ -147,7 +158,10 @@ mod tests {
         for _ in 0..2 {
             table.write_to(&store).unwrap();
             let expected = [(3, "old"), (4, "new"), (5, "new"), (6, "new"), (7, "new"), (8, "new")];
-            assert_eq!(content(&store), expected.map(|(index, text)| (index, Bytes::from_static(text.as_bytes()))));
+            assert_eq!(
+                content(&store),
+                expected.map(|(index, text)| (index, Bytes::from_static(text.as_bytes())))
+            );
             assert_eq!(store.load(MetaKey::Vote).unwrap().as_deref(), Some(&b"for 3"[..]));
         }
     }
@@ -155,8 +169,14 @@ mod tests {
     #[test]
     fn replays_a_removal_that_the_store_already_reflects() {
         let (store, mut table) = (MemoryLog::new(), Memtable::default());
-        store.append(&(0..6).map(|index| record(index, "old")).collect::<Vec<_>>()).unwrap();
-        let writes = [Write::Entry(record(6, "gone")), Write::RemoveFrom(4), Write::Entry(record(4, "new"))];
+        store
+            .append(&(0..6).map(|index| record(index, "old")).collect::<Vec<_>>())
+            .unwrap();
+        let writes = [
+            Write::Entry(record(6, "gone")),
+            Write::RemoveFrom(4),
+            Write::Entry(record(4, "new")),
+        ];
         writes.iter().for_each(|write| table.replay(write).unwrap());
         store.truncate_after(Some(3)).unwrap();
         table.write_to(&store).unwrap();

@@ -51,7 +51,11 @@ impl Overlay {
             values.extend(store.load(key)?.map(|value| (key, value)));
         }
         Ok(Self {
-            extent: Extent { purged: store.purged(), last: store.last_index(), ..Extent::default() },
+            extent: Extent {
+                purged: store.purged(),
+                last: store.last_index(),
+                ..Extent::default()
+            },
             values,
             active: Memtable::default(),
             frozen: Arc::default(),
@@ -158,7 +162,12 @@ impl Overlay {
         }
         for index in batch.next()..end {
             let entry = self.active.entry(index).or_else(|| self.frozen.entry(index));
-            let bytes = entry.ok_or(LogError::Gap { expected: index, found: end })?.clone();
+            let bytes = entry
+                .ok_or(LogError::Gap {
+                    expected: index,
+                    found: end,
+                })?
+                .clone();
             if !batch.push(Record { index, bytes })? {
                 break;
             }

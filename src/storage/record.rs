@@ -35,7 +35,9 @@ pub fn decode_meta(key: MetaKey, value: &[u8]) -> Result<Vec<u8>, LogError> {
     let what = || key.to_string();
     let (format, rest) = value.split_first().ok_or_else(|| damaged(what(), "it is empty"))?;
     check_format(what, *format)?;
-    let (checksum, content) = rest.split_first_chunk().ok_or_else(|| damaged(what(), "it is cut off"))?;
+    let (checksum, content) = rest
+        .split_first_chunk()
+        .ok_or_else(|| damaged(what(), "it is cut off"))?;
     if u32::from_be_bytes(*checksum) != meta_checksum(key, content) {
         return Err(damaged(what(), "its checksum does not match"));
     }
@@ -79,23 +81,37 @@ pub fn decode_entry(index: u64, joined: Bytes) -> Result<Bytes, LogError> {
 
 #[must_use]
 pub fn encode_position(position: LogPosition) -> Vec<u8> {
-    store::LogId { term: position.term, index: position.index }.encode_to_vec()
+    store::LogId {
+        term: position.term,
+        index: position.index,
+    }
+    .encode_to_vec()
 }
 
 pub fn decode_position(key: MetaKey, content: &[u8]) -> Result<LogPosition, LogError> {
     let position = store::LogId::decode(content).map_err(|_| damaged(key.to_string(), "it is not a position"))?;
-    Ok(LogPosition { term: position.term, index: position.index })
+    Ok(LogPosition {
+        term: position.term,
+        index: position.index,
+    })
 }
 
 pub(super) fn damaged(what: String, reason: &str) -> LogError {
-    LogError::Damaged { what, reason: reason.to_owned() }
+    LogError::Damaged {
+        what,
+        reason: reason.to_owned(),
+    }
 }
 
 fn check_format(what: impl Fn() -> String, found: u8) -> Result<(), LogError> {
     match found {
         RECORD_FORMAT => Ok(()),
         0 => Err(damaged(what(), "it has no record format")),
-        found => Err(LogError::NewerRecord { what: what(), found, supported: RECORD_FORMAT }),
+        found => Err(LogError::NewerRecord {
+            what: what(),
+            found,
+            supported: RECORD_FORMAT,
+        }),
     }
 }
 
@@ -145,7 +161,10 @@ mod tests {
     fn a_newer_record_format_is_not_reported_as_damage() {
         let mut value = encode_meta(MetaKey::Vote, b"v");
         value[0] = RECORD_FORMAT + 1;
-        assert!(matches!(decode_meta(MetaKey::Vote, &value), Err(LogError::NewerRecord { found: 2, .. })));
+        assert!(matches!(
+            decode_meta(MetaKey::Vote, &value),
+            Err(LogError::NewerRecord { found: 2, .. })
+        ));
     }
 
     #[test]

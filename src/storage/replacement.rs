@@ -37,7 +37,11 @@ pub fn replace(made: &Path, directory: &Path, kept: Option<&Path>) -> io::Result
         return Err(error.into());
     }
     disk::sync_parent(directory)?;
-    if kept.is_none() { fs::remove_dir_all(made) } else { Ok(()) }
+    if kept.is_none() {
+        fs::remove_dir_all(made)
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -58,7 +62,10 @@ mod tests {
         replace(&made, &directory, None).unwrap();
         make("second");
         replace(&made, &directory, Some(&kept)).unwrap();
-        assert_eq!((content(&directory), content(&kept)), ("second".to_owned(), "first".to_owned()));
+        assert_eq!(
+            (content(&directory), content(&kept)),
+            ("second".to_owned(), "first".to_owned())
+        );
         make("third");
         replace(&made, &directory, None).unwrap();
         assert_eq!((content(&directory), made.exists()), ("third".to_owned(), false));

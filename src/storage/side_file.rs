@@ -28,19 +28,31 @@ impl SideFile {
     /// them again. The limit covers three lists of the largest size.
     #[must_use]
     pub fn endorsed(directory: &Path) -> Self {
-        Self { path: directory.join("ENDORSED"), title: "pilothouse endorsed\n", bytes_max: MIB }
+        Self {
+            path: directory.join("ENDORSED"),
+            title: "pilothouse endorsed\n",
+            bytes_max: MIB,
+        }
     }
 
     /// `EVENTS`: the newest events. The limit covers as many events as are saved, with the longest texts.
     #[must_use]
     pub fn events(directory: &Path) -> Self {
-        Self { path: directory.join("EVENTS"), title: "pilothouse events\n", bytes_max: 8 * MIB }
+        Self {
+            path: directory.join("EVENTS"),
+            title: "pilothouse events\n",
+            bytes_max: 8 * MIB,
+        }
     }
 
     /// `AUDIT`: the newest audit entries. Same limit as for events.
     #[must_use]
     pub fn audit(directory: &Path) -> Self {
-        Self { path: directory.join("AUDIT"), title: "pilothouse audit\n", bytes_max: 8 * MIB }
+        Self {
+            path: directory.join("AUDIT"),
+            title: "pilothouse audit\n",
+            bytes_max: 8 * MIB,
+        }
     }
 
     /// `FORMER`: the members of the cluster that this one was recovered or restored from.
@@ -68,7 +80,9 @@ impl SideFile {
         }
         let bytes = fs::read(&self.path)?;
         let (header, payload) = bytes.split_at_checked(self.title.len() + 4).ok_or_else(damaged)?;
-        (header == self.header(payload)).then(|| Some(payload.to_vec())).ok_or_else(damaged)
+        (header == self.header(payload))
+            .then(|| Some(payload.to_vec()))
+            .ok_or_else(damaged)
     }
 
     /// Replaces the payload durably.

@@ -62,14 +62,20 @@ pub struct SledLog {
 
 impl std::fmt::Debug for SledLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SledLog").field("directory", &self.directory).finish_non_exhaustive()
+        f.debug_struct("SledLog")
+            .field("directory", &self.directory)
+            .finish_non_exhaustive()
     }
 }
 
 /// sled writes its settings and then their checksum. After a crash in between, it has to write both again.
 fn remove_unfinished_settings(path: &Path) -> std::io::Result<()> {
     let is_unfinished = std::fs::read(path).is_ok_and(|text| text.ends_with(b"version: 0.34\n"));
-    if is_unfinished { std::fs::remove_file(path) } else { Ok(()) }
+    if is_unfinished {
+        std::fs::remove_file(path)
+    } else {
+        Ok(())
+    }
 }
 
 impl SledLog {
@@ -110,7 +116,8 @@ impl SledLog {
         let extent = log.inspect()?;
         log.end_mark.check(extent.end())?;
         let vote = log.load(MetaKey::Vote)?;
-        log.vote_mark.check(vote.map(|vote| StoredVote::decode(&vote)).transpose()?)?;
+        log.vote_mark
+            .check(vote.map(|vote| StoredVote::decode(&vote)).transpose()?)?;
         *log.extent_mut() = extent;
         // Also updates a vote mark that is behind.
         log.sync()?;
@@ -123,8 +130,13 @@ impl SledLog {
         for key in [MetaKey::Header, MetaKey::Vote, MetaKey::Committed] {
             self.load(key)?;
         }
-        let purged = self.load(MetaKey::Purged)?.map(|value| record::decode_position(MetaKey::Purged, &value));
-        let mut extent = Extent { purged: purged.transpose()?, ..Extent::default() };
+        let purged = self
+            .load(MetaKey::Purged)?
+            .map(|value| record::decode_position(MetaKey::Purged, &value));
+        let mut extent = Extent {
+            purged: purged.transpose()?,
+            ..Extent::default()
+        };
         extent.stored_from = self.first_stored()?.unwrap_or(0).min(extent.first());
         for (expected, record) in (extent.first()..).zip(self.read(key(extent.first(), 0)..)) {
             let found = record?.index;
@@ -138,7 +150,9 @@ impl SledLog {
 
     fn first_stored(&self) -> Result<Option<u64>, LogError> {
         let first = self.entries.first().map_err(|error| broken("read the log", error))?;
-        first.map(|(found, _)| parse_key(&found).map(|(index, _)| index)).transpose()
+        first
+            .map(|(found, _)| parse_key(&found).map(|(index, _)| index))
+            .transpose()
     }
 
     /// Reads the entries in a range of keys: joins their parts and checks them.
@@ -222,14 +236,19 @@ fn whole_entries<K: AsRef<[u8]>>(keys: &[K], about: usize) -> impl Iterator<Item
 
 impl Log for SledLog {
     fn load(&self, key: MetaKey) -> Result<Option<Vec<u8>>, LogError> {
-        let value = self.meta.get([key.byte()]).map_err(|error| broken("read the log", error))?;
+        let value = self
+            .meta
+            .get([key.byte()])
+            .map_err(|error| broken("read the log", error))?;
         value.map(|value| record::decode_meta(key, &value)).transpose()
     }
 
     fn save(&self, key: MetaKey, value: &[u8]) -> Result<(), LogError> {
         let vote = (key == MetaKey::Vote).then(|| StoredVote::decode(value)).transpose()?;
         let value = record::encode_meta(key, value);
-        self.meta.insert([key.byte()], value).map_err(|error| broken("write to the log", error))?;
+        self.meta
+            .insert([key.byte()], value)
+            .map_err(|error| broken("write to the log", error))?;
         vote.into_iter().for_each(|vote| self.vote_mark.saved(vote));
         Ok(())
     }
@@ -243,7 +262,9 @@ impl Log for SledLog {
                 batch.insert(&key(*index, part), content);
             }
         }
-        self.entries.apply_batch(batch).map_err(|error| broken("append to the log", error))?;
+        self.entries
+            .apply_batch(batch)
+            .map_err(|error| broken("append to the log", error))?;
         // Updates only what an append changes: a purge step may have changed the rest meanwhile.
         let mut current = self.extent_mut();
         (current.begin, current.last) = (extent.begin, extent.last);
@@ -270,7 +291,9 @@ impl Log for SledLog {
     }
 
     fn purge_step(&self) -> Result<bool, LogError> {
-        let Some((from, to)) = self.extent().purge_step() else { return Ok(false) };
+        let Some((from, to)) = self.extent().purge_step() else {
+            return Ok(false);
+        };
         self.remove(key(from, 0)..key(to, 0), false)?;
         let stored_from = self.first_stored()?;
         let mut extent = self.extent_mut();
@@ -302,7 +325,11 @@ impl Log for SledLog {
     fn sync(&self) -> Result<(), LogError> {
         check_free_space(&self.directory)?;
         // Read before the flush, which does not cover later writes.
-        let (truncations, end, vote) = (self.end_mark.truncations(), self.extent().end(), self.vote_mark.unmarked());
+        let (truncations, end, vote) = (
+            self.end_mark.truncations(),
+            self.extent().end(),
+            self.vote_mark.unmarked(),
+        );
         self.database.flush().map_err(|error| broken("write the log", error))?;
         self.file.sync_data().map_err(engine("sync the log"))?;
         match has_blobs(&self.directory) {
@@ -310,7 +337,10 @@ impl Log for SledLog {
                 end.into_iter().for_each(|end| self.end_mark.synced(end, truncations));
                 vote.map_or(Ok(()), |vote| self.vote_mark.synced(vote))
             }
-            Ok(true) => Err(damaged("the log".into(), "sled moved a part of it to blobs/, which it never syncs")),
+            Ok(true) => Err(damaged(
+                "the log".into(),
+                "sled moved a part of it to blobs/, which it never syncs",
+            )),
             Err(error) => Err(engine("list the directory of the log")(error)),
         }
     }
@@ -346,7 +376,10 @@ fn parse_key(key: &[u8]) -> Result<(u64, u16), LogError> {
 fn check_free_space(path: &Path) -> Result<(), LogError> {
     let free_bytes = disk::free_bytes(path).map_err(engine("determine the free space"))?;
     if free_bytes < DISK_RESERVE_BYTES {
-        return Err(LogError::DiskFull { free_bytes, needed_bytes: DISK_RESERVE_BYTES });
+        return Err(LogError::DiskFull {
+            free_bytes,
+            needed_bytes: DISK_RESERVE_BYTES,
+        });
     }
     Ok(())
 }
@@ -392,7 +425,9 @@ mod tests {
     fn removal_batches_never_split_an_entry() {
         // Entry 3 has the largest possible number of parts.
         let parts = |index| if index == 3 { 65 } else { 2 };
-        let mut keys: Vec<_> = (0..10).flat_map(|index| (0..parts(index)).map(move |part| key(index, part))).collect();
+        let mut keys: Vec<_> = (0..10)
+            .flat_map(|index| (0..parts(index)).map(move |part| key(index, part)))
+            .collect();
         for _ in 0..2 {
             for about in [1, 7, 10, 1000] {
                 let batches: Vec<_> = whole_entries(&keys, about).collect();

@@ -60,7 +60,10 @@ impl Drop for RemoveOnDrop {
 impl SnapshotFile {
     /// Opens a snapshot and verifies all of it.
     pub fn open(path: &Path) -> Result<Self, SnapshotError> {
-        let damaged = |reason: &str| SnapshotError::Damaged { path: path.to_path_buf(), reason: reason.to_owned() };
+        let damaged = |reason: &str| SnapshotError::Damaged {
+            path: path.to_path_buf(),
+            reason: reason.to_owned(),
+        };
         let read = failed("read", path);
         let file = File::open(path).map_err(&read)?;
         let length_bytes = file.metadata().map_err(&read)?.len();
@@ -71,7 +74,8 @@ impl SnapshotFile {
         file.read_exact_at(&mut header, 0).map_err(&read)?;
         let position = parse_header(path, &header)?;
         let mut trailer = [0; TRAILER_BYTES];
-        file.read_exact_at(&mut trailer, length_bytes - TRAILER_BYTES as u64).map_err(&read)?;
+        file.read_exact_at(&mut trailer, length_bytes - TRAILER_BYTES as u64)
+            .map_err(&read)?;
         let (length, stated) = trailer.split_first_chunk().expect("a trailer is longer than a length");
         if u64::from_be_bytes(*length) != length_bytes - (HEADER_BYTES + TRAILER_BYTES) as u64 {
             return Err(damaged("its length does not match"));
@@ -118,19 +122,29 @@ impl SnapshotFile {
         let left = self.length_bytes.saturating_sub(offset);
         let size = usize::try_from(left).unwrap_or(usize::MAX).min(CHUNK_BYTES_MAX);
         let mut chunk = vec![0; size];
-        self.file.read_exact_at(&mut chunk, offset).map_err(failed("read", &self.path))?;
+        self.file
+            .read_exact_at(&mut chunk, offset)
+            .map_err(failed("read", &self.path))?;
         Ok(chunk.into())
     }
 
     #[must_use]
     pub fn content(&self) -> impl Read + use<> {
         let end = self.length_bytes - TRAILER_BYTES as u64;
-        let content = ContentReader { file: Arc::clone(&self.file), at: HEADER_BYTES as u64, end };
+        let content = ContentReader {
+            file: Arc::clone(&self.file),
+            at: HEADER_BYTES as u64,
+            end,
+        };
         BufReader::with_capacity(CHUNK_BYTES_MAX, content)
     }
 
     pub(super) fn renamed(self, path: PathBuf) -> Self {
-        Self { path, _uninstalled: None, ..self }
+        Self {
+            path,
+            _uninstalled: None,
+            ..self
+        }
     }
 }
 
@@ -164,7 +178,12 @@ impl SnapshotWriter {
     pub(super) fn create(path: PathBuf, free_space: FreeSpace, position: LogPosition) -> Result<Self, SnapshotError> {
         let partial = PartialFile::create(path, free_space)?;
         let buffer = header(position).to_vec();
-        Ok(Self { partial, hash: Sha256::new(), buffer, content_bytes: 0 })
+        Ok(Self {
+            partial,
+            hash: Sha256::new(),
+            buffer,
+            content_bytes: 0,
+        })
     }
 
     /// Makes the snapshot durable and verifies it. Until the caller installs it, its file is removed with the last clone.
@@ -209,7 +228,9 @@ pub struct SnapshotReceiver {
 
 impl SnapshotReceiver {
     pub(super) fn create(path: PathBuf, free_space: FreeSpace) -> Result<Self, SnapshotError> {
-        Ok(Self { partial: PartialFile::create(path, free_space)? })
+        Ok(Self {
+            partial: PartialFile::create(path, free_space)?,
+        })
     }
 
     /// Size of the received part: the offset of the next chunk.
@@ -219,7 +240,10 @@ impl SnapshotReceiver {
 
     pub fn append(&mut self, chunk: &[u8]) -> Result<(), SnapshotError> {
         if self.received_bytes() + chunk.len() as u64 > SNAPSHOT_BYTES_MAX {
-            return Err(SnapshotError::TooLarge { path: self.partial.path.clone(), limit: SNAPSHOT_BYTES_MAX });
+            return Err(SnapshotError::TooLarge {
+                path: self.partial.path.clone(),
+                limit: SNAPSHOT_BYTES_MAX,
+            });
         }
         self.partial.append(chunk).map_err(failed("write", &self.partial.path))
     }
@@ -245,14 +269,23 @@ impl PartialFile {
     fn create(path: PathBuf, free_space: FreeSpace) -> Result<Self, SnapshotError> {
         let file = File::create_new(&path).map_err(failed("create", &path))?;
         let uninstalled = Arc::new(RemoveOnDrop(path.clone()));
-        Ok(Self { path, file, length_bytes: 0, free_space, uninstalled })
+        Ok(Self {
+            path,
+            file,
+            length_bytes: 0,
+            free_space,
+            uninstalled,
+        })
     }
 
     /// Fails rather than take the disk space that the log needs: a snapshot can be sent again, but a log without space
     /// acknowledges nothing.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.free_space.free_bytes(&self.path)? < SNAPSHOT_LEAVES_BYTES.saturating_add(bytes.len() as u64) {
-            return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is full: free some space"));
+            return Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "the disk is full: free some space",
+            ));
         }
         self.file.write_all(bytes)?;
         self.length_bytes += bytes.len() as u64;
@@ -261,7 +294,10 @@ impl PartialFile {
 
     fn finish(self) -> Result<SnapshotFile, SnapshotError> {
         self.file.sync_all().map_err(failed("sync", &self.path))?;
-        Ok(SnapshotFile { _uninstalled: Some(self.uninstalled), ..SnapshotFile::open(&self.path)? })
+        Ok(SnapshotFile {
+            _uninstalled: Some(self.uninstalled),
+            ..SnapshotFile::open(&self.path)?
+        })
     }
 }
 
@@ -278,17 +314,31 @@ fn parse_header(path: &Path, header: &[u8; HEADER_BYTES]) -> Result<LogPosition,
     let path = || path.to_path_buf();
     let number = |at: usize| u64::from_be_bytes(header[at..at + 8].try_into().expect("8 bytes are 8 bytes"));
     if header[..8] != *MAGIC || header[8] == 0 {
-        return Err(SnapshotError::Damaged { path: path(), reason: "it does not begin like a snapshot".into() });
+        return Err(SnapshotError::Damaged {
+            path: path(),
+            reason: "it does not begin like a snapshot".into(),
+        });
     }
     if header[8] > SNAPSHOT_FORMAT {
-        return Err(SnapshotError::NewerFormat { path: path(), found: header[8], supported: SNAPSHOT_FORMAT });
+        return Err(SnapshotError::NewerFormat {
+            path: path(),
+            found: header[8],
+            supported: SNAPSHOT_FORMAT,
+        });
     }
-    Ok(LogPosition { term: number(9), index: number(17) })
+    Ok(LogPosition {
+        term: number(9),
+        index: number(17),
+    })
 }
 
 pub(super) fn failed(operation: &'static str, path: &Path) -> impl Fn(io::Error) -> SnapshotError + use<> {
     let path = path.to_path_buf();
-    move |source| SnapshotError::Io { operation, path: path.clone(), source }
+    move |source| SnapshotError::Io {
+        operation,
+        path: path.clone(),
+        source,
+    }
 }
 
 #[cfg(test)]
@@ -327,7 +377,11 @@ mod tests {
         let installed = others.install(&newest).unwrap();
         drop(newest);
         drop(installed);
-        assert_eq!((files(directory.path()), files(elsewhere.path())), (1, 1), "installed files stay");
+        assert_eq!(
+            (files(directory.path()), files(elsewhere.path())),
+            (1, 1),
+            "installed files stay"
+        );
     }
 
     #[test]

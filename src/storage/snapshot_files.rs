@@ -59,7 +59,12 @@ impl SnapshotFiles {
         let complete = list(directory, COMPLETE)?;
         let older = complete.iter().rev().skip(1).find_map(|path| position_of(path));
         let kept = Mutex::new(Generations { newest, older });
-        let inner = Inner { directory: directory.to_path_buf(), free_space, kept, partials: 0.into() };
+        let inner = Inner {
+            directory: directory.to_path_buf(),
+            free_space,
+            kept,
+            partials: 0.into(),
+        };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -76,14 +81,26 @@ impl SnapshotFiles {
     /// Starts a snapshot that covers the log up to `position`. It needs at least as much disk space as the newest one;
     /// should it become larger, each write checks the space again.
     pub fn create(&self, position: LogPosition) -> Result<SnapshotWriter, SnapshotError> {
-        let Inner { directory, free_space, .. } = &*self.inner;
+        let Inner {
+            directory, free_space, ..
+        } = &*self.inner;
         let free_bytes = free_space
             .free_bytes(directory)
             .map_err(failed("determine the free space for a", directory))?;
-        let newest_bytes = self.inner.kept.lock().newest.as_ref().map_or(FRAME_BYTES, SnapshotFile::length_bytes);
+        let newest_bytes = self
+            .inner
+            .kept
+            .lock()
+            .newest
+            .as_ref()
+            .map_or(FRAME_BYTES, SnapshotFile::length_bytes);
         let needed_bytes = SNAPSHOT_LEAVES_BYTES.saturating_add(newest_bytes);
         if free_bytes < needed_bytes {
-            return Err(SnapshotError::DiskFull { path: directory.clone(), free_bytes, needed_bytes });
+            return Err(SnapshotError::DiskFull {
+                path: directory.clone(),
+                free_bytes,
+                needed_bytes,
+            });
         }
         SnapshotWriter::create(self.partial_path(), free_space.clone(), position)
     }
@@ -143,7 +160,10 @@ fn name(position: LogPosition) -> String {
 
 fn position_of(path: &Path) -> Option<LogPosition> {
     let (term, index) = path.file_stem()?.to_str()?.split_once('-')?;
-    Some(LogPosition { term: term.parse().ok()?, index: index.parse().ok()? })
+    Some(LogPosition {
+        term: term.parse().ok()?,
+        index: index.parse().ok()?,
+    })
 }
 
 /// Files with this extension, in the order of their names.
@@ -162,7 +182,11 @@ fn list(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, SnapshotError
 fn newest_valid(directory: &Path) -> Result<Option<SnapshotFile>, SnapshotError> {
     for path in list(directory, COMPLETE)?.into_iter().rev() {
         match SnapshotFile::open(&path) {
-            Ok(file) if path.file_name().is_some_and(|found| found == name(file.position()).as_str()) => {
+            Ok(file)
+                if path
+                    .file_name()
+                    .is_some_and(|found| found == name(file.position()).as_str()) =>
+            {
                 return Ok(Some(file));
             }
             Ok(_) => set_aside(directory, &path, "its name does not match its position")?,

@@ -50,10 +50,20 @@ fn encode(lineage: &Lineage) -> String {
 fn decode(content: &[u8]) -> Option<Lineage> {
     let text = std::str::from_utf8(content).ok()?;
     let mut lines = text.strip_prefix(TITLE)?.lines().skip(1);
-    let number = lines.next()?.strip_prefix("number ")?.parse().ok().filter(|number| *number > 0)?;
+    let number = lines
+        .next()?
+        .strip_prefix("number ")?
+        .parse()
+        .ok()
+        .filter(|number| *number > 0)?;
     let boot = lines.next()?.strip_prefix("boot ")?.parse().ok()?;
-    let earlier: Vec<BootId> = lines.map_while(|line| line.strip_prefix("before ")?.parse().ok()).collect();
-    let lineage = Lineage { start: Start { number, boot }, earlier };
+    let earlier: Vec<BootId> = lines
+        .map_while(|line| line.strip_prefix("before ")?.parse().ok())
+        .collect();
+    let lineage = Lineage {
+        start: Start { number, boot },
+        earlier,
+    };
     // Comparing the whole text also checks the checksum, and rejects any other spelling.
     (lineage.earlier.len() <= EARLIER_BOOTS_MAX && encode(&lineage) == text).then_some(lineage)
 }
@@ -90,6 +100,9 @@ mod tests {
             assert!(decode(&changed).is_none() && decode(&good[..at]).is_none(), "byte {at}");
         }
         fs::write(&path, &good[1..]).unwrap();
-        assert!(matches!(begin(folder.path(), BootId::from_u128(3)), Err(OpenError::DamagedStarts { .. })));
+        assert!(matches!(
+            begin(folder.path(), BootId::from_u128(3)),
+            Err(OpenError::DamagedStarts { .. })
+        ));
     }
 }

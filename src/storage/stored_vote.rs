@@ -29,13 +29,19 @@ impl StoredVote {
 
     pub(super) fn parse(text: &str) -> Option<Self> {
         let words = text.lines().next()?.strip_prefix(TITLE)?.split(' ').collect::<Vec<_>>();
-        let ["term", term, "for", candidate, state] = words[..] else { return None };
+        let ["term", term, "for", candidate, state] = words[..] else {
+            return None;
+        };
         let committed = match state {
             "given" => false,
             "committed" => true,
             _ => return None,
         };
-        let vote = Self { term: term.parse().ok()?, candidate: candidate.parse().ok()?, committed };
+        let vote = Self {
+            term: term.parse().ok()?,
+            candidate: candidate.parse().ok()?,
+            committed,
+        };
         // Comparing the whole text also checks the checksum.
         (vote.encode() == text).then_some(vote)
     }

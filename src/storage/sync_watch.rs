@@ -93,12 +93,19 @@ mod tests {
     #[test]
     fn a_sync_is_hung_when_it_takes_over_a_second_and_ten_medians() {
         let ms = Duration::from_millis;
-        let times = |median, in_progress| SyncTimes { median, in_progress, disk_full: false };
+        let times = |median, in_progress| SyncTimes {
+            median,
+            in_progress,
+            disk_full: false,
+        };
         assert!(!times(None, None).is_hung());
         assert!(!times(Some(ms(1)), Some(ms(1_000))).is_hung());
         assert!(times(Some(ms(1)), Some(ms(1_001))).is_hung());
         assert!(times(None, Some(ms(1_001))).is_hung());
-        assert!(!times(Some(ms(400)), Some(ms(4_000))).is_hung(), "a slow disk is not hung");
+        assert!(
+            !times(Some(ms(400)), Some(ms(4_000))).is_hung(),
+            "a slow disk is not hung"
+        );
         assert!(times(Some(ms(400)), Some(ms(4_001))).is_hung());
     }
 

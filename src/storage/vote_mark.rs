@@ -33,7 +33,11 @@ impl StoredVote {
     /// Decodes the value of [`MetaKey::Vote`].
     pub(super) fn decode(value: &[u8]) -> Result<Self, LogError> {
         let vote = store::Vote::decode(value).map_err(|_| damaged(MetaKey::Vote.to_string(), "it is not a vote"))?;
-        Ok(Self { term: vote.term, candidate: vote.voted_for, committed: vote.committed })
+        Ok(Self {
+            term: vote.term,
+            candidate: vote.voted_for,
+            committed: vote.committed,
+        })
     }
 }
 
@@ -63,13 +67,19 @@ impl VoteMark {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(engine("read the vote mark of the log")(error)),
         };
-        Ok(Self { path, votes: Mutex::new(Votes { saved: None, marked }) })
+        Ok(Self {
+            path,
+            votes: Mutex::new(Votes { saved: None, marked }),
+        })
     }
 
     /// Rejects a log whose vote `held` is older than the acknowledged one.
     pub(super) fn check(&self, held: Option<StoredVote>) -> Result<(), LogError> {
         let mut votes = self.votes.lock();
-        if let Some(marked) = votes.marked.filter(|marked| held.is_none_or(|held| !held.covers(*marked))) {
+        if let Some(marked) = votes
+            .marked
+            .filter(|marked| held.is_none_or(|held| !held.covers(*marked)))
+        {
             return Err(LogError::VoteLost { marked, held });
         }
         votes.saved = held;
@@ -105,7 +115,11 @@ mod tests {
     use super::*;
 
     fn vote(term: u64, candidate: u64, committed: bool) -> StoredVote {
-        StoredVote { term, candidate, committed }
+        StoredVote {
+            term,
+            candidate,
+            committed,
+        }
     }
 
     #[test]
@@ -113,7 +127,10 @@ mod tests {
         let text = vote(7, 3, true).encode();
         assert_eq!(text, "pilothouse vote of term 7 for 3 committed\ncrc32c d3629e1b\n");
         assert_eq!(StoredVote::parse(&text), Some(vote(7, 3, true)));
-        assert_eq!(StoredVote::parse(&vote(u64::MAX, 0, false).encode()), Some(vote(u64::MAX, 0, false)));
+        assert_eq!(
+            StoredVote::parse(&vote(u64::MAX, 0, false).encode()),
+            Some(vote(u64::MAX, 0, false))
+        );
         let folder = tempfile::tempdir().unwrap();
         let rejected = |content: &[u8]| {
             fs::write(folder.path().join(FILE), content).unwrap();
@@ -139,11 +156,17 @@ mod tests {
         }
         for lost in [vote(6, 3, true), vote(7, 2, false), vote(0, 0, false)] {
             let rejected = reopened(Some(lost)).unwrap_err();
-            assert!(matches!(rejected, LogError::VoteLost { held: Some(held), .. } if held == lost), "{rejected}");
+            assert!(
+                matches!(rejected, LogError::VoteLost { held: Some(held), .. } if held == lost),
+                "{rejected}"
+            );
         }
         assert!(matches!(reopened(None), Err(LogError::VoteLost { held: None, .. })));
         VoteMark::open(folder.path()).unwrap().synced(vote(7, 2, true)).unwrap();
-        assert!(reopened(Some(vote(7, 3, false))).is_err(), "the term has a known leader");
+        assert!(
+            reopened(Some(vote(7, 3, false))).is_err(),
+            "the term has a known leader"
+        );
         assert!(reopened(Some(vote(7, 3, true))).is_err(), "a term has one leader");
     }
 
@@ -159,7 +182,12 @@ mod tests {
         // A sync that started before the newer vote was saved finishes last.
         mark.synced(vote(8, 1, false)).unwrap();
         mark.synced(unmarked).unwrap();
-        assert!(VoteMark::open(folder.path()).unwrap().check(Some(vote(7, 3, false))).is_err());
+        assert!(
+            VoteMark::open(folder.path())
+                .unwrap()
+                .check(Some(vote(7, 3, false)))
+                .is_err()
+        );
         // If the mark cannot be written, the vote is not acknowledged.
         fs::remove_dir_all(folder.path()).unwrap();
         assert!(matches!(mark.synced(vote(9, 1, false)), Err(LogError::Engine { .. })));

@@ -68,17 +68,26 @@ impl BootstrapClient {
         }
         let unusable = |why: Error| BootstrapError::Unusable(why.to_string());
         let mut roots = RootCertStore::empty();
-        trusted.iter().try_for_each(|issuer| roots.add(issuer.clone())).map_err(unusable)?;
+        trusted
+            .iter()
+            .try_for_each(|issuer| roots.add(issuer.clone()))
+            .map_err(unusable)?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let anchors = TrustAnchors::new(domain, &provider, roots, None, None).map_err(BootstrapError::Unusable)?;
-        let texts: Vec<String> = trusted.iter().map(|issuer| super::authority::certificate_text(issuer)).collect();
+        let texts: Vec<String> = trusted
+            .iter()
+            .map(|issuer| super::authority::certificate_text(issuer))
+            .collect();
         let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
         let bundle = merge_bundles(&texts).map_err(|why| BootstrapError::Unusable(why.to_string()))?;
         Ok((Self::with(&provider, ServerTrust::Controllers(anchors))?, bundle))
     }
 
     fn with(provider: &Arc<CryptoProvider>, trust: ServerTrust) -> Result<Self, BootstrapError> {
-        let servers = ServerVerifier { trust, algorithms: provider.signature_verification_algorithms };
+        let servers = ServerVerifier {
+            trust,
+            algorithms: provider.signature_verification_algorithms,
+        };
         let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|why| BootstrapError::Unusable(why.to_string()))?;

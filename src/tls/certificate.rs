@@ -53,11 +53,16 @@ impl Leaf {
     /// When it was issued, in Unix seconds. Our issuers back-date certificates by [`CLOCK_SKEW`].
     #[must_use]
     pub fn made_s(&self) -> u64 {
-        u64::try_from(self.not_before).unwrap_or(0).saturating_add(CLOCK_SKEW.as_secs())
+        u64::try_from(self.not_before)
+            .unwrap_or(0)
+            .saturating_add(CLOCK_SKEW.as_secs())
     }
 
     pub const fn validity(&self) -> Validity {
-        Validity { not_before: self.not_before, not_after: self.not_after }
+        Validity {
+            not_before: self.not_before,
+            not_after: self.not_after,
+        }
     }
 
     /// The time for verifying others, if the own clock shows `clock`. It is wrong if it is before the start of the own
@@ -85,27 +90,49 @@ pub fn read_leaf(der: &[u8]) -> Result<Leaf, InvalidLeaf> {
     if constraints.is_some_and(|constraints| constraints.value.ca) {
         return Err(InvalidLeaf::Authority);
     }
-    let names = certificate.subject_alternative_name().map_err(|_| InvalidLeaf::Unreadable)?;
+    let names = certificate
+        .subject_alternative_name()
+        .map_err(|_| InvalidLeaf::Unreadable)?;
     let names = names.map_or(&[][..], |names| &names.value.general_names);
     let uris: Vec<&str> = names
         .iter()
-        .filter_map(|name| if let GeneralName::URI(uri) = name { Some(*uri) } else { None })
+        .filter_map(|name| {
+            if let GeneralName::URI(uri) = name {
+                Some(*uri)
+            } else {
+                None
+            }
+        })
         .collect();
     let [uri] = uris[..] else {
-        let shown: Vec<String> = uris.iter().take(URIS_SHOWN_MAX).map(|uri| excerpt(uri, NAME_CHARS_MAX)).collect();
-        return Err(InvalidLeaf::Uris { count: uris.len(), shown: shown.join(", ") });
+        let shown: Vec<String> = uris
+            .iter()
+            .take(URIS_SHOWN_MAX)
+            .map(|uri| excerpt(uri, NAME_CHARS_MAX))
+            .collect();
+        return Err(InvalidLeaf::Uris {
+            count: uris.len(),
+            shown: shown.join(", "),
+        });
     };
-    let principal = uri
-        .parse()
-        .map_err(|why| InvalidLeaf::Foreign { uri: excerpt(uri, NAME_CHARS_MAX), why })?;
+    let principal = uri.parse().map_err(|why| InvalidLeaf::Foreign {
+        uri: excerpt(uri, NAME_CHARS_MAX),
+        why,
+    })?;
     let validity = certificate.validity();
     let (not_before, not_after) = (validity.not_before.timestamp(), validity.not_after.timestamp());
-    Ok(Leaf { principal, not_before, not_after })
+    Ok(Leaf {
+        principal,
+        not_before,
+        not_after,
+    })
 }
 
 /// Whether a certificate (DER) may authenticate a client. Without an extended key usage it may (RFC 5280, 4.2.1.12).
 pub(super) fn allows_clients(der: &[u8]) -> bool {
-    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
+    let Ok((_, certificate)) = X509Certificate::from_der(der) else {
+        return false;
+    };
     certificate
         .extended_key_usage()
         .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.client_auth))
@@ -129,7 +156,12 @@ pub(super) fn issuer_name(der: &[u8]) -> String {
 
 /// The common name in a distinguished name, for messages.
 pub(super) fn common_name(name: &X509Name<'_>) -> String {
-    excerpt(name.iter_common_name().find_map(|name| name.as_str().ok()).unwrap_or("without a name"), NAME_CHARS_MAX)
+    excerpt(
+        name.iter_common_name()
+            .find_map(|name| name.as_str().ok())
+            .unwrap_or("without a name"),
+        NAME_CHARS_MAX,
+    )
 }
 
 #[cfg(test)]
@@ -139,8 +171,15 @@ mod tests {
     #[test]
     fn the_present_is_never_before_the_own_certificate() {
         let principal = "spiffe://example.org/router/edge-7".parse().unwrap();
-        let leaf = Leaf { principal, not_before: 1_000, not_after: 2_000 };
-        let present = |clock| leaf.present(UnixTime::since_unix_epoch(Duration::from_secs(clock))).as_secs();
+        let leaf = Leaf {
+            principal,
+            not_before: 1_000,
+            not_after: 2_000,
+        };
+        let present = |clock| {
+            leaf.present(UnixTime::since_unix_epoch(Duration::from_secs(clock)))
+                .as_secs()
+        };
         assert_eq!([0, 1_500, 3_000].map(present), [1_000, 1_500, 3_000]);
     }
 }

@@ -40,7 +40,9 @@ impl CertificateMetrics {
 
     fn set(&self, validities: &[(&'static str, Validity)]) {
         for (certificate, validity) in validities {
-            self.not_after.get_or_create(&CertificateLabel { certificate }).set(validity.not_after);
+            self.not_after
+                .get_or_create(&CertificateLabel { certificate })
+                .set(validity.not_after);
         }
     }
 }
@@ -82,10 +84,17 @@ impl ReportedExpiry {
             let now = validity.expiry(unix_now());
             let before = self.0.insert(certificate, now);
             if now == Expiry::Far {
-                events.resolve(Kind::CertificateExpires, &Subject::Certificate((*certificate).to_owned()));
+                events.resolve(
+                    Kind::CertificateExpires,
+                    &Subject::Certificate((*certificate).to_owned()),
+                );
             } else if before != Some(now) {
                 let (within, over) = (now.to_string(), now == Expiry::Expired);
-                events.raise(Event::CertificateExpires { certificate, within, over });
+                events.raise(Event::CertificateExpires {
+                    certificate,
+                    within,
+                    over,
+                });
             }
         }
     }

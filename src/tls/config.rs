@@ -75,7 +75,9 @@ impl TlsConfig {
     /// Loads the credentials, if TLS is configured.
     pub fn open(&self) -> Result<Security, CredentialsError> {
         match self {
-            Self::Insecure { off_loopback } => Ok(Security::Plain { off_loopback: *off_loopback }),
+            Self::Insecure { off_loopback } => Ok(Security::Plain {
+                off_loopback: *off_loopback,
+            }),
             Self::Files(files) => CredentialStore::open((**files).clone()).map(Security::Tls),
         }
     }
@@ -84,7 +86,9 @@ impl TlsConfig {
     pub async fn open_with_retry(&self) -> Result<Security, CredentialsError> {
         match self {
             Self::Insecure { .. } => self.open(),
-            Self::Files(files) => CredentialStore::open_with_retry((**files).clone()).await.map(Security::Tls),
+            Self::Files(files) => CredentialStore::open_with_retry((**files).clone())
+                .await
+                .map(Security::Tls),
         }
     }
 
@@ -118,7 +122,10 @@ impl TlsFile {
     /// Plain text on loopback.
     #[must_use]
     pub fn plain() -> Self {
-        Self { insecure: Some(true), ..Self::default() }
+        Self {
+            insecure: Some(true),
+            ..Self::default()
+        }
     }
 
     /// Validates the table for a process with the `expected` role. Returns `None` if it reported a problem.
@@ -150,7 +157,10 @@ impl ControllerTlsFile {
     /// Plain text on loopback.
     #[must_use]
     pub fn plain() -> Self {
-        Self { insecure: Some(true), ..Self::default() }
+        Self {
+            insecure: Some(true),
+            ..Self::default()
+        }
     }
 
     /// Validates the table for a controller. Returns `None` if it reported a problem.
@@ -168,7 +178,11 @@ impl ControllerTlsFile {
         }
         match (insecure, self.names_files()) {
             (true, true) => {
-                problems.add("tls.insecure", "is set beside certificates", "choose one: plain text, or TLS");
+                problems.add(
+                    "tls.insecure",
+                    "is set beside certificates",
+                    "choose one: plain text, or TLS",
+                );
                 None
             }
             (true, false) => Some(TlsConfig::Insecure { off_loopback }),
@@ -180,12 +194,19 @@ impl ControllerTlsFile {
                 );
                 None
             }
-            (false, true) => self.files(expected, problems).map(|files| TlsConfig::Files(Box::new(files))),
+            (false, true) => self
+                .files(expected, problems)
+                .map(|files| TlsConfig::Files(Box::new(files))),
         }
     }
 
     fn names_files(&self) -> bool {
-        let others = [&self.ca_routers, &self.ca_admins, &self.router_issuer, &self.router_issuer_key];
+        let others = [
+            &self.ca_routers,
+            &self.ca_admins,
+            &self.router_issuer,
+            &self.router_issuer_key,
+        ];
         let own = [&self.dir, &self.certificate, &self.key, &self.ca_controllers];
         own.into_iter().chain(others).any(Option::is_some)
     }
@@ -195,7 +216,11 @@ impl ControllerTlsFile {
         let mut needed = |key: &str, written: &Option<PathBuf>, name: &str| {
             let path = written.clone().or_else(|| usual(name));
             if path.is_none() {
-                problems.add(key, "is missing", format!("name the file, or set tls.dir, where it is {name}"));
+                problems.add(
+                    key,
+                    "is missing",
+                    format!("name the file, or set tls.dir, where it is {name}"),
+                );
             }
             path
         };
@@ -229,7 +254,10 @@ impl ControllerTlsFile {
     fn issuer(&self, problems: &mut Problems) -> Option<Option<(PathBuf, PathBuf)>> {
         let usual = |name: &str| self.dir.as_ref().map(|dir| dir.join(name)).filter(|path| path.exists());
         let certificate = self.router_issuer.clone().or_else(|| usual(file_names::ROUTER_ISSUER));
-        let key = self.router_issuer_key.clone().or_else(|| usual(file_names::ROUTER_ISSUER_KEY));
+        let key = self
+            .router_issuer_key
+            .clone()
+            .or_else(|| usual(file_names::ROUTER_ISSUER_KEY));
         if certificate.is_some() != key.is_some() {
             problems.add(
                 "tls.router_issuer",

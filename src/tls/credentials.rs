@@ -1,31 +1,29 @@
 //! Certificate, key and trust anchors of one process. They are loaded and checked together, and used only if all of
 //! them fit.
 
+mod pem_files;
+
 use std::fmt;
-use std::io::{self, Read};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::unistd::geteuid;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::{CertifiedKey, SigningKey};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ServerConfig};
 
+pub(super) use self::pem_files::certificates;
+pub use self::pem_files::{ANCHORS_MAX, CredentialsError, FILE_BYTES_MAX};
+
+use self::pem_files::{anchors, key, read, read_key, store};
 use super::authority::{Issuer, PrivateKey};
-use super::certificate::{InvalidLeaf, Leaf, allows_clients, read_leaf, validity};
+use super::certificate::{Leaf, allows_clients, read_leaf, validity};
 use super::handshake::{HandshakeConfigs, ListenerKind};
 use super::validity::Validity;
 use super::verify::TrustAnchors;
-use pilothouse_domain::principal::{Principal, RoleKind, TrustDomain};
-use pilothouse_ops::files::open_regular;
-
-/// Largest certificate or key file that is read, in bytes.
-pub const FILE_BYTES_MAX: u64 = 256 * 1024;
-/// Most trust anchors of one role. A rollover needs two.
-pub const ANCHORS_MAX: usize = 16;
+use pilothouse_domain::principal::{RoleKind, TrustDomain};
 
 /// Paths of the credentials, and which identity the certificate must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +46,10 @@ pub struct CredentialFiles {
 impl CredentialFiles {
     pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
         let required = [&self.certificate, &self.key, &self.ca_controllers];
-        let issuer = self.router_issuer.iter().flat_map(|(certificate, key)| [certificate, key]);
+        let issuer = self
+            .router_issuer
+            .iter()
+            .flat_map(|(certificate, key)| [certificate, key]);
         required
             .into_iter()
             .chain(&self.ca_routers)
@@ -56,32 +57,6 @@ impl CredentialFiles {
             .chain(issuer)
             .map(PathBuf::as_path)
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum CredentialsError {
-    #[error("cannot read {}: {source}; check the path and its permissions", path.display())]
-    Read { path: PathBuf, source: io::Error },
-    #[error("{} can be read by other users (mode {mode:o}): chmod 600 it, or 640 if root owns it and this process is in its group", path.display())]
-    OpenKey { path: PathBuf, mode: u32 },
-    #[error("{} {reason}", path.display())]
-    Content {
-        path: PathBuf,
-        /// What is wrong, as the end of a sentence that begins with the path.
-        reason: String,
-    },
-    #[error("{}: the certificate {why}", path.display())]
-    InvalidLeaf { path: PathBuf, why: InvalidLeaf },
-    #[error("{}: the certificate belongs to {principal}, but {expected}{of} is needed", path.display())]
-    OtherPrincipal {
-        path: PathBuf,
-        principal: Box<Principal>,
-        expected: RoleKind,
-        /// `" of DOMAIN"` if a trust domain is configured, else empty.
-        of: String,
-    },
-    #[error("{} is not the key of {}: issue both together", key.display(), certificate.display())]
-    Mismatch { key: PathBuf, certificate: PathBuf },
 }
 
 /// Checks that controllers with the same trust anchors would accept this certificate. Otherwise only their
@@ -94,7 +69,10 @@ fn check_accepted_by_peers(
 ) -> Result<(), CredentialsError> {
     if !allows_clients(&chain[0]) {
         let reason = "would be rejected by every controller: its extended key usage lacks clientAuth".to_owned();
-        return Err(CredentialsError::Content { path: files.certificate.clone(), reason });
+        return Err(CredentialsError::Content {
+            path: files.certificate.clone(),
+            reason,
+        });
     }
     // Only controllers have the trust anchors of their own role.
     if files.expected != RoleKind::Controller {
@@ -105,27 +83,11 @@ fn check_accepted_by_peers(
     verified.map(drop).map_err(|why| {
         let anchors = files.ca_controllers.display();
         let reason = format!("would be rejected by every other controller that trusts {anchors}: {why}");
-        CredentialsError::Content { path: files.certificate.clone(), reason }
+        CredentialsError::Content {
+            path: files.certificate.clone(),
+            reason,
+        }
     })
-}
-
-const SUPPORTED_KEYS: &str = "make one of ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
-
-/// Names the type of an unsupported key by its DER object identifier.
-fn key_type(key: &[u8]) -> &'static str {
-    const KINDS: [(&str, &[u8]); 6] = [
-        ("an ECDSA P-521 key", &[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23]),
-        ("an ECDSA P-224 key", &[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x21]),
-        ("an ECDSA secp256k1 key", &[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x0a]),
-        ("an Ed448 key", &[0x06, 0x03, 0x2b, 0x65, 0x71]),
-        ("an RSA-PSS key", &[0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x0a]),
-        ("an RSA key of another size", &[0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01]),
-    ];
-    let names = |identifier: &[u8]| key.windows(identifier.len()).any(|window| window == identifier);
-    KINDS
-        .iter()
-        .find(|(_, identifier)| names(identifier))
-        .map_or("a key of an unknown type", |(kind, _)| kind)
 }
 
 /// Certificate chain, private key and trust anchors, with the rustls configurations made of them.
@@ -140,12 +102,14 @@ pub struct Credentials {
     configs: HandshakeConfigs,
     key: Arc<CertifiedKey>,
     #[cfg(test)]
-    provider: Arc<rustls::crypto::CryptoProvider>,
+    provider: Arc<CryptoProvider>,
 }
 
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials").field("leaf", &self.leaf).finish_non_exhaustive()
+        f.debug_struct("Credentials")
+            .field("leaf", &self.leaf)
+            .finish_non_exhaustive()
     }
 }
 
@@ -157,30 +121,35 @@ impl Credentials {
         let chain = certificates(&files.certificate)?;
         let at = || files.certificate.clone();
         let leaf = read_leaf(&chain[0]).map_err(|why| CredentialsError::InvalidLeaf { path: at(), why })?;
-        let domain = files.trust_domain.clone().unwrap_or_else(|| leaf.principal.domain.clone());
+        let domain = files
+            .trust_domain
+            .clone()
+            .unwrap_or_else(|| leaf.principal.domain.clone());
         if leaf.principal.role.kind() != files.expected || leaf.principal.domain != domain {
-            let of = files.trust_domain.as_ref().map_or_else(String::new, |domain| format!(" of {domain}"));
+            let of = files
+                .trust_domain
+                .as_ref()
+                .map_or_else(String::new, |domain| format!(" of {domain}"));
             let principal = Box::new(leaf.principal.clone());
-            return Err(CredentialsError::OtherPrincipal { path: at(), principal, expected: files.expected, of });
+            return Err(CredentialsError::OtherPrincipal {
+                path: at(),
+                principal,
+                expected: files.expected,
+                of,
+            });
         }
-        let key = key(&files.key)?;
-        let unsupported = CredentialsError::Content {
-            path: files.key.clone(),
-            reason: format!("is {}, which is not supported: {SUPPORTED_KEYS}", key_type(key.secret_der())),
-        };
-        let mismatch = || CredentialsError::Mismatch { key: files.key.clone(), certificate: at() };
-        let key = CertifiedKey::from_der(chain.clone(), key, &provider).map_err(|why| match why {
-            rustls::Error::InconsistentKeys(_) => mismatch(),
-            _ => unsupported,
-        })?;
-        key.keys_match().map_err(|_| mismatch())?;
+        let key = certified_key(files, &chain, &provider)?;
 
         let controllers = anchors(&files.ca_controllers)?;
         let roots = |path: &Option<PathBuf>| path.as_deref().map(|path| store(path, &anchors(path)?)).transpose();
         let (routers, admins) = (roots(&files.ca_routers)?, roots(&files.ca_admins)?);
         let trusted = store(&files.ca_controllers, &controllers)?;
-        let anchors = TrustAnchors::new(domain.clone(), &provider, trusted, routers, admins)
-            .map_err(|reason| CredentialsError::Content { path: files.ca_controllers.clone(), reason })?;
+        let anchors = TrustAnchors::new(domain.clone(), &provider, trusted, routers, admins).map_err(|reason| {
+            CredentialsError::Content {
+                path: files.ca_controllers.clone(),
+                reason,
+            }
+        })?;
         check_accepted_by_peers(&chain, &leaf, &anchors, files)?;
         let router_issuer = files
             .router_issuer
@@ -189,8 +158,10 @@ impl Credentials {
             .transpose()?;
         let validities = validities(files, &leaf)?;
         let key = Arc::new(key);
-        let configs = HandshakeConfigs::new(&provider, &anchors, &key)
-            .map_err(|why| CredentialsError::Content { path: at(), reason: format!("cannot be used ({why})") })?;
+        let configs = HandshakeConfigs::new(&provider, &anchors, &key).map_err(|why| CredentialsError::Content {
+            path: at(),
+            reason: format!("cannot be used ({why})"),
+        })?;
         Ok(Self {
             leaf,
             chain,
@@ -218,7 +189,13 @@ impl Credentials {
         let key = CertifiedKey::from_der(chain.clone(), key, &provider).map_err(|why| why.to_string())?;
         let key = Arc::new(key);
         let configs = HandshakeConfigs::new(&provider, &self.anchors, &key).map_err(|why| why.to_string())?;
-        Ok(Self { leaf, chain, configs, key, ..self.clone() })
+        Ok(Self {
+            leaf,
+            chain,
+            configs,
+            key,
+            ..self.clone()
+        })
     }
 
     pub const fn leaf(&self) -> &Leaf {
@@ -247,7 +224,9 @@ impl Credentials {
 
     /// Certificate and key (PEM) of the issuer that signs routers, if there is one.
     pub fn router_issuer(&self) -> Option<(&str, &str)> {
-        self.router_issuer.as_ref().map(|(certificate, key)| (certificate.as_str(), key.as_str()))
+        self.router_issuer
+            .as_ref()
+            .map(|(certificate, key)| (certificate.as_str(), key.as_str()))
     }
 
     pub(super) fn signing_key(&self) -> &dyn SigningKey {
@@ -276,7 +255,9 @@ impl Credentials {
 impl Credentials {
     /// Copies these credentials with a chain and key that [`Credentials::load`] would reject.
     pub(super) fn presenting(&self, chain: &str, key: &str) -> Self {
-        let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).map(|one| one.expect("PEM")).collect();
+        let chain = CertificateDer::pem_slice_iter(chain.as_bytes())
+            .map(|one| one.expect("PEM"))
+            .collect();
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("PEM");
         let key = self.provider.key_provider.load_private_key(key).expect("a key");
         let key = Arc::new(CertifiedKey::new(chain, key));
@@ -288,54 +269,55 @@ impl Credentials {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, CredentialsError> {
-    let failed = |source| CredentialsError::Read { path: path.to_path_buf(), source };
-    let mut file = open_regular(path).map_err(failed)?;
-    let length = file.metadata().map_err(failed)?.len();
-    if length > FILE_BYTES_MAX {
-        let reason = format!("has {length} bytes, the limit is {FILE_BYTES_MAX}: is it the right file?");
-        return Err(CredentialsError::Content { path: path.to_path_buf(), reason });
-    }
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes).map_err(failed)?;
-    Ok(bytes)
+/// Loads the private key, and checks that it belongs to the chain.
+fn certified_key(
+    files: &CredentialFiles,
+    chain: &[CertificateDer<'static>],
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, CredentialsError> {
+    let key = key(&files.key)?;
+    let unsupported = CredentialsError::Content {
+        path: files.key.clone(),
+        reason: format!(
+            "is {}, which is not supported: {SUPPORTED_KEYS}",
+            key_type(key.secret_der())
+        ),
+    };
+    let mismatch = || CredentialsError::Mismatch {
+        key: files.key.clone(),
+        certificate: files.certificate.clone(),
+    };
+    let key = CertifiedKey::from_der(chain.to_vec(), key, provider).map_err(|why| match why {
+        rustls::Error::InconsistentKeys(_) => mismatch(),
+        _ => unsupported,
+    })?;
+    key.keys_match().map_err(|_| mismatch())?;
+    Ok(key)
 }
 
-fn read_key(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, CredentialsError> {
-    let failed = |source| CredentialsError::Read { path: path.to_path_buf(), source };
-    let metadata = std::fs::metadata(path).map_err(failed)?;
-    let mode = metadata.mode() & 0o777;
-    if is_open(mode, metadata.uid(), geteuid().as_raw()) {
-        return Err(CredentialsError::OpenKey { path: path.to_path_buf(), mode });
-    }
-    read(path).map(zeroize::Zeroizing::new)
-}
+const SUPPORTED_KEYS: &str = "make one of ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
-/// Whether other users can read a key. If root owns the file and this process has another user, the process reads it
-/// through the group, so group access is allowed. Kubernetes mounts secrets that way, and PostgreSQL has the same rule.
-const fn is_open(mode: u32, owner: u32, own: u32) -> bool {
-    let by_group = owner == 0 && own != 0;
-    mode & if by_group { 0o037 } else { 0o077 } != 0
-}
-
-pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    let bytes = read(path)?;
-    let content = |reason: String| CredentialsError::Content { path: path.to_path_buf(), reason };
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(&bytes)
-        .collect::<Result<_, _>>()
-        .map_err(|why| content(format!("is not readable PEM ({why})")))?;
-    if certificates.is_empty() {
-        return Err(content("has no certificate in it: PEM is needed, BEGIN CERTIFICATE".into()));
-    }
-    Ok(certificates)
-}
-
-fn key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {
-    let bytes = read_key(path)?;
-    PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| CredentialsError::Content {
-        path: path.to_path_buf(),
-        reason: "has no private key in it: PEM is needed, BEGIN PRIVATE KEY, not encrypted".into(),
-    })
+/// Names the type of an unsupported key by its DER object identifier.
+fn key_type(key: &[u8]) -> &'static str {
+    const KINDS: [(&str, &[u8]); 6] = [
+        ("an ECDSA P-521 key", &[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23]),
+        ("an ECDSA P-224 key", &[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x21]),
+        ("an ECDSA secp256k1 key", &[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x0a]),
+        ("an Ed448 key", &[0x06, 0x03, 0x2b, 0x65, 0x71]),
+        (
+            "an RSA-PSS key",
+            &[0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x0a],
+        ),
+        (
+            "an RSA key of another size",
+            &[0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01],
+        ),
+    ];
+    let names = |identifier: &[u8]| key.windows(identifier.len()).any(|window| window == identifier);
+    KINDS
+        .iter()
+        .find(|(_, identifier)| names(identifier))
+        .map_or("a key of an unknown type", |(kind, _)| kind)
 }
 
 /// Loads the issuer that signs routers, and checks that it belongs to this trust domain.
@@ -344,7 +326,10 @@ fn router_issuer(
     domain: &TrustDomain,
     files: &CredentialFiles,
 ) -> Result<(String, zeroize::Zeroizing<String>), CredentialsError> {
-    let content = |reason: String| CredentialsError::Content { path: certificate.clone(), reason };
+    let content = |reason: String| CredentialsError::Content {
+        path: certificate.clone(),
+        reason,
+    };
     let pem = String::from_utf8_lossy(&read(certificate)?).into_owned();
     let key = zeroize::Zeroizing::new(String::from_utf8_lossy(&read_key(key)?).into_owned());
     let issuer = Issuer::open(&pem, &PrivateKey::from_pem((*key).clone()))
@@ -355,7 +340,12 @@ fn router_issuer(
             "signs {kind} certificates of {other}, but the issuer of routers of {domain} is needed"
         )));
     }
-    let trusted = files.ca_routers.as_deref().map(anchors).transpose()?.unwrap_or_default();
+    let trusted = files
+        .ca_routers
+        .as_deref()
+        .map(anchors)
+        .transpose()?
+        .unwrap_or_default();
     if !certificates(certificate)?.iter().any(|own| trusted.contains(own)) {
         return Err(content(
             "is not listed in ca_routers, so the certificates it signs would be rejected: add it there".to_owned(),
@@ -370,55 +360,17 @@ fn validities(files: &CredentialFiles, leaf: &Leaf) -> Result<Vec<(&'static str,
         ("ca-controllers", Some(&files.ca_controllers)),
         ("ca-routers", files.ca_routers.as_ref()),
         ("ca-admins", files.ca_admins.as_ref()),
-        ("router-issuer", files.router_issuer.as_ref().map(|(certificate, _)| certificate)),
+        (
+            "router-issuer",
+            files.router_issuer.as_ref().map(|(certificate, _)| certificate),
+        ),
     ];
     for (name, path) in others.into_iter().filter_map(|(name, path)| Some((name, path?))) {
-        let first = certificates(path)?.iter().filter_map(|one| validity(one)).min_by_key(|one| one.not_after);
+        let first = certificates(path)?
+            .iter()
+            .filter_map(|one| validity(one))
+            .min_by_key(|one| one.not_after);
         validities.extend(first.map(|first| (name, first)));
     }
     Ok(validities)
-}
-
-fn anchors(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    let anchors = certificates(path)?;
-    if anchors.len() > ANCHORS_MAX {
-        let reason = format!("has {} trust anchors, the limit is {ANCHORS_MAX}", anchors.len());
-        return Err(CredentialsError::Content { path: path.to_path_buf(), reason });
-    }
-    Ok(anchors)
-}
-
-fn store(path: &Path, anchors: &[CertificateDer<'static>]) -> Result<RootCertStore, CredentialsError> {
-    let mut store = RootCertStore::empty();
-    for anchor in anchors {
-        store.add(anchor.clone()).map_err(|why| CredentialsError::Content {
-            path: path.to_path_buf(),
-            reason: format!("has a certificate that cannot be a trust anchor ({why})"),
-        })?;
-    }
-    Ok(store)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::is_open;
-
-    #[test]
-    fn key_may_be_group_readable_only_if_root_owns_it() {
-        for (mode, owner, own, open) in [
-            (0o600, 1000, 1000, false),
-            (0o400, 1000, 1000, false),
-            (0o640, 1000, 1000, true),
-            (0o604, 1000, 1000, true),
-            (0o440, 0, 65_532, false),
-            (0o640, 0, 65_532, false),
-            (0o444, 0, 65_532, true),
-            (0o460, 0, 65_532, true),
-            (0o450, 0, 65_532, true),
-            (0o440, 1000, 65_532, true),
-            (0o640, 0, 0, true),
-        ] {
-            assert_eq!(is_open(mode, owner, own), open, "{mode:o} of {owner}, read by {own}");
-        }
-    }
 }

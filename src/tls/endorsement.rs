@@ -91,8 +91,12 @@ impl Credentials {
             ));
         };
         let (scheme, signature) = sign(self.signing_key(), list).map_err(|error| error.to_string())?;
-        let endorsement =
-            Endorsement { controller, scheme, signature, chain: self.chain().map(<[u8]>::to_vec).collect() };
+        let endorsement = Endorsement {
+            controller,
+            scheme,
+            signature,
+            chain: self.chain().map(<[u8]>::to_vec).collect(),
+        };
         match endorsement.bytes() {
             bytes if bytes > ENDORSEMENT_BYTES_MAX => Err(EndorsementError::Oversized { bytes }.to_string()),
             _ => Ok(endorsement),
@@ -110,7 +114,11 @@ impl Credentials {
         if bytes > ENDORSEMENT_BYTES_MAX {
             return Err(EndorsementError::Oversized { bytes });
         }
-        let chain: Vec<_> = endorsement.chain.iter().map(|one| CertificateDer::from(one.as_slice())).collect();
+        let chain: Vec<_> = endorsement
+            .chain
+            .iter()
+            .map(|one| CertificateDer::from(one.as_slice()))
+            .collect();
         let (leaf, intermediates) = chain.split_first().ok_or(EndorsementError::NoCertificate)?;
         let scheme = SignatureScheme::from(endorsement.scheme);
         if !SCHEMES.contains(&scheme) {
@@ -120,8 +128,12 @@ impl Credentials {
         if certified != Role::Controller(endorsement.controller) {
             return Err(EndorsementError::OtherController { certified });
         }
-        let verified = self.anchors().verify_signature(leaf, scheme, &message(list), &endorsement.signature);
-        verified.then_some(endorsement.controller).ok_or(EndorsementError::Signature)
+        let verified = self
+            .anchors()
+            .verify_signature(leaf, scheme, &message(list), &endorsement.signature);
+        verified
+            .then_some(endorsement.controller)
+            .ok_or(EndorsementError::Signature)
     }
 }
 

@@ -47,7 +47,9 @@ impl EnrolmentAuthority {
     /// Uses the credentials of `security`, following their reloads.
     #[must_use]
     pub fn of(security: &Security) -> Self {
-        let Some(store) = security.store() else { return Self::default() };
+        let Some(store) = security.store() else {
+            return Self::default();
+        };
         let issues = store.files().router_issuer.is_some();
         Self {
             issuer: issues.then(|| Arc::new(store.clone()) as _),
@@ -59,13 +61,22 @@ impl EnrolmentAuthority {
 impl RouterIssuer for CredentialStore {
     fn sign(&self, request_der: &[u8], router: &RouterId, at: SystemTime) -> Result<String, String> {
         let credentials = self.current();
-        let (certificate, key) =
-            credentials.router_issuer().ok_or("this controller no longer has an issuer of routers")?;
+        let (certificate, key) = credentials
+            .router_issuer()
+            .ok_or("this controller no longer has an issuer of routers")?;
         let issuer = Issuer::open(certificate, &PrivateKey::from_pem(key.to_owned())).map_err(|why| why.to_string())?;
-        let principal = Principal { domain: credentials.domain().clone(), role: Role::Router(router.clone()) };
+        let principal = Principal {
+            domain: credentials.domain().clone(),
+            role: Role::Router(router.clone()),
+        };
         let request = Request::from_der(request_der).map_err(|why| why.to_string())?;
         let valid = ValidityPeriod::starting(at, ROUTER_CERTIFICATE_LIFETIME);
-        let leaf = LeafSpec { principal, dns: Vec::new(), ips: Vec::new(), valid };
+        let leaf = LeafSpec {
+            principal,
+            dns: Vec::new(),
+            ips: Vec::new(),
+            valid,
+        };
         issuer.sign(&request, &leaf).map_err(|why| why.to_string())
     }
 
@@ -86,7 +97,10 @@ impl ClusterTrust for CredentialStore {
     }
 
     fn ca_sha256(&self) -> Vec<[u8; 32]> {
-        self.current().controller_anchors().map(|der| Sha256::digest(der).into()).collect()
+        self.current()
+            .controller_anchors()
+            .map(|der| Sha256::digest(der).into())
+            .collect()
     }
 }
 

@@ -64,10 +64,18 @@ impl HandshakeConfigs {
         key: &Arc<CertifiedKey>,
     ) -> Result<Self, rustls::Error> {
         let server = |listener| server_config(provider, anchors, key, listener);
-        let servers = ListenerKind::VARIANTS.iter().copied().map(server).collect::<Result<_, _>>()?;
+        let servers = ListenerKind::VARIANTS
+            .iter()
+            .copied()
+            .map(server)
+            .collect::<Result<_, _>>()?;
         let client = client_config(provider, anchors, key)?;
         let http_client = Arc::new(http_client_config(&client));
-        Ok(Self { servers, client, http_client })
+        Ok(Self {
+            servers,
+            client,
+            http_client,
+        })
     }
 }
 
@@ -105,7 +113,10 @@ fn client_config(
     key: &Arc<CertifiedKey>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
     let algorithms = provider.signature_verification_algorithms;
-    let servers = ServerVerifier { trust: ServerTrust::Controllers(anchors.clone()), algorithms };
+    let servers = ServerVerifier {
+        trust: ServerTrust::Controllers(anchors.clone()),
+        algorithms,
+    };
     let mut config = ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
@@ -132,9 +143,10 @@ fn http_client_config(client: &ClientConfig) -> ClientConfig {
 pub(super) fn unverified_http_client_config(http_client: &ClientConfig) -> ClientConfig {
     let algorithms = http_client.crypto_provider().signature_verification_algorithms;
     let mut config = http_client.clone();
-    config
-        .dangerous()
-        .set_certificate_verifier(Arc::new(ServerVerifier { trust: ServerTrust::AnyCertificate, algorithms }));
+    config.dangerous().set_certificate_verifier(Arc::new(ServerVerifier {
+        trust: ServerTrust::AnyCertificate,
+        algorithms,
+    }));
     config
 }
 

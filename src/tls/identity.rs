@@ -65,19 +65,31 @@ pub fn prepare(dir: &Path, principal: &Principal) -> Result<Enrolment, IdentityE
             return Ok(Enrolment::Complete);
         }
         let found = found.map_or_else(|| "an unknown identity".to_owned(), |found| found.to_string());
-        return Err(IdentityError::Other { path: certificate(dir), found, expected: Box::new(principal.clone()) });
+        return Err(IdentityError::Other {
+            path: certificate(dir),
+            found,
+            expected: Box::new(principal.clone()),
+        });
     }
-    let directory = |source| IdentityError::Directory { path: dir.into(), source };
+    let directory = |source| IdentityError::Directory {
+        path: dir.into(),
+        source,
+    };
     make_private(dir).map_err(directory)?;
     let path = dir.join(file_names::KEY);
-    let unusable = |why| IdentityError::Key { path: path.clone(), why };
+    let unusable = |why| IdentityError::Key {
+        path: path.clone(),
+        why,
+    };
     match fs::metadata(&path) {
         Ok(metadata) => {
             let mode = metadata.permissions().mode() & 0o777;
             if mode & 0o077 != 0 {
                 return Err(IdentityError::OpenKey { path, mode });
             }
-            Ok(Enrolment::Requested(make_request_with_key(principal, &read_key(&path)?).map_err(unusable)?))
+            Ok(Enrolment::Requested(
+                make_request_with_key(principal, &read_key(&path)?).map_err(unusable)?,
+            ))
         }
         Err(_) => {
             let request = make_request(principal).map_err(unusable)?;
@@ -131,12 +143,19 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let key = request_key();
-        assert_eq!(request_key(), key, "a retry must use the same key, because the first answer may have been lost");
+        assert_eq!(
+            request_key(),
+            key,
+            "a retry must use the same key, because the first answer may have been lost"
+        );
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&dir), mode(&dir.join(file_names::KEY))), (0o700, 0o600));
 
         fs::set_permissions(dir.join(file_names::KEY), fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(matches!(prepare(&dir, &router("a")), Err(IdentityError::OpenKey { .. })));
+        assert!(matches!(
+            prepare(&dir, &router("a")),
+            Err(IdentityError::OpenKey { .. })
+        ));
         fs::write(dir.join(file_names::KEY), "no key").unwrap();
         fs::set_permissions(dir.join(file_names::KEY), fs::Permissions::from_mode(0o600)).unwrap();
         assert!(matches!(prepare(&dir, &router("a")), Err(IdentityError::Key { .. })));

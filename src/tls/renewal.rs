@@ -50,12 +50,20 @@ impl CredentialStore {
     pub fn stage_renewal(&self, chain: &str, request_der: &[u8]) -> Result<StagedCertificate, RenewalError> {
         check_issued(chain, &self.principal(), request_der)?;
         let staged = stage_certificates(&self.files().certificate, chain)?;
-        let files = CredentialFiles { certificate: staged.temporary().to_owned(), ..self.files().clone() };
+        let files = CredentialFiles {
+            certificate: staged.temporary().to_owned(),
+            ..self.files().clone()
+        };
         let store = Self::open(files.clone())?;
         if store.current().leaf().not_after <= self.current().leaf().not_after {
             return Err(RenewalError::NoLonger);
         }
-        Ok(StagedCertificate { files, staged, security: Security::Tls(store), replaces: self.clone() })
+        Ok(StagedCertificate {
+            files,
+            staged,
+            security: Security::Tls(store),
+            replaces: self.clone(),
+        })
     }
 
     fn principal(&self) -> Principal {
@@ -73,7 +81,9 @@ impl StagedCertificate {
     /// After an error the present certificate stays.
     pub fn replace(self) -> Result<(), RenewalError> {
         // An operator may have replaced the key while the certificate was tried.
-        self.replaces.tried.send_replace(Some(Credentials::load(&self.files)?.leaf().clone()));
+        self.replaces
+            .tried
+            .send_replace(Some(Credentials::load(&self.files)?.leaf().clone()));
         Ok(self.staged.switch()?)
     }
 }

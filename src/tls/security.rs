@@ -99,8 +99,12 @@ impl Security {
     pub async fn dial_http(&self, to: &Endpoint) -> Result<ControllerConnection, DialError> {
         match self {
             Self::Tls(store) => {
-                self.connect(to, ADDRESS_TIMEOUT, secured(store.current().http_client(), to, any_peer()))
-                    .await
+                self.connect(
+                    to,
+                    ADDRESS_TIMEOUT,
+                    secured(store.current().http_client(), to, any_peer()),
+                )
+                .await
             }
             _ => self.dial(to).await,
         }
@@ -141,7 +145,9 @@ impl Security {
         match self {
             Self::Plain { off_loopback } => {
                 if !off_loopback && !is_loopback(stream.peer_addr()?.ip()) {
-                    return Err(unsupported("plain text from another host is refused: set tls.insecure_off_loopback"));
+                    return Err(unsupported(
+                        "plain text from another host is refused: set tls.insecure_off_loopback",
+                    ));
                 }
                 Ok((Stream::Plain(stream), Caller::Plain))
             }
@@ -167,9 +173,9 @@ fn any_peer() -> PeerCheck {
 #[must_use]
 pub fn expect_controller(expected: Option<ControllerId>) -> PeerCheck {
     Arc::new(move |peer| match (peer, expected) {
-        (Some(peer), Some(expected)) if peer.role != Role::Controller(expected) => {
-            Err(format!("{peer} answered instead of controller {expected}: check the addresses"))
-        }
+        (Some(peer), Some(expected)) if peer.role != Role::Controller(expected) => Err(format!(
+            "{peer} answered instead of controller {expected}: check the addresses"
+        )),
         _ => Ok(()),
     })
 }
@@ -184,7 +190,10 @@ fn plain(off_loopback: bool, expected: PeerCheck) -> Handshake<ControllerConnect
                 return Err((Stage::Connect, reason.to_owned()));
             }
             expected.map_err(|why| (Stage::Connect, why))?;
-            Ok(ControllerConnection { stream: Stream::Plain(stream), principal: None })
+            Ok(ControllerConnection {
+                stream: Stream::Plain(stream),
+                principal: None,
+            })
         })
     })
 }
@@ -202,7 +211,10 @@ fn secured(config: Arc<ClientConfig>, to: &Endpoint, expected: PeerCheck) -> Han
             let stream = TlsStream::from(stream);
             let principal = leaf_of(&stream).map(|leaf| leaf.principal);
             expected(principal.as_ref()).map_err(|why| (Stage::Tls, why))?;
-            Ok(ControllerConnection { stream: Stream::Tls(Box::new(stream)), principal })
+            Ok(ControllerConnection {
+                stream: Stream::Tls(Box::new(stream)),
+                principal,
+            })
         })
     })
 }
@@ -210,12 +222,14 @@ fn secured(config: Arc<ClientConfig>, to: &Endpoint, expected: PeerCheck) -> Han
 /// Replaces an error of rustls with the message of our own verifier: rustls prints only its debug form.
 fn readable(error: io::Error) -> io::Error {
     let (kind, message) = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-        Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(ours)))) => {
-            (ours.downcast_ref().map_or("certificate", VerifyError::kind), ours.to_string())
-        }
-        Some(rustls::Error::AlertReceived(alert)) => {
-            ("alert", format!("the peer ended the handshake ({alert:?}): see its log"))
-        }
+        Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(ours)))) => (
+            ours.downcast_ref().map_or("certificate", VerifyError::kind),
+            ours.to_string(),
+        ),
+        Some(rustls::Error::AlertReceived(alert)) => (
+            "alert",
+            format!("the peer ended the handshake ({alert:?}): see its log"),
+        ),
         _ => return error,
     };
     io::Error::new(error.kind(), Rejected { kind, message })

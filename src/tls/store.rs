@@ -76,7 +76,10 @@ impl CredentialStore {
     /// Copies the store with another certificate chain and key (both PEM) that are in no file and are never reloaded.
     pub fn with_identity(&self, chain: &str, key: &PrivateKey) -> Result<Self, String> {
         let credentials = self.current().with_identity(chain, key)?;
-        Ok(Self { current: Arc::new(watch::Sender::new(Arc::new(credentials))), ..self.clone() })
+        Ok(Self {
+            current: Arc::new(watch::Sender::new(Arc::new(credentials))),
+            ..self.clone()
+        })
     }
 
     pub fn current(&self) -> Arc<Credentials> {
@@ -92,7 +95,11 @@ impl CredentialStore {
         let mut used = self.first;
         let (mut rejected, mut since): (Option<[u8; 32]>, _) = (None, tokio::time::Instant::now());
         let mut reported = false;
-        while stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+        while stop
+            .run_until_cancelled(tokio::time::sleep(POLL_INTERVAL))
+            .await
+            .is_some()
+        {
             let now = self.fingerprint().await;
             if now == used {
                 (rejected, reported) = (None, false);
@@ -103,7 +110,9 @@ impl CredentialStore {
                 (rejected, since, reported) = (Some(now), tokio::time::Instant::now(), false);
             }
             let files = Arc::clone(&self.files);
-            let Ok(loaded) = tokio::task::spawn_blocking(move || Credentials::load(&files)).await else { continue };
+            let Ok(loaded) = tokio::task::spawn_blocking(move || Credentials::load(&files)).await else {
+                continue;
+            };
             match loaded
                 .map_err(|why| why.to_string())
                 .and_then(|credentials| self.check_successor(credentials))
@@ -126,7 +135,9 @@ impl CredentialStore {
 
     async fn fingerprint(&self) -> [u8; 32] {
         let files = Arc::clone(&self.files);
-        tokio::task::spawn_blocking(move || fingerprint(&files)).await.unwrap_or_default()
+        tokio::task::spawn_blocking(move || fingerprint(&files))
+            .await
+            .unwrap_or_default()
     }
 
     /// Rejects a certificate with another identity, because a running process cannot change its own, and an invalid one

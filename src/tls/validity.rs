@@ -61,7 +61,10 @@ mod tests {
     /// What is reported with this many days left of a validity period of `life` days.
     fn reported(left: f64, life: i64) -> String {
         let not_after = 1_000_000_000;
-        let validity = Validity { not_before: not_after - life * DAY_S, not_after };
+        let validity = Validity {
+            not_before: not_after - life * DAY_S,
+            not_after,
+        };
         validity.expiry(not_after - (left * DAY_S as f64) as i64).to_string()
     }
 
@@ -71,6 +74,15 @@ mod tests {
         let (month, week, day) = ("within 30 days", "within 7 days", "within a day");
         assert_eq!(usual, ["not soon", month, month, week, day, day, "over", "over"]);
         let short = [1.0, 0.34, 0.33, 0.16, 0.08].map(|left| reported(left, 1));
-        assert_eq!(short, ["not soon", "not soon", "within 8 hours", "within 4 hours", "within 2 hours"]);
+        assert_eq!(
+            short,
+            [
+                "not soon",
+                "not soon",
+                "within 8 hours",
+                "within 4 hours",
+                "within 2 hours"
+            ]
+        );
     }
 }

@@ -82,10 +82,18 @@ fn untrusted(
     leaf: &CertificateDer<'_>,
     verifier: &Arc<dyn ClientCertVerifier>,
 ) -> VerifyError {
-    let name = |name: &DistinguishedName| X509Name::from_der(name.as_ref()).ok().map(|(_, name)| common_name(&name));
+    let name = |name: &DistinguishedName| {
+        X509Name::from_der(name.as_ref())
+            .ok()
+            .map(|(_, name)| common_name(&name))
+    };
     let trusted: Vec<_> = verifier.root_hint_subjects().iter().filter_map(name).collect();
     let issuers = format!("it names {:?}, trusted is {trusted:?}", issuer_name(leaf)).into();
-    VerifyError::Chain { principal: Box::new(principal), reason, issuers }
+    VerifyError::Chain {
+        principal: Box::new(principal),
+        reason,
+        issuers,
+    }
 }
 
 impl From<VerifyError> for Error {
@@ -147,7 +155,10 @@ impl TrustAnchors {
         }
         let principal = read_leaf(leaf)?.principal;
         if principal.domain != self.domain {
-            return Err(VerifyError::OtherDomain { principal, domain: self.domain.clone() });
+            return Err(VerifyError::OtherDomain {
+                principal,
+                domain: self.domain.clone(),
+            });
         }
         if !wanted.contains(&principal.role.kind()) {
             let wanted = wanted.iter().map(ToString::to_string).collect::<Vec<_>>().join(" or ");

@@ -49,7 +49,10 @@ fn verified(config: Arc<ClientConfig>, name: ServerName<'static>) -> Handshake<S
     Arc::new(move |stream| {
         let (connector, name) = (TlsConnector::from(Arc::clone(&config)), name.clone());
         Box::pin(async move {
-            let stream = connector.connect(name, stream).await.map_err(|why| (Stage::Tls, describe(&why)))?;
+            let stream = connector
+                .connect(name, stream)
+                .await
+                .map_err(|why| (Stage::Tls, describe(&why)))?;
             Ok(Stream::Tls(Box::new(TlsStream::from(stream))))
         })
     })
@@ -70,7 +73,9 @@ fn config(ca: &Path) -> io::Result<Arc<ClientConfig>> {
     let roots = public_roots(ca).map_err(|why| io::Error::other(why.to_string()))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider);
-    let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(io::Error::other)?;
+    let builder = builder
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .map_err(io::Error::other)?;
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.resumption = Resumption::disabled();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -84,7 +89,10 @@ fn public_roots(path: &Path) -> Result<RootCertStore, CredentialsError> {
     let (added, _) = store.add_parsable_certificates(certificates(path)?);
     if added == 0 {
         let reason = "has no certificate that can be a trust anchor".to_owned();
-        return Err(CredentialsError::Content { path: path.to_path_buf(), reason });
+        return Err(CredentialsError::Content {
+            path: path.to_path_buf(),
+            reason,
+        });
     }
     Ok(store)
 }

@@ -69,8 +69,14 @@ fn slow(program: &Path, folder: &Path) -> PathBuf {
     let path = folder.join("slow");
     let inject = format!("fsync,fdatasync:delay_exit={SLOW_SYNC_US}");
     let trace = "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace=fsync,fdatasync";
-    std::fs::write(&path, format!("#!/bin/sh\nexec {trace} -e inject={inject} '{}' \"$@\"\n", program.display()))
-        .unwrap();
+    std::fs::write(
+        &path,
+        format!(
+            "#!/bin/sh\nexec {trace} -e inject={inject} '{}' \"$@\"\n",
+            program.display()
+        ),
+    )
+    .unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o700)).unwrap();
     path
 }
@@ -94,7 +100,9 @@ async fn every_acknowledged_write_is_on_every_controller() {
     for kill in 1..=KILLS {
         let goal = WRITES * kill / KILLS;
         eventually("writes are acknowledged", ROUND_WITHIN, async || {
-            expect(acknowledged() >= goal, || format!("{} of {goal} after {} kills", acknowledged(), kill - 1))
+            expect(acknowledged() >= goal, || {
+                format!("{} of {goal} after {} kills", acknowledged(), kill - 1)
+            })
         })
         .await;
         let leader = fleet.leader().await;
@@ -107,8 +115,10 @@ async fn every_acknowledged_write_is_on_every_controller() {
         if kill % 5 == 0 {
             // Keep it frozen until the others continue without it.
             let before = acknowledged();
-            eventually("writes go on without it", ROUND_WITHIN, async || expect(acknowledged() > before, String::new))
-                .await;
+            eventually("writes go on without it", ROUND_WITHIN, async || {
+                expect(acknowledged() > before, String::new)
+            })
+            .await;
             fleet.controllers[other].1.process().signal(Signal::SIGCONT);
         }
     }
@@ -133,5 +143,10 @@ async fn every_acknowledged_write_is_on_every_controller() {
         ledger.acknowledged.len(),
         took.as_secs(),
     );
-    assert_eq!((lost, extra, differing, raised.code), (0, 0, 0, 0), "{}{compared}", raised.err);
+    assert_eq!(
+        (lost, extra, differing, raised.code),
+        (0, 0, 0, 0),
+        "{}{compared}",
+        raised.err
+    );
 }

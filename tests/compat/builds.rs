@@ -40,7 +40,12 @@ fn parse(line: &str) -> Option<Line<'_>> {
         (0 < range.0 && range.0 <= range.1).then_some(range)
     };
     let whole = commit.len() == 40 && commit.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let line = Line { commit, version, levels: range(levels)?, protocols: range(protocols)? };
+    let line = Line {
+        commit,
+        version,
+        levels: range(levels)?,
+        protocols: range(protocols)?,
+    };
     (whole && words.next().is_none()).then_some(line)
 }
 
@@ -71,9 +76,18 @@ pub(crate) fn older() -> Vec<Build> {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
     let found = listed().into_iter().rev().map(|line| {
         let program = target.join("compat").join(line.commit).join("pilothouse");
-        assert!(program.exists(), "{} is not built: run .ci/compat.sh", program.display());
+        assert!(
+            program.exists(),
+            "{} is not built: run .ci/compat.sh",
+            program.display()
+        );
         let (version, levels, protocol_max) = (line.version.to_owned(), line.levels, line.protocols.1);
-        Build { program, version, levels, protocol_max }
+        Build {
+            program,
+            version,
+            levels,
+            protocol_max,
+        }
     });
     match std::env::var("COMPAT_BUILDS").as_deref() {
         Ok("all") => found.collect(),
@@ -93,11 +107,19 @@ fn every_listed_binary_reports_its_version() {
     assert!(!listed().is_empty());
     for build in older() {
         let said = output(Command::new(&build.program).arg("--version"));
-        assert_eq!(said, (true, format!("pilothouse {}\n", build.version)), "{}", build.program.display());
+        assert_eq!(
+            said,
+            (true, format!("pilothouse {}\n", build.version)),
+            "{}",
+            build.program.display()
+        );
     }
     let this = this();
     for line in listed() {
-        assert!(line.levels.1 <= this.levels.1 && line.protocols.1 <= this.protocol_max, "{line:?} is newer");
+        assert!(
+            line.levels.1 <= this.levels.1 && line.protocols.1 <= this.protocol_max,
+            "{line:?} is newer"
+        );
     }
 }
 
@@ -105,7 +127,15 @@ fn every_listed_binary_reports_its_version() {
 fn malformed_lines_are_rejected() {
     let commit = "9d346723fae6246d148d4132fee9b8a5da0c1767";
     let good = format!("{commit} 0.1.0 1-2 1-2");
-    assert_eq!(parse(&good), Some(Line { commit, version: "0.1.0", levels: (1, 2), protocols: (1, 2) }));
+    assert_eq!(
+        parse(&good),
+        Some(Line {
+            commit,
+            version: "0.1.0",
+            levels: (1, 2),
+            protocols: (1, 2)
+        })
+    );
     for bad in [
         format!("{} 0.1.0 1-2 1-2", &commit[..8]),
         format!("{commit} 0.1.0 1-2"),
@@ -134,7 +164,13 @@ fn shallow_clones_and_unrelated_commits_are_rejected_with_a_hint() {
         std::fs::create_dir_all(clone.join(file).parent().unwrap()).unwrap();
         std::fs::copy(Path::new(root).join(file), clone.join(file)).unwrap();
     }
-    let script = || output(Command::new("bash").arg(clone.join(".ci/compat.sh")).env_remove("CARGO_TARGET_DIR"));
+    let script = || {
+        output(
+            Command::new("bash")
+                .arg(clone.join(".ci/compat.sh"))
+                .env_remove("CARGO_TARGET_DIR"),
+        )
+    };
     let git = |arguments: &[&str]| output(Command::new("git").arg("-C").arg(&clone).args(arguments));
     assert!(git(&["remote", "remove", "origin"]).0);
     let (done, said) = script();

@@ -16,10 +16,22 @@ const END_WITHIN: Duration = Duration::from_secs(150);
 async fn upgraded_from(older: &Path) -> (Option<i32>, String) {
     let temporary = tempfile::tempdir().unwrap();
     let mut command = tokio::process::Command::new(PROGRAM);
-    command.args(["demo", "--scenario", "rolling-upgrade", "--older"]).arg(older);
-    command.env("TMPDIR", temporary.path()).stdin(Stdio::null()).kill_on_drop(true);
-    let done = tokio::time::timeout(END_WITHIN, command.output()).await.unwrap().unwrap();
-    assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 0, "the demo deletes its folder");
+    command
+        .args(["demo", "--scenario", "rolling-upgrade", "--older"])
+        .arg(older);
+    command
+        .env("TMPDIR", temporary.path())
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    let done = tokio::time::timeout(END_WITHIN, command.output())
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        std::fs::read_dir(temporary.path()).unwrap().count(),
+        0,
+        "the demo deletes its folder"
+    );
     let said = [done.stdout, done.stderr].concat();
     (done.status.code(), String::from_utf8_lossy(&said).into_owned())
 }
@@ -30,9 +42,22 @@ async fn the_demo_upgrades_an_older_cluster_and_reports_the_result() {
     for older in builds::older() {
         let (code, said) = upgraded_from(&older.program).await;
         assert_eq!(code, Some(0), "{said}");
-        let went = format!("5 processes were upgraded from {} to {}", older.version, builds::this().version);
-        assert!(said.contains(&went) && said.contains("all routers always had a list"), "{said}");
-        println!("{}", said.lines().rfind(|line| line.contains("longest gap")).unwrap_or_default().trim());
+        let went = format!(
+            "5 processes were upgraded from {} to {}",
+            older.version,
+            builds::this().version
+        );
+        assert!(
+            said.contains(&went) && said.contains("all routers always had a list"),
+            "{said}"
+        );
+        println!(
+            "{}",
+            said.lines()
+                .rfind(|line| line.contains("longest gap"))
+                .unwrap_or_default()
+                .trim()
+        );
     }
 }
 

@@ -27,7 +27,10 @@ impl Held {
     /// Monitors the routers with these HTTP ports. Each of them already holds a list.
     pub(crate) fn watch(ports: impl IntoIterator<Item = u16>) -> Self {
         let wrong = Arc::default();
-        let tasks = ports.into_iter().map(|port| tokio::spawn(watch(port, Arc::clone(&wrong)))).collect();
+        let tasks = ports
+            .into_iter()
+            .map(|port| tokio::spawn(watch(port, Arc::clone(&wrong))))
+            .collect();
         Self { wrong, tasks }
     }
 
@@ -50,7 +53,9 @@ async fn watch(port: u16, wrong: Arc<Mutex<Vec<String>>>) {
     loop {
         ticks.tick().await;
         // A restarting router does not respond. The test that restarts it checks the list on its disk.
-        let Ok(status) = http::get_json(port, "/api/v1/status").await else { continue };
+        let Ok(status) = http::get_json(port, "/api/v1/status").await else {
+            continue;
+        };
         match judged(&status, newest) {
             Ok(version) => newest = version,
             Err(why) => wrong.lock().unwrap().push(format!("the router at {port}: {why}")),
@@ -84,7 +89,9 @@ pub(crate) fn version(text: &Value) -> Option<Version> {
 /// Number of controllers in the list with which a router would start, from the output of `router list -o json`.
 pub(crate) fn on_disk(inspection: &Value) -> Result<usize, String> {
     let usable = |list: &&Value| list["state"] == "valid";
-    let list = inspection["lists"].as_array().and_then(|lists| lists.iter().find(usable));
+    let list = inspection["lists"]
+        .as_array()
+        .and_then(|lists| lists.iter().find(usable));
     let count = list
         .and_then(|list| list["content"]["list"]["controllers"].as_array())
         .map_or(0, Vec::len);
@@ -107,7 +114,10 @@ mod tests {
             let held = json!({ "controllers": controllers, "version_text": version });
             json!({ "held": held, "offers": { "refused": refused } })
         };
-        assert_eq!(judged(&status(json!([1]), "1.7", json!({ "stale": 2 })), (1, 7)), Ok((1, 7)));
+        assert_eq!(
+            judged(&status(json!([1]), "1.7", json!({ "stale": 2 })), (1, 7)),
+            Ok((1, 7))
+        );
         for bad in [
             status(json!([]), "1.7", json!({})),
             status(json!([1]), "1.6", json!({})),
@@ -127,7 +137,12 @@ mod tests {
             json!({ "lists": [{ "state": "absent" }, { "state": state, "content": content }] })
         };
         assert_eq!(on_disk(&list("valid", json!([1, 2]))), Ok(2));
-        for bad in [list("valid", json!([])), list("unusable", json!([1])), json!({ "lists": [] }), json!({})] {
+        for bad in [
+            list("valid", json!([])),
+            list("unusable", json!([1])),
+            json!({ "lists": [] }),
+            json!({}),
+        ] {
             assert!(on_disk(&bad).is_err(), "{bad}");
         }
     }

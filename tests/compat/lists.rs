@@ -39,13 +39,19 @@ impl Notes {
             self.wrong.push(format!("port {port}: {what}"));
             None
         };
-        let Ok(list) = ControllerList::decode(&*update.list) else { return wrong("it cannot be decoded".to_owned()) };
+        let Ok(list) = ControllerList::decode(&*update.list) else {
+            return wrong("it cannot be decoded".to_owned());
+        };
         let version = list.version.unwrap_or_default();
         let version = (version.epoch, version.index);
         if list.controllers.is_empty() {
             return wrong(format!("{version:?} is empty"));
         }
-        if list.controllers.iter().any(|controller| controller.endpoints.is_empty()) {
+        if list
+            .controllers
+            .iter()
+            .any(|controller| controller.endpoints.is_empty())
+        {
             return wrong(format!("{version:?} has a controller without an endpoint"));
         }
         if before.is_some_and(|before| version < before) {
@@ -70,8 +76,12 @@ pub(crate) struct Lists {
 impl Lists {
     /// Monitors one more controller. Those at the ports `admins` confirm which lists are committed.
     pub(crate) fn follow(&mut self, at: Ports, admins: &[u16]) {
-        let admins = admins.iter().map(|port| format!("http://127.0.0.1:{port}").parse().unwrap()).collect();
-        self.tasks.push(tokio::spawn(follow(at.router, admins, Arc::clone(&self.notes))));
+        let admins = admins
+            .iter()
+            .map(|port| format!("http://127.0.0.1:{port}").parse().unwrap())
+            .collect();
+        self.tasks
+            .push(tokio::spawn(follow(at.router, admins, Arc::clone(&self.notes))));
     }
 
     /// All violations so far.
@@ -114,11 +124,19 @@ async fn follow(port: u16, admins: Vec<Endpoint>, notes: Arc<Mutex<Notes>>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let request = WatchRequest { protocol_min: 2, protocol_max: 2, ..WatchRequest::default() };
-        let Ok(answer) = client(port).watch(request).await else { continue };
+        let request = WatchRequest {
+            protocol_min: 2,
+            protocol_max: 2,
+            ..WatchRequest::default()
+        };
+        let Ok(answer) = client(port).watch(request).await else {
+            continue;
+        };
         let (mut updates, mut before) = (answer.into_inner(), None);
         while let Ok(Some(update)) = updates.message().await {
-            let Some(version) = lock(&notes).take(port, before, &update) else { continue };
+            let Some(version) = lock(&notes).take(port, before, &update) else {
+                continue;
+            };
             if before != Some(version) && !is_committed(&admins, version).await {
                 lock(&notes)
                     .wrong
@@ -135,8 +153,14 @@ async fn is_committed(admins: &[Endpoint], (_, index): Version) -> bool {
     let mut ticks = interval(RETRY);
     while Instant::now() < deadline {
         ticks.tick().await;
-        let Ok(mut client) = AdminClient::connect(admins, None, Security::default()).await else { continue };
-        if client.status().await.is_ok_and(|status| status.committed_index + 1 >= index) {
+        let Ok(mut client) = AdminClient::connect(admins, None, Security::default()).await else {
+            continue;
+        };
+        if client
+            .status()
+            .await
+            .is_ok_and(|status| status.committed_index + 1 >= index)
+        {
             return true;
         }
     }
@@ -160,7 +184,10 @@ mod tests {
             controllers: (1..).zip(endpoints).map(controller).collect(),
             ..ControllerList::default()
         };
-        ListUpdate { list: list.encode_to_vec().into(), ..ListUpdate::default() }
+        ListUpdate {
+            list: list.encode_to_vec().into(),
+            ..ListUpdate::default()
+        }
     }
 
     #[test]
@@ -170,7 +197,10 @@ mod tests {
         assert_eq!(notes.take(1, None, &update(5, good)), Some((1, 5)));
         assert_eq!(notes.take(2, Some((1, 5)), &update(6, good)), Some((1, 6)));
         assert_eq!(notes.wrong, Vec::<String>::new());
-        let garbage = ListUpdate { list: vec![0xff].into(), ..ListUpdate::default() };
+        let garbage = ListUpdate {
+            list: vec![0xff].into(),
+            ..ListUpdate::default()
+        };
         for (what, before, update) in [
             ("cannot be decoded", None, garbage),
             ("is empty", None, update(7, &[])),

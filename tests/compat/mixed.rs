@@ -56,7 +56,10 @@ impl Mixed {
         fleet.routers_are_current().await;
         let admins: Vec<u16> = fleet.controllers.iter().map(|(ports, _)| ports.admin).collect();
         let mut lists = Lists::default();
-        fleet.controllers.iter().for_each(|(ports, _)| lists.follow(*ports, &admins));
+        fleet
+            .controllers
+            .iter()
+            .for_each(|(ports, _)| lists.follow(*ports, &admins));
         let seed = format!("http://127.0.0.1:{}", fleet.controllers[0].0.router);
         let frozen = [("old-1", Manner::Session), ("old-2", Manner::Watch)]
             .map(|(id, manner)| Router::start(id, seed.clone(), manner));
@@ -114,13 +117,17 @@ impl Mixed {
         let http = ports.http;
         start(unit, build);
         let (id, version) = (place as u64 + 1, build.version.as_str());
-        eventually(&format!("controller {id} of build {version} has caught up"), SOON, || async {
-            let (ready, why) = http::get(http, "/readyz").await?;
-            let members = self.status().await?.members;
-            let member = members.into_iter().find(|member| member.id == id).unwrap_or_default();
-            let right = member.state == "up" && member.software_version == version && member.lag_entries < LAG_MAX;
-            expect(ready == 200 && right, || format!("{why} {member:?}"))
-        })
+        eventually(
+            &format!("controller {id} of build {version} has caught up"),
+            SOON,
+            || async {
+                let (ready, why) = http::get(http, "/readyz").await?;
+                let members = self.status().await?.members;
+                let member = members.into_iter().find(|member| member.id == id).unwrap_or_default();
+                let right = member.state == "up" && member.software_version == version && member.lag_entries < LAG_MAX;
+                expect(ready == 200 && right, || format!("{why} {member:?}"))
+            },
+        )
         .await;
     }
 
@@ -136,7 +143,12 @@ impl Mixed {
         for (_, unit) in &mut self.fleet.routers {
             stop(unit).await;
             let config = unit.config.to_str().unwrap();
-            let files = ask(&build.program, &["router", "list", "--config", config, "-o", "json"], "").await;
+            let files = ask(
+                &build.program,
+                &["router", "list", "--config", config, "-o", "json"],
+                "",
+            )
+            .await;
             held::on_disk(&files.unwrap()).unwrap();
             start(unit, build);
         }
@@ -161,7 +173,8 @@ impl Mixed {
         let place = self.fleet.controllers.len() - 1;
         is(&mut self.fleet.controllers[place].1, build);
         self.done(&["cluster", "add", "--peer", &peer, "--wait"]).await;
-        self.done(&["cluster", "promote", &(place + 1).to_string(), "--wait"]).await;
+        self.done(&["cluster", "promote", &(place + 1).to_string(), "--wait"])
+            .await;
         let admins: Vec<u16> = self.fleet.controllers.iter().map(|(ports, _)| ports.admin).collect();
         self.lists.follow(self.fleet.controllers[place].0, &admins);
         self.all_hold_the_list().await;
@@ -170,7 +183,8 @@ impl Mixed {
 
     /// Removes a controller.
     pub(crate) async fn leave(&mut self, place: usize) {
-        self.done(&["cluster", "remove", "--yes", &(place + 1).to_string()]).await;
+        self.done(&["cluster", "remove", "--yes", &(place + 1).to_string()])
+            .await;
         self.stop_controller(place).await;
         self.all_hold_the_list().await;
     }
@@ -184,7 +198,10 @@ impl Mixed {
         let told = ask(&self.newer.program, &asks, &endpoints.join(",")).await.unwrap();
         assert_eq!(told["finalized"], false, "{told}");
         let alone = self.fleet.cli_at(older, &["cluster", "upgrade", "status"]).await;
-        assert!(alone.code == 1 && alone.err.contains("does not support this command"), "{alone:?}");
+        assert!(
+            alone.code == 1 && alone.err.contains("does not support this command"),
+            "{alone:?}"
+        );
     }
 
     /// Checks that the upgrade cannot be finalized yet, for this reason. `place` is a controller of the newer build.
@@ -196,7 +213,10 @@ impl Mixed {
 
     /// Raises the feature level to the highest one.
     pub(crate) async fn finalize(&self) {
-        let done = self.fleet.cli(&["cluster", "upgrade", "finalize", "--wait", "--timeout", "60"]).await;
+        let done = self
+            .fleet
+            .cli(&["cluster", "upgrade", "finalize", "--wait", "--timeout", "60"])
+            .await;
         assert_eq!(done.code, 0, "{done:?}");
         assert_eq!(self.status().await.unwrap().feature_level, self.newer.levels.1);
     }
@@ -207,7 +227,10 @@ impl Mixed {
         start(unit, build);
         let status = unit.ended(SOON).await;
         assert_eq!(status.code(), Some(1), "{}", unit.log());
-        let says = format!("this build reads up to level {}: start the newer build again", build.levels.1);
+        let says = format!(
+            "this build reads up to level {}: start the newer build again",
+            build.levels.1
+        );
         assert!(unit.log().contains(&says), "{says:?} is not in {}", unit.log());
     }
 
@@ -224,7 +247,11 @@ impl Mixed {
 
     /// Number of snapshots that a controller has received, over all of its starts.
     pub(crate) fn snapshots_received(&self, place: usize) -> usize {
-        self.fleet.controllers[place].1.log().matches("received a snapshot").count()
+        self.fleet.controllers[place]
+            .1
+            .log()
+            .matches("received a snapshot")
+            .count()
     }
 
     /// File name of a controller's newest snapshot. Later snapshots have greater names.
@@ -241,10 +268,13 @@ impl Mixed {
         let port = self.fleet.controllers[place].0.http;
         eventually(&format!("the log begins after {index}"), SOON, || async {
             let (_, text) = http::get(port, "/metrics").await?;
-            let purged = text.lines().find_map(|line| line.strip_prefix("pilothouse_raft_purged_index "));
-            expect(purged.is_some_and(|purged| purged.parse::<u64>().is_ok_and(|at| at >= index)), || {
-                format!("{purged:?}")
-            })
+            let purged = text
+                .lines()
+                .find_map(|line| line.strip_prefix("pilothouse_raft_purged_index "));
+            expect(
+                purged.is_some_and(|purged| purged.parse::<u64>().is_ok_and(|at| at >= index)),
+                || format!("{purged:?}"),
+            )
         })
         .await;
     }
@@ -262,7 +292,11 @@ impl Mixed {
     /// Creates a new list by changing an address of the leader, and waits until all controllers and routers hold it.
     pub(crate) async fn change_the_list(&mut self) {
         self.changes += 1;
-        let host = if self.changes.is_multiple_of(2) { "127.0.0.1" } else { "localhost" };
+        let host = if self.changes.is_multiple_of(2) {
+            "127.0.0.1"
+        } else {
+            "localhost"
+        };
         let (leader, _) = self.leader_and_others().await;
         let address = format!("http://{host}:{}", self.fleet.controllers[leader].0.router);
         self.done(&["cluster", "readdress", &(leader + 1).to_string(), "--router", &address])
@@ -292,13 +326,23 @@ impl Mixed {
     fn frozen_hold(&self, (epoch, index): Version) -> Result<(), String> {
         let flat = (u64::from(epoch) << 32) + index;
         self.frozen.iter().map(Router::seen).try_for_each(|seen| {
-            expect(seen.list.index == flat && seen.connected.is_some(), || format!("{flat}: {seen:?}"))
+            expect(seen.list.index == flat && seen.connected.is_some(), || {
+                format!("{flat}: {seen:?}")
+            })
         })
     }
 
     fn assert_no_violations(&self) {
-        assert_eq!(self.lists.wrong(), Vec::<String>::new(), "no list may be empty, older, uncommitted or ambiguous");
-        assert_eq!(self.held.wrong(), Vec::<String>::new(), "every router has a usable list at any time");
+        assert_eq!(
+            self.lists.wrong(),
+            Vec::<String>::new(),
+            "no list may be empty, older, uncommitted or ambiguous"
+        );
+        assert_eq!(
+            self.held.wrong(),
+            Vec::<String>::new(),
+            "every router has a usable list at any time"
+        );
         for router in &self.frozen {
             assert_eq!(router.seen().wrong, [], "no list of protocol 1 is empty or older");
         }
@@ -324,7 +368,11 @@ impl Mixed {
         let acked = self.load.stop();
         let listed = eventually("routers are listed", SOON, || async {
             let answer = self.fleet.cli(&["routers", "list", "-o", "json"]).await;
-            if answer.code == 0 { Ok(answer.json()) } else { Err(answer.err) }
+            if answer.code == 0 {
+                Ok(answer.json())
+            } else {
+                Err(answer.err)
+            }
         })
         .await;
         let routers = listed["routers"].as_array().unwrap().iter();
@@ -360,16 +408,28 @@ impl Mixed {
     /// the upgrade, which compares the states of all members.
     async fn states_agree(&self) {
         let newer = |unit: &Unit| unit.runs() && unit.program == self.newer.program;
-        if self.fleet.controllers.iter().all(|(_, unit)| newer(unit) || !unit.runs()) {
+        if self
+            .fleet
+            .controllers
+            .iter()
+            .all(|(_, unit)| newer(unit) || !unit.runs())
+        {
             self.finalize().await;
         }
         for (place, (_, unit)) in self.fleet.controllers.iter().enumerate() {
             if !unit.runs() || unit.program != self.newer.program {
                 continue;
             }
-            let told = self.fleet.cli_at(place, &["cluster", "upgrade", "status", "-o", "json"]).await.json();
+            let told = self
+                .fleet
+                .cli_at(place, &["cluster", "upgrade", "status", "-o", "json"])
+                .await
+                .json();
             let controllers = told["controllers"].as_array().cloned().unwrap_or_default();
-            assert!(controllers.iter().all(|controller| controller["state"] != "differs"), "{told}");
+            assert!(
+                controllers.iter().all(|controller| controller["state"] != "differs"),
+                "{told}"
+            );
         }
     }
 
@@ -386,9 +446,14 @@ impl Mixed {
     /// The JSON output of this build's command line, with all running controllers as endpoints.
     async fn asked_by(&self, build: &Build, arguments: &[&str]) -> Value {
         let running = self.fleet.controllers.iter().filter(|(_, unit)| unit.runs());
-        let endpoints: Vec<_> = running.map(|(ports, _)| format!("http://127.0.0.1:{}", ports.admin)).collect();
+        let endpoints: Vec<_> = running
+            .map(|(ports, _)| format!("http://127.0.0.1:{}", ports.admin))
+            .collect();
         let endpoints = endpoints.join(",");
-        eventually(&format!("{arguments:?}"), SOON, || ask(&build.program, arguments, &endpoints)).await
+        eventually(&format!("{arguments:?}"), SOON, || {
+            ask(&build.program, arguments, &endpoints)
+        })
+        .await
     }
 }
 
@@ -401,7 +466,9 @@ fn place_of(id: u64) -> usize {
 async fn ask(program: &Path, arguments: &[&str], endpoints: &str) -> Result<Value, String> {
     let mut command = tokio::process::Command::new(program);
     if !endpoints.is_empty() {
-        command.env("PILOTHOUSE_ENDPOINT", endpoints).env("PILOTHOUSE_INSECURE", "yes");
+        command
+            .env("PILOTHOUSE_ENDPOINT", endpoints)
+            .env("PILOTHOUSE_INSECURE", "yes");
     }
     let done = command.args(arguments).stdin(Stdio::null()).output().await.unwrap();
     let said = String::from_utf8_lossy(&done.stderr).into_owned();

@@ -87,7 +87,11 @@ async fn upgraded_as_a_whole_and_taken_back() {
         let before = places.map(|place| mixed.newest_snapshot(place));
         mixed.entries_later(AWAY_ENTRIES).await;
         for (place, before) in places.into_iter().zip(before) {
-            assert!(mixed.newest_snapshot(place) > before, "controller {} made no snapshot", place + 1);
+            assert!(
+                mixed.newest_snapshot(place) > before,
+                "controller {} made no snapshot",
+                place + 1
+            );
             mixed.replace_controller(place, older).await;
         }
         mixed.replace_routers(older).await;
@@ -129,7 +133,10 @@ async fn snapshots_go_from_old_to_new_and_from_new_to_old() {
             mixed.log_begins_after(leader, lacks_after).await;
         }
         mixed.start_controller(followers[0], newer).await;
-        assert!(mixed.snapshots_received(followers[0]) > before, "the new one caught up without a snapshot");
+        assert!(
+            mixed.snapshots_received(followers[0]) > before,
+            "the new one caught up without a snapshot"
+        );
         mixed.change_the_list().await;
         // From a new leader to an old follower.
         mixed.transfer_to(followers[0]).await;
@@ -139,7 +146,10 @@ async fn snapshots_go_from_old_to_new_and_from_new_to_old() {
         mixed.entries_later(AWAY_ENTRIES).await;
         mixed.log_begins_after(followers[0], lacks_after).await;
         mixed.start_controller(followers[1], older).await;
-        assert!(mixed.snapshots_received(followers[1]) > before, "the old one caught up without a snapshot");
+        assert!(
+            mixed.snapshots_received(followers[1]) > before,
+            "the old one caught up without a snapshot"
+        );
         mixed.change_the_list().await;
         for place in [leader, followers[1]] {
             mixed.replace_controller(place, newer).await;
@@ -155,7 +165,11 @@ async fn controllers_of_either_build_join_and_leave() {
         // A new one joins under an old leader, an old one leaves.
         let joined = mixed.join(newer).await;
         mixed.leave(followers[0]).await;
-        assert_eq!(mixed.leader_and_others().await.0, leader, "the leader is still an old one");
+        assert_eq!(
+            mixed.leader_and_others().await.0,
+            leader,
+            "the leader is still an old one"
+        );
         // An old one joins under a new leader, another old one leaves.
         mixed.transfer_to(joined).await;
         let late = mixed.join(older).await;

@@ -23,7 +23,11 @@ fn git(arguments: &[&str]) -> String {
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
         .unwrap();
-    assert!(done.status.success(), "git {arguments:?}: {}", String::from_utf8_lossy(&done.stderr));
+    assert!(
+        done.status.success(),
+        "git {arguments:?}: {}",
+        String::from_utf8_lossy(&done.stderr)
+    );
     String::from_utf8(done.stdout).unwrap()
 }
 
@@ -44,7 +48,11 @@ fn formats_of_older_builds_are_unchanged() {
             let then = git(&["show", &format!("{commit}:{path}")]);
             let now = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path));
             let now = now.unwrap_or_else(|why| panic!("{path} of {commit} cannot be read: {why}"));
-            assert_eq!(broken(&then, &now), Vec::<String>::new(), "{path} lacks lines of {commit}");
+            assert_eq!(
+                broken(&then, &now),
+                Vec::<String>::new(),
+                "{path} lacks lines of {commit}"
+            );
             looked_at += then.lines().count();
         }
     }

@@ -18,7 +18,11 @@ const REFUSAL_CODES_MIN: usize = 3;
 #[test]
 fn every_input_of_the_corpus_is_accepted_or_refused_cleanly() {
     for target in TARGETS {
-        let path = format!("{}/tests/fuzz/corpus/{}.base64", env!("CARGO_MANIFEST_DIR"), target.name);
+        let path = format!(
+            "{}/tests/fuzz/corpus/{}.base64",
+            env!("CARGO_MANIFEST_DIR"),
+            target.name
+        );
         let (mut accepted, mut codes) = (0, BTreeSet::new());
         for (number, line) in (1..).zip(std::fs::read_to_string(&path).unwrap().lines()) {
             let outcome = std::panic::catch_unwind(|| target.run_input(&STANDARD.decode(line).unwrap()));
@@ -27,7 +31,13 @@ fn every_input_of_the_corpus_is_accepted_or_refused_cleanly() {
                 Err(refused) => _ = codes.insert(refused.code),
             }
         }
-        println!("{}: {accepted} inputs accepted, the others refused as {codes:?}", target.name);
-        assert!(accepted >= ACCEPTED_MIN && codes.len() >= REFUSAL_CODES_MIN, "{path} is out of date");
+        println!(
+            "{}: {accepted} inputs accepted, the others refused as {codes:?}",
+            target.name
+        );
+        assert!(
+            accepted >= ACCEPTED_MIN && codes.len() >= REFUSAL_CODES_MIN,
+            "{path} is out of date"
+        );
     }
 }

@@ -42,7 +42,10 @@ fn rejects_messages_full_of_empty_elements() {
 #[test]
 fn counts_the_elements_at_all_depths_together() {
     let event_with_facts = |count| field(5, &field(3, &empty_elements(9, count)));
-    assert_eq!(Target::named("hello").run(0, &event_with_facts(ELEMENTS_MAX - 1)), Ok(()));
+    assert_eq!(
+        Target::named("hello").run(0, &event_with_facts(ELEMENTS_MAX - 1)),
+        Ok(())
+    );
     assert_refused("hello", 0, event_with_facts(ELEMENTS_MAX), "OutOfRange");
 }
 
@@ -68,36 +71,75 @@ fn rejects_a_log_entry_full_of_empty_members() {
 
 #[test]
 fn rejects_snapshot_records_full_of_empty_elements() {
-    assert_refused("snapshot", 0, delimited(&field(6, &field(2, &empty_elements(2, 2_090_000)))), "Elements");
-    let header = store::SnapshotHeader { level: 1, routers: 1, ..Default::default() };
+    assert_refused(
+        "snapshot",
+        0,
+        delimited(&field(6, &field(2, &empty_elements(2, 2_090_000)))),
+        "Elements",
+    );
+    let header = store::SnapshotHeader {
+        level: 1,
+        routers: 1,
+        ..Default::default()
+    };
     let router = field(1, &empty_elements(8, 2_090_000));
-    assert_refused("snapshot", 0, [delimited(&header.encode_to_vec()), delimited(&router)].concat(), "Elements");
+    assert_refused(
+        "snapshot",
+        0,
+        [delimited(&header.encode_to_vec()), delimited(&router)].concat(),
+        "Elements",
+    );
 }
 
 #[test]
 fn rejects_a_snapshot_of_a_cluster_at_an_unknown_level() {
-    let header = store::SnapshotHeader { level: 1, cluster_level: u32::MAX, ..Default::default() };
+    let header = store::SnapshotHeader {
+        level: 1,
+        cluster_level: u32::MAX,
+        ..Default::default()
+    };
     assert_refused("snapshot", 0, delimited(&header.encode_to_vec()), "NewerLevel");
 }
 
 #[test]
 fn the_largest_valid_records_are_within_the_limit_on_elements() {
     let keys = vec![store::PublicKey::default(); KEYS_PER_CONTROLLER_MAX];
-    let labels = (0..LABELS_MAX).map(|number| (number.to_string(), String::new())).collect();
-    let registration = store::Registration { labels, keys: keys.clone(), ..Default::default() };
+    let labels = (0..LABELS_MAX)
+        .map(|number| (number.to_string(), String::new()))
+        .collect();
+    let registration = store::Registration {
+        labels,
+        keys: keys.clone(),
+        ..Default::default()
+    };
     let batch = field(1, &registration.encode_to_vec()).repeat(REGISTRATIONS_PER_ENTRY_MAX);
     assert_eq!(elements::check::<store::Register>(&batch), Ok(()));
 
     let peer = vec!["https://controller.example:7001".to_owned(); ENDPOINTS_PER_CONTROLLER_MAX];
-    let member = store::Member { router: peer.clone(), admin: peer.clone(), peer, keys, ..Default::default() };
-    let membership = Some(store::Membership { members: vec![member; CONTROLLERS_MAX], ..Default::default() });
+    let member = store::Member {
+        router: peer.clone(),
+        admin: peer.clone(),
+        peer,
+        keys,
+        ..Default::default()
+    };
+    let membership = Some(store::Membership {
+        members: vec![member; CONTROLLERS_MAX],
+        ..Default::default()
+    });
     let header = store::SnapshotHeader {
-        membership: Some(store::AppliedMembership { membership, ..Default::default() }),
+        membership: Some(store::AppliedMembership {
+            membership,
+            ..Default::default()
+        }),
         announcements: vec![store::Announcement::default(); CONTROLLERS_MAX],
         banned_admins: vec![String::new(); BANNED_ADMINS_MAX],
         ..Default::default()
     };
-    assert_eq!(elements::check::<store::SnapshotHeader>(&header.encode_to_vec()), Ok(()));
+    assert_eq!(
+        elements::check::<store::SnapshotHeader>(&header.encode_to_vec()),
+        Ok(())
+    );
 }
 
 #[test]
@@ -107,7 +149,13 @@ fn rejects_a_configuration_key_that_serde_json_reserves() {
 
 #[test]
 fn rejects_a_deeply_nested_configuration() {
-    let nested = |key: &str| format!("{}1{}", format!("{{{}=", [key; 70].join(".")).repeat(70), "}".repeat(70));
+    let nested = |key: &str| {
+        format!(
+            "{}1{}",
+            format!("{{{}=", [key; 70].join(".")).repeat(70),
+            "}".repeat(70)
+        )
+    };
     let check = move || {
         assert_refused("configuration", 1, format!("a={}", nested("a")), "TooManyKeys");
         assert_refused("configuration", 1, format!("''={}", nested("''")), "TooManyKeys");
@@ -115,16 +163,29 @@ fn rejects_a_deeply_nested_configuration() {
         assert_refused("configuration", 3, format!("{}A=1", "A__".repeat(32_000)), "UnknownKey");
     };
     // The stack of a main thread, which loads the configuration.
-    std::thread::Builder::new().stack_size(8 << 20).spawn(check).unwrap().join().unwrap();
+    std::thread::Builder::new()
+        .stack_size(8 << 20)
+        .spawn(check)
+        .unwrap()
+        .join()
+        .unwrap();
 }
 
 #[test]
 fn rejects_a_long_configuration_key_with_many_values() {
-    assert_refused("configuration", 1, format!("{}=[{}]", "k".repeat(16_000), "1,".repeat(8_000)), "TooManyKeys");
+    assert_refused(
+        "configuration",
+        1,
+        format!("{}=[{}]", "k".repeat(16_000), "1,".repeat(8_000)),
+        "TooManyKeys",
+    );
 }
 
 #[test]
 fn rejects_a_configuration_file_without_an_end() {
-    let loaded = load::<RouterFile>(&Layers { file: Some("/dev/zero".into()), ..Layers::default() });
+    let loaded = load::<RouterFile>(&Layers {
+        file: Some("/dev/zero".into()),
+        ..Layers::default()
+    });
     assert!(matches!(loaded, Err(LoadError::TooLarge { .. })));
 }

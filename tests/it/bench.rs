@@ -9,9 +9,15 @@ use crate::support::{SOON, eventually, expect};
 #[tokio::test]
 async fn bench_registers_routers_and_deletes_them() {
     let fleet = Fleet::found(1).await;
-    let answer = fleet.cli(&["bench", "register", "--clients", "4", "--for", "1s", "-o", "json"]).await;
+    let answer = fleet
+        .cli(&["bench", "register", "--clients", "4", "--for", "1s", "-o", "json"])
+        .await;
     let report = answer.json();
-    assert_eq!((&report["operation"], &report["failures"]), (&json!("register"), &json!({})), "{answer:?}");
+    assert_eq!(
+        (&report["operation"], &report["failures"]),
+        (&json!("register"), &json!({})),
+        "{answer:?}"
+    );
     assert!(report["ops_per_second"].as_f64() > Some(0.0), "{answer:?}");
     assert_eq!(fleet.status().await["routers"], 0, "{answer:?}");
 }
@@ -20,7 +26,13 @@ async fn bench_registers_routers_and_deletes_them() {
 async fn bench_opens_sessions_with_certificates_of_their_own() {
     let (folder, pki, ports) = (tempfile::tempdir().unwrap(), Pki::new(), Ports::free());
     let tls = format!("dir = {:?}", pki.directory("controller/1"));
-    let config = founder(folder.path(), 1, &[format!("https://127.0.0.1:{}", ports.peer)], ports, &tls);
+    let config = founder(
+        folder.path(),
+        1,
+        &[format!("https://127.0.0.1:{}", ports.peer)],
+        ports,
+        &tls,
+    );
     let _controller = Unit::start("controller", folder.path(), "controller-1", &config);
     let (admin, authority) = (pki.directory("admin/alice"), pki.authority());
     let endpoint = format!("https://127.0.0.1:{}", ports.admin);
@@ -30,7 +42,17 @@ async fn bench_opens_sessions_with_certificates_of_their_own() {
         expect(status.code == 0, || status.err)
     })
     .await;
-    let storm = ["bench", "storm", "--clients", "50", "--for", "1m", "-o", "json", "--authority"];
+    let storm = [
+        "bench",
+        "storm",
+        "--clients",
+        "50",
+        "--for",
+        "1m",
+        "-o",
+        "json",
+        "--authority",
+    ];
     let answer = fleet::run(&[&storm[..], &[authority.to_str().unwrap()], &reach].concat(), &[]).await;
     assert_eq!(answer.json()["operations"], 100, "{answer:?}");
 }

@@ -14,7 +14,12 @@ pub(crate) fn pilothouse(arguments: &[&str]) -> Answer {
 
 fn with_environment(arguments: &[&str], environment: &[(&str, &str)]) -> Answer {
     let mut command = command(PROGRAM.as_ref());
-    command.args(arguments).envs(environment.iter().copied()).output().unwrap().into()
+    command
+        .args(arguments)
+        .envs(environment.iter().copied())
+        .output()
+        .unwrap()
+        .into()
 }
 
 fn written(folder: &Path, name: &str, text: &str) -> String {
@@ -36,7 +41,12 @@ fn wrong_usage_ends_with_2_and_says_so_on_stderr() {
         &[],
     ] {
         let answer = pilothouse(arguments);
-        assert_eq!((answer.code, answer.out.as_str()), (2, ""), "{arguments:?}: {}", answer.err);
+        assert_eq!(
+            (answer.code, answer.out.as_str()),
+            (2, ""),
+            "{arguments:?}: {}",
+            answer.err
+        );
         assert!(!answer.err.is_empty());
     }
 }
@@ -49,24 +59,53 @@ fn help_and_version_are_answers() {
         assert!(help.out.contains(command), "{command}: {}", help.out);
     }
     let cluster = pilothouse(&["cluster", "--help"]);
-    for command in ["status", "members", "add", "promote", "demote", "remove", "set-address", "transfer"] {
-        assert!(cluster.out.contains(&format!("  {command} ")), "{command}: {}", cluster.out);
+    for command in [
+        "status",
+        "members",
+        "add",
+        "promote",
+        "demote",
+        "remove",
+        "set-address",
+        "transfer",
+    ] {
+        assert!(
+            cluster.out.contains(&format!("  {command} ")),
+            "{command}: {}",
+            cluster.out
+        );
     }
-    assert_eq!(pilothouse(&["--version"]).out, format!("pilothouse {}\n", env!("CARGO_PKG_VERSION")));
+    assert_eq!(
+        pilothouse(&["--version"]).out,
+        format!("pilothouse {}\n", env!("CARGO_PKG_VERSION"))
+    );
     assert!(pilothouse(&["completions", "bash"]).out.contains("_pilothouse()"));
 }
 
 #[test]
 fn unreachable_endpoint_is_named_on_stderr_with_a_hint() {
     // Nothing listens on a port that was bound and released.
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = std::net::TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
     let endpoint = format!("http://127.0.0.1:{port}");
-    for command in
-        [&["cluster", "status"][..], &["cluster", "promote", "2", "--wait"], &["routers", "list", "-o", "json"]]
-    {
-        let answer = with_environment(command, &[("PILOTHOUSE_ENDPOINT", &endpoint), ("PILOTHOUSE_INSECURE", "yes")]);
+    for command in [
+        &["cluster", "status"][..],
+        &["cluster", "promote", "2", "--wait"],
+        &["routers", "list", "-o", "json"],
+    ] {
+        let answer = with_environment(
+            command,
+            &[("PILOTHOUSE_ENDPOINT", &endpoint), ("PILOTHOUSE_INSECURE", "yes")],
+        );
         assert_eq!((answer.code, answer.out.as_str()), (1, ""), "{command:?}");
-        assert!(answer.err.contains(&endpoint) && answer.err.contains("\nhint: "), "{}", answer.err);
+        assert!(
+            answer.err.contains(&endpoint) && answer.err.contains("\nhint: "),
+            "{}",
+            answer.err
+        );
         assert!(!answer.err.contains('\x1b'), "no colour outside of a terminal");
     }
 }
@@ -75,7 +114,11 @@ fn unreachable_endpoint_is_named_on_stderr_with_a_hint() {
 fn rejects_insecure_with_a_tls_endpoint() {
     let answer = pilothouse(&["cluster", "status", "--insecure", "--endpoint", "https://127.0.0.1:1"]);
     assert_eq!(answer.code, 2, "{}", answer.err);
-    assert!(answer.err.contains("uses TLS, which --insecure turns off"), "{}", answer.err);
+    assert!(
+        answer.err.contains("uses TLS, which --insecure turns off"),
+        "{}",
+        answer.err
+    );
 }
 
 #[test]
@@ -83,7 +126,15 @@ fn the_deadline_holds_against_a_controller_that_never_answers() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", silent.local_addr().unwrap());
     let begun = std::time::Instant::now();
-    let answer = pilothouse(&["cluster", "status", "--timeout", "1", "--insecure", "--endpoint", &endpoint]);
+    let answer = pilothouse(&[
+        "cluster",
+        "status",
+        "--timeout",
+        "1",
+        "--insecure",
+        "--endpoint",
+        &endpoint,
+    ]);
     assert!(begun.elapsed().as_secs() < 8, "{:?}", begun.elapsed());
     assert_eq!(answer.code, 1, "{}", answer.err);
     assert!(answer.err.contains("hint: "), "{}", answer.err);
@@ -92,17 +143,29 @@ fn the_deadline_holds_against_a_controller_that_never_answers() {
 #[test]
 fn configuration_errors_name_their_key() {
     let folder = tempfile::tempdir().unwrap();
-    let typo = written(folder.path(), "typo.toml", "name = \"c\"\n[listen]\npeeer = \"127.0.0.1:1\"\n");
+    let typo = written(
+        folder.path(),
+        "typo.toml",
+        "name = \"c\"\n[listen]\npeeer = \"127.0.0.1:1\"\n",
+    );
     let answer = pilothouse(&["controller", "check", "--config", &typo]);
     assert_eq!(answer.code, 1);
-    assert!(answer.err.contains("\"listen.peeer\"") && answer.err.contains("typo.toml:3"), "{}", answer.err);
+    assert!(
+        answer.err.contains("\"listen.peeer\"") && answer.err.contains("typo.toml:3"),
+        "{}",
+        answer.err
+    );
     assert!(answer.err.contains("did you mean \"listen.peer\"?"), "{}", answer.err);
 
     let both = "name = \"c\"\ndata_dir = \"/tmp/x\"\nid = 1\njoin = true\ninitial_members = []\ntls.insecure = true\n";
     let both = written(folder.path(), "both.toml", both);
     let answer = pilothouse(&["controller", "check", "--config", &both]);
     assert_eq!(answer.code, 1);
-    assert!(answer.err.contains("both.toml:4") && answer.err.contains("initial_members"), "{}", answer.err);
+    assert!(
+        answer.err.contains("both.toml:4") && answer.err.contains("initial_members"),
+        "{}",
+        answer.err
+    );
 }
 
 #[test]
@@ -113,9 +176,21 @@ fn config_show_says_where_each_value_came_from() {
         "c.toml",
         "name = \"file\"\ndata_dir = \"file\"\n[listen]\npeer = \"127.0.0.1:9001\"\nrouter = \"127.0.0.1:9002\"\n[tls]\ninsecure = true\n",
     );
-    let arguments =
-        ["config", "show", "--origin", "--config", &file, "--data-dir", "flag", "--set", "raft.heartbeat_ms=150"];
-    let environment = [("PILOTHOUSE_LISTEN__ROUTER", "127.0.0.1:9999"), ("PILOTHOUSE_ENDPOINT", "http://127.0.0.1:1")];
+    let arguments = [
+        "config",
+        "show",
+        "--origin",
+        "--config",
+        &file,
+        "--data-dir",
+        "flag",
+        "--set",
+        "raft.heartbeat_ms=150",
+    ];
+    let environment = [
+        ("PILOTHOUSE_LISTEN__ROUTER", "127.0.0.1:9999"),
+        ("PILOTHOUSE_ENDPOINT", "http://127.0.0.1:1"),
+    ];
 
     let table = with_environment(&arguments, &environment);
     assert_eq!((table.code, table.err.as_str()), (0, ""));
@@ -126,14 +201,31 @@ fn config_show_says_where_each_value_came_from() {
         ("name", Value::from("file"), format!("{file}:1")),
         ("data_dir", "flag".into(), "flag --data-dir".into()),
         ("listen.peer", "127.0.0.1:9001".into(), format!("{file}:4")),
-        ("listen.router", "127.0.0.1:9999".into(), "environment PILOTHOUSE_LISTEN__ROUTER".into()),
+        (
+            "listen.router",
+            "127.0.0.1:9999".into(),
+            "environment PILOTHOUSE_LISTEN__ROUTER".into(),
+        ),
         ("listen.http", "127.0.0.1:7004".into(), "default".into()),
         ("raft.heartbeat_ms", 150.into(), "flag --set".into()),
         ("admin_socket", Value::Null, "default".into()),
     ] {
-        let shown = json["settings"].as_array().unwrap().iter().find(|shown| shown["key"] == key).expect(key);
-        assert_eq!((&shown["value"], &shown["origin"]), (&value, &origin.clone().into()), "{key}");
-        let line = table.out.lines().find(|line| line.starts_with(&format!("{key} "))).expect(key);
+        let shown = json["settings"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|shown| shown["key"] == key)
+            .expect(key);
+        assert_eq!(
+            (&shown["value"], &shown["origin"]),
+            (&value, &origin.clone().into()),
+            "{key}"
+        );
+        let line = table
+            .out
+            .lines()
+            .find(|line| line.starts_with(&format!("{key} ")))
+            .expect(key);
         assert!(line.ends_with(&origin), "{line}");
     }
 }
@@ -181,22 +273,37 @@ fn router_check_finds_an_ignored_proxy_and_another_cluster() {
         with_environment(&arguments, &[("ALL_PROXY", "socks5://127.0.0.1:1080")])
     };
     let checked = run(&["router", "check"], &[]);
-    assert!(checked.code == 0 && checked.out.contains("ALL_PROXY is ignored"), "{}{}", checked.out, checked.err);
+    assert!(
+        checked.code == 0 && checked.out.contains("ALL_PROXY is ignored"),
+        "{}{}",
+        checked.out,
+        checked.err
+    );
 
     let [one, two] = [1, 2].map(|last| format!("9b2f6c1e-4d3a-4f0b-8e57-1c6a2d9f7b4{last}"));
     let trusted = run(&["router", "trust", "--cluster", &one], &[]);
     assert_eq!(trusted.code, 0, "{}", trusted.err);
     let checked = run(&["router", "check"], &["--set", &format!("cluster={two}")]);
-    assert!(checked.code == 1 && checked.out.contains(&format!("belongs to cluster {one}")), "{}", checked.out);
+    assert!(
+        checked.code == 1 && checked.out.contains(&format!("belongs to cluster {one}")),
+        "{}",
+        checked.out
+    );
 }
 
 #[test]
 fn ignores_empty_variables_and_those_of_the_compose_files() {
-    let empty = ["PILOTHOUSE_LOG__LEVEL", "PILOTHOUSE_ADMIN_SOCKET", "PILOTHOUSE_TIMEOUT", "PILOTHOUSE_CONFIG"];
+    let empty = [
+        "PILOTHOUSE_LOG__LEVEL",
+        "PILOTHOUSE_ADMIN_SOCKET",
+        "PILOTHOUSE_TIMEOUT",
+        "PILOTHOUSE_CONFIG",
+    ];
     let environment = [&empty.map(|name| (name, ""))[..], &[("PILOTHOUSE_IMAGE", "x")]].concat();
-    for command in
-        [&["controller", "check"][..], &["cluster", "status", "--insecure", "--endpoint", "http://127.0.0.1:1"]]
-    {
+    for command in [
+        &["controller", "check"][..],
+        &["cluster", "status", "--insecure", "--endpoint", "http://127.0.0.1:1"],
+    ] {
         assert_eq!(with_environment(command, &environment).err, pilothouse(command).err);
     }
 }

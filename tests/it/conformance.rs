@@ -48,7 +48,14 @@ impl Routed {
             "if [ -f {at}/pid ]; then kill -9 \"$(cat {at}/pid)\"; fi\n{PROGRAM} router run --config {at}/router.toml </dev/null >/dev/null 2>>{at}/log &\necho $! >{at}/pid\n"
         );
         std::fs::write(&script, lines).unwrap();
-        assert!(Command::new("sh").arg(&script).stdin(Stdio::null()).status().unwrap().success());
+        assert!(
+            Command::new("sh")
+                .arg(&script)
+                .stdin(Stdio::null())
+                .status()
+                .unwrap()
+                .success()
+        );
         Self { folder, script }
     }
 
@@ -80,7 +87,10 @@ async fn our_own_router_passes_every_case() {
     let restart = format!("sh {}", router.script.display());
     let Answer { code, out, err } = run(port, &["--insecure", "--case", "all", "--restart-command", &restart]).await;
     assert_eq!(code, 0, "{out}\n{err}\n{}", router.log());
-    assert!(out.contains("25 pass, 0 fail, 0 skipped, 6 not applicable"), "{out}\n{err}");
+    assert!(
+        out.contains("25 pass, 0 fail, 0 skipped, 6 not applicable"),
+        "{out}\n{err}"
+    );
 }
 
 #[tokio::test]
@@ -89,11 +99,21 @@ async fn our_own_router_passes_every_case_over_tls() {
     let router = Routed::start(port, "https", &format!("dir = {:?}", pki.directory("router/edge-1")));
     let restart = format!("sh {}", router.script.display());
     let (dir, authority) = (pki.directory("controller/7"), pki.authority());
-    let arguments =
-        ["--tls-dir", path(&dir), "--authority", path(&authority), "--strict", "--restart-command", &restart];
+    let arguments = [
+        "--tls-dir",
+        path(&dir),
+        "--authority",
+        path(&authority),
+        "--strict",
+        "--restart-command",
+        &restart,
+    ];
     let Answer { code, out, err } = run(port, &arguments).await;
     assert_eq!(code, 0, "{out}\n{err}\n{}", router.log());
-    assert!(out.contains("31 pass, 0 fail, 0 skipped, 0 not applicable"), "{out}\n{err}");
+    assert!(
+        out.contains("31 pass, 0 fail, 0 skipped, 0 not applicable"),
+        "{out}\n{err}"
+    );
 }
 
 #[tokio::test]
@@ -103,7 +123,10 @@ async fn rejects_an_authority_that_the_certificate_does_not_trust() {
     let arguments = ["--tls-dir", path(&dir), "--authority", path(&authority)];
     let Answer { code, err, .. } = run(ports::free_port(), &arguments).await;
     assert_eq!(code, 1, "{err}");
-    assert!(err.contains("does not trust the controllers of this authority"), "{err}");
+    assert!(
+        err.contains("does not trust the controllers of this authority"),
+        "{err}"
+    );
 }
 
 #[tokio::test]
@@ -111,12 +134,22 @@ async fn strict_run_fails_when_cases_are_skipped() {
     let (port, pki) = (ports::free_port(), Pki::new());
     let dir = pki.directory("controller/7").display().to_string();
     let router = Routed::start(port, "https", &format!("dir = {:?}", pki.directory("router/edge-1")));
-    let cases = ["--case", "empty-list", "--case", "older-after-restart", "--case", "one-signature"];
+    let cases = [
+        "--case",
+        "empty-list",
+        "--case",
+        "older-after-restart",
+        "--case",
+        "one-signature",
+    ];
     for (strict, expected) in [(&[][..], 0), (&["--strict"], 1)] {
         let Answer { code, out, err } = run(port, &[&["--tls-dir", &dir][..], &cases, strict].concat()).await;
         assert_eq!(code, expected, "{out}\n{err}\n{}", router.log());
         assert!(out.contains("2 pass, 0 fail, 2 skipped, 0 not applicable"), "{out}");
-        assert!(out.contains("give --restart-command") && out.contains("give --authority"), "{out}");
+        assert!(
+            out.contains("give --restart-command") && out.contains("give --authority"),
+            "{out}"
+        );
     }
 }
 
@@ -135,7 +168,10 @@ async fn router_without_guards_fails_and_the_report_files_show_it() {
     let xml = std::fs::read_to_string(file).unwrap();
     assert!(xml.contains("tests=\"3\" failures=\"2\""), "{xml}");
     for case in ["empty-list", "older-version"] {
-        let line = xml.lines().find(|line| line.contains(&format!("name=\"{case}\""))).unwrap_or_default();
+        let line = xml
+            .lines()
+            .find(|line| line.contains(&format!("name=\"{case}\"")))
+            .unwrap_or_default();
         assert!(line.contains("<failure message=\""), "{xml}");
     }
 }
@@ -153,15 +189,27 @@ enum OldRouter {
 
 #[tokio::test]
 async fn routers_of_protocol_1_run_only_applicable_cases() {
-    let cases = ["empty-list", "older-version", "truncated", "endless-updates", "dead-controllers"];
+    let cases = [
+        "empty-list",
+        "older-version",
+        "truncated",
+        "endless-updates",
+        "dead-controllers",
+    ];
     let cases: Vec<_> = cases.iter().flat_map(|case| ["--case", case]).collect();
-    for (kind, speaks) in [(OldRouter::Session, "protocol 1\n"), (OldRouter::Watch, "protocol 1, by Watch\n")] {
+    for (kind, speaks) in [
+        (OldRouter::Session, "protocol 1\n"),
+        (OldRouter::Watch, "protocol 1, by Watch\n"),
+    ] {
         let port = ports::free_port();
         let router = tokio::spawn(old_router(format!("http://127.0.0.1:{port}"), kind));
         let Answer { code, out, err } = run(port, &[&["--insecure"][..], &cases].concat()).await;
         router.abort();
         assert_eq!(code, 0, "{kind:?}: {out}\n{err}");
-        assert!(out.contains("5 pass, 0 fail, 0 skipped, 1 not applicable") && out.contains(speaks), "{out}");
+        assert!(
+            out.contains("5 pass, 0 fail, 0 skipped, 1 not applicable") && out.contains(speaks),
+            "{out}"
+        );
     }
     let port = ports::free_port();
     let router = tokio::spawn(old_router(format!("http://127.0.0.1:{port}"), OldRouter::Stranded));
@@ -174,7 +222,11 @@ async fn routers_of_protocol_1_run_only_applicable_cases() {
 #[tokio::test]
 async fn wrong_usage_exits_with_2_and_a_missing_router_with_1() {
     let port = ports::free_port();
-    for arguments in [&["--insecure", "--case", "nonsense"][..], &[], &["--insecure", "--tls-dir", "x"]] {
+    for arguments in [
+        &["--insecure", "--case", "nonsense"][..],
+        &[],
+        &["--insecure", "--tls-dir", "x"],
+    ] {
         assert_eq!(run(port, arguments).await.code, 2, "{arguments:?}");
     }
     let Answer { code, err, .. } = run(port, &["--insecure", "--appear", "1"]).await;
@@ -191,13 +243,20 @@ async fn old_router(controller: String, kind: OldRouter) {
     let mut again = interval(POLL);
     loop {
         again.tick().await;
-        let Ok(mut client) = RouterControlClient::connect(controller.clone()).await else { continue };
+        let Ok(mut client) = RouterControlClient::connect(controller.clone()).await else {
+            continue;
+        };
         if kind == OldRouter::Session {
             follow(client).await;
             continue;
         }
-        let request = WatchRequest { router_id: "old".into(), ..WatchRequest::default() };
-        let Ok(lists) = client.watch(request).await else { continue };
+        let request = WatchRequest {
+            router_id: "old".into(),
+            ..WatchRequest::default()
+        };
+        let Ok(lists) = client.watch(request).await else {
+            continue;
+        };
         let mut lists = lists.into_inner();
         while let Ok(Some(update)) = lists.message().await {
             if kind == OldRouter::Stranded && !is_usable(update) {
@@ -211,16 +270,30 @@ async fn old_router(controller: String, kind: OldRouter) {
 async fn follow(mut client: RouterControlClient<tonic::transport::Channel>) {
     let (outgoing, messages) = mpsc::channel(512);
     let say = |kind| outgoing.try_send(RouterMessage { kind: Some(kind) }).is_ok();
-    assert!(say(FromRouter::Hello(Hello { router_id: "old".into(), ..Hello::default() })));
-    let Ok(incoming) = client.session(ReceiverStream::new(messages)).await else { return };
+    assert!(say(FromRouter::Hello(Hello {
+        router_id: "old".into(),
+        ..Hello::default()
+    })));
+    let Ok(incoming) = client.session(ReceiverStream::new(messages)).await else {
+        return;
+    };
     let mut incoming = incoming.into_inner();
     while let Ok(Some(message)) = incoming.message().await {
-        let Some(Kind::Update(update)) = message.kind else { continue };
+        let Some(Kind::Update(update)) = message.kind else {
+            continue;
+        };
         let nonce = update.nonce;
         let answer = if is_usable(update) {
-            FromRouter::Ack(Ack { nonce, ..Ack::default() })
+            FromRouter::Ack(Ack {
+                nonce,
+                ..Ack::default()
+            })
         } else {
-            FromRouter::Nack(Nack { nonce, reason: "unusable".into(), ..Nack::default() })
+            FromRouter::Nack(Nack {
+                nonce,
+                reason: "unusable".into(),
+                ..Nack::default()
+            })
         };
         if !say(answer) {
             return;

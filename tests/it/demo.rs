@@ -45,7 +45,16 @@ impl Demo {
     /// A demo in this folder, with a router that already holds a list.
     fn under_way(arguments: &[&str], base: u16, folder: &Path) -> Self {
         let (base, data) = (base.to_string(), folder.join("data"));
-        let few = ["--controllers", "1", "--routers", "1", "--base-port", &base, "--data-dir", data.to_str().unwrap()];
+        let few = [
+            "--controllers",
+            "1",
+            "--routers",
+            "1",
+            "--base-port",
+            &base,
+            "--data-dir",
+            data.to_str().unwrap(),
+        ];
         let demo = Self::start(&[&few[..], arguments].concat(), folder);
         demo.await_lines(vec!["router-1 holds list"]);
         demo
@@ -95,14 +104,18 @@ fn wait_for<T>(what: &str, deadline: Duration, mut look: impl FnMut() -> Option<
 
 /// The process ids in the folders of a demo.
 fn pids(folder: &Path) -> Vec<Pid> {
-    let children = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path().join("pid"));
+    let children = std::fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path().join("pid"));
     let texts = children.filter_map(|pid| std::fs::read_to_string(pid).ok());
     texts.map(|pid| Pid::from_raw(pid.trim().parse().unwrap())).collect()
 }
 
 fn await_gone(pids: &[Pid]) {
     for pid in pids {
-        wait_for(&format!("process {pid} is gone"), END_DEADLINE, || kill(*pid, None).is_err().then_some(()));
+        wait_for(&format!("process {pid} is gone"), END_DEADLINE, || {
+            kill(*pid, None).is_err().then_some(())
+        });
     }
 }
 
@@ -116,7 +129,13 @@ fn base_port(range: std::ops::Range<u16>) -> u16 {
 fn demo_uses_the_given_folder_and_ports_and_exits_cleanly() {
     let folder = tempfile::tempdir().unwrap();
     let (data, base) = (folder.path().join("data"), base_port(2_000..4_500));
-    let arguments = ["--base-port", &base.to_string(), "--data-dir", data.to_str().unwrap(), "--insecure"];
+    let arguments = [
+        "--base-port",
+        &base.to_string(),
+        "--data-dir",
+        data.to_str().unwrap(),
+        "--insecure",
+    ];
     let mut demo = Demo::start(&arguments, folder.path());
     demo.await_lines(vec!["is the leader", "router-1 holds list", "router-2 holds list"]);
     let running = pids(&data);
@@ -124,10 +143,14 @@ fn demo_uses_the_given_folder_and_ports_and_exits_cleanly() {
     for port in [10, 11, 12, 13, 20, 21, 22, 23, 30, 31, 32, 33, 501, 502] {
         TcpStream::connect_timeout(&([127, 0, 0, 1], base + port).into(), Duration::from_secs(1)).unwrap();
     }
-    for (child, files) in
-        [("controller-3", ["config.toml", "data", "log", "pid"]), ("router-2", ["config.toml", "data", "log", "pid"])]
-    {
-        let missing: Vec<&str> = files.into_iter().filter(|file| !data.join(child).join(file).exists()).collect();
+    for (child, files) in [
+        ("controller-3", ["config.toml", "data", "log", "pid"]),
+        ("router-2", ["config.toml", "data", "log", "pid"]),
+    ] {
+        let missing: Vec<&str> = files
+            .into_iter()
+            .filter(|file| !data.join(child).join(file).exists())
+            .collect();
         assert!(missing.is_empty(), "{child} lacks {missing:?}");
     }
 
@@ -135,13 +158,19 @@ fn demo_uses_the_given_folder_and_ports_and_exits_cleanly() {
     let status = pilothouse(&["cluster", "status", "--config", client.to_str().unwrap()]);
     assert!(status.code == 0 && status.out.contains("controller-3"), "{status:?}");
     assert!(std::fs::read_to_string(&client).unwrap().contains("insecure = true"));
-    assert!(!data.join("ca").exists() && !data.join("controller-1").join("tls").exists(), "plain text needs no keys");
+    assert!(
+        !data.join("ca").exists() && !data.join("controller-1").join("tls").exists(),
+        "plain text needs no keys"
+    );
 
     demo.signal(Signal::SIGTERM);
     assert_eq!(demo.exit_code(), Some(0));
     await_gone(&running);
     assert_eq!(pids(&data), [], "a process id outlived its process");
-    assert!(data.join("controller-1").join("data").is_dir(), "a folder given by the user stays");
+    assert!(
+        data.join("controller-1").join("data").is_dir(),
+        "a folder given by the user stays"
+    );
 }
 
 #[test]
@@ -152,17 +181,30 @@ fn demo_accepts_only_its_own_admin() {
     let client = data.join("admin").join("client.toml");
     let status = pilothouse(&["cluster", "status", "--config", client.to_str().unwrap()]);
     assert!(status.code == 0 && status.out.contains("controller-1"), "{status:?}");
-    for key in
-        ["ca/issuer-controllers-key.pem", "controller-1/tls/key.pem", "router-1/tls/key.pem", "admin/tls/key.pem"]
-    {
-        assert_eq!(std::fs::metadata(data.join(key)).unwrap().permissions().mode() & 0o777, 0o600, "{key}");
+    for key in [
+        "ca/issuer-controllers-key.pem",
+        "controller-1/tls/key.pem",
+        "router-1/tls/key.pem",
+        "admin/tls/key.pem",
+    ] {
+        assert_eq!(
+            std::fs::metadata(data.join(key)).unwrap().permissions().mode() & 0o777,
+            0o600,
+            "{key}"
+        );
     }
 
     // A client with another authority of the same name.
     let (other, stranger) = (folder.path().join("other"), folder.path().join("stranger"));
     let (other, stranger) = (other.to_str().unwrap(), stranger.to_str().unwrap());
-    assert_eq!(pilothouse(&["pki", "init", "--dir", other, "--trust-domain", "demo.pilothouse"]).code, 0);
-    assert_eq!(pilothouse(&["pki", "issue", "--dir", other, "admin", "demo", "--out", stranger]).code, 0);
+    assert_eq!(
+        pilothouse(&["pki", "init", "--dir", other, "--trust-domain", "demo.pilothouse"]).code,
+        0
+    );
+    assert_eq!(
+        pilothouse(&["pki", "issue", "--dir", other, "admin", "demo", "--out", stranger]).code,
+        0
+    );
     let ask = |scheme: &str, with: &[&str]| {
         let endpoint = format!("{scheme}://127.0.0.1:{}", base + 12);
         pilothouse(&[&["cluster", "status", "--endpoint", &endpoint][..], with].concat())
@@ -171,9 +213,20 @@ fn demo_accepts_only_its_own_admin() {
     let own_tls = ["--tls-dir", own.to_str().unwrap()];
     assert_eq!(ask("https", &own_tls).code, 0);
     let refused = ask("https", &["--tls-dir", stranger]);
-    assert!(refused.err.contains("no controller responded"), "the client does not trust the controller: {refused:?}");
-    std::fs::copy(own.join("ca-controllers.pem"), Path::new(stranger).join("ca-controllers.pem")).unwrap();
-    assert_eq!(ask("https", &["--tls-dir", stranger]).code, 1, "a foreign certificate is rejected");
+    assert!(
+        refused.err.contains("no controller responded"),
+        "the client does not trust the controller: {refused:?}"
+    );
+    std::fs::copy(
+        own.join("ca-controllers.pem"),
+        Path::new(stranger).join("ca-controllers.pem"),
+    )
+    .unwrap();
+    assert_eq!(
+        ask("https", &["--tls-dir", stranger]).code,
+        1,
+        "a foreign certificate is rejected"
+    );
     assert_eq!(ask("http", &["--insecure"]).code, 1, "plain text is rejected");
     let refused = ask("https", &[]);
     assert!(refused.err.contains("no certificate to show"), "{refused:?}");
@@ -191,13 +244,18 @@ fn demo_accepts_only_its_own_admin() {
 fn demo_restarts_killed_processes_and_removes_its_temporary_folder() {
     let temporary = tempfile::tempdir().unwrap();
     let base = base_port(4_500..7_000).to_string();
-    let mut demo = Demo::start(&["--controllers", "1", "--routers", "1", "--base-port", &base], temporary.path());
+    let mut demo = Demo::start(
+        &["--controllers", "1", "--routers", "1", "--base-port", &base],
+        temporary.path(),
+    );
     demo.await_lines(vec!["router-1 holds list"]);
     let running = pids(&only_folder(temporary.path()));
     assert_eq!(running.len(), 2);
     kill(running[0], Signal::SIGKILL).unwrap();
     demo.await_lines(vec!["ended (signal: 9", "restarting "]);
-    wait_for("it runs again", END_DEADLINE, || (pids(&only_folder(temporary.path())).len() == 2).then_some(()));
+    wait_for("it runs again", END_DEADLINE, || {
+        (pids(&only_folder(temporary.path())).len() == 2).then_some(())
+    });
     let running = pids(&only_folder(temporary.path()));
     demo.signal(Signal::SIGINT);
     assert_eq!(demo.exit_code(), Some(0));
@@ -209,7 +267,10 @@ fn demo_restarts_killed_processes_and_removes_its_temporary_folder() {
 fn children_end_with_a_demo_that_was_killed() {
     let temporary = tempfile::tempdir().unwrap();
     let base = base_port(7_000..9_500).to_string();
-    let mut demo = Demo::start(&["--controllers", "1", "--routers", "1", "--base-port", &base], temporary.path());
+    let mut demo = Demo::start(
+        &["--controllers", "1", "--routers", "1", "--base-port", &base],
+        temporary.path(),
+    );
     demo.await_lines(vec!["router-1 holds list"]);
     let running = pids(&only_folder(temporary.path()));
     assert_eq!(running.len(), 2);
@@ -222,10 +283,20 @@ fn children_end_with_a_demo_that_was_killed() {
 fn failed_step_of_a_tour_exits_with_1() {
     let folder = tempfile::tempdir().unwrap();
     let (data, base) = (folder.path().join("data"), base_port(9_500..11_000));
-    let arguments = ["--tour", "--base-port", &base.to_string(), "--data-dir", data.to_str().unwrap()];
+    let arguments = [
+        "--tour",
+        "--base-port",
+        &base.to_string(),
+        "--data-dir",
+        data.to_str().unwrap(),
+    ];
     let mut demo = Demo::start(&arguments, folder.path());
     let router = wait_for("router-2 runs", BEGIN_DEADLINE, || {
-        std::fs::read_to_string(data.join("router-2").join("pid")).ok()?.trim().parse().ok()
+        std::fs::read_to_string(data.join("router-2").join("pid"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
     });
     // The stopped process cannot do anything, and the tour has to notice.
     kill(Pid::from_raw(router), Signal::SIGSTOP).unwrap();
@@ -258,7 +329,14 @@ fn unusable_options_of_a_demo_are_wrong_usage() {
 fn incident_strands_only_the_router_without_guards() {
     let folder = tempfile::tempdir().unwrap();
     let (data, base) = (folder.path().join("data"), base_port(15_300..15_400));
-    let arguments = ["--scenario", "incident", "--base-port", &base.to_string(), "--data-dir", data.to_str().unwrap()];
+    let arguments = [
+        "--scenario",
+        "incident",
+        "--base-port",
+        &base.to_string(),
+        "--data-dir",
+        data.to_str().unwrap(),
+    ];
     let mut demo = Demo::start(&arguments, folder.path());
     demo.await_lines(vec![
         "is connected to 3 controllers",
@@ -271,8 +349,17 @@ fn incident_strands_only_the_router_without_guards() {
         "ours kept its list, is connected",
     ]);
     assert_eq!(demo.exit_code(), Some(0));
-    assert_eq!(std::fs::read(data.join("router-1.3.1").join("controllers")).unwrap(), b"", "its saved list is empty");
-    assert!(std::fs::metadata(data.join("router-1").join("data").join("list.current")).unwrap().len() > 0);
+    assert_eq!(
+        std::fs::read(data.join("router-1.3.1").join("controllers")).unwrap(),
+        b"",
+        "its saved list is empty"
+    );
+    assert!(
+        std::fs::metadata(data.join("router-1").join("data").join("list.current"))
+            .unwrap()
+            .len()
+            > 0
+    );
     assert_eq!(pids(&data), []);
 }
 
@@ -283,7 +370,14 @@ fn unexpected_outcome_of_the_incident_exits_with_1() {
     // The other router has already lost its list, so the scenario cannot work.
     std::fs::create_dir_all(data.join("router-1.3.1")).unwrap();
     std::fs::write(data.join("router-1.3.1").join("controllers"), "").unwrap();
-    let arguments = ["--scenario", "incident", "--base-port", &base.to_string(), "--data-dir", data.to_str().unwrap()];
+    let arguments = [
+        "--scenario",
+        "incident",
+        "--base-port",
+        &base.to_string(),
+        "--data-dir",
+        data.to_str().unwrap(),
+    ];
     let mut demo = Demo::start(&arguments, folder.path());
     demo.await_lines(vec!["1/4", "all have stopped"]);
     assert_eq!(demo.exit_code(), Some(1));
@@ -294,7 +388,14 @@ fn unexpected_outcome_of_the_incident_exits_with_1() {
 fn routers_keep_their_lists_through_two_disasters() {
     let folder = tempfile::tempdir().unwrap();
     let (data, base) = (folder.path().join("data"), base_port(11_600..11_700));
-    let arguments = ["--scenario", "disaster", "--base-port", &base.to_string(), "--data-dir", data.to_str().unwrap()];
+    let arguments = [
+        "--scenario",
+        "disaster",
+        "--base-port",
+        &base.to_string(),
+        "--data-dir",
+        data.to_str().unwrap(),
+    ];
     let mut demo = Demo::start(&arguments, folder.path());
     demo.await_lines(vec![
         "there is no leader; all routers still hold list 1.1",
@@ -309,7 +410,11 @@ fn routers_keep_their_lists_through_two_disasters() {
     ]);
     assert_eq!(demo.exit_code(), Some(0));
     let there = |number: &u16| data.join(format!("controller-{number}")).exists();
-    assert_eq!((1..=7).filter(there).collect::<Vec<_>>(), [6, 7], "lost controllers left something behind");
+    assert_eq!(
+        (1..=7).filter(there).collect::<Vec<_>>(),
+        [6, 7],
+        "lost controllers left something behind"
+    );
     assert_eq!(pids(&data), []);
 }
 

@@ -13,7 +13,10 @@ use crate::support::process::{PROGRAM, command};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn checks_follow_a_cluster_that_loses_its_members() {
     let mut fleet = Fleet::found(3).await;
-    fleet.cli(&["check", "--wait", "-o", "junit"]).await.is(0, "failures=\"0\"");
+    fleet
+        .cli(&["check", "--wait", "-o", "junit"])
+        .await
+        .is(0, "failures=\"0\"");
     assert_eq!(
         fleet.cli_at(0, &["status", "--all", "--json"]).await.json()["views"]
             .as_array()
@@ -38,7 +41,10 @@ async fn checks_follow_a_cluster_that_loses_its_members() {
         .is(1, "controller-3 does not respond")
         .is(1, "controller-2 does not reach the peer port");
     fleet.controllers[1].1.kill().await;
-    assert_eq!(fleet.cli(&["check", "--json"]).await.json()["checks"][0]["result"], "fail");
+    assert_eq!(
+        fleet.cli(&["check", "--json"]).await.json()["checks"][0]["result"],
+        "fail"
+    );
     fleet.controllers[1..].iter_mut().for_each(|(_, unit)| unit.run());
     fleet.cli(&["check", "--wait"]).await.is(0, "all members respond");
 }
@@ -55,7 +61,15 @@ async fn a_host_shows_its_daemon_in_ten_lines_and_checks_itself() {
         (&fleet.routers[0].1, "1.1 (source: newest)", "every user may change"),
     ] {
         let config = unit.config.to_str().unwrap();
-        assert!(run(&["status", "--config", config], &[]).await.is(0, is).out.lines().count() <= 10);
+        assert!(
+            run(&["status", "--config", config], &[])
+                .await
+                .is(0, is)
+                .out
+                .lines()
+                .count()
+                <= 10
+        );
         run(&["check", "--pre", "--config", config], &[]).await.is(0, checked);
     }
 }
@@ -113,18 +127,27 @@ async fn log_filters_change_without_a_restart() {
         unit.says(ignored.as_str()).await;
     }
     let config = fs::read_to_string(&unit.config).unwrap();
-    for (level, says) in [("loud", "the current filter stays"), ("pilothouse=info", "reloaded log.level")] {
+    for (level, says) in [
+        ("loud", "the current filter stays"),
+        ("pilothouse=info", "reloaded log.level"),
+    ] {
         fs::write(&unit.config, format!("{config}[log]\nlevel = \"{level}\"\n")).unwrap();
         unit.process().signal(Signal::SIGHUP);
         unit.says(says).await;
     }
-    fleet.cli(&["debug", "log-level", "warn"]).await.is(0, "2: pilothouse=info -> warn");
+    fleet
+        .cli(&["debug", "log-level", "warn"])
+        .await
+        .is(0, "2: pilothouse=info -> warn");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bundle_has_what_the_live_controllers_know_and_no_secret() {
     let folder = tempfile::tempdir().unwrap();
-    let backup = format!("[backup]\ndir = {:?}\nafter_save = \"false --password hunter2\"\n", folder.path());
+    let backup = format!(
+        "[backup]\ndir = {:?}\nafter_save = \"false --password hunter2\"\n",
+        folder.path()
+    );
     let mut fleet = Fleet::found_by(PROGRAM.as_ref(), backup.leak(), 3).await;
     fleet.controllers[0].1.says("backup.after_save for").await;
     fleet.controllers[2].1.kill().await;

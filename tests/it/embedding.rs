@@ -25,7 +25,9 @@ async fn embedded_router_follows_the_list() {
     };
     let applied = RefCell::new(Vec::new());
     let arrived = eventually("the list is applied", SOON, || async {
-        expect(*applied.borrow() == [seed.clone()], || format!("{:?}", applied.borrow()))
+        expect(*applied.borrow() == [seed.clone()], || {
+            format!("{:?}", applied.borrow())
+        })
     });
     tokio::select! {
         ended = example::follow(config, |endpoints| *applied.borrow_mut() = endpoints) => panic!("{ended:?}"),

@@ -72,7 +72,10 @@ async fn older_copy_of_a_voters_directory_does_not_count_and_is_reported() {
     fleet.controllers[voter].1.run();
     reported(&fleet, "member_went_back", voter + 1).await;
     let status = fleet.settled(2).await;
-    assert_eq!((&status["failure_tolerance"], &status["members"][voter]["state"]), (&0.into(), &"down".into()));
+    assert_eq!(
+        (&status["failure_tolerance"], &status["members"][voter]["state"]),
+        (&0.into(), &"down".into())
+    );
     write(&fleet, "after", 1).await;
 }
 
@@ -96,5 +99,8 @@ async fn copy_beside_the_original_is_reported_and_disturbs_no_write() {
         }
     }
     let after = fleet.settled(3).await;
-    assert_eq!((&after["term"], &after["failure_tolerance"]), (&before["term"], &1.into()));
+    assert_eq!(
+        (&after["term"], &after["failure_tolerance"]),
+        (&before["term"], &1.into())
+    );
 }

@@ -62,7 +62,10 @@ async fn wiped_controller_does_not_return_with_its_old_id() {
     fleet.controllers[wiped].1.says("cluster remove").await;
     let after = fleet.status().await;
     let member = &after["members"][wiped];
-    assert_ne!(member["state"], "up", "it must not count as the voter that it was: {after}");
+    assert_ne!(
+        member["state"], "up",
+        "it must not count as the voter that it was: {after}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,7 +93,10 @@ async fn two_wiped_controllers_of_three_form_no_second_cluster() {
         assert_eq!(alone.code, 1, "no controller leads: {alone:?}");
         let alone: Value = serde_json::from_str(&alone.out).unwrap_or(Value::Null);
         assert!(alone["leader"].is_null(), "{alone}");
-        assert!(alone["cluster_id"].is_null() || alone["cluster_id"] == before["cluster_id"], "{alone}");
+        assert!(
+            alone["cluster_id"].is_null() || alone["cluster_id"] == before["cluster_id"],
+            "{alone}"
+        );
     }
     // The router still holds its list.
     let status = http::get_json(fleet.routers[0].0, "/api/v1/status").await.unwrap();
@@ -103,7 +109,10 @@ async fn two_wiped_controllers_of_three_form_no_second_cluster() {
         fleet.controllers[place].1.run();
     }
     let after = fleet.settled(3).await;
-    assert_eq!((&after["cluster_id"], &after["list_version"]), (&before["cluster_id"], &before["list_version"]));
+    assert_eq!(
+        (&after["cluster_id"], &after["list_version"]),
+        (&before["cluster_id"], &before["list_version"])
+    );
     fleet.routers_are_current().await;
 }
 
@@ -123,9 +132,15 @@ async fn controller_with_data_of_another_cluster_never_joins() {
     undisturbed(&fleet, &before, (foreign + 1) % 3).await;
     eventually("the other cluster keeps its own id", SOON, || async {
         let status = other.status().await;
-        expect(status["cluster_id"] == theirs["cluster_id"] && status["leader"].is_u64(), || status.to_string())
+        expect(
+            status["cluster_id"] == theirs["cluster_id"] && status["leader"].is_u64(),
+            || status.to_string(),
+        )
     })
     .await;
     assert_ne!(before["cluster_id"], theirs["cluster_id"]);
-    assert_ne!(fleet.status_of((foreign + 1) % 3).await["members"][foreign]["state"], "up");
+    assert_ne!(
+        fleet.status_of((foreign + 1) % 3).await["members"][foreign]["state"],
+        "up"
+    );
 }

@@ -17,7 +17,9 @@ async fn registered(fleet: &Fleet) -> BTreeSet<String> {
     // Without a leader the command still prints a list, which may be outdated.
     let list = eventually("routers are listed", SOON, || async {
         let answer = fleet.cli(&["routers", "list", "-o", "json"]).await;
-        let list = (answer.code == 0).then(|| answer.json()).filter(|list| list["view"]["current"] == true);
+        let list = (answer.code == 0)
+            .then(|| answer.json())
+            .filter(|list| list["view"]["current"] == true);
         list.ok_or(answer.err)
     })
     .await;
@@ -50,7 +52,12 @@ async fn killed_leader_loses_no_registration() {
     fleet.controllers[leader].1.run();
     fleet.settled(3).await;
     let acked = probe.stop();
-    assert_eq!(missing(&acked, &registered(&fleet).await), Vec::<String>::new(), "of {}", acked.len());
+    assert_eq!(
+        missing(&acked, &registered(&fleet).await),
+        Vec::<String>::new(),
+        "of {}",
+        acked.len()
+    );
     fleet.routers_are_current().await;
 }
 
@@ -80,8 +87,16 @@ async fn no_data_is_lost_when_all_controllers_are_killed() {
     }
     let after = fleet.settled(3).await;
     assert_eq!(after["cluster_id"], before["cluster_id"]);
-    assert_eq!(after["list_version"], before["list_version"], "an unchanged membership keeps its version");
-    assert_eq!(missing(&acked, &registered(&fleet).await), Vec::<String>::new(), "of {}", acked.len());
+    assert_eq!(
+        after["list_version"], before["list_version"],
+        "an unchanged membership keeps its version"
+    );
+    assert_eq!(
+        missing(&acked, &registered(&fleet).await),
+        Vec::<String>::new(),
+        "of {}",
+        acked.len()
+    );
     fleet.routers_are_current().await;
     assert_eq!(self::held(port).await, after["list_version"]);
 }

@@ -43,18 +43,29 @@ async fn router_sets_a_damaged_list_aside_and_recovers() {
             .or_else(|_| fs::metadata(&data).map(drop))
             .unwrap();
         fleet.routers[0].1.run();
-        eventually(&format!("{damage}: it holds the committed list again"), SOON, || async {
-            let status = status(fleet.routers[0].0).await?;
-            expect(status["held"]["version_text"] == committed, || status.to_string())
-        })
+        eventually(
+            &format!("{damage}: it holds the committed list again"),
+            SOON,
+            || async {
+                let status = status(fleet.routers[0].0).await?;
+                expect(status["held"]["version_text"] == committed, || status.to_string())
+            },
+        )
         .await;
         let log = fleet.routers[0].1.log();
         assert_eq!(log.matches("file_set_aside").count(), lives, "{damage}: {log}");
         let names = fs::read_dir(&data)
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        assert_eq!(names.filter(|name| name.starts_with("list.current.rejected-")).count(), lives, "{damage}");
-        assert!(fs::read(&current).unwrap().len() >= good.len(), "{damage}: the list is saved again");
+        assert_eq!(
+            names.filter(|name| name.starts_with("list.current.rejected-")).count(),
+            lives,
+            "{damage}"
+        );
+        assert!(
+            fs::read(&current).unwrap().len() >= good.len(),
+            "{damage}: the list is saved again"
+        );
     }
     fleet.routers_are_current().await;
 }
@@ -76,7 +87,9 @@ async fn router_killed_during_adoption_never_loses_its_list() {
         // The kill hits another moment of the change in every round.
         let moment = Duration::from_millis(10 * u64::try_from(round).unwrap());
         let killed = async {
-            tokio::time::timeout(moment, std::future::pending::<()>()).await.unwrap_err();
+            tokio::time::timeout(moment, std::future::pending::<()>())
+                .await
+                .unwrap_err();
             router.kill().await;
             router.run();
         };
@@ -122,7 +135,12 @@ async fn router_starts_without_its_port_or_a_writable_directory() {
         config.replace("[labels]", &format!("[output]\njson_file = {output:?}\n[labels]"))
     });
     wait_for_output(&router, &output).await;
-    for words in ["cannot write to the data directory", "cannot listen on", "another one", "write access"] {
+    for words in [
+        "cannot write to the data directory",
+        "cannot listen on",
+        "another one",
+        "write access",
+    ] {
         router.says(words).await;
     }
 

@@ -50,7 +50,11 @@ fn open_to_others(path: &Path) -> Vec<String> {
         vec![format!("{}: {mode:o}", path.display())]
     };
     if metadata.is_dir() {
-        found.extend(fs::read_dir(path).unwrap().flat_map(|entry| open_to_others(&entry.unwrap().path())));
+        found.extend(
+            fs::read_dir(path)
+                .unwrap()
+                .flat_map(|entry| open_to_others(&entry.unwrap().path())),
+        );
     }
     found
 }
@@ -95,7 +99,9 @@ async fn contradictory_configuration_is_refused_with_a_remedy() {
     refused(both, &["initial_members", "join", "every later one"]).await;
     let absent = fleet.stray(0, "absent", |config| config.replace("\nid = 1\n", "\nid = 7\n"));
     refused(absent, &["does not contain this controller (id = 7)", "this one too"]).await;
-    let neither = fleet.stray(0, "neither", |config| without(&without(&config, "initial_members"), "id ="));
+    let neither = fleet.stray(0, "neither", |config| {
+        without(&without(&config, "initial_members"), "id =")
+    });
     refused(neither, &["initial_members", "join = true"]).await;
     assert!(content(&data) == before, "a refused start changed the data directory");
     // With its original configuration it starts again.
@@ -108,7 +114,11 @@ async fn port_in_use_and_locked_directory_are_refused_with_a_remedy() {
     let mut fleet = Fleet::found(1).await;
     let peer = fleet.controllers[0].0.peer;
     // The same configuration a second time: the ports are checked first.
-    refused(fleet.stray(0, "again", |config| config), &["listen.peer", &peer.to_string()]).await;
+    refused(
+        fleet.stray(0, "again", |config| config),
+        &["listen.peer", &peer.to_string()],
+    )
+    .await;
     // Other ports, but the same directory.
     let locked = fleet.stray(0, "locked", |config| {
         let (head, _) = config.split_once("[listen]").unwrap();
@@ -121,9 +131,16 @@ async fn port_in_use_and_locked_directory_are_refused_with_a_remedy() {
     fleet.controllers[0].1.kill().await;
     let before = content(&fleet.data("controller-1"));
     let taken = TcpListener::bind(("127.0.0.1", fleet.controllers[0].0.admin)).unwrap();
-    refused(fleet.stray(0, "taken", |config| config), &["listen.admin", "another port"]).await;
+    refused(
+        fleet.stray(0, "taken", |config| config),
+        &["listen.admin", "another port"],
+    )
+    .await;
     drop(taken);
-    assert!(content(&fleet.data("controller-1")) == before, "a refused start changed the data directory");
+    assert!(
+        content(&fleet.data("controller-1")) == before,
+        "a refused start changed the data directory"
+    );
     fleet.controllers[0].1.run();
     fleet.settled(1).await;
 }
@@ -137,7 +154,9 @@ async fn directory_of_another_controller_is_refused_and_unchanged() {
     let theirs = fleet.data("controller-2");
     let before = content(&theirs);
     let own = fleet.data("controller-1");
-    let swapped = fleet.stray(0, "swapped", |config| config.replace(own.to_str().unwrap(), theirs.to_str().unwrap()));
+    let swapped = fleet.stray(0, "swapped", |config| {
+        config.replace(own.to_str().unwrap(), theirs.to_str().unwrap())
+    });
     refused(swapped, &["data directory", "controller 2"]).await;
     assert!(content(&theirs) == before, "a refused start changed the data directory");
     for (_, unit) in &mut fleet.controllers {
@@ -152,7 +171,9 @@ async fn read_only_directory_is_refused_with_a_remedy() {
     fleet.controllers[0].1.kill().await;
     // Not even root can write there.
     let own = fleet.data("controller-1");
-    let readonly = fleet.stray(0, "readonly", |config| config.replace(own.to_str().unwrap(), "/proc/self/fdinfo"));
+    let readonly = fleet.stray(0, "readonly", |config| {
+        config.replace(own.to_str().unwrap(), "/proc/self/fdinfo")
+    });
     refused(readonly, &["/proc/self/fdinfo", "permission"]).await;
 }
 
@@ -162,7 +183,10 @@ async fn second_router_cannot_use_the_directory_of_the_first() {
     fleet.router("edge-1");
     fleet.routers_are_current().await;
     let data = fleet.data("edge-1");
-    refused(fleet.stray_router(0, "again", |config| config), &[data.to_str().unwrap(), "in use by another process"])
-        .await;
+    refused(
+        fleet.stray_router(0, "again", |config| config),
+        &[data.to_str().unwrap(), "in use by another process"],
+    )
+    .await;
     fleet.routers_are_current().await;
 }

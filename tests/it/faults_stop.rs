@@ -21,7 +21,10 @@ async fn stopped_leader_hands_over_and_exits_with_0() {
     fleet.router("edge-1");
     fleet.routers_are_current().await;
     let leader = fleet.leader().await;
-    let others: Vec<_> = (0..3).filter(|place| *place != leader).map(|place| fleet.router_ports()[place]).collect();
+    let others: Vec<_> = (0..3)
+        .filter(|place| *place != leader)
+        .map(|place| fleet.router_ports()[place])
+        .collect();
     let probe = Probe::start("probe", &others);
     let mark = probe.mark().await;
     fleet.controllers[leader].1.process().signal(Signal::SIGTERM);
@@ -38,7 +41,10 @@ async fn stopped_leader_hands_over_and_exits_with_0() {
     eventually("the router's sessions are with the others", SOON, || async {
         let status = http::get_json(port, "/api/v1/status").await?;
         let sessions = status["sessions"].as_array().cloned().unwrap_or_default();
-        let open: Vec<_> = sessions.iter().filter(|session| session["state"] != "connecting").collect();
+        let open: Vec<_> = sessions
+            .iter()
+            .filter(|session| session["state"] != "connecting")
+            .collect();
         let moved = open.len() == 2 && open.iter().all(|session| session["controller"] != gone);
         expect(moved, || status.to_string())
     })

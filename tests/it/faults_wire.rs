@@ -28,8 +28,22 @@ fn garbage() -> Vec<Vec<u8>> {
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     // A frame that promises 16 MiB, and frames of unknown kinds.
     let large_frame = [preface.clone(), vec![0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1], vec![0; 4096]].concat();
-    let odd_frames = [preface.clone(), [0, 0, 1, 0xee, 0xff, 0x7f, 0xff, 0xff, 0xff, 7].repeat(500)].concat();
-    vec![noise, half_hello, http1, long_header, preface, large_frame, odd_frames, vec![0; 1024 * 1024], Vec::new()]
+    let odd_frames = [
+        preface.clone(),
+        [0, 0, 1, 0xee, 0xff, 0x7f, 0xff, 0xff, 0xff, 7].repeat(500),
+    ]
+    .concat();
+    vec![
+        noise,
+        half_hello,
+        http1,
+        long_header,
+        preface,
+        large_frame,
+        odd_frames,
+        vec![0; 1024 * 1024],
+        Vec::new(),
+    ]
 }
 
 /// Sends the bytes, waits briefly for any answer, and drops the connection.

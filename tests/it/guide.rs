@@ -20,10 +20,16 @@ impl Commands {
         let page = PAGES.iter().find(|page| page.topic == topic).unwrap();
         let mut blocks = BTreeMap::new();
         for block in page.text.split("<!-- run: ").skip(1) {
-            let (name, rest) = block.split_once(" -->\n```sh\n").expect("each block of commands has a marker");
+            let (name, rest) = block
+                .split_once(" -->\n```sh\n")
+                .expect("each block of commands has a marker");
             blocks.insert(name, rest.split_once("```").unwrap().0.to_owned());
         }
-        assert_eq!(blocks.len(), page.text.matches("```sh").count(), "each block has a marker of its own");
+        assert_eq!(
+            blocks.len(),
+            page.text.matches("```sh").count(),
+            "each block has a marker of its own"
+        );
         let folder = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
         Self { blocks, folder }
@@ -50,7 +56,10 @@ impl Commands {
 
     /// Sets the controllers that the operator's commands contact.
     fn ask(&self, fleet: &Fleet) {
-        let admins = fleet.controllers.iter().map(|(ports, _)| format!("\"http://127.0.0.1:{}\"", ports.admin));
+        let admins = fleet
+            .controllers
+            .iter()
+            .map(|(ports, _)| format!("\"http://127.0.0.1:{}\"", ports.admin));
         let endpoints = admins.collect::<Vec<_>>().join(", ");
         let file = format!("endpoints = [{endpoints}]\n[tls]\ninsecure = true\n");
         std::fs::write(self.folder.path().join("operator.toml"), file).unwrap();
@@ -84,7 +93,9 @@ async fn commands_of_the_recovery_guide_work() {
         fleet.controllers[lost].1.kill().await;
     }
     let (data, config) = (fleet.data("controller-4"), fleet.controllers[3].1.config.clone());
-    let survey = guide.run("survey", &[("/var/lib/pilothouse/controller", text(&data))]).await;
+    let survey = guide
+        .run("survey", &[("/var/lib/pilothouse/controller", text(&data))])
+        .await;
     assert!(survey.out.contains("1,2,4"), "{survey:?}");
     let yes = format!("--yes --config {}", text(&config));
     guide.run("recover", &[("--config controller.toml", &yes)]).await;
@@ -99,7 +110,9 @@ async fn commands_of_the_recovery_guide_work() {
     let router = &mut fleet.routers[0].1;
     router.kill().await;
     let config = router.config.clone();
-    guide.run("trust", &[("router.toml", text(&config)), ("$CLUSTER", &cluster)]).await;
+    guide
+        .run("trust", &[("router.toml", text(&config)), ("$CLUSTER", &cluster)])
+        .await;
     fleet.routers[0].1.run();
     fleet.routers_are_current().await;
 
@@ -109,7 +122,11 @@ async fn commands_of_the_recovery_guide_work() {
     let unit = &mut fleet.controllers[4].1;
     unit.kill().await;
     let yes = format!("--yes --config {}", text(&unit.config));
-    let own = [newest, ("/backup/*.snapshot", text(&backup)), ("--config controller.toml", &yes)];
+    let own = [
+        newest,
+        ("/backup/*.snapshot", text(&backup)),
+        ("--config controller.toml", &yes),
+    ];
     guide.run("restore", &own).await;
     fleet.controllers[4].1.run();
     fleet.settled(1).await;
@@ -153,9 +170,15 @@ async fn run_after_the_readme(script: &str) {
             "\npilothouse cluster status",
             "\nuntil pilothouse cluster status | grep '^failure tolerance  1'; do sleep 0.2; done",
         ),
-        ("edge-1.log &", "edge-1.log &\nuntil pilothouse routers list | grep '^edge-1 .* newest'; do sleep 0.2; done"),
+        (
+            "edge-1.log &",
+            "edge-1.log &\nuntil pilothouse routers list | grep '^edge-1 .* newest'; do sleep 0.2; done",
+        ),
     ];
-    let readme = edited(script_of(include_str!("../../README.md"), "## Three controllers by hand", "\n## "), &waits);
+    let readme = edited(
+        script_of(include_str!("../../README.md"), "## Three controllers by hand", "\n## "),
+        &waits,
+    );
     let script = format!("trap 'kill $(jobs -p) || true; wait' EXIT\n{readme}{script}");
     let folder = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
@@ -172,7 +195,9 @@ async fn run_after_the_readme(script: &str) {
 
 /// The commands of this program in the `sh` blocks of some pages.
 fn own_commands(topics: &[&str]) -> String {
-    let pages = topics.iter().map(|topic| PAGES.iter().find(|page| page.topic == *topic).unwrap().text);
+    let pages = topics
+        .iter()
+        .map(|topic| PAGES.iter().find(|page| page.topic == *topic).unwrap().text);
     let blocks = pages
         .flat_map(|page| page.split("```sh\n").skip(1))
         .map(|block| block.split_once("```").unwrap().0);
@@ -185,19 +210,32 @@ fn own_commands(topics: &[&str]) -> String {
 /// One test, because the README has fixed ports.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_of_the_readme_and_the_other_guides_work() {
-    let operations = script_of(include_str!("../../src/guide/operations.md"), "# Operate", "## Measure a cluster");
+    let operations = script_of(
+        include_str!("../../src/guide/operations.md"),
+        "# Operate",
+        "## Measure a cluster",
+    );
     let listens = "4.log &\nuntil (: < /dev/tcp/127.0.0.1/7044); do sleep 0.1; done";
     run_after_the_readme(&operations.replace("4.log &", listens)).await;
 
     let others = own_commands(&["alerts", "monitoring", "upgrades", "fleet", "security", "configuration"]);
     let edits = [
-        ("pilothouse events --follow", "timeout 1 pilothouse events --follow || [ $? = 124 ]"),
-        ("pilothouse cluster upgrade plan", "until pilothouse cluster upgrade plan; do sleep 0.5; done"),
+        (
+            "pilothouse events --follow",
+            "timeout 1 pilothouse events --follow || [ $? = 124 ]",
+        ),
+        (
+            "pilothouse cluster upgrade plan",
+            "until pilothouse cluster upgrade plan; do sleep 0.5; done",
+        ),
         ("routers show edge-7", "routers show edge-1"),
         // The later commands need three voters.
         ("cluster remove 3", "cluster remove 3 --dry-run"),
         ("cluster drain 2", "cluster drain 2 --yes"),
-        ("token revoke ID", "token revoke $(pilothouse token list | awk '/north-/ { print $1 }')"),
+        (
+            "token revoke ID",
+            "token revoke $(pilothouse token list | awk '/north-/ { print $1 }')",
+        ),
         ("--in DIR", "--in tls/bob"),
         ("routers ban ID", "routers ban edge-1"),
         ("cluster remove ID", "cluster remove 3 --yes"),

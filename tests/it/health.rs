@@ -57,7 +57,11 @@ async fn health_rejects_a_controller_of_another_authority() {
     std::fs::write(&mistaken, text.replace(tls.to_str().unwrap(), theirs.to_str().unwrap())).unwrap();
     let imposter = health(&["--config", mistaken.to_str().unwrap()]).await;
     assert_eq!((imposter.code, imposter.out.as_str()), (1, ""));
-    assert!(imposter.err.contains("does not respond") && imposter.err.contains("\nhint: "), "{}", imposter.err);
+    assert!(
+        imposter.err.contains("does not respond") && imposter.err.contains("\nhint: "),
+        "{}",
+        imposter.err
+    );
 
     unit.kill().await;
     let gone = health(&["--config", &config]).await;
@@ -100,7 +104,11 @@ async fn router_without_a_list_is_unhealthy_with_a_reason() {
     let checked = crate::cli::pilothouse(&["router", "check", "--config", &config]);
     assert!(checked.out.contains(&format!("{dead}, last attempt: ")), "{checked:?}");
     let alive = health(&["--config", &config, "--alive"]).await;
-    assert_eq!(alive.code, 0, "it is alive, and a restart would not help: {}", alive.err);
+    assert_eq!(
+        alive.code, 0,
+        "it is alive, and a restart would not help: {}",
+        alive.err
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -109,5 +117,9 @@ async fn health_times_out_without_an_answer() {
     let url = format!("http://{}", silent.local_addr().unwrap());
     let asked = ["--url", &url, "--timeout", "1"];
     let answer = tokio::time::timeout(DEADLINE, health(&asked)).await.expect("it ends");
-    assert!(answer.code == 1 && answer.err.contains("did not respond within 1 s"), "{}", answer.err);
+    assert!(
+        answer.code == 1 && answer.err.contains("did not respond within 1 s"),
+        "{}",
+        answer.err
+    );
 }

@@ -26,7 +26,10 @@ impl Stopped {
     /// Runs a recovery of this directory under strace. Returns whether it succeeded.
     fn recover(&self, data: &Path, options: &[&str]) -> bool {
         let mut strace = Command::new("strace");
-        strace.args(["-f", "-qq", "-e", &format!("trace={CALLS}")]).args(options).arg(PROGRAM);
+        strace
+            .args(["-f", "-qq", "-e", &format!("trace={CALLS}")])
+            .args(options)
+            .arg(PROGRAM);
         strace
             .args(["controller", "recover", "--yes", "--config"])
             .arg(&self.config)
@@ -34,14 +37,22 @@ impl Stopped {
             .arg(data);
         let ended = strace.output().expect("strace is installed, as CI requires it");
         let log = String::from_utf8_lossy(&ended.stderr).into_owned();
-        assert!(ended.status.success() || options.iter().any(|option| option.contains("signal=KILL")), "{log}");
+        assert!(
+            ended.status.success() || options.iter().any(|option| option.contains("signal=KILL")),
+            "{log}"
+        );
         ended.status.success()
     }
 
     fn copy(&self, name: &str) -> PathBuf {
         let host = self.folder.path().join(name);
         std::fs::create_dir(&host).unwrap();
-        let copied = Command::new("cp").arg("-a").arg(&self.data).arg(host.join("data")).status().unwrap();
+        let copied = Command::new("cp")
+            .arg("-a")
+            .arg(&self.data)
+            .arg(host.join("data"))
+            .status()
+            .unwrap();
         assert!(copied.success());
         host.join("data")
     }
@@ -63,7 +74,10 @@ fn killing(calls: &[&str], at: usize) -> String {
     let of = |line: &&str| line.split('(').next().unwrap_or_default().to_owned();
     let this = of(&calls[at]);
     let number = calls[..=at].iter().filter(|line| of(line) == this).count();
-    format!("inject={}:signal=KILL:when={number}", this.split_whitespace().last().unwrap())
+    format!(
+        "inject={}:signal=KILL:when={number}",
+        this.split_whitespace().last().unwrap()
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -77,18 +91,28 @@ async fn killed_recovery_leaves_either_the_old_or_the_new_data() {
         unit.kill().await;
     }
     let (config, data) = (fleet.controllers[0].1.config.clone(), fleet.data("controller-1"));
-    let stopped = Stopped { config, data, folder: tempfile::tempdir().unwrap() };
+    let stopped = Stopped {
+        config,
+        data,
+        folder: tempfile::tempdir().unwrap(),
+    };
 
     let trace = stopped.folder.path().join("trace");
     assert!(stopped.recover(&stopped.copy("whole"), &["-o", trace.to_str().unwrap()]));
     let trace = std::fs::read_to_string(trace).unwrap();
     let calls: Vec<_> = trace.lines().filter(|line| line.contains('(')).collect();
     let exchange = calls.iter().position(|line| line.contains("RENAME_EXCHANGE")).unwrap();
-    let synced = calls[..exchange].iter().rposition(|line| line.contains("syncfs")).unwrap();
+    let synced = calls[..exchange]
+        .iter()
+        .rposition(|line| line.contains("syncfs"))
+        .unwrap();
     let between = &calls[synced + 1..exchange];
     // The store of the old directory is still open, and syncs in the background.
     let harmless = |line: &&str| line.contains("rename(") || line.contains("fsync(");
-    assert!(between.iter().all(harmless), "written after the last sync: {between:#?}");
+    assert!(
+        between.iter().all(harmless),
+        "written after the last sync: {between:#?}"
+    );
 
     let last = calls.len().saturating_sub(TRIED)..calls.len();
     let others = (0..last.start).step_by((last.start / TRIED).max(1));
@@ -100,7 +124,10 @@ async fn killed_recovery_leaves_either_the_old_or_the_new_data() {
         stopped.recover(&data, &["-o", "/dev/null", "-e", &kill]);
         let host = data.parent().unwrap();
         let found = members_in(host);
-        let in_place = found.iter().find(|(name, _)| name == "data").map(|(_, members)| *members);
+        let in_place = found
+            .iter()
+            .find(|(name, _)| name == "data")
+            .map(|(_, members)| *members);
         match in_place {
             Some(3) => old += 1,
             Some(1) => new += 1,
@@ -109,7 +136,11 @@ async fn killed_recovery_leaves_either_the_old_or_the_new_data() {
         // Another attempt succeeds, and the controller's old data is still there.
         assert!(stopped.recover(&data, &["-o", "/dev/null"]));
         let found = members_in(host);
-        assert!(found.iter().any(|(_, members)| *members == 3), "killed at {}: {found:?}", calls[at]);
+        assert!(
+            found.iter().any(|(_, members)| *members == 3),
+            "killed at {}: {found:?}",
+            calls[at]
+        );
         std::fs::remove_dir_all(host).unwrap();
     }
     println!("{} steps: the old data {old} times, the new {new} times", calls.len());

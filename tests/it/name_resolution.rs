@@ -48,18 +48,35 @@ fn on_its_own_host(test: &str, body: impl AsyncFnOnce(&Path)) {
     let on_host = |command: &[&str]| {
         let mut unshare = Command::new("unshare");
         unshare
-            .args(["--user", "--map-root-user", "--mount", "--net", "sh", "-c", SET_UP, "sh"])
+            .args([
+                "--user",
+                "--map-root-user",
+                "--mount",
+                "--net",
+                "sh",
+                "-c",
+                SET_UP,
+                "sh",
+            ])
             .args(command);
         unshare.env(FOLDER, folder.path()).output().unwrap()
     };
     let allowed = on_host(&["true"]);
     if !allowed.status.success() {
-        assert!(std::env::var_os("REQUIRE_NAMESPACES").is_none(), "namespaces are required here: {allowed:?}");
+        assert!(
+            std::env::var_os("REQUIRE_NAMESPACES").is_none(),
+            "namespaces are required here: {allowed:?}"
+        );
         println!("skipped, because namespaces are not allowed here: {allowed:?}");
         return;
     }
     let this = std::env::current_exe().unwrap();
-    let ended = on_host(&[this.to_str().unwrap(), "--exact", &format!("name_resolution::{test}"), "--nocapture"]);
+    let ended = on_host(&[
+        this.to_str().unwrap(),
+        "--exact",
+        &format!("name_resolution::{test}"),
+        "--nocapture",
+    ]);
     let said = [ended.stdout, ended.stderr]
         .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
         .concat();
@@ -74,12 +91,17 @@ fn reaches_controllers_behind_a_dead_ipv6_address() {
         fleet.router("edge-1");
         let port = free_port();
         let _router = fleet.stray_router(0, "edge-2", |config| {
-            let config = config.replace("http://127.0.0.1", "http://ctl.test").replace("edge-1", "edge-2");
+            let config = config
+                .replace("http://127.0.0.1", "http://ctl.test")
+                .replace("edge-1", "edge-2");
             config.replace(&fleet.routers[0].0.to_string(), &port.to_string())
         });
         eventually("the router has a session", SOON, async || {
             let status = http::get_json(port, "/api/v1/status").await?;
-            expect(status["held"].is_object() && status["sessions"][0]["state"] == "active", || status.to_string())
+            expect(
+                status["held"].is_object() && status["sessions"][0]["state"] == "active",
+                || status.to_string(),
+            )
         })
         .await;
         let endpoint = format!("http://ctl.test:{}", fleet.controllers[0].0.admin);
@@ -122,7 +144,11 @@ impl Named {
     fn start(&self, id: usize, place: usize) -> Unit {
         let Self { folder, peer, admins } = self;
         let peers = [1, 2, 3].map(|id| format!("http://c{id}.test:{peer}"));
-        let ports = Ports { peer: *peer, admin: admins[id - 1], ..Ports::free() };
+        let ports = Ports {
+            peer: *peer,
+            admin: admins[id - 1],
+            ..Ports::free()
+        };
         let config = founder(folder, id, &peers, ports, "insecure = true");
         let config = config.replace(&format!("\"127.0.0.1:{peer}\""), &format!("\"127.0.1.{place}:{peer}\""));
         Unit::start("controller", folder, &format!("c{id}"), &config)
@@ -150,32 +176,41 @@ impl Named {
 
 #[test]
 fn members_with_swapped_addresses_return_once_names_are_updated() {
-    on_its_own_host("members_with_swapped_addresses_return_once_names_are_updated", async |folder| {
-        let named = Named {
-            folder: folder.to_owned(),
-            peer: free_port(),
-            admins: [(); 3].map(|()| free_port()),
-        };
-        named.place([1, 2, 3]);
-        let [first, mut second, mut third] = [1, 2, 3].map(|id| named.start(id, id));
-        named.all_take_part().await;
-        second.kill().await;
-        third.kill().await;
-        let swapped = [named.start(2, 3), named.start(3, 2)];
-        // Its open connections lead to the wrong members.
-        first.says("two members have the same peer address").await;
-        named.place([1, 3, 2]);
-        named.all_take_part().await;
-        drop(swapped);
-    });
+    on_its_own_host(
+        "members_with_swapped_addresses_return_once_names_are_updated",
+        async |folder| {
+            let named = Named {
+                folder: folder.to_owned(),
+                peer: free_port(),
+                admins: [(); 3].map(|()| free_port()),
+            };
+            named.place([1, 2, 3]);
+            let [first, mut second, mut third] = [1, 2, 3].map(|id| named.start(id, id));
+            named.all_take_part().await;
+            second.kill().await;
+            third.kill().await;
+            let swapped = [named.start(2, 3), named.start(3, 2)];
+            // Its open connections lead to the wrong members.
+            first.says("two members have the same peer address").await;
+            named.place([1, 3, 2]);
+            named.all_take_part().await;
+            drop(swapped);
+        },
+    );
 }
 
 /// In a static binary `getaddrinfo` loads the modules of the host's `nsswitch.conf`, and with them a second libc.
 #[test]
 fn binary_does_not_resolve_names_through_libc() {
-    let symbols = Command::new("readelf").args(["--dyn-syms", "--wide", PROGRAM]).output().unwrap();
+    let symbols = Command::new("readelf")
+        .args(["--dyn-syms", "--wide", PROGRAM])
+        .output()
+        .unwrap();
     let symbols = String::from_utf8(symbols.stdout).unwrap();
-    assert!(symbols.contains(" getsockopt"), "it is a dynamic binary with symbols: {symbols}");
+    assert!(
+        symbols.contains(" getsockopt"),
+        "it is a dynamic binary with symbols: {symbols}"
+    );
     let resolving: Vec<_> = symbols.lines().filter(|line| line.contains("getaddrinfo")).collect();
     assert!(resolving.is_empty(), "use pilothouse::net: {resolving:?}");
 }

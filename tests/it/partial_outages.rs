@@ -22,14 +22,27 @@ async fn hanging_controller_does_not_block_commands() {
     assert_eq!(fleet.cli(&to).await.out, "controller 3 is now the leader\n");
     // Every command tries this endpoint first.
     fleet.controllers[0].1.process().signal(Signal::SIGSTOP);
-    for command in [&STATUS[..], &["routers", "list"], &["cluster", "upgrade", "status"], &to] {
+    for command in [
+        &STATUS[..],
+        &["routers", "list"],
+        &["cluster", "upgrade", "status"],
+        &to,
+    ] {
         let began = Instant::now();
         let answer = fleet.cli(command).await;
-        assert!(began.elapsed() < ANSWERED_WITHIN, "{command:?} took {:?}: {answer:?}", began.elapsed());
+        assert!(
+            began.elapsed() < ANSWERED_WITHIN,
+            "{command:?} took {:?}: {answer:?}",
+            began.elapsed()
+        );
         assert!(answer.code == 0, "{answer:?}");
     }
     let status = fleet.cli(&STATUS).await.json();
-    assert_eq!((&status["leader"], &status["view"]["current"]), (&json!(3), &json!(true)), "{status}");
+    assert_eq!(
+        (&status["leader"], &status["view"]["current"]),
+        (&json!(3), &json!(true)),
+        "{status}"
+    );
     fleet.controllers[0].1.process().signal(Signal::SIGCONT);
     fleet.settled(3).await;
 }
@@ -38,13 +51,29 @@ async fn hanging_controller_does_not_block_commands() {
 async fn removed_controller_does_not_answer_for_the_cluster() {
     let fleet = Fleet::found(3).await;
     let removed = fleet.cli(&["cluster", "remove", "--yes", "1"]).await;
-    assert!(removed.out.ends_with("stop its process; remove it from endpoints and seeds\n"), "{removed:?}");
+    assert!(
+        removed
+            .out
+            .ends_with("stop its process; remove it from endpoints and seeds\n"),
+        "{removed:?}"
+    );
     // The removed controller still runs, and its endpoint is tried first.
     let status = fleet.settled(2).await;
-    assert_eq!((&status["voters"], &status["view"]["respondent"]), (&json!([2, 3]), &json!("leader")), "{status}");
+    assert_eq!(
+        (&status["voters"], &status["view"]["respondent"]),
+        (&json!([2, 3]), &json!("leader")),
+        "{status}"
+    );
     let alone = fleet.cli_at(0, &STATUS).await;
-    assert_eq!((alone.code, &alone.json()["view"]["respondent"]), (1, &json!("removed")));
-    assert!(alone.err.starts_with("note: controller 1 was removed from the cluster"), "{}", alone.err);
+    assert_eq!(
+        (alone.code, &alone.json()["view"]["respondent"]),
+        (1, &json!("removed"))
+    );
+    assert!(
+        alone.err.starts_with("note: controller 1 was removed from the cluster"),
+        "{}",
+        alone.err
+    );
     for command in [&["cluster", "members"][..], &["routers", "list"], &["events"]] {
         assert_eq!(fleet.cli_at(0, command).await.code, 1, "{command:?}");
         assert_eq!(fleet.cli(command).await.code, 0, "{command:?}");
@@ -66,11 +95,17 @@ async fn controller_removed_while_down_learns_of_its_removal() {
     let removed = fleet.cli(&["cluster", "remove", "--yes", &id]).await;
     assert_eq!(removed.code, 0, "{removed:?}");
     fleet.controllers[gone].1.run();
-    fleet.controllers[gone].1.says("this controller was removed from the cluster").await;
+    fleet.controllers[gone]
+        .1
+        .says("this controller was removed from the cluster")
+        .await;
     let (status, why) = http::get(fleet.controllers[gone].0.http, "/readyz").await.unwrap();
     assert!(status == 503 && why.contains("was removed from its cluster"), "{why}");
     let alone = fleet.cli_at(gone, &STATUS).await;
-    assert_eq!((alone.code, &alone.json()["view"]["respondent"]), (1, &json!("removed")));
+    assert_eq!(
+        (alone.code, &alone.json()["view"]["respondent"]),
+        (1, &json!("removed"))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,15 +121,32 @@ async fn isolated_controller_reports_it_at_once_with_its_last_state() {
     let answer = fleet.cli(&["cluster", "status"]).await;
     assert_eq!(answer.code, 1, "{answer:?}");
     assert!(answer.out.contains("no quorum: 1 of 3 voters is up"), "{}", answer.out);
-    assert!(answer.err.contains("has no leader") && answer.err.contains("\nhint: "), "{}", answer.err);
+    assert!(
+        answer.err.contains("has no leader") && answer.err.contains("\nhint: "),
+        "{}",
+        answer.err
+    );
     let answer = fleet.cli(&STATUS).await;
     let status = answer.json();
-    assert_eq!((answer.code, &status["leader"], &status["failure_tolerance"]), (1, &json!(null), &json!(0)));
-    let down = status["members"].as_array().unwrap().iter().filter(|member| member["state"] != "up");
+    assert_eq!(
+        (answer.code, &status["leader"], &status["failure_tolerance"]),
+        (1, &json!(null), &json!(0))
+    );
+    let down = status["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|member| member["state"] != "up");
     let down: Vec<_> = down.collect();
-    assert!(down.len() == 2 && down.iter().all(|member| member.get("lag_entries").is_none()), "{down:?}");
+    assert!(
+        down.len() == 2 && down.iter().all(|member| member.get("lag_entries").is_none()),
+        "{down:?}"
+    );
 
-    for command in [&["routers", "list", "-o", "json"][..], &["routers", "show", "edge-1", "-o", "json"]] {
+    for command in [
+        &["routers", "list", "-o", "json"][..],
+        &["routers", "show", "edge-1", "-o", "json"],
+    ] {
         let answer = fleet.cli(command).await;
         let shown = answer.json();
         assert!(answer.code == 0 && answer.out.contains("edge-1"), "{answer:?}");
@@ -129,11 +181,16 @@ async fn moved_controller_names_the_command_that_updates_its_address() {
             if log.matches("moved=true").count() >= round {
                 return Ok(());
             }
-            fleet.cli(&["cluster", "transfer", "--to", &(moved + 1).to_string()]).await;
+            fleet
+                .cli(&["cluster", "transfer", "--to", &(moved + 1).to_string()])
+                .await;
             Err(log)
         })
         .await;
-        eventually("another one leads", SOON, || async { expect(fleet.leader().await != moved, String::new) }).await;
+        eventually("another one leads", SOON, || async {
+            expect(fleet.leader().await != moved, String::new)
+        })
+        .await;
     }
 
     let done = fleet.cli(&command.split(' ').collect::<Vec<_>>()).await;
@@ -160,7 +217,8 @@ async fn founders_with_different_member_lists_form_no_cluster() {
     };
     for (unit, theirs, own) in [(&units[0], 3, 2), (&units[1], 2, 3), (&units[2], 2, 3)] {
         unit.says("initial_members differs, so no cluster is formed").await;
-        unit.says(&format!("has {}; this one has {}", shown(theirs), shown(own))).await;
+        unit.says(&format!("has {}; this one has {}", shown(theirs), shown(own)))
+            .await;
     }
     for Ports { http, .. } in ports {
         let (status, why) = http::get(http, "/readyz").await.unwrap();

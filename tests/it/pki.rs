@@ -43,7 +43,12 @@ impl Authority {
     /// The error message of a command that must fail with this exit status.
     fn refused(&self, code: i32, command: &str, arguments: &[&str]) -> String {
         let answer = self.pki(command, arguments);
-        assert_eq!((answer.code, answer.out.as_str()), (code, ""), "{command} {arguments:?}: {}", answer.err);
+        assert_eq!(
+            (answer.code, answer.out.as_str()),
+            (code, ""),
+            "{command} {arguments:?}: {}",
+            answer.err
+        );
         answer.err
     }
 
@@ -52,7 +57,9 @@ impl Authority {
     }
 
     fn anchors(&self, roles: &str) -> usize {
-        describe(&read(&self.dir.join(format!("ca-{roles}.pem")))).unwrap().len()
+        describe(&read(&self.dir.join(format!("ca-{roles}.pem"))))
+            .unwrap()
+            .len()
     }
 }
 
@@ -85,7 +92,11 @@ fn names(dir: &Path) -> Vec<String> {
 
 /// Whether one directory trusts the certificate of another for these roles.
 fn trusts(dir: &Path, roles: &str, other: &Path) -> bool {
-    leaf_issued_by(&read(&other.join("certificate.pem")), &read(&dir.join(format!("ca-{roles}.pem")))).is_ok()
+    leaf_issued_by(
+        &read(&other.join("certificate.pem")),
+        &read(&dir.join(format!("ca-{roles}.pem"))),
+    )
+    .is_ok()
 }
 
 #[test]
@@ -104,9 +115,16 @@ fn authority_is_created_once_with_private_keys() {
 
     let before = read(&authority.dir.join("issuer-admins-key.pem"));
     let again = authority.refused(1, "init", &["--trust-domain", "example.org"]);
-    assert!(again.contains("issuer-controllers.pem already exists") && again.contains("\nhint: "), "{again}");
+    assert!(
+        again.contains("issuer-controllers.pem already exists") && again.contains("\nhint: "),
+        "{again}"
+    );
     assert_eq!(read(&authority.dir.join("issuer-admins-key.pem")), before);
-    for wrong in [&["--trust-domain", "Not A Domain"][..], &["--trust-domain", "x", "--days", "0"], &[]] {
+    for wrong in [
+        &["--trust-domain", "Not A Domain"][..],
+        &["--trust-domain", "x", "--days", "0"],
+        &[],
+    ] {
         authority.refused(2, "init", wrong);
     }
 }
@@ -132,32 +150,64 @@ fn refuses_a_used_directory_that_others_can_open() {
 #[test]
 fn identity_gets_its_own_key_and_only_the_necessary_trust() {
     let authority = Authority::made();
-    authority.done("issue", &["controller", "1", "--dns", "c1.example.org", "--ip", "127.0.0.1"]);
+    authority.done(
+        "issue",
+        &["controller", "1", "--dns", "c1.example.org", "--ip", "127.0.0.1"],
+    );
     authority.done("issue", &["controller", "2", "--with-router-issuer"]);
     authority.done("issue", &["router", "edge-1"]);
     let out = authority.folder.path().join("alice");
-    authority.done("issue", &["admin", "alice", "--out", out.to_str().unwrap(), "--days", "7"]);
+    authority.done(
+        "issue",
+        &["admin", "alice", "--out", out.to_str().unwrap(), "--days", "7"],
+    );
 
-    let (one, two, edge) =
-        (authority.issued("controller-1"), authority.issued("controller-2"), authority.issued("router-edge-1"));
-    let controller = ["ca-admins.pem", "ca-controllers.pem", "ca-routers.pem", "certificate.pem", "key.pem"];
+    let (one, two, edge) = (
+        authority.issued("controller-1"),
+        authority.issued("controller-2"),
+        authority.issued("router-edge-1"),
+    );
+    let controller = [
+        "ca-admins.pem",
+        "ca-controllers.pem",
+        "ca-routers.pem",
+        "certificate.pem",
+        "key.pem",
+    ];
     assert_eq!(names(&one), controller);
-    assert_eq!(names(&two), [&controller[..], &["router-issuer-key.pem", "router-issuer.pem"]].concat());
+    assert_eq!(
+        names(&two),
+        [&controller[..], &["router-issuer-key.pem", "router-issuer.pem"]].concat()
+    );
     for client in [&edge, &out] {
         assert_eq!(names(client), ["ca-controllers.pem", "certificate.pem", "key.pem"]);
         assert!(trusts(client, "controllers", &one));
     }
-    for key in [one.join("key.pem"), two.join("router-issuer-key.pem"), edge.join("key.pem"), out.join("key.pem")] {
+    for key in [
+        one.join("key.pem"),
+        two.join("router-issuer-key.pem"),
+        edge.join("key.pem"),
+        out.join("key.pem"),
+    ] {
         assert_eq!(mode(&key), 0o600, "{}", key.display());
     }
     assert_eq!(mode(&one.join("certificate.pem")), 0o644);
-    assert_eq!(read(&two.join("router-issuer-key.pem")), read(&authority.dir.join("issuer-routers-key.pem")));
+    assert_eq!(
+        read(&two.join("router-issuer-key.pem")),
+        read(&authority.dir.join("issuer-routers-key.pem"))
+    );
     assert!(trusts(&one, "routers", &edge) && trusts(&one, "admins", &out) && trusts(&one, "controllers", &two));
-    assert!(!trusts(&one, "admins", &edge) && !trusts(&one, "controllers", &edge), "a role has its own issuer");
+    assert!(
+        !trusts(&one, "admins", &edge) && !trusts(&one, "controllers", &edge),
+        "a role has its own issuer"
+    );
 
     let leaf = describe(&read(&one.join("certificate.pem"))).unwrap().remove(0);
     assert_eq!(leaf.principal.unwrap().to_string(), "spiffe://example.org/controller/1");
-    assert_eq!((leaf.dns, leaf.ips), (vec!["c1.example.org".to_owned()], vec!["127.0.0.1".parse().unwrap()]));
+    assert_eq!(
+        (leaf.dns, leaf.ips),
+        (vec!["c1.example.org".to_owned()], vec!["127.0.0.1".parse().unwrap()])
+    );
 }
 
 #[test]
@@ -166,7 +216,10 @@ fn never_overwrites_files_and_rejects_invalid_identities() {
     authority.done("issue", &["router", "edge-1"]);
     let key = read(&authority.issued("router-edge-1").join("key.pem"));
     let again = authority.refused(1, "issue", &["router", "edge-1"]);
-    assert!(again.contains("certificate.pem already exists") && again.contains("pki renew"), "{again}");
+    assert!(
+        again.contains("certificate.pem already exists") && again.contains("pki renew"),
+        "{again}"
+    );
     assert_eq!(read(&authority.issued("router-edge-1").join("key.pem")), key);
 
     for (code, arguments) in [
@@ -181,7 +234,11 @@ fn never_overwrites_files_and_rejects_invalid_identities() {
     ] {
         authority.refused(code, "issue", arguments);
     }
-    assert_eq!(names(&authority.dir.join("issued")), ["router-edge-1"], "a failed command leaves no files");
+    assert_eq!(
+        names(&authority.dir.join("issued")),
+        ["router-edge-1"],
+        "a failed command leaves no files"
+    );
 
     // If the issuers of two roles are swapped by hand, neither is used for the other role.
     for suffix in ["", "-key"] {
@@ -223,7 +280,18 @@ fn request_is_signed_without_its_key_and_only_for_its_identity() {
 #[test]
 fn renewal_keeps_identity_and_names_and_replaces_the_key() {
     let authority = Authority::made();
-    authority.done("issue", &["controller", "1", "--dns", "c1.example.org", "--ip", "::1", "--with-router-issuer"]);
+    authority.done(
+        "issue",
+        &[
+            "controller",
+            "1",
+            "--dns",
+            "c1.example.org",
+            "--ip",
+            "::1",
+            "--with-router-issuer",
+        ],
+    );
     let out = authority.issued("controller-1");
     let before = [read(&out.join("certificate.pem")), read(&out.join("key.pem"))];
     authority.done("renew", &["--in", out.to_str().unwrap(), "--days", "5"]);
@@ -241,9 +309,16 @@ fn refuses_to_renew_a_certificate_of_another_authority() {
     ours.done("issue", &["router", "edge-1"]);
     theirs.done("issue", &["admin", "root"]);
     let out = ours.issued("router-edge-1");
-    fs::copy(theirs.issued("admin-root").join("certificate.pem"), out.join("certificate.pem")).unwrap();
+    fs::copy(
+        theirs.issued("admin-root").join("certificate.pem"),
+        out.join("certificate.pem"),
+    )
+    .unwrap();
     let refused = ours.refused(1, "renew", &["--in", out.to_str().unwrap()]);
-    assert!(refused.contains("admin/root") && refused.contains("signed by none of the issuers"), "{refused}");
+    assert!(
+        refused.contains("admin/root") && refused.contains("signed by none of the issuers"),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -268,12 +343,20 @@ fn issuer_is_replaced_in_three_steps_without_a_gap_in_trust() {
         "the old one first"
     );
     assert_eq!(mode(&authority.dir.join("issuer-routers-key.pem")), 0o600);
-    assert!(authority.refused(1, "renew", &["--issuer", "routers"]).contains("--drop-old"), "not twice");
+    assert!(
+        authority
+            .refused(1, "renew", &["--issuer", "routers"])
+            .contains("--drop-old"),
+        "not twice"
+    );
     let key = read(&one.join("key.pem"));
     renew(&["--in", to_one, "--trust-only"]);
     assert_eq!(read(&one.join("key.pem")), key);
     assert_eq!(read(&one.join("router-issuer.pem")), old, "only trust changes");
-    assert!(trusts(&one, "routers", &edge), "certificates of the old issuer remain valid");
+    assert!(
+        trusts(&one, "routers", &edge),
+        "certificates of the old issuer remain valid"
+    );
 
     // Step 2: every identity gets a certificate of the new issuer, and the controller continues to enroll routers with
     // it.
@@ -332,10 +415,16 @@ fn pki_show_lists_every_certificate_and_no_key() {
         .iter()
         .find(|shown| shown["identity"] == "spiffe://example.org/controller/1")
         .unwrap();
-    assert_eq!((&leaf["ca"], &leaf["days_left"]), (&Value::from(false), &Value::from(364)));
+    assert_eq!(
+        (&leaf["ca"], &leaf["days_left"]),
+        (&Value::from(false), &Value::from(364))
+    );
     assert_eq!(leaf["issuer"], "Pilothouse controllers of example.org");
 
-    for nothing in [authority.dir.join("issuer-routers-key.pem"), authority.dir.join("missing.pem")] {
+    for nothing in [
+        authority.dir.join("issuer-routers-key.pem"),
+        authority.dir.join("missing.pem"),
+    ] {
         let answer = pilothouse(&["pki", "show", nothing.to_str().unwrap()]);
         assert_no_key(&answer);
         assert_eq!((answer.code, answer.out.as_str()), (1, ""));
@@ -380,7 +469,14 @@ fn creates_all_identities_of_a_cluster_and_keeps_existing_ones() {
     assert!(trusts(&out.join("controller-1"), "admins", &out.join("admin")));
     assert!(trusts(&out.join("router-1"), "controllers", &out.join("controller-2")));
     assert!(out.join("controller-1").join("router-issuer.pem").exists());
-    assert_eq!((mode(&dir), mode(&out.join("router-1")), mode(&out.join("router-1/key.pem"))), (0o700, 0o700, 0o600));
+    assert_eq!(
+        (
+            mode(&dir),
+            mode(&out.join("router-1")),
+            mode(&out.join("router-1/key.pem"))
+        ),
+        (0o700, 0o700, 0o600)
+    );
 
     // The command is repeated after one directory was lost: only that one is created again.
     let kept = read(&out.join("controller-1/certificate.pem"));
@@ -392,5 +488,9 @@ fn creates_all_identities_of_a_cluster_and_keeps_existing_ones() {
 
     fs::remove_dir_all(out.join("router-2")).unwrap();
     let foreign = cluster("example.net");
-    assert!(foreign.code == 1 && foreign.err.contains("belongs to example.org"), "{}", foreign.err);
+    assert!(
+        foreign.code == 1 && foreign.err.contains("belongs to example.org"),
+        "{}",
+        foreign.err
+    );
 }

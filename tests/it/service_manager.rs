@@ -23,14 +23,23 @@ struct Manager(UnixDatagram);
 impl Manager {
     fn new(folder: &Path) -> (Self, Vec<(&'static str, String)>) {
         let path = folder.join("notify");
-        let variables = vec![("NOTIFY_SOCKET", path.display().to_string()), ("WATCHDOG_USEC", WATCHDOG_US.to_string())];
+        let variables = vec![
+            ("NOTIFY_SOCKET", path.display().to_string()),
+            ("WATCHDOG_USEC", WATCHDOG_US.to_string()),
+        ];
         (Self(UnixDatagram::bind(path).unwrap()), variables)
     }
 
     async fn next(&self) -> Vec<String> {
         let mut message = [0; 4096];
-        let bytes = tokio::time::timeout(SOON, self.0.recv(&mut message)).await.expect("it notifies").unwrap();
-        String::from_utf8_lossy(&message[..bytes]).lines().map(str::to_owned).collect()
+        let bytes = tokio::time::timeout(SOON, self.0.recv(&mut message))
+            .await
+            .expect("it notifies")
+            .unwrap();
+        String::from_utf8_lossy(&message[..bytes])
+            .lines()
+            .map(str::to_owned)
+            .collect()
     }
 
     /// All lines up to the message that contains a line with this beginning.
@@ -76,9 +85,15 @@ async fn controller_notifies_its_service_manager_from_start_to_stop() {
     let before = manager.hears("READY=1").await;
     assert!(!says(&before, "WATCHDOG=1"), "{before:?}");
     for port in [listening.peer, listening.router, listening.admin, listening.http] {
-        assert!(connect_to(([127, 0, 0, 1], port).into()).await.is_ok(), "port {port} is open when it is ready");
+        assert!(
+            connect_to(([127, 0, 0, 1], port).into()).await.is_ok(),
+            "port {port} is open when it is ready"
+        );
     }
-    assert_eq!(http::get(listening.http, "/livez").await.unwrap(), (200, "alive\n".into()));
+    assert_eq!(
+        http::get(listening.http, "/livez").await.unwrap(),
+        (200, "alive\n".into())
+    );
     // A status is sent once, and this one may have come with READY.
     let leads = "STATUS=leader, list 1.1, 1 voter, 0 sessions";
     if !says(&before, leads) {
@@ -144,7 +159,10 @@ async fn router_reports_ready_without_any_controller() {
     );
     let mut router = Unit::start_with(variables, "router", folder.path(), "edge-1", &config);
     let heard = manager.hears("READY=1").await;
-    assert!(says(&heard, "STATUS=no list yet, seeds only, no controller reached"), "{heard:?}");
+    assert!(
+        says(&heard, "STATUS=no list yet, seeds only, no controller reached"),
+        "{heard:?}"
+    );
     assert_eq!(http::get(port, "/livez").await.unwrap(), (200, "alive\n".into()));
     manager.hears("WATCHDOG=1").await;
 
@@ -154,7 +172,10 @@ async fn router_reports_ready_without_any_controller() {
     crate::support::eventually("its command has run", SOON, || async {
         std::fs::read_to_string(&seen).map(|environment| {
             assert!(environment.contains("CONTROLLER_LIST_VERSION=1.1"), "{environment}");
-            assert!(!environment.contains("NOTIFY_SOCKET") && !environment.contains("WATCHDOG"), "{environment}");
+            assert!(
+                !environment.contains("NOTIFY_SOCKET") && !environment.contains("WATCHDOG"),
+                "{environment}"
+            );
         })
     })
     .await;

@@ -48,8 +48,14 @@ pub(crate) async fn call_about_new_router(world: &World) {
                     recorded(world, router, client, Call::Register(sequence), call).await?;
                 }
                 2 => {
-                    recorded(world, router, client, Call::Forget, forget(world.admin(controller).await?, router))
-                        .await?
+                    recorded(
+                        world,
+                        router,
+                        client,
+                        Call::Forget,
+                        forget(world.admin(controller).await?, router),
+                    )
+                    .await?
                 }
                 _ => _ = read(world, controller, router, client).await,
             }
@@ -87,7 +93,10 @@ async fn read(world: &World, through: &Daemon, router: &str, client: Client) -> 
 /// Registers a new router through a controller.
 pub(crate) async fn write(world: &World, through: &Daemon) -> Result<(), String> {
     let router = &new_router(world);
-    let channel = world.connect(&format!("router/{router}"), through, ROUTER).await.ok_or("no connection")?;
+    let channel = world
+        .connect(&format!("router/{router}"), through, ROUTER)
+        .await
+        .ok_or("no connection")?;
     let written = recorded(world, router, 0, Call::Register(1), register(channel, router, 1)).await;
     written.ok_or(format!("{} acknowledges no registration", through.name))
 }
@@ -95,7 +104,10 @@ pub(crate) async fn write(world: &World, through: &Daemon) -> Result<(), String>
 /// Ends every history with a read, which shows lost writes.
 pub(crate) async fn read_all(world: &World) {
     let any = || pick(&mut rand::rng(), &world.controllers());
-    let all = until("a read", async || list(world, any(), "").await.ok_or("it failed".to_owned())).await;
+    let all = until("a read", async || {
+        list(world, any(), "").await.ok_or("it failed".to_owned())
+    })
+    .await;
     for (router, history) in &mut world.record().histories {
         history.extend(
             [Step::Began(Call::Read), Step::Returned(found(&all, router))].map(|step| (CLIENTS_PER_ROUTER, step)),
@@ -107,11 +119,27 @@ pub(crate) async fn read_all(world: &World) {
 pub(crate) async fn intrude(world: &World, at: &Daemon) {
     let connect = |port| world.connect("router/watcher", at, port);
     let (admin, peer, router) = tokio::join!(
-        async { within(CALL_MS_MAX, AdminClient::new(connect(ADMIN).await?).status(StatusRequest {})).await },
-        async { within(CALL_MS_MAX, RaftPeerClient::new(connect(PEER).await?).identify(IdentifyRequest {})).await },
+        async {
+            within(
+                CALL_MS_MAX,
+                AdminClient::new(connect(ADMIN).await?).status(StatusRequest {}),
+            )
+            .await
+        },
+        async {
+            within(
+                CALL_MS_MAX,
+                RaftPeerClient::new(connect(PEER).await?).identify(IdentifyRequest {}),
+            )
+            .await
+        },
         async { register(connect(ROUTER).await?, "another", 1).await },
     );
-    let succeeded = [admin.map(|_| "Status"), peer.map(|_| "Identify"), router.map(|_| "Register")];
+    let succeeded = [
+        admin.map(|_| "Status"),
+        peer.map(|_| "Identify"),
+        router.map(|_| "Register"),
+    ];
     world.record().count("attempts at forbidden calls", succeeded.len());
     world.record().intrusions.extend(succeeded.into_iter().flatten());
 }
@@ -172,15 +200,28 @@ async fn register(channel: Channel, router: &str, sequence: u64) -> Option<Reply
 }
 
 async fn forget(mut admin: AdminClient<Channel>, router: &str) -> Option<Reply> {
-    let response =
-        within(CALL_MS_MAX, admin.forget_router(ForgetRouterRequest { id: router.to_owned(), ban: false })).await?;
-    Some(Reply::Forgotten { existed: response.get_ref().existed })
+    let response = within(
+        CALL_MS_MAX,
+        admin.forget_router(ForgetRouterRequest {
+            id: router.to_owned(),
+            ban: false,
+        }),
+    )
+    .await?;
+    Some(Reply::Forgotten {
+        existed: response.get_ref().existed,
+    })
 }
 
 /// Only answers that claim to be current count.
 async fn list(world: &World, through: &Daemon, only: &str) -> Option<Vec<RouterStatus>> {
-    let request = ListRoutersRequest { only: only.to_owned(), ..ListRoutersRequest::default() };
-    let page = within(CALL_MS_MAX, world.admin(through).await?.list_routers(request)).await?.into_inner();
+    let request = ListRoutersRequest {
+        only: only.to_owned(),
+        ..ListRoutersRequest::default()
+    };
+    let page = within(CALL_MS_MAX, world.admin(through).await?.list_routers(request))
+        .await?
+        .into_inner();
     assert!(!page.more, "all routers fit on one page");
     let written_ms = page.routers.iter().map(|router| router.updated_ms).max().unwrap_or(0);
     let ahead_ms = written_ms.saturating_sub(pilothouse::ops::events::since_1970().as_millis() as u64);

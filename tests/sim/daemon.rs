@@ -80,13 +80,18 @@ impl Daemon {
         self.reap();
         if self.holds.get() == 0 && self.process_id().is_none() {
             let line = format!("{} run --config {}.toml", self.kind, self.name);
-            self.process.replace(Some(spawn(self.binary.get(), self.host.get(), &line)));
+            self.process
+                .replace(Some(spawn(self.binary.get(), self.host.get(), &line)));
         }
     }
 
     /// Notices if it has ended by itself.
     fn reap(&self) {
-        let status = self.process.borrow_mut().as_mut().and_then(|process| process.try_wait().unwrap());
+        let status = self
+            .process
+            .borrow_mut()
+            .as_mut()
+            .and_then(|process| process.try_wait().unwrap());
         if let Some(status) = status {
             self.process.take();
             keeps_running::check(&self.name, status, self.asked_to_stop.take(), self.excuses.get() > 0);
@@ -97,6 +102,8 @@ impl Daemon {
 pub(crate) fn spawn(binary: &Path, host: Host, line: &str) -> Child {
     eprintln!("on host {}: pilothouse {line}", host.0);
     let mut command = Command::new(binary);
-    command.args(line.split_whitespace()).env("SIM_HOST", host.0.to_string());
+    command
+        .args(line.split_whitespace())
+        .env("SIM_HOST", host.0.to_string());
     command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap()
 }

@@ -14,6 +14,7 @@ use crate::plan::{Fault, pick};
 use crate::world::{SYNC_US, World};
 
 const DAY_MS: i64 = 24 * 3_600_000;
+const CLOCK_JUMPS_MS: [i64; 6] = [-DAY_MS, -10_000, 10_000, 3_600_000, 5 * DAY_MS, 70 * 365 * DAY_MS];
 
 pub(crate) async fn inflict(world: &'static World, fault: Fault, leader: &'static Daemon, rng: &mut StdRng) {
     let victim = if rng.random_bool(0.7) {
@@ -42,20 +43,20 @@ pub(crate) async fn inflict(world: &'static World, fault: Fault, leader: &'stati
         }
         Fault::PowerCut => cut_power(world, victim, &[victim], down_ms, rng).await,
         Fault::PowerCutOfAll => {
-            cut_power(world, victim, &[world.controllers(), world.routers()].concat(), down_ms, rng).await
+            let all = [world.controllers(), world.routers()].concat();
+            cut_power(world, victim, &all, down_ms, rng).await;
         }
         Fault::RouterPowerCut => cut_power(world, router, &[router], down_ms, rng).await,
         Fault::SlowDisk => {
-            set_for(host, Setting::SyncUs, rng.random_range(50_000..2_000_000), ms, pick(rng, &SYNC_US)).await
+            let slow_us = rng.random_range(50_000..2_000_000);
+            set_for(host, Setting::SyncUs, slow_us, ms, pick(rng, &SYNC_US)).await;
         }
         Fault::FullDisk => fill_disk(either, pick(rng, &[0, 10 << 20, 100 << 20]), ms).await,
         Fault::DamagedSnapshot => restart(victim, down_ms, || damage_snapshot(world, victim, rng)).await,
         Fault::RouterDamage => restart(router, down_ms, || damage_router(world, router, rng)).await,
         Fault::Partition if rng.random_bool(0.25) => fall_behind(world, victim, rng).await,
         Fault::Partition | Fault::OneWayCut | Fault::RandomCuts => {
-            let links = links_to_cut(world, fault, victim.host.get(), rng);
-            eprintln!("cutting {:?} for {ms} ms", links.iter().map(|(from, to)| (from.0, to.0)).collect::<Vec<_>>());
-            world.network.cut_for(&links, ms).await;
+            cut_links(world, &links_to_cut(world, fault, victim.host.get(), rng), ms).await;
         }
         Fault::LossyLinks => {
             world.network.lossy.set(Some(host));
@@ -69,7 +70,7 @@ pub(crate) async fn inflict(world: &'static World, fault: Fault, leader: &'stati
             }
         }
         Fault::ClockJump => {
-            let by_ms = pick(rng, &[-DAY_MS, -10_000, 10_000, 3_600_000, 5 * DAY_MS, 70 * 365 * DAY_MS]);
+            let by_ms = pick(rng, &CLOCK_JUMPS_MS);
             spawn_local(call_about_new_router(world));
             set_for(host, Setting::ClockOffsetMs, by_ms, ms, 0).await;
         }
@@ -80,6 +81,12 @@ pub(crate) async fn inflict(world: &'static World, fault: Fault, leader: &'stati
             world.nameserver.wrong.set(false);
         }
     }
+}
+
+async fn cut_links(world: &World, links: &[Link], ms: u64) {
+    let hosts: Vec<_> = links.iter().map(|(from, to)| (from.0, to.0)).collect();
+    eprintln!("cutting {hosts:?} for {ms} ms");
+    world.network.cut_for(links, ms).await;
 }
 
 async fn set_for(host: Host, setting: Setting, value: i64, ms: u64, afterwards: i64) {
@@ -118,7 +125,10 @@ async fn cut_power(world: &'static World, slowest: &Daemon, daemons: &[&Daemon],
             .count("unsynced writes at power cuts", host::cut_power(&daemon.data(), rng));
         let down_ms = rng.random_range(down_ms / 2..=down_ms);
         async move {
-            world.network.cut_for(&between(&[daemon.host.get()], &hosts(world)), down_ms).await;
+            world
+                .network
+                .cut_for(&between(&[daemon.host.get()], &hosts(world)), down_ms)
+                .await;
             daemon.release();
         }
     });
@@ -188,7 +198,10 @@ fn links_to_cut(world: &World, fault: Fault, victim: Host, rng: &mut StdRng) -> 
             .into_iter()
             .filter(|(from, _)| (*from == victim) == outgoing)
             .collect(),
-        Fault::RandomCuts => between(&all, &all).into_iter().filter(|_| rng.random_bool(0.15)).collect(),
+        Fault::RandomCuts => between(&all, &all)
+            .into_iter()
+            .filter(|_| rng.random_bool(0.15))
+            .collect(),
         _ => between(&with, &without),
     }
 }

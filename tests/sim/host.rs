@@ -39,7 +39,12 @@ impl Host {
     }
 
     pub(crate) fn set(self, setting: Setting, value: i64) {
-        let kernel = File::options().write(true).create(true).truncate(false).open("kernel").unwrap();
+        let kernel = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open("kernel")
+            .unwrap();
         kernel
             .write_all_at(&value.to_ne_bytes(), 8 * (3 * u64::from(self.0) + setting as u64))
             .unwrap();
@@ -48,8 +53,13 @@ impl Host {
 
 /// All files below a directory, in order.
 pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
-    let mut all: Vec<_> = entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();
+    let entries = fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .map(|entry| entry.unwrap().path());
+    let mut all: Vec<_> = entries
+        .flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] })
+        .collect();
     all.sort();
     all
 }
@@ -69,13 +79,19 @@ pub(crate) fn cut_power(directory: &Path, rng: &mut StdRng) -> usize {
         for (number, (mut offset, _, mut replaced)) in writes.iter().cloned().enumerate().rev() {
             while !replaced.is_empty() {
                 let part = replaced.split_to(replaced.len().min((SECTOR_BYTES - offset % SECTOR_BYTES) as usize));
-                if number >= *kept_by_sector.entry(offset / SECTOR_BYTES).or_insert_with(&mut kept_writes) {
+                if number
+                    >= *kept_by_sector
+                        .entry(offset / SECTOR_BYTES)
+                        .or_insert_with(&mut kept_writes)
+                {
                     file.write_all_at(&part, offset).unwrap();
                 }
                 offset += part.len() as u64;
             }
         }
-        let size = writes.get(kept_writes()).map_or(u64::MAX, |(_, size_before, _)| *size_before);
+        let size = writes
+            .get(kept_writes())
+            .map_or(u64::MAX, |(_, size_before, _)| *size_before);
         file.set_len(size.min(metadata.len())).unwrap();
         fs::remove_file(undo_path).unwrap();
         unsynced += writes.len();
@@ -106,7 +122,9 @@ pub(crate) fn write_back() {
 /// Empties or shortens a file, or flips a bit of it.
 pub(crate) fn damage(path: &Path, rng: &mut StdRng) {
     let mut content = fs::read(path).unwrap();
-    let Some(at) = (0..content.len()).choose(rng) else { return };
+    let Some(at) = (0..content.len()).choose(rng) else {
+        return;
+    };
     match rng.random_range(0..3) {
         0 => content.clear(),
         1 => content.truncate(at),

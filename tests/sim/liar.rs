@@ -44,7 +44,10 @@ pub(crate) async fn take_over(world: &'static World, forges_entries: bool, rng: 
     let status = grow(world, 3, rng).await;
     let replaced = world.member(&status, pick(rng, &voters(&status))).unwrap();
     let role = format!("controller/{}", replaced.number);
-    let (_, me) = until("its record", async || identify(world, &role, replaced).await.ok_or(String::new())).await;
+    let (_, me) = until("its record", async || {
+        identify(world, &role, replaced).await.ok_or(String::new())
+    })
+    .await;
     replaced.hold();
     let mut others = world.controllers();
     others.retain(|other| other.number != replaced.number);
@@ -60,25 +63,46 @@ pub(crate) async fn take_over(world: &'static World, forges_entries: bool, rng: 
         controller_id: me.id,
         ..Welcome::default()
     };
-    let liar = Liar { world, role, me, term: status.term, forges_entries };
+    let liar = Liar {
+        world,
+        role,
+        me,
+        term: status.term,
+        forges_entries,
+    };
     let lies = async {
         tokio::join!(
-            serve(world, replaced.host.get(), &liar.role, welcome, 200, |nonce| liar.to_router(nonce, rng)),
+            serve(world, replaced.host.get(), &liar.role, welcome, 200, |nonce| liar
+                .to_router(nonce, rng)),
             futures::future::join_all(others.iter().map(|peer| liar.to_peer(peer))),
         )
     };
-    let _ =
-        tokio::join!(tokio::time::timeout(LIES_FOR, lies), world.network.cut_for(&links, LIES_FOR.as_millis() as u64));
+    let _ = tokio::join!(
+        tokio::time::timeout(LIES_FOR, lies),
+        world.network.cut_for(&links, LIES_FOR.as_millis() as u64)
+    );
     for router in world.routers() {
-        until("its status", async || router_status(world, router).await.ok_or(String::new())).await;
+        until("its status", async || {
+            router_status(world, router).await.ok_or(String::new())
+        })
+        .await;
     }
     replaced.release();
 }
 
 /// Welcomes routers without saying who it is, and never sends a list.
 pub(crate) async fn be_outsider(world: &World) {
-    let (welcome, role) = (Welcome { protocol: 1, ..Welcome::default() }, format!("controller/{}", Host::OUTSIDER.0));
-    serve(world, Host::OUTSIDER, &role, welcome, 1_000, |_| Kind::Heartbeat(ControllerHeartbeat::default())).await;
+    let (welcome, role) = (
+        Welcome {
+            protocol: 1,
+            ..Welcome::default()
+        },
+        format!("controller/{}", Host::OUTSIDER.0),
+    );
+    serve(world, Host::OUTSIDER, &role, welcome, 1_000, |_| {
+        Kind::Heartbeat(ControllerHeartbeat::default())
+    })
+    .await;
 }
 
 async fn serve(
@@ -113,14 +137,27 @@ async fn serve(
 
 async fn identify(world: &World, role: &str, peer: &Daemon) -> Option<(RaftPeerClient<Channel>, IdentifyResponse)> {
     let mut client = RaftPeerClient::new(world.connect(role, peer, PEER).await?);
-    let record = within(CALL_MS_MAX, client.identify(IdentifyRequest {})).await?.into_inner();
+    let record = within(CALL_MS_MAX, client.identify(IdentifyRequest {}))
+        .await?
+        .into_inner();
     Some((client, record))
 }
 
 /// A number that is right, nearly right, or far too high.
 fn around(rng: &mut impl Rng, right: u64) -> u64 {
     let far = right.saturating_add(1 << rng.random_range(20..34));
-    pick(rng, &[right.saturating_sub(1), right, right.saturating_add(1), right.saturating_add(2), far, far, u64::MAX])
+    pick(
+        rng,
+        &[
+            right.saturating_sub(1),
+            right,
+            right.saturating_add(1),
+            right.saturating_add(2),
+            far,
+            far,
+            u64::MAX,
+        ],
+    )
 }
 
 impl Liar {
@@ -142,14 +179,21 @@ impl Liar {
         let own = identity
             .store()
             .map(|store| endorsement_to_wire(&store.current().endorse(&bytes).unwrap()));
-        let signers = [self.me.id, rng.random_range(1..=3)].into_iter().take(rng.random_range(0..=2));
+        let signers = [self.me.id, rng.random_range(1..=3)]
+            .into_iter()
+            .take(rng.random_range(0..=2));
         self.world.record().forged.insert(digest(&bytes).to_string());
         Kind::Update(ListUpdate {
             nonce,
             protocol: 2,
             digest: Some(digest_to_wire(digest(&bytes))),
             endorsements: signers
-                .filter_map(|controller_id| Some(Endorsement { controller_id, ..own.clone()? }))
+                .filter_map(|controller_id| {
+                    Some(Endorsement {
+                        controller_id,
+                        ..own.clone()?
+                    })
+                })
                 .collect(),
             reset_trust: rng.random_bool(0.1),
             list: bytes.into(),
@@ -159,7 +203,14 @@ impl Liar {
 
     /// The newest list with another version, other members and other removals.
     fn forge(&self, rng: &mut StdRng) -> ControllerList {
-        let mut list = self.world.record().lists.values().max_by_key(|list| version(list)).unwrap().clone();
+        let mut list = self
+            .world
+            .record()
+            .lists
+            .values()
+            .max_by_key(|list| version(list))
+            .unwrap()
+            .clone();
         let ((epoch, index), share) = (version(&list), pick(rng, &[0.0, 0.5, 1.0]));
         let invented = ListedController {
             id: 77,
@@ -170,7 +221,9 @@ impl Liar {
         };
         let dropped: Vec<_> = list
             .controllers
-            .extract_if(.., |one| rng.random_bool(if one.id == self.me.id { 0.5 } else { share }))
+            .extract_if(.., |one| {
+                rng.random_bool(if one.id == self.me.id { 0.5 } else { share })
+            })
             .collect();
         if rng.random_bool(0.7) {
             list.retired_ids.extend(dropped.iter().map(|controller| controller.id));
@@ -178,28 +231,60 @@ impl Liar {
         }
         list.controllers.extend(rng.random_bool(0.7).then_some(invented));
         list.controllers.iter_mut().for_each(|controller| controller.role = 1);
-        list.voter_sets = vec![VoterSet { ids: list.controllers.iter().map(|controller| controller.id).collect() }];
+        list.voter_sets = vec![VoterSet {
+            ids: list.controllers.iter().map(|controller| controller.id).collect(),
+        }];
         let other_epoch = around(rng, epoch.into()) as u32;
         let forged_epoch = pick(rng, &[epoch, epoch, epoch, epoch, other_epoch, u32::MAX]);
-        list.version = Some(ListVersion { epoch: forged_epoch, index: around(rng, index) });
+        list.version = Some(ListVersion {
+            epoch: forged_epoch,
+            index: around(rng, index),
+        });
         list.term += 1;
         list
     }
 
+    /// The header that the replaced controller would send to this peer.
+    fn header_for(&self, target: IdentifyResponse) -> Header {
+        let me = self.me.clone();
+        Header {
+            cluster_id: me.cluster_id,
+            epoch: me.epoch,
+            sender: Some(Party {
+                id: me.id,
+                incarnation: me.incarnation,
+                start: me.start,
+                boot: me.boot,
+                earlier_boots: me.earlier_boots,
+            }),
+            target: Some(Party {
+                id: target.id,
+                incarnation: target.incarnation,
+                ..Party::default()
+            }),
+            timing: me.timing,
+        }
+    }
+
     async fn to_peer(&self, peer: &Daemon) -> Option<()> {
         let ((mut client, target), rng) = (identify(self.world, &self.role, peer).await?, &mut rand::rng());
-        let IdentifyResponse { id, cluster_id, epoch, incarnation, start, boot, earlier_boots, timing, .. } =
-            self.me.clone();
-        let sender = Some(Party { id, incarnation, start, boot, earlier_boots });
         let last_index = target.last_log_index.checked_sub(1)?;
-        let target = Some(Party { id: target.id, incarnation: target.incarnation, ..Party::default() });
-        let (header, mut term) = (Header { cluster_id, epoch, sender, target, timing }, self.term);
+        let (header, mut term) = (self.header_for(target), self.term);
         loop {
             pause(rng.random_range(0..200)).await;
             let (header, claimed) = (Some(header.clone()), around(rng, term));
-            let vote = |committed| Some(Vote { term: claimed, voted_for: id, committed });
+            let vote = |committed| {
+                Some(Vote {
+                    term: claimed,
+                    voted_for: self.me.id,
+                    committed,
+                })
+            };
             let index = around(rng, last_index);
-            let at = LogId { term: pick(rng, &[self.term, claimed]), index: pick(rng, &[last_index, index]) };
+            let at = LogId {
+                term: pick(rng, &[self.term, claimed]),
+                index: pick(rng, &[last_index, index]),
+            };
             self.world.record().count("forged messages to peers", 1);
             if rng.random() {
                 eprintln!("forged vote for {}: term {claimed}, {at:?}", peer.name);
@@ -210,16 +295,35 @@ impl Liar {
                     leadership_transfer: rng.random(),
                 };
                 let response = within(500, client.vote(request)).await;
-                term = response.and_then(|response| response.into_inner().vote).map_or(term, |vote| vote.term);
+                term = response
+                    .and_then(|response| response.into_inner().vote)
+                    .map_or(term, |vote| vote.term);
             } else {
                 eprintln!("forged append for {}: term {claimed}, {at:?}", peer.name);
-                let next = self.forges_entries.then_some(LogId { term: claimed, index: at.index.wrapping_add(1) });
-                let blank = |at| Entry { log_id: Some(at), level: 1, payload: Some(entry::Payload::Blank(Blank {})) };
+                let next = self.forges_entries.then_some(LogId {
+                    term: claimed,
+                    index: at.index.wrapping_add(1),
+                });
+                let blank = |at| Entry {
+                    log_id: Some(at),
+                    level: 1,
+                    payload: Some(entry::Payload::Blank(Blank {})),
+                };
                 let entries = next.map(|at| blank(at).encode_to_vec().into()).into_iter().collect();
                 let (prev, leader_time_ms) = (next.map(|_| at), around(rng, 1 << 41));
-                let request = AppendRequest { header, vote: vote(true), prev, entries, commit: next, leader_time_ms };
-                within(500, async { client.append(tokio_stream::once(request)).await?.into_inner().message().await })
-                    .await;
+                let request = AppendRequest {
+                    header,
+                    vote: vote(true),
+                    prev,
+                    entries,
+                    commit: next,
+                    leader_time_ms,
+                };
+                let append = async {
+                    let responses = client.append(tokio_stream::once(request)).await?;
+                    responses.into_inner().message().await
+                };
+                within(500, append).await;
             }
         }
     }

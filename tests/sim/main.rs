@@ -1,5 +1,10 @@
 //! Deterministic simulation of whole clusters: see `README.md` in this folder.
-#![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr, reason = "a test with its own harness")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "a test with its own harness"
+)]
 
 mod clients;
 mod clock;

@@ -42,7 +42,10 @@ impl Network {
             loop {
                 let (client, _) = listener.accept().await.unwrap();
                 let name = std::os::unix::net::SocketAddr::from(client.peer_addr().unwrap());
-                let (from, to) = str::from_utf8(name.as_abstract_name().unwrap()).unwrap().split_once('>').unwrap();
+                let (from, to) = str::from_utf8(name.as_abstract_name().unwrap())
+                    .unwrap()
+                    .split_once('>')
+                    .unwrap();
                 spawn_local(self.connect(client, from.parse().unwrap(), to.parse().unwrap()));
             }
         });
@@ -75,8 +78,10 @@ impl Network {
         let mut server = socket.connect(format!("\0{to}")).await?;
         client.read_exact(&mut [0; SYN_BYTES]).await?;
         let ((requests, to_client), (responses, to_server)) = (client.split(), server.split());
-        let both =
-            futures::future::join(self.carry(there, requests, to_server), self.carry(back, responses, to_client));
+        let both = futures::future::join(
+            self.carry(there, requests, to_server),
+            self.carry(back, responses, to_client),
+        );
         let reset = async {
             self.resets.notified().await;
             while rand::random() {

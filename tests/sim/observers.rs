@@ -40,12 +40,24 @@ async fn supervise(world: &World, daemon: &Daemon) {
         daemon.start();
         let Some(id) = daemon.process_id() else { continue };
         let count = |what| fs::read_dir(format!("/proc/{id}/{what}")).map_or(0, |entries| entries.count() as u64);
-        let bytes = files(&daemon.data()).iter().flat_map(fs::metadata).map(|file| file.len()).sum();
-        let used =
-            [(Resource::Threads, count("task")), (Resource::Descriptors, count("fd")), (Resource::DiskBytes, bytes)];
+        let bytes = files(&daemon.data())
+            .iter()
+            .flat_map(fs::metadata)
+            .map(|file| file.len())
+            .sum();
+        let used = [
+            (Resource::Threads, count("task")),
+            (Resource::Descriptors, count("fd")),
+            (Resource::DiskBytes, bytes),
+        ];
         for (resource, used) in used {
             let key = (daemon.name.clone(), resource);
-            world.record().peaks.entry(key).and_modify(|peak| *peak = used.max(*peak)).or_insert(used);
+            world
+                .record()
+                .peaks
+                .entry(key)
+                .and_modify(|peak| *peak = used.max(*peak))
+                .or_insert(used);
         }
     }
 }
@@ -54,14 +66,22 @@ async fn supervise(world: &World, daemon: &Daemon) {
 async fn watch_lists(world: &World, controller: &Daemon) -> Option<()> {
     let client = RouterControlClient::new(world.connect("router/watcher", controller, ROUTER).await?);
     let watch = async |protocol| {
-        let request = WatchRequest { protocol_min: protocol, protocol_max: protocol, ..WatchRequest::default() };
+        let request = WatchRequest {
+            protocol_min: protocol,
+            protocol_max: protocol,
+            ..WatchRequest::default()
+        };
         let mut updates = within(CALL_MS_MAX, client.clone().watch(request)).await?.into_inner();
         while let Some(update) = updates.message().await.ok()? {
             let (mut record, bytes) = (world.record(), &update.list[..]);
             record.count("checked: lists from controllers", 1);
             match protocol {
                 1 => record.flat_lists.push(Message::decode(bytes).unwrap()),
-                _ => _ = record.lists.insert(digest(bytes).to_string(), Message::decode(bytes).unwrap()),
+                _ => {
+                    _ = record
+                        .lists
+                        .insert(digest(bytes).to_string(), Message::decode(bytes).unwrap())
+                }
             }
         }
         None::<()>
@@ -77,7 +97,9 @@ async fn follow_router(world: &World, router: &Daemon) {
     let look = || (router.process_id(), fs::read(format!("{}.json", router.name)).ok());
     loop {
         let before = look();
-        let Some(_) = router_status(world, router).await else { return };
+        let Some(_) = router_status(world, router).await else {
+            return;
+        };
         while look() == before {
             pause(20).await;
         }
@@ -97,7 +119,10 @@ pub(crate) async fn router_status(world: &World, router: &Daemon) -> Option<Valu
     let status: Value = serde_json::from_str(&body).unwrap();
     let held = status["held"].as_object().map(|held| Held {
         rank: serde_json::from_value(held["rank"].clone()).unwrap(),
-        version: (held["version"]["epoch"].as_u64().unwrap() as u32, held["version"]["index"].as_u64().unwrap()),
+        version: (
+            held["version"]["epoch"].as_u64().unwrap() as u32,
+            held["version"]["index"].as_u64().unwrap(),
+        ),
         digest: held["digest"].as_str().unwrap().to_owned(),
         controllers: held["controllers"].as_array().unwrap().len(),
         saved: status["saved"] == true,

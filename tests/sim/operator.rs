@@ -34,7 +34,11 @@ pub(crate) async fn attempt(
     match operation {
         Operation::Transfer => world.command(&format!("cluster transfer --to {id}")).await,
         Operation::Demote => world.command(&format!("cluster demote {id} --yes")).await,
-        Operation::Remove => world.command(&format!("cluster remove {id} --yes --accept-risk strand-routers")).await,
+        Operation::Remove => {
+            world
+                .command(&format!("cluster remove {id} --yes --accept-risk strand-routers"))
+                .await
+        }
         Operation::Add => {
             let blank = start_blank(world, world.new_host(rng)).await;
             add(world, blank).await
@@ -47,11 +51,16 @@ pub(crate) async fn attempt(
             moved.release();
             let [peer, router, admin] = [PEER, ROUTER, ADMIN].map(|port| world.url(host, port));
             let line = format!("cluster set-address {id} --peer {peer} --router {router} --admin {admin} --yes");
-            let readdress =
-                async || match world.status().await?.members.iter().any(|member| member.peer.contains(&peer)) {
-                    true => Ok(()),
-                    false => world.command(&line).await,
-                };
+            let readdress = async || match world
+                .status()
+                .await?
+                .members
+                .iter()
+                .any(|member| member.peer.contains(&peer))
+            {
+                true => Ok(()),
+                false => world.command(&line).await,
+            };
             until("the new address", readdress).await;
             Ok(())
         }
@@ -68,16 +77,30 @@ async fn start_blank(world: &'static World, host: Host) -> &'static Daemon {
 /// Takes the steps that a controller still needs to become a voter.
 async fn add(world: &World, controller: &Daemon) -> Result<(), String> {
     let find = async || {
-        Ok::<_, String>(world.status().await?.members.into_iter().find(|member| member.name == controller.name))
+        Ok::<_, String>(
+            world
+                .status()
+                .await?
+                .members
+                .into_iter()
+                .find(|member| member.name == controller.name),
+        )
     };
     if find().await?.is_none() {
         world
-            .command(&format!("cluster add --peer {} --wait --yes", world.url(controller.host.get(), PEER)))
+            .command(&format!(
+                "cluster add --peer {} --wait --yes",
+                world.url(controller.host.get(), PEER)
+            ))
             .await?;
     }
     match find().await?.expect("an added controller is a member") {
         member if member.role == "voter" => Ok(()),
-        member => world.command(&format!("cluster promote {} --wait --yes", member.id)).await,
+        member => {
+            world
+                .command(&format!("cluster promote {} --wait --yes", member.id))
+                .await
+        }
     }
 }
 
@@ -97,14 +120,24 @@ pub(crate) async fn grow(world: &'static World, to: usize, rng: &mut StdRng) -> 
 pub(crate) async fn healthy(world: &World) -> StatusResponse {
     let check = async || {
         let status = world.status().await?;
-        match status.members.iter().find(|member| member.state != "up" || member.lag_entries > 0) {
-            Some(member) => Err(format!("{} is {} and lags by {}", member.name, member.state, member.lag_entries)),
+        match status
+            .members
+            .iter()
+            .find(|member| member.state != "up" || member.lag_entries > 0)
+        {
+            Some(member) => Err(format!(
+                "{} is {} and lags by {}",
+                member.name, member.state, member.lag_entries
+            )),
             None if status.voter_sets.len() != 1 || status.list_index == 0 => Err("a change is unfinished".to_owned()),
             None => Ok(status),
         }
     };
     let status = until("a healthy cluster", check).await;
-    world.nameserver.seed.set(world.member(&status, status.members[0].id).unwrap().host.get());
+    world
+        .nameserver
+        .seed
+        .set(world.member(&status, status.members[0].id).unwrap().host.get());
     status
 }
 
@@ -137,9 +170,10 @@ pub(crate) async fn restore(world: &'static World, leftover: Option<&Daemon>, rn
         .for_each(abandon);
     if let Some(leftover) = leftover {
         leftover.abandoned.set(true);
-        world
-            .network
-            .cut(&between(&[leftover.host.get()], &(1..Host::OUTSIDER.0).map(Host).collect::<Vec<_>>()));
+        world.network.cut(&between(
+            &[leftover.host.get()],
+            &(1..Host::OUTSIDER.0).map(Host).collect::<Vec<_>>(),
+        ));
     }
     let restored = world.new_controller(world.new_host(rng));
     continue_alone(world, restored, "restore --from backup").await;
@@ -160,7 +194,11 @@ async fn continue_alone(world: &World, controller: &Daemon, verb: &str) {
 /// Gives every daemon that still runs the older version this one, one at a time and during writes.
 pub(crate) async fn upgrade(world: &'static World, rng: &mut StdRng) {
     let (status, binary) = (grow(world, 3, rng).await, &world.plan.choices.binary);
-    let members: Vec<_> = status.members.iter().filter_map(|member| world.member(&status, member.id)).collect();
+    let members: Vec<_> = status
+        .members
+        .iter()
+        .filter_map(|member| world.member(&status, member.id))
+        .collect();
     for daemon in [members.clone(), world.routers()]
         .concat()
         .into_iter()
@@ -171,7 +209,10 @@ pub(crate) async fn upgrade(world: &'static World, rng: &mut StdRng) {
         daemon.signal(nix::sys::signal::Signal::SIGTERM);
         let writes = async || {
             let began = Instant::now();
-            until("a write", async || clients::write(world, pick(&mut rand::rng(), &members)).await).await;
+            until("a write", async || {
+                clients::write(world, pick(&mut rand::rng(), &members)).await
+            })
+            .await;
             let mut record = world.record();
             record.upgrade_gap_ms = record.upgrade_gap_ms.max(began.elapsed().as_millis() as u64);
             if daemon.process_id() == process {
@@ -184,5 +225,8 @@ pub(crate) async fn upgrade(world: &'static World, rng: &mut StdRng) {
         pause(1_500).await;
         healthy(world).await;
     }
-    until("the new feature level", async || world.command("cluster upgrade finalize --wait").await).await;
+    until("the new feature level", async || {
+        world.command("cluster upgrade finalize --wait").await
+    })
+    .await;
 }

@@ -75,7 +75,12 @@ pub(crate) enum Episode {
 
 fn names() -> Vec<&'static str> {
     use strum::VariantNames as Names;
-    [<Fault as Names>::VARIANTS, <Operation as Names>::VARIANTS, <Episode as Names>::VARIANTS].concat()
+    [
+        <Fault as Names>::VARIANTS,
+        <Operation as Names>::VARIANTS,
+        <Episode as Names>::VARIANTS,
+    ]
+    .concat()
 }
 
 /// How controllers are addressed. Flaws of names are never repaired.
@@ -111,7 +116,10 @@ impl Plan {
     pub(crate) fn new(seed: u64, choices: &Choices) -> Self {
         use Names::{DeadAddressFirst, DeadNameserverFirst, Good, Unused};
         let rng = &mut StdRng::seed_from_u64(seed);
-        let names = pick(rng, &[Unused, Unused, Unused, Good, DeadAddressFirst, DeadNameserverFirst]);
+        let names = pick(
+            rng,
+            &[Unused, Unused, Unused, Good, DeadAddressFirst, DeadNameserverFirst],
+        );
         let mut setup = Setup {
             founders: pick(rng, &[3, 3, 3, 3, 3, 3, 4, 5]),
             tls: rng.random_bool(0.6),
@@ -121,13 +129,20 @@ impl Plan {
             snapshot_every_entries: pick(rng, &[10, 10, 30, 20_000]),
         };
         let (faults, operations, episodes) = if choices.real {
-            (&[Fault::Kill, Fault::Stop, Fault::Freeze][..], &[Operation::Transfer][..], &[][..])
+            (
+                &[Fault::Kill, Fault::Stop, Fault::Freeze][..],
+                &[Operation::Transfer][..],
+                &[][..],
+            )
         } else {
             (Fault::VARIANTS, Operation::VARIANTS, Episode::VARIANTS)
         };
         let round = |_| {
             let count = rng.random_range(1..=3);
-            (choices.among(rng, faults, count), choices.among(rng, operations, 1).pop())
+            (
+                choices.among(rng, faults, count),
+                choices.among(rng, operations, 1).pop(),
+            )
         };
         let rounds = (0..ROUNDS).map(round).collect();
         let episode = choices.among(rng, episodes, 1).pop();
@@ -137,13 +152,21 @@ impl Plan {
             // The least that version 0.4 accepts.
             setup.snapshot_every_entries = 100;
         }
-        Self { seed, choices: choices.clone(), setup, rounds, episode }
+        Self {
+            seed,
+            choices: choices.clone(),
+            setup,
+            rounds,
+            episode,
+        }
     }
 }
 
 impl Choices {
     fn among<T: Copy + ToString>(&self, rng: &mut StdRng, all: &[T], count: usize) -> Vec<T> {
-        let allowed = all.iter().filter(|one| self.only.is_empty() || self.only.contains(&one.to_string()));
+        let allowed = all
+            .iter()
+            .filter(|one| self.only.is_empty() || self.only.contains(&one.to_string()));
         allowed.copied().choose_multiple(rng, count)
     }
 }

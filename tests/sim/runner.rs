@@ -42,19 +42,35 @@ type Counts = BTreeMap<String, u64>;
 
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let first = arguments.seed.unwrap_or(1);
-    let last = first + arguments.seeds.unwrap_or(if arguments.seed.is_some() { 1 } else { 100 }) - 1;
+    let last = first
+        + arguments
+            .seeds
+            .unwrap_or(if arguments.seed.is_some() { 1 } else { 100 })
+        - 1;
     println!("seeds {first} to {last}");
     let regressions = include_str!("regressions")
         .lines()
         .filter_map(|line| line.split(' ').next()?.parse().ok());
     let regressions = regressions.filter(|seed| arguments.seed.or(arguments.seeds).is_none() && *seed > last);
     let seeds = Mutex::new(regressions.chain(first..=last));
-    let probe = Command::new("sh").args(["-c", &format!("{ISOLATE} setarch -R true")]).status().unwrap();
-    assert!(probe.success(), "the simulation needs Linux namespaces: allow them for this user, or run it as root");
+    let probe = Command::new("sh")
+        .args(["-c", &format!("{ISOLATE} setarch -R true")])
+        .status()
+        .unwrap();
+    assert!(
+        probe.success(),
+        "the simulation needs Linux namespaces: allow them for this user, or run it as root"
+    );
     let (kernel, began) = (build_kernel(), Instant::now());
     let totals = Mutex::new(Counts::from([("violations".to_owned(), 0)]));
     let failed = || totals.lock().unwrap()["violations"] > 0;
-    let next = || seeds.lock().unwrap().next().filter(|_| !(arguments.fail_fast && failed()));
+    let next = || {
+        seeds
+            .lock()
+            .unwrap()
+            .next()
+            .filter(|_| !(arguments.fail_fast && failed()))
+    };
     // The gate runs these modes side by side, with the same seeds.
     let mode = match (arguments.twice, arguments.choices.real) {
         (true, _) => "twice-",
@@ -82,7 +98,11 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| (0..cores).for_each(|core| drop(scope.spawn(move || work(core)))));
     let hours = totals.lock().unwrap().remove("ms").unwrap_or(0) as f64 / 3.6e6;
-    totals.lock().unwrap().iter().for_each(|(name, count)| println!("{count:8}  {name}"));
+    totals
+        .lock()
+        .unwrap()
+        .iter()
+        .for_each(|(name, count)| println!("{count:8}  {name}"));
     println!("{hours:8.2}  hours of the clusters, in {:.0?}", began.elapsed());
     ExitCode::from(u8::from(failed()))
 }
@@ -104,7 +124,9 @@ fn check(arguments: &Arguments, kernel: &Path, seed: u64, core: usize, log: &Pat
     let counts = play(&arguments.choices, kernel, seed, core, log)?;
     // Routers survive a panic, and so would a controller with an excuse. Forged entries may break what openraft asserts.
     let text = String::from_utf8_lossy(&fs::read(log).unwrap()).into_owned();
-    let mut lines = text.lines().take_while(|line| !line.ends_with("EPISODE forged_entries"));
+    let mut lines = text
+        .lines()
+        .take_while(|line| !line.ends_with("EPISODE forged_entries"));
     if let Some(panic) = lines.find(|line| line.contains("panicked")) {
         return Err(panic.to_owned());
     }
@@ -122,18 +144,39 @@ fn check(arguments: &Arguments, kernel: &Path, seed: u64, core: usize, log: &Pat
 /// The namespaces give each run the same paths, ports and process ids, and end all its processes with it.
 fn play(choices: &Choices, kernel: &Path, seed: u64, core: usize, log: &Path) -> Result<Counts, String> {
     let network = if choices.real { "ip link set lo up" } else { "true" };
-    let absolute = |path: &PathBuf| path.canonicalize().unwrap_or_else(|why| panic!("{}: {why}", path.display()));
+    let absolute = |path: &PathBuf| {
+        path.canonicalize()
+            .unwrap_or_else(|why| panic!("{}: {why}", path.display()))
+    };
     let output = Command::new("setpriv")
-        .args(["--pdeathsig=ALRM", "timeout", "--foreground", "--signal=KILL", SEED_TIMEOUT])
+        .args([
+            "--pdeathsig=ALRM",
+            "timeout",
+            "--foreground",
+            "--signal=KILL",
+            SEED_TIMEOUT,
+        ])
         .args(ISOLATE.split(' '))
         .args(["sh", "-c"])
-        .arg(format!("{network} && mount -t tmpfs sim /dev/shm && cd /dev/shm && exec setarch -R env -i \"$@\""))
-        .args(["-", "TMPDIR=/dev/shm", &format!("SIM_SEED={seed}"), &format!("SIM_CORE={core}")])
+        .arg(format!(
+            "{network} && mount -t tmpfs sim /dev/shm && cd /dev/shm && exec setarch -R env -i \"$@\""
+        ))
+        .args([
+            "-",
+            "TMPDIR=/dev/shm",
+            &format!("SIM_SEED={seed}"),
+            &format!("SIM_CORE={core}"),
+        ])
         .args((!choices.real).then(|| format!("LD_PRELOAD={}", kernel.display())))
         .arg(env::current_exe().unwrap())
         .arg(format!("--inside={seed}"))
         .arg(format!("--binary={}", absolute(&choices.binary).display()))
-        .args(choices.older.iter().map(|older| format!("--older={}", absolute(older).display())))
+        .args(
+            choices
+                .older
+                .iter()
+                .map(|older| format!("--older={}", absolute(older).display())),
+        )
         .args(choices.only.iter().map(|step| format!("--only={step}")))
         .args(choices.real.then_some("--real"))
         .arg(format!("--log={}", choices.log))
@@ -142,7 +185,11 @@ fn play(choices: &Choices, kernel: &Path, seed: u64, core: usize, log: &Path) ->
         .expect("util-linux is installed");
     let text = String::from_utf8_lossy(&output.stdout);
     match text.trim() {
-        "" => Err(format!("no result ({}): {:?}", output.status, fs::read_to_string(log).unwrap().lines().last())),
+        "" => Err(format!(
+            "no result ({}): {:?}",
+            output.status,
+            fs::read_to_string(log).unwrap().lines().last()
+        )),
         result => serde_json::from_str(result).map_err(|_| result.to_owned()),
     }
 }

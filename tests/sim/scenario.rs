@@ -18,13 +18,19 @@ use crate::{clients, faults, host, liar, operator};
 
 /// Prints the counts as JSON, or the first violation.
 pub(crate) fn play(plan: Plan) -> ExitCode {
-    eprintln!("seed {}: {:?} {:?} {:?}", plan.seed, plan.setup, plan.rounds, plan.episode);
+    eprintln!(
+        "seed {}: {:?} {:?} {:?}",
+        plan.seed, plan.setup, plan.rounds, plan.episode
+    );
     std::panic::set_hook(Box::new(|violation| {
         eprintln!("{violation}");
         println!("{}", violation.payload_as_str().unwrap_or_default());
         std::process::exit(1);
     }));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let (rng, began) = (&mut StdRng::seed_from_u64(!plan.seed), Instant::now());
     let world = World::new(plan);
     LocalSet::new().block_on(&runtime, async {
@@ -47,14 +53,21 @@ pub(crate) fn play(plan: Plan) -> ExitCode {
 }
 
 async fn form(world: &'static World, rng: &mut StdRng) {
-    let Plan { setup, choices, episode, .. } = &world.plan;
+    let Plan {
+        setup,
+        choices,
+        episode,
+        ..
+    } = &world.plan;
     world.network.latency_ms.set(setup.latency_ms);
     world.network.start();
     world.nameserver.start().await;
     if setup.outsider {
         spawn_local(liar::be_outsider(world));
     }
-    let mut daemons: Vec<_> = (0..setup.founders).map(|_| world.new_controller(world.new_host(rng))).collect();
+    let mut daemons: Vec<_> = (0..setup.founders)
+        .map(|_| world.new_controller(world.new_host(rng)))
+        .collect();
     daemons.extend([1, 2].map(|number| world.new_router(number, rng)));
     for daemon in daemons {
         if *episode == Some(Episode::ChangeVersion) && (daemon.number == 2 || rng.random_bool(0.3)) {
@@ -125,7 +138,10 @@ async fn episode(world: &'static World, episode: Episode, rng: &mut StdRng) {
             operator::grow(world, 3, rng).await;
             demand_lists(world).await;
             operator::back_up(world).await;
-            world.controllers().iter().for_each(|controller| controller.excuses.set(1));
+            world
+                .controllers()
+                .iter()
+                .for_each(|controller| controller.excuses.set(1));
             liar::take_over(world, true, rng).await;
             operator::restore(world, None, rng).await;
         }
@@ -136,7 +152,10 @@ async fn demand_liveness(world: &World) {
     eprintln!("ALL FAULTS HAVE ENDED");
     let status = operator::healthy(world).await;
     let leader = world.member(&status, status.leader).unwrap();
-    until("a write", async || clients::write(world, pick(&mut rand::rng(), &world.controllers())).await).await;
+    until("a write", async || {
+        clients::write(world, pick(&mut rand::rng(), &world.controllers())).await
+    })
+    .await;
     clients::read_all(world).await;
     let request = UpgradeRequest::default();
     let compare = async || within(CALL_MS_MAX, world.admin(leader).await?.upgrade(request)).await;
@@ -144,13 +163,16 @@ async fn demand_liveness(world: &World) {
         .await
         .into_inner()
         .builds;
-    world
-        .record()
-        .count("checked: equal states", builds.iter().filter(|build| build.state == "equal").count());
-    world
-        .record()
-        .diverged
-        .extend(builds.into_iter().filter(|build| build.state == "differs").map(|build| build.name));
+    world.record().count(
+        "checked: equal states",
+        builds.iter().filter(|build| build.state == "equal").count(),
+    );
+    world.record().diverged.extend(
+        builds
+            .into_iter()
+            .filter(|build| build.state == "differs")
+            .map(|build| build.name),
+    );
     demand_lists(world).await;
 }
 
@@ -161,7 +183,9 @@ async fn demand_lists(world: &World) {
         for router in world.routers() {
             let status = router_status(world, router).await.ok_or("a router does not respond")?;
             never_stranded::has_session(&status, &cluster)?;
-            let is_misled = status["held"]["digest"].as_str().is_some_and(|held| world.record().forged.contains(held));
+            let is_misled = status["held"]["digest"]
+                .as_str()
+                .is_some_and(|held| world.record().forged.contains(held));
             if is_misled && !world.plan.setup.tls {
                 reset_trust(world, router, status["cluster"].as_str().unwrap()).await;
             }
@@ -176,7 +200,10 @@ async fn demand_lists(world: &World) {
 async fn reset_trust(world: &World, router: &Daemon, cluster: &str) {
     router.hold();
     world.record().begin_new_history(&router.name);
-    let line = format!("router trust --config {}.toml --cluster {cluster} --reset-floor", router.name);
+    let line = format!(
+        "router trust --config {}.toml --cluster {cluster} --reset-floor",
+        router.name
+    );
     world.command_on(router.host.get(), &line).await.unwrap();
     router.release();
 }

@@ -54,7 +54,11 @@ impl World {
         fs::create_dir("undo").unwrap();
         Box::leak(Box::new(Self {
             network: Network::default(),
-            nameserver: Nameserver { names: plan.setup.names, seed: Host(1).into(), wrong: false.into() },
+            nameserver: Nameserver {
+                names: plan.setup.names,
+                seed: Host(1).into(),
+                wrong: false.into(),
+            },
             acknowledged: watch::Sender::default(),
             clients: RwLock::new(()),
             daemons: RefCell::default(),
@@ -72,7 +76,10 @@ impl World {
     }
 
     pub(crate) fn controllers(&self) -> Vec<&'static Daemon> {
-        self.of_kind("controller").into_iter().filter(|daemon| !daemon.abandoned.get()).collect()
+        self.of_kind("controller")
+            .into_iter()
+            .filter(|daemon| !daemon.abandoned.get())
+            .collect()
     }
 
     pub(crate) fn routers(&self) -> Vec<&'static Daemon> {
@@ -80,13 +87,20 @@ impl World {
     }
 
     fn of_kind(&self, kind: &str) -> Vec<&'static Daemon> {
-        self.daemons.borrow().iter().copied().filter(|daemon| daemon.kind == kind).collect()
+        self.daemons
+            .borrow()
+            .iter()
+            .copied()
+            .filter(|daemon| daemon.kind == kind)
+            .collect()
     }
 
     /// The daemon of a member.
     pub(crate) fn member(&self, status: &StatusResponse, id: u64) -> Option<&'static Daemon> {
         let member = status.members.iter().find(|member| member.id == id)?;
-        self.of_kind("controller").into_iter().find(|daemon| daemon.name == member.name)
+        self.of_kind("controller")
+            .into_iter()
+            .find(|daemon| daemon.name == member.name)
     }
 
     pub(crate) fn new_host(&self, rng: &mut StdRng) -> Host {
@@ -112,14 +126,24 @@ impl World {
         let founder = |n| format!("{{ id = {n}, name = 'controller-{n}', peer = '{}' }},", peer(n));
         let founders = 1..=self.plan.setup.founders;
         let mut text = match founders.contains(number) {
-            true => format!("id = {number}\ninitial_members = [{}]\n", founders.map(founder).collect::<String>()),
+            true => format!(
+                "id = {number}\ninitial_members = [{}]\n",
+                founders.map(founder).collect::<String>()
+            ),
             false => "join = true\n".to_owned(),
         };
         for (key, port) in [("peer", PEER), ("router", ROUTER), ("admin", ADMIN)] {
-            text += &format!("listen.{key} = '{}'\nadvertise.{key} = ['{}']\n", host.port(port), self.url(host, port));
+            text += &format!(
+                "listen.{key} = '{}'\nadvertise.{key} = ['{}']\n",
+                host.port(port),
+                self.url(host, port)
+            );
         }
         text += &format!("name = '{name}'\nlisten.http = '{}'\n", host.port(HTTP));
-        text += &format!("raft.snapshot_every_entries = {}\n", self.plan.setup.snapshot_every_entries);
+        text += &format!(
+            "raft.snapshot_every_entries = {}\n",
+            self.plan.setup.snapshot_every_entries
+        );
         controller.host.set(host);
         self.admin_channels.borrow_mut().remove(name);
         self.configure(controller, &format!("controller/{number}"), &text);
@@ -145,12 +169,14 @@ impl World {
     }
 
     fn configure(&self, daemon: &Daemon, role: &str, text: &str) {
-        let tls = self
-            .pki
-            .as_ref()
-            .map_or("insecure = true".to_owned(), |pki| format!("dir = {:?}", pki.directory(role)));
-        let text =
-            format!("{text}data_dir = {:?}\ntls.{tls}\nlog.level = '{}'\n", daemon.data(), self.plan.choices.log);
+        let tls = self.pki.as_ref().map_or("insecure = true".to_owned(), |pki| {
+            format!("dir = {:?}", pki.directory(role))
+        });
+        let text = format!(
+            "{text}data_dir = {:?}\ntls.{tls}\nlog.level = '{}'\n",
+            daemon.data(),
+            self.plan.choices.log
+        );
         fs::write(format!("{}.toml", daemon.name), text).unwrap();
     }
 
@@ -173,7 +199,11 @@ impl World {
     /// The credentials of a role such as `router/edge-1`.
     pub(crate) fn identity(&self, role: &str) -> Security {
         let issue = || self.pki.as_ref().map(|pki| pki.security(role)).unwrap_or_default();
-        self.identities.borrow_mut().entry(role.to_owned()).or_insert_with(issue).clone()
+        self.identities
+            .borrow_mut()
+            .entry(role.to_owned())
+            .or_insert_with(issue)
+            .clone()
     }
 
     pub(crate) async fn connect(&self, role: &str, to: &Daemon, port: u16) -> Option<Channel> {
@@ -189,9 +219,15 @@ impl World {
                 .connect(OPERATOR, controller, ADMIN)
                 .await
                 .filter(|_| host == controller.host.get())?;
-            self.admin_channels.borrow_mut().insert(controller.name.clone(), channel);
+            self.admin_channels
+                .borrow_mut()
+                .insert(controller.name.clone(), channel);
         }
-        self.admin_channels.borrow().get(&controller.name).cloned().map(AdminClient::new)
+        self.admin_channels
+            .borrow()
+            .get(&controller.name)
+            .cloned()
+            .map(AdminClient::new)
     }
 
     /// The status from a confirmed leader.
@@ -204,17 +240,27 @@ impl World {
             (status.view.as_ref()?.respondent == "leader").then_some(status)
         };
         let answers: FuturesUnordered<_> = self.controllers().into_iter().zip(0..).map(ask).collect();
-        let status = answers.filter_map(std::future::ready).next().await.ok_or("there is no leader")?;
+        let status = answers
+            .filter_map(std::future::ready)
+            .next()
+            .await
+            .ok_or("there is no leader")?;
         self.record().statuses.push(status.clone());
         Ok(status)
     }
 
     /// Runs a command of the operator that calls the cluster.
     pub(crate) async fn command(&self, line: &str) -> Result<(), String> {
-        let mut endpoints: Vec<_> =
-            self.controllers().iter().map(|one| self.numeric_url(one.host.get(), ADMIN)).collect();
+        let mut endpoints: Vec<_> = self
+            .controllers()
+            .iter()
+            .map(|one| self.numeric_url(one.host.get(), ADMIN))
+            .collect();
         endpoints.shuffle(&mut rand::rng());
-        let tls = self.pki.as_ref().map(|pki| format!("--tls-dir {}", pki.directory(OPERATOR).display()));
+        let tls = self
+            .pki
+            .as_ref()
+            .map(|pki| format!("--tls-dir {}", pki.directory(OPERATOR).display()));
         let line = format!(
             "{line} --timeout 10 --endpoint {} {}",
             endpoints.join(","),
@@ -229,10 +275,15 @@ impl World {
             pause(20).await;
         }
         let status = process.wait().unwrap();
-        assert!(matches!(status.code(), Some(0 | 1 | 3..100)), "`{line}` ended with {status}");
+        assert!(
+            matches!(status.code(), Some(0 | 1 | 3..100)),
+            "`{line}` ended with {status}"
+        );
         let name: Vec<_> = line.split(' ').take(2).collect();
-        self.record()
-            .count(format!("command that succeeded: {}", name.join(" ")), status.success().into());
+        self.record().count(
+            format!("command that succeeded: {}", name.join(" ")),
+            status.success().into(),
+        );
         if status.success() {
             Ok(())
         } else {

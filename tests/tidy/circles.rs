@@ -66,7 +66,13 @@ impl<'ast> Visit<'ast> for Paths {
     fn visit_path(&mut self, path: &'ast syn::Path) {
         // A single name is an item or a variable of this file.
         if path.segments.len() > 1 {
-            self.add(&path.segments.iter().map(|segment| segment.ident.to_string()).collect::<Vec<_>>());
+            self.add(
+                &path
+                    .segments
+                    .iter()
+                    .map(|segment| segment.ident.to_string())
+                    .collect::<Vec<_>>(),
+            );
         }
         visit::visit_path(self, path);
     }
@@ -75,20 +81,35 @@ impl<'ast> Visit<'ast> for Paths {
 /// The module of a file in a crate of `src`; `None` for tests.
 fn module(path: &str) -> Option<ModulePath> {
     let (folder, file) = path.strip_prefix("src/")?.strip_suffix(".rs")?.rsplit_once('/')?;
-    let names = folder.split('/').chain([file].into_iter().filter(|file| !["lib", "mod"].contains(file)));
+    let names = folder
+        .split('/')
+        .chain([file].into_iter().filter(|file| !["lib", "mod"].contains(file)));
     let names: ModulePath = names.map(str::to_owned).collect();
     let for_tests = |name: &String| name == "tests" || name == "fixtures" || name.ends_with("_tests");
     (!names.iter().any(for_tests)).then_some(names)
 }
 
 fn imports(sources: &[Source]) -> Imports {
-    let files: BTreeMap<_, _> = sources.iter().filter_map(|file| Some((module(&file.path)?, file))).collect();
+    let files: BTreeMap<_, _> = sources
+        .iter()
+        .filter_map(|file| Some((module(&file.path)?, file)))
+        .collect();
     let used_by = |(module, file): (&ModulePath, &&Source)| {
-        let mut paths = Paths { module: module.clone(), found: Vec::new() };
+        let mut paths = Paths {
+            module: module.clone(),
+            found: Vec::new(),
+        };
         paths.visit_file(&syn::parse_file(&file.text).unwrap());
-        let file_of =
-            |path: &ModulePath| (1..=path.len()).rev().find_map(|length| files.get_key_value(&path[..length]));
-        let used = paths.found.iter().filter_map(file_of).filter(|(used, _)| !module.starts_with(used));
+        let file_of = |path: &ModulePath| {
+            (1..=path.len())
+                .rev()
+                .find_map(|length| files.get_key_value(&path[..length]))
+        };
+        let used = paths
+            .found
+            .iter()
+            .filter_map(file_of)
+            .filter(|(used, _)| !module.starts_with(used));
         (file.path.clone(), used.map(|(_, file)| file.path.clone()).collect())
     };
     files.iter().map(used_by).collect()
@@ -111,14 +132,22 @@ fn circles(imports: &Imports) -> BTreeSet<Vec<&String>> {
             .filter(|other| reached[other].contains(file))
             .collect::<Vec<_>>()
     };
-    reached.keys().map(|file| circle(*file)).filter(|circle| !circle.is_empty()).collect()
+    reached
+        .keys()
+        .map(|file| circle(*file))
+        .filter(|circle| !circle.is_empty())
+        .collect()
 }
 
 #[test]
 fn no_files_import_each_other_in_a_circle() {
     let imports = imports(&source::all());
     let uses = |file: &&String, circle: &[&String]| {
-        let used: Vec<_> = imports[*file].iter().filter(|used| circle.contains(used)).map(String::as_str).collect();
+        let used: Vec<_> = imports[*file]
+            .iter()
+            .filter(|used| circle.contains(used))
+            .map(String::as_str)
+            .collect();
         format!("  {file} uses {}\n", used.join(", "))
     };
     let found = circles(&imports);
@@ -126,7 +155,11 @@ fn no_files_import_each_other_in_a_circle() {
         .iter()
         .map(|circle| circle.iter().map(|file| uses(file, circle)).collect())
         .collect();
-    assert!(found.is_empty(), "move what these files share into a file that uses none of them:\n{}", found.join("\n"));
+    assert!(
+        found.is_empty(),
+        "move what these files share into a file that uses none of them:\n{}",
+        found.join("\n")
+    );
 }
 
 #[test]
@@ -136,8 +169,14 @@ fn finds_indirect_circles_but_ignores_ancestors_and_tests() {
         ("src/a/one.rs", "use super::{three, two::{self, Two}};"),
         ("src/a/two.rs", "fn f() -> crate::three::Three { g() }"),
         ("src/a/three.rs", "use std::fmt; fn f() { super::one::g() }"),
-        ("src/a/state/mod.rs", "mod tokens; use self::tokens::Token; use super::one;"),
-        ("src/a/state/tokens.rs", "use super::State; #[cfg(test)] mod tests { use crate::one; }"),
+        (
+            "src/a/state/mod.rs",
+            "mod tokens; use self::tokens::Token; use super::one;",
+        ),
+        (
+            "src/a/state/tokens.rs",
+            "use super::State; #[cfg(test)] mod tests { use crate::one; }",
+        ),
         ("src/a/tests.rs", "use super::one;"),
         ("src/b/one.rs", "use super::two;"),
         ("src/b/two.rs", "#[cfg(test)] mod tests { use super::super::one; }"),

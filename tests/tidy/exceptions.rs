@@ -2,8 +2,24 @@
 
 /// Rule, path and reason.
 pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
-    ("sleeping-test", "tests/timing/storms.rs", "it simulates many routers and an attacker, whose actions take time"),
-    ("sleeping-test", "tests/timing/lean_router.rs", "it pauses between attempts, like a real router"),
-    ("sleeping-test", "tests/bench/client/src/followers.rs", "it pauses between the changes that it measures"),
-    ("sleeping-test", "tests/bench/client/src/streams.rs", "it pauses between attempts, like a real router"),
+    (
+        "sleeping-test",
+        "tests/timing/storms.rs",
+        "it simulates many routers and an attacker, whose actions take time",
+    ),
+    (
+        "sleeping-test",
+        "tests/timing/lean_router.rs",
+        "it pauses between attempts, like a real router",
+    ),
+    (
+        "sleeping-test",
+        "tests/bench/client/src/followers.rs",
+        "it pauses between the changes that it measures",
+    ),
+    (
+        "sleeping-test",
+        "tests/bench/client/src/streams.rs",
+        "it pauses between attempts, like a real router",
+    ),
 ];

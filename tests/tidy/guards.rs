@@ -6,12 +6,20 @@ use std::process::Command;
 #[test]
 fn every_guard_can_still_be_removed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let patches = std::fs::read_dir(root.join("tests/guards")).unwrap().map(|entry| entry.unwrap().path());
-    let patches: Vec<_> = patches.filter(|path| path.extension().is_some_and(|kind| kind == "patch")).collect();
+    let patches = std::fs::read_dir(root.join("tests/guards"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let patches: Vec<_> = patches
+        .filter(|path| path.extension().is_some_and(|kind| kind == "patch"))
+        .collect();
     assert!(patches.len() >= 20, "only {} patches were found", patches.len());
     for patch in patches {
         let text = std::fs::read_to_string(&patch).unwrap();
-        assert!(text.starts_with("test: "), "{}: its first line must name the test", patch.display());
+        assert!(
+            text.starts_with("test: "),
+            "{}: its first line must name the test",
+            patch.display()
+        );
         let mut check = Command::new("git");
         let done = check
             .current_dir(root)
@@ -20,6 +28,10 @@ fn every_guard_can_still_be_removed() {
             .output()
             .unwrap();
         let why = String::from_utf8_lossy(&done.stderr);
-        assert!(done.status.success(), "recreate this patch, see tests/guards/README.md: {}: {why}", patch.display());
+        assert!(
+            done.status.success(),
+            "recreate this patch, see tests/guards/README.md: {}: {why}",
+            patch.display()
+        );
     }
 }

@@ -26,14 +26,31 @@ fn all_files_follow_the_rules_and_every_exception_is_needed() {
         let code = source.code();
         for (name, rule) in RULES {
             let found = rule(&source, &code);
-            let excuse = EXCEPTIONS.iter().find(|(rule, path, _)| rule == name && source.path == *path);
+            let excuse = EXCEPTIONS
+                .iter()
+                .find(|(rule, path, _)| rule == name && source.path == *path);
             match excuse {
                 Some(exception) if !found.is_empty() => needed.push(exception),
-                _ => broken.extend(found.iter().map(|(line, why)| format!("{}:{line}: [{name}] {why}", source.path))),
+                _ => broken.extend(
+                    found
+                        .iter()
+                        .map(|(line, why)| format!("{}:{line}: [{name}] {why}", source.path)),
+                ),
             }
         }
     }
-    assert!(broken.is_empty(), "{} rules are violated:\n{}", broken.len(), broken.join("\n"));
-    let idle: Vec<_> = EXCEPTIONS.iter().filter(|exception| !needed.contains(exception)).collect();
-    assert!(idle.is_empty(), "delete these exceptions, which are no longer needed: {idle:?}");
+    assert!(
+        broken.is_empty(),
+        "{} rules are violated:\n{}",
+        broken.len(),
+        broken.join("\n")
+    );
+    let idle: Vec<_> = EXCEPTIONS
+        .iter()
+        .filter(|exception| !needed.contains(exception))
+        .collect();
+    assert!(
+        idle.is_empty(),
+        "delete these exceptions, which are no longer needed: {idle:?}"
+    );
 }

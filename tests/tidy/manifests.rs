@@ -15,8 +15,16 @@ const FENCES: &[(&str, &str)] = &[
 ];
 
 /// What the router library must not pull in, so that other programs can embed it.
-const NOT_IN_ROUTERS: &[&str] =
-    &["pilothouse-raft", "pilothouse-storage", "openraft", "sled", "clap", "comfy-table", "indicatif", "toml_edit"];
+const NOT_IN_ROUTERS: &[&str] = &[
+    "pilothouse-raft",
+    "pilothouse-storage",
+    "openraft",
+    "sled",
+    "clap",
+    "comfy-table",
+    "indicatif",
+    "toml_edit",
+];
 
 /// The dependencies of a crate: those of the product, and those of its tests too.
 fn dependencies(manifest: &str) -> (Vec<String>, Vec<String>) {
@@ -29,10 +37,18 @@ fn dependencies(manifest: &str) -> (Vec<String>, Vec<String>) {
         let names = lines
             .filter(|line| !line.starts_with('#'))
             .filter_map(|line| line.split(['.', ' ']).next());
-        names.filter(|name| !name.is_empty()).map(str::to_owned).collect::<Vec<_>>()
+        names
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
     };
     let product = section("[dependencies]");
-    let all = [product.clone(), section("[build-dependencies]"), section("[dev-dependencies]")].concat();
+    let all = [
+        product.clone(),
+        section("[build-dependencies]"),
+        section("[dev-dependencies]"),
+    ]
+    .concat();
     (product, all)
 }
 
@@ -57,32 +73,61 @@ fn libraries_stay_behind_their_fences() {
             .iter()
             .filter(|(_, manifest)| dependencies(manifest).1.iter().any(|name| name == library));
         let users: Vec<_> = users.map(|(room, _)| room.as_str()).collect();
-        assert_eq!(users, [*owner], "only src/{owner} may use {library}: use its types instead");
+        assert_eq!(
+            users,
+            [*owner],
+            "only src/{owner} may use {library}: use its types instead"
+        );
     }
 }
 
 #[test]
 fn the_domain_uses_only_derive_macros() {
-    assert_eq!(dependencies(&document("src/domain/Cargo.toml")).0, ["serde", "strum", "thiserror"]);
+    assert_eq!(
+        dependencies(&document("src/domain/Cargo.toml")).0,
+        ["serde", "strum", "thiserror"]
+    );
 }
 
 /// The names of all crates that the router library uses, directly or not.
 fn below_routers(features: &[&str]) -> Vec<String> {
     let mut tree = std::process::Command::new(env!("CARGO"));
-    tree.args(["tree", "--offline", "--package", "pilothouse-router", "--edges", "normal", "--prefix", "none"]);
-    let output = tree.args(features).current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap();
+    tree.args([
+        "tree",
+        "--offline",
+        "--package",
+        "pilothouse-router",
+        "--edges",
+        "normal",
+        "--prefix",
+        "none",
+    ]);
+    let output = tree
+        .args(features)
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout).unwrap();
-    text.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+    text.lines()
+        .filter_map(|line| line.split(' ').next())
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]
 fn the_router_library_can_be_embedded() {
     let below = below_routers(&[]);
-    let heavy: Vec<_> = below.iter().filter(|name| NOT_IN_ROUTERS.contains(&name.as_str())).collect();
+    let heavy: Vec<_> = below
+        .iter()
+        .filter(|name| NOT_IN_ROUTERS.contains(&name.as_str()))
+        .collect();
     assert!(heavy.is_empty(), "the router library must not use {heavy:?}");
     // The HTTP server is a feature. This also proves that the names are found.
     assert!(below.iter().any(|name| name == "axum"), "{below:?}");
     let embedded = below_routers(&["--no-default-features"]);
-    assert!(embedded.iter().all(|name| name != "axum"), "only the feature `http` may use axum: {embedded:?}");
+    assert!(
+        embedded.iter().all(|name| name != "axum"),
+        "only the feature `http` may use axum: {embedded:?}"
+    );
 }

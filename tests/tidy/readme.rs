@@ -9,7 +9,12 @@ const README_LINES_MAX: usize = 200;
 fn table_rows(text: &str, header: &str) -> Vec<Vec<String>> {
     let tables = text.split(header).skip(1);
     let rows = tables.flat_map(|table| table.lines().skip(2).take_while(|line| line.starts_with('|')));
-    let cells = |row: &str| row.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect();
+    let cells = |row: &str| {
+        row.trim_matches('|')
+            .split('|')
+            .map(|cell| cell.trim().to_owned())
+            .collect()
+    };
     rows.map(cells).collect()
 }
 
@@ -36,12 +41,17 @@ fn amount(text: &str) -> Option<u64> {
 /// The value of a constant: a number, a product, or a `Duration` in milliseconds.
 fn value(expression: &syn::Expr) -> Option<u64> {
     match expression {
-        syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(number), .. }) => number.base10_parse().ok(),
+        syn::Expr::Lit(syn::ExprLit {
+            lit: syn::Lit::Int(number),
+            ..
+        }) => number.base10_parse().ok(),
         syn::Expr::Binary(product) if matches!(product.op, syn::BinOp::Mul(_)) => {
             value(&product.left)?.checked_mul(value(&product.right)?)
         }
         syn::Expr::Call(call) => {
-            let syn::Expr::Path(function) = call.func.as_ref() else { return None };
+            let syn::Expr::Path(function) = call.func.as_ref() else {
+                return None;
+            };
             let milliseconds = match function.path.segments.last()?.ident.to_string().as_str() {
                 "from_secs" => 1000,
                 "from_millis" => 1,
@@ -75,9 +85,13 @@ fn documented_limits_equal_the_constants() {
     let constants = constants();
     assert!(rows.len() >= 80, "only {} limits are listed", rows.len());
     for row in rows {
-        let [what, stated, place] = row.as_slice() else { panic!("three columns: {row:?}") };
+        let [what, stated, place] = row.as_slice() else {
+            panic!("three columns: {row:?}")
+        };
         let place = place.trim_matches('`');
-        let (path, name) = place.split_once("::").unwrap_or_else(|| panic!("`FILE::CONSTANT` expected: {place:?}"));
+        let (path, name) = place
+            .split_once("::")
+            .unwrap_or_else(|| panic!("`FILE::CONSTANT` expected: {place:?}"));
         let stated = amount(stated).unwrap_or_else(|| panic!("{what}: {stated:?} is not an amount"));
         let declared = constants
             .iter()
@@ -92,7 +106,13 @@ fn every_promise_names_tests_that_exist() {
     let page = document("src/guide/promises.md");
     let promises = promises(&page);
     let numbers: Vec<String> = (1..=12).map(|number| number.to_string()).collect();
-    assert_eq!(promises.iter().map(|(number, _)| (*number).to_owned()).collect::<Vec<_>>(), numbers);
+    assert_eq!(
+        promises
+            .iter()
+            .map(|(number, _)| (*number).to_owned())
+            .collect::<Vec<_>>(),
+        numbers
+    );
     let sources: Vec<_> = source::all().into_iter().map(|file| (file.code(), file.path)).collect();
     let exists = |test: &str| {
         let (path, name) = test.split_once("::").unwrap_or(("", test));
@@ -112,7 +132,10 @@ fn every_promise_names_tests_that_exist() {
 #[test]
 fn readme_stays_short() {
     let lines = document("README.md").lines().count();
-    assert!(lines <= README_LINES_MAX, "README.md has {lines} lines: move details into src/guide");
+    assert!(
+        lines <= README_LINES_MAX,
+        "README.md has {lines} lines: move details into src/guide"
+    );
 }
 
 #[test]

@@ -48,7 +48,10 @@ fn opening(source: &Source, _: &Code) -> Vec<Finding> {
     if source.text.starts_with("//! ") {
         return Vec::new();
     }
-    vec![(1, "start the file with `//!`: its purpose, and what it does not know".to_owned())]
+    vec![(
+        1,
+        "start the file with `//!`: its purpose, and what it does not know".to_owned(),
+    )]
 }
 
 fn file_length(source: &Source, _: &Code) -> Vec<Finding> {
@@ -56,15 +59,24 @@ fn file_length(source: &Source, _: &Code) -> Vec<Finding> {
     if lines <= FILE_LINES_MAX {
         return Vec::new();
     }
-    vec![(lines, format!("{lines} lines, the limit is {FILE_LINES_MAX}: split it by topic"))]
+    vec![(
+        lines,
+        format!("{lines} lines, the limit is {FILE_LINES_MAX}: split it by topic"),
+    )]
 }
 
 fn function_length(_: &Source, code: &Code) -> Vec<Finding> {
     let length = |lines: &std::ops::RangeInclusive<usize>| lines.end() - lines.start() + 1;
-    let long = code.functions.iter().filter(|function| length(&function.lines) > FUNCTION_LINES_MAX);
+    let long = code
+        .functions
+        .iter()
+        .filter(|function| length(&function.lines) > FUNCTION_LINES_MAX);
     long.map(|function| {
         let (name, lines) = (&function.name, length(&function.lines));
-        (*function.lines.start(), format!("{name} has {lines} lines, the limit is {FUNCTION_LINES_MAX}: split it"))
+        (
+            *function.lines.start(),
+            format!("{name} has {lines} lines, the limit is {FUNCTION_LINES_MAX}: split it"),
+        )
     })
     .collect()
 }
@@ -76,7 +88,12 @@ fn domain_purity(source: &Source, code: &Code) -> Vec<Finding> {
     let impure = |(word, line): &&(String, usize)| IMPURE.contains(&word.as_str()) && !code.is_test(*line);
     let found = code.words.iter().filter(impure);
     found
-        .map(|(word, line)| (*line, format!("the domain must not use `{word}`: pass its result as an argument")))
+        .map(|(word, line)| {
+            (
+                *line,
+                format!("the domain must not use `{word}`: pass its result as an argument"),
+            )
+        })
         .collect()
 }
 
@@ -103,7 +120,10 @@ fn unfinished(source: &Source, code: &Code) -> Vec<Finding> {
 }
 
 fn sleeping_test(_: &Source, code: &Code) -> Vec<Finding> {
-    let waits = |line: usize| code.function_at(line).is_some_and(|function| WAITS.contains(&function.name.as_str()));
+    let waits = |line: usize| {
+        code.function_at(line)
+            .is_some_and(|function| WAITS.contains(&function.name.as_str()))
+    };
     let sleeps = code
         .words
         .iter()

@@ -3,10 +3,65 @@
 use super::rules::{FILE_LINES_MAX, FUNCTION_LINES_MAX, RULES};
 use super::source::Source;
 
+/// Rule, path, text, and the lines with findings.
+type Sample<'a> = (&'a str, &'a str, &'a str, &'a [usize]);
+
+const DOMAIN: &str = "src/domain/ids.rs";
+
+const LITERAL_SAMPLES: &[Sample<'_>] = &[
+    ("opening", "src/a.rs", "use std::fmt;\n", &[1]),
+    ("opening", "src/a.rs", "//! What it is.\n", &[]),
+    ("function-length", "src/a.rs", "trait T {\n fn f(&self);\n}\n", &[]),
+    ("domain-purity", DOMAIN, "pub async fn f() {}\n", &[1]),
+    ("domain-purity", DOMAIN, "fn f() { std::fs::read(p) }\n", &[1]),
+    ("domain-purity", DOMAIN, "use std::net::TcpListener;\n", &[1]),
+    (
+        "domain-purity",
+        DOMAIN,
+        "fn f() { a.parse::<std::net::Ipv6Addr>() }\n",
+        &[],
+    ),
+    ("domain-purity", DOMAIN, "use serde::Serialize;\nuse super::ids;\n", &[]),
+    (
+        "domain-purity",
+        DOMAIN,
+        "#[cfg(test)]\nmod tests { use proptest::prelude::*; }\n",
+        &[],
+    ),
+    ("domain-purity", "src/router/a.rs", "use std::time::Instant;\n", &[]),
+    ("names", "src/raft/utils.rs", "", &[1]),
+    ("names", "src/common/a.rs", "", &[1]),
+    ("names", "src/raft/node.rs", "", &[]),
+    ("unfinished", "tests/it/a.rs", "\n#[ignore]\nfn f() {}\n", &[2]),
+    ("unfinished", "tests/it/a.rs", "#[ignore = \"slow\"]\nfn f() {}\n", &[1]),
+    (
+        "sleeping-test",
+        "tests/it/a.rs",
+        "fn f() { tokio::time::sleep(SECOND).await }\n",
+        &[1],
+    ),
+    (
+        "sleeping-test",
+        "src/a.rs",
+        "fn f() { sleep(A) }\n#[cfg(test)]\nmod tests {\n fn g() { sleep(A) }\n}\n",
+        &[4],
+    ),
+    ("sleeping-test", "src/a.rs", "fn f() { sleep(A) }\n", &[]),
+    (
+        "sleeping-test",
+        "tests/it/a.rs",
+        "fn wait_for() { sleep(A) }\nfn f() {\n sleep(A)\n}\n",
+        &[3],
+    ),
+];
+
 fn found(rule: &str, path: &str, text: &str) -> Vec<usize> {
     let (_, rule) = RULES.iter().find(|(name, _)| *name == rule).unwrap();
     let source = Source::new(path, text);
-    rule(&source, &source.code()).into_iter().map(|(line, _)| line).collect()
+    rule(&source, &source.code())
+        .into_iter()
+        .map(|(line, _)| line)
+        .collect()
 }
 
 #[test]
@@ -16,44 +71,24 @@ fn every_rule_finds_bad_samples_and_accepts_good_ones() {
     let long_function = format!("fn f() {{\n{}}}\n", "x();\n".repeat(FUNCTION_LINES_MAX));
     let full_function = format!("fn f() -> [u8; 4] {{\n{}}}\n", "x();\n".repeat(FUNCTION_LINES_MAX - 2));
     let todo = format!("// {}: later\n", concat!("TO", "DO"));
-    let domain = "src/domain/ids.rs";
-    // rule, path, text, lines with findings
-    let table: &[(&str, &str, &str, &[usize])] = &[
-        ("opening", "src/a.rs", "use std::fmt;\n", &[1]),
-        ("opening", "src/a.rs", "//! What it is.\n", &[]),
+    let generated: &[Sample<'_>] = &[
         ("file-length", "src/a.rs", &long_file, &[FILE_LINES_MAX + 1]),
         ("file-length", "src/a.rs", &full_file, &[]),
         ("function-length", "src/a.rs", &long_function, &[1]),
         ("function-length", "src/a.rs", &full_function, &[]),
-        ("function-length", "src/a.rs", "trait T {\n fn f(&self);\n}\n", &[]),
-        ("domain-purity", domain, "pub async fn f() {}\n", &[1]),
-        ("domain-purity", domain, "fn f() { std::fs::read(p) }\n", &[1]),
-        ("domain-purity", domain, "use std::net::TcpListener;\n", &[1]),
-        ("domain-purity", domain, "fn f() { a.parse::<std::net::Ipv6Addr>() }\n", &[]),
-        ("domain-purity", domain, "use serde::Serialize;\nuse super::ids;\n", &[]),
-        ("domain-purity", domain, "#[cfg(test)]\nmod tests { use proptest::prelude::*; }\n", &[]),
-        ("domain-purity", "src/router/a.rs", "use std::time::Instant;\n", &[]),
-        ("names", "src/raft/utils.rs", "", &[1]),
-        ("names", "src/common/a.rs", "", &[1]),
-        ("names", "src/raft/node.rs", "", &[]),
         ("unfinished", "src/a.rs", &todo, &[1]),
-        ("unfinished", "tests/it/a.rs", "\n#[ignore]\nfn f() {}\n", &[2]),
-        ("unfinished", "tests/it/a.rs", "#[ignore = \"slow\"]\nfn f() {}\n", &[1]),
-        ("sleeping-test", "tests/it/a.rs", "fn f() { tokio::time::sleep(SECOND).await }\n", &[1]),
-        (
-            "sleeping-test",
-            "src/a.rs",
-            "fn f() { sleep(A) }\n#[cfg(test)]\nmod tests {\n fn g() { sleep(A) }\n}\n",
-            &[4],
-        ),
-        ("sleeping-test", "src/a.rs", "fn f() { sleep(A) }\n", &[]),
-        ("sleeping-test", "tests/it/a.rs", "fn wait_for() { sleep(A) }\nfn f() {\n sleep(A)\n}\n", &[3]),
     ];
-    for (rule, path, text, wrong) in table {
+    let table = [LITERAL_SAMPLES, generated].concat();
+    for (rule, path, text, wrong) in &table {
         assert_eq!(&found(rule, path, text), wrong, "{rule} on {path}:\n{text}");
     }
     for (name, _) in RULES {
-        assert!(table.iter().any(|(rule, _, _, wrong)| rule == name && !wrong.is_empty()), "no bad sample for {name}");
+        assert!(
+            table
+                .iter()
+                .any(|(rule, _, _, wrong)| rule == name && !wrong.is_empty()),
+            "no bad sample for {name}"
+        );
     }
 }
 

@@ -19,12 +19,16 @@ fn exits_early(reader: &str) -> bool {
 fn early_exits(script: &Source) -> Vec<String> {
     let leaves = |line: &str| line.replace("||", ";").split('|').skip(1).any(exits_early);
     let lines = (1..).zip(script.text.lines()).filter(|(_, line)| leaves(line));
-    lines.map(|(number, line)| format!("{}:{number}: {}", script.path, line.trim())).collect()
+    lines
+        .map(|(number, line)| format!("{}:{number}: {}", script.path, line.trim()))
+        .collect()
 }
 
 #[test]
 fn commands_in_pipes_read_all_of_their_input() {
-    let scripts = texts(&[".ci", "docker"], |text| text.lines().take(2).any(|line| line.contains("bash")));
+    let scripts = texts(&[".ci", "docker"], |text| {
+        text.lines().take(2).any(|line| line.contains("bash"))
+    });
     assert!(scripts.len() > 15, "only {} scripts were found", scripts.len());
     let found: Vec<String> = scripts.iter().flat_map(early_exits).collect();
     assert!(
@@ -36,8 +40,20 @@ fn commands_in_pipes_read_all_of_their_input() {
 
 #[test]
 fn only_commands_that_exit_early_are_found() {
-    let bad = ["docker logs x | grep -q y", "a | b | head -n 1", "a |\thead", "a | grep -xq y", "a | grep -m1 y"];
-    let good = ["grep -q y <<<\"$told\"", "a | grep y >/dev/null", "a || head x", "head -n 1 file", "a | sed -n 1p"];
+    let bad = [
+        "docker logs x | grep -q y",
+        "a | b | head -n 1",
+        "a |\thead",
+        "a | grep -xq y",
+        "a | grep -m1 y",
+    ];
+    let good = [
+        "grep -q y <<<\"$told\"",
+        "a | grep y >/dev/null",
+        "a || head x",
+        "head -n 1 file",
+        "a | sed -n 1p",
+    ];
     for (lines, count) in [(bad, 5), (good, 0)] {
         let script = Source::new("x.sh", &lines.join("\n"));
         assert_eq!(early_exits(&script).len(), count, "{lines:?}");

@@ -42,13 +42,19 @@ pub(crate) struct Code {
 
 impl Source {
     pub(crate) fn new(path: &str, text: &str) -> Self {
-        Self { path: path.to_owned(), text: text.to_owned() }
+        Self {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        }
     }
 
     pub(crate) fn code(&self) -> Code {
         let is_test_file =
             self.path.starts_with("tests/") || self.path.ends_with("tests.rs") || self.path.contains("/tests/");
-        let mut code = Code { is_test_file, ..Code::default() };
+        let mut code = Code {
+            is_test_file,
+            ..Code::default()
+        };
         code.visit_file(&syn::parse_file(&self.text).unwrap_or_else(|error| panic!("{}: {error}", self.path)));
         code.add_words(self.text.parse().unwrap());
         code
@@ -80,7 +86,10 @@ impl Code {
 
     fn add_function(&mut self, signature: &syn::Signature, body: &syn::Block) {
         let lines = signature.fn_token.span().start().line..=body.span().end().line;
-        self.functions.push(Function { name: signature.ident.to_string(), lines });
+        self.functions.push(Function {
+            name: signature.ident.to_string(),
+            lines,
+        });
     }
 }
 
@@ -105,7 +114,8 @@ impl<'ast> Visit<'ast> for Code {
 
     fn visit_item_mod(&mut self, item: &'ast syn::ItemMod) {
         if is_for_tests(item) {
-            self.test_modules.push(item.span().start().line..=item.span().end().line);
+            self.test_modules
+                .push(item.span().start().line..=item.span().end().line);
         }
         visit::visit_item_mod(self, item);
     }

@@ -22,7 +22,8 @@ impl Lister<'_> {
         let path = format!("{owner}.{}", message.name());
         for field in &message.field {
             let kind = self.kind(field, message, &path);
-            self.lines.push(format!("{path} {} {} {kind}", field.number(), field.name()));
+            self.lines
+                .push(format!("{path} {} {} {kind}", field.number(), field.name()));
         }
         message.enum_type.iter().for_each(|one| self.enumeration(one, &path));
         for nested in message.nested_type.iter().filter(|nested| !is_map_entry(nested)) {
@@ -32,7 +33,8 @@ impl Lister<'_> {
 
     fn enumeration(&mut self, one: &EnumDescriptorProto, owner: &str) {
         for value in &one.value {
-            self.lines.push(format!("{owner}.{} {} {}", one.name(), value.number(), value.name()));
+            self.lines
+                .push(format!("{owner}.{} {} {}", one.name(), value.number(), value.name()));
         }
     }
 
@@ -61,7 +63,10 @@ impl Lister<'_> {
     fn short(&self, name: &str, path: &str) -> String {
         let name = name.trim_start_matches('.');
         let without = |scope: &str| name.strip_prefix(scope)?.strip_prefix('.');
-        without(path).or_else(|| without(self.package)).unwrap_or(name).to_owned()
+        without(path)
+            .or_else(|| without(self.package))
+            .unwrap_or(name)
+            .to_owned()
     }
 }
 
@@ -73,10 +78,20 @@ fn declarations() -> BTreeSet<String> {
     let files = FileDescriptorSet::decode(pilothouse::proto::DESCRIPTORS).unwrap().file;
     let ours = files.iter().filter(|file| file.package().starts_with("pilothouse."));
     ours.flat_map(|file| {
-        let mut lister = Lister { package: file.package(), lines: Vec::new() };
-        file.message_type.iter().for_each(|message| lister.message(message, file.package()));
-        file.enum_type.iter().for_each(|one| lister.enumeration(one, file.package()));
-        for (service, method) in file.service.iter().flat_map(|one| one.method.iter().map(move |method| (one, method)))
+        let mut lister = Lister {
+            package: file.package(),
+            lines: Vec::new(),
+        };
+        file.message_type
+            .iter()
+            .for_each(|message| lister.message(message, file.package()));
+        file.enum_type
+            .iter()
+            .for_each(|one| lister.enumeration(one, file.package()));
+        for (service, method) in file
+            .service
+            .iter()
+            .flat_map(|one| one.method.iter().map(move |method| (one, method)))
         {
             let side =
                 |name: &str, stream: bool| format!("{}{}", if stream { "stream " } else { "" }, lister.short(name, ""));
@@ -97,6 +112,12 @@ fn the_protocols_are_append_only() {
     let listed: BTreeSet<String> = document("tests/data/wire.txt").lines().map(str::to_owned).collect();
     let edited: Vec<&String> = listed.difference(&now).collect();
     let appended: Vec<&String> = now.difference(&listed).collect();
-    assert!(edited.is_empty(), "do not change or delete these, other builds use them: {edited:#?}");
-    assert!(appended.is_empty(), "append these to tests/data/wire.txt: {appended:#?}");
+    assert!(
+        edited.is_empty(),
+        "do not change or delete these, other builds use them: {edited:#?}"
+    );
+    assert!(
+        appended.is_empty(),
+        "append these to tests/data/wire.txt: {appended:#?}"
+    );
 }

@@ -4,7 +4,10 @@ use super::source::{Source, document, texts};
 
 /// Vague phrases, with what to write instead.
 const VAGUE: &[(&[&str], &str)] = &[
-    (&["whoever", "somebody", "anybody", "everybody", "nobody"], "name the caller, peer, router or operator"),
+    (
+        &["whoever", "somebody", "anybody", "everybody", "nobody"],
+        "name the caller, peer, router or operator",
+    ),
     (&["so many", "what is meant"], "name the number or the thing"),
     (&["is told", "are told"], "is notified, receives"),
     (&["believe", "believes", "believed"], "trust, accept"),
@@ -28,7 +31,14 @@ fn contains(line: &str, phrase: &str) -> bool {
 
 /// The vague phrases of a file, each with its line and the advice.
 fn vague(source: &Source) -> Vec<String> {
-    let (text, mut found) = (source.text.to_lowercase().replace(CASE_NAME, "").replace(['_', '-'], " "), Vec::new());
+    let (text, mut found) = (
+        source
+            .text
+            .to_lowercase()
+            .replace(CASE_NAME, "")
+            .replace(['_', '-'], " "),
+        Vec::new(),
+    );
     for (phrases, advice) in VAGUE {
         for phrase in phrases.iter().filter(|phrase| text.contains(**phrase)) {
             let lines = (1..).zip(text.lines()).filter(|(_, line)| contains(line, phrase));
@@ -50,6 +60,9 @@ fn sentences_use_the_words_of_the_field() {
 
 #[test]
 fn only_whole_words_are_vague_also_in_names() {
-    assert_eq!(vague(&Source::new("a", "x\nIn_the-way.")), ["a:2: in the way -> blocks"]);
+    assert_eq!(
+        vague(&Source::new("a", "x\nIn_the-way.")),
+        ["a:2: in the way -> blocks"]
+    );
     assert_eq!(vague(&Source::new("a", "removes-everybody, also many")), [""; 0]);
 }

@@ -21,12 +21,17 @@ const ROUTERS_PER_CONNECTION: usize = 100;
 
 /// An Alertmanager that keeps the alerts about the routers' fault.
 async fn alertmanager() -> (String, Arc<Mutex<Vec<Value>>>) {
-    let (listener, alerts) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<Mutex<Vec<Value>>>::default());
+    let (listener, alerts) = (
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        Arc::<Mutex<Vec<Value>>>::default(),
+    );
     let (url, kept) = (format!("http://{}", listener.local_addr().unwrap()), alerts.clone());
     let keep = async move |Json(posted): Json<Vec<Value>>| {
-        kept.lock()
-            .unwrap()
-            .extend(posted.into_iter().filter(|alert| alert["labels"]["alertname"] == "NotSaved"))
+        kept.lock().unwrap().extend(
+            posted
+                .into_iter()
+                .filter(|alert| alert["labels"]["alertname"] == "NotSaved"),
+        )
     };
     tokio::spawn(axum::serve(listener, axum::Router::new().fallback(keep)).into_future());
     (url, alerts)
@@ -41,9 +46,16 @@ fn router_with_a_full_disk(router_id: String) -> impl tokio_stream::Stream<Item 
         subject: format!("router {router_id}"),
         ..ReportedEvent::default()
     };
-    let hello = Hello { router_id, capabilities: vec!["paced".into()], ..Hello::default() };
+    let hello = Hello {
+        router_id,
+        capabilities: vec!["paced".into()],
+        ..Hello::default()
+    };
     let heartbeat = RouterHeartbeat {
-        conditions: Some(Conditions { instance: 1, events: vec![fault] }),
+        conditions: Some(Conditions {
+            instance: 1,
+            events: vec![fault],
+        }),
         ..Default::default()
     };
     let messages = [Kind::Hello(hello), Kind::Heartbeat(heartbeat)].map(|kind| RouterMessage { kind: Some(kind) });
@@ -54,7 +66,10 @@ fn router_with_a_full_disk(router_id: String) -> impl tokio_stream::Stream<Item 
 async fn a_fault_of_10_000_routers_is_one_alert_that_stays_active() {
     let _alone = crate::ALONE.lock().await;
     let (hangs, (url, alerts)) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), alertmanager().await);
-    let table = format!("[alerts]\nurl = \"http://{}\"\nmore_urls = [\"{url}\"]\n", hangs.local_addr().unwrap());
+    let table = format!(
+        "[alerts]\nurl = \"http://{}\"\nmore_urls = [\"{url}\"]\n",
+        hangs.local_addr().unwrap()
+    );
     let fleet = Fleet::found_by(PROGRAM.as_ref(), table.leak(), 1).await;
     let mut sessions = Vec::new();
     for connection in 0..CONNECTIONS {
@@ -67,7 +82,11 @@ async fn a_fault_of_10_000_routers_is_one_alert_that_stays_active() {
                 .session(router_with_a_full_disk(format!("edge-{connection}-{number}")))
                 .await
         };
-        sessions.push(futures::future::try_join_all((0..ROUTERS_PER_CONNECTION).map(open)).await.unwrap());
+        sessions.push(
+            futures::future::try_join_all((0..ROUTERS_PER_CONNECTION).map(open))
+                .await
+                .unwrap(),
+        );
     }
     eventually("the alert counts all routers", 3 * SOON, || async {
         let last = alerts.lock().unwrap().last().map(Value::to_string).unwrap_or_default();
@@ -76,6 +95,9 @@ async fn a_fault_of_10_000_routers_is_one_alert_that_stays_active() {
     .await;
     let now = OffsetDateTime::now_utc().format(&Rfc3339).unwrap();
     for alert in alerts.lock().unwrap().iter() {
-        assert!(alert["labels"]["instance"] == "many routers" && alert["endsAt"].as_str() > Some(&now), "{alert}");
+        assert!(
+            alert["labels"]["instance"] == "many routers" && alert["endsAt"].as_str() > Some(&now),
+            "{alert}"
+        );
     }
 }

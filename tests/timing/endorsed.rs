@@ -27,7 +27,10 @@ async fn three_signatures_cost_little_to_verify() {
     let signing = median(|| _ = sign(0));
     let verifying = median(|| assert_eq!(router.store().unwrap().signers(&list, &signed).0.len(), 3));
     println!("three signatures: {bytes} bytes, verified in {verifying:?}; one is made in {signing:?}");
-    assert!(verifying < signing * VERIFIED_WITHIN_SIGNATURES, "{verifying:?} {signing:?}");
+    assert!(
+        verifying < signing * VERIFIED_WITHIN_SIGNATURES,
+        "{verifying:?} {signing:?}"
+    );
 }
 
 /// Median time of many calls.

@@ -56,17 +56,32 @@ impl Controller {
     pub(super) async fn first_of(size: usize) -> Self {
         let (folder, pki) = (tempfile::tempdir().unwrap(), Pki::new());
         let ports: Vec<_> = (0..size).map(|_| Ports::free()).collect();
-        let peers: Vec<_> = ports.iter().map(|ports| format!("https://127.0.0.1:{}", ports.peer)).collect();
+        let peers: Vec<_> = ports
+            .iter()
+            .map(|ports| format!("https://127.0.0.1:{}", ports.peer))
+            .collect();
         let mut others = Vec::new();
         for (id, ports) in (1..).zip(ports) {
             let tls = format!("dir = {:?}", pki.directory(&format!("controller/{id}")));
             let config = founder(folder.path(), id, &peers, ports, &tls);
-            others.push((ports.router, Unit::start("controller", folder.path(), &format!("controller-{id}"), &config)));
+            others.push((
+                ports.router,
+                Unit::start("controller", folder.path(), &format!("controller-{id}"), &config),
+            ));
         }
         let (router, unit) = others.remove(0);
         let honest = (0..CALLS).map(|number| format!("honest-{number}"));
-        let honest = honest.map(|id| (id.clone(), pki.security(&format!("router/{id}")))).collect();
-        let controller = Self { unit, pki, honest, router, others, _folder: folder };
+        let honest = honest
+            .map(|id| (id.clone(), pki.security(&format!("router/{id}"))))
+            .collect();
+        let controller = Self {
+            unit,
+            pki,
+            honest,
+            router,
+            others,
+            _folder: folder,
+        };
         eventually("the controller serves", SOON, || async { controller.fresh(0).await }).await;
         controller
     }
@@ -78,7 +93,9 @@ impl Controller {
     async fn channel(&self, honest: usize) -> Result<Channel, String> {
         let connector = TcpConnector(self.honest[honest].1.clone());
         let connected = connector.connect(self.endpoint(), SOON).await;
-        connected.map(|connected| connected.channel).map_err(|error| error.reason)
+        connected
+            .map(|connected| connected.channel)
+            .map_err(|error| error.reason)
     }
 
     /// Fetches the list as one of the honest routers, over a new connection.
@@ -88,7 +105,11 @@ impl Controller {
 
     /// Fetches the first list of a watch.
     async fn list(&self, honest: usize, channel: Channel) -> Result<(), String> {
-        let request = WatchRequest { router_id: self.honest[honest].0.clone(), protocol_min: 2, protocol_max: 2 };
+        let request = WatchRequest {
+            router_id: self.honest[honest].0.clone(),
+            protocol_min: 2,
+            protocol_max: 2,
+        };
         let watch = RouterControlClient::new(channel)
             .watch(request)
             .await
@@ -104,7 +125,12 @@ impl Controller {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.unit.id())).unwrap();
         let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
         // User and system time in ticks of 10 ms, after the state and ten other fields.
-        Duration::from_millis(fields[11..13].iter().map(|ticks| ticks.parse::<u64>().unwrap() * 10).sum())
+        Duration::from_millis(
+            fields[11..13]
+                .iter()
+                .map(|ticks| ticks.parse::<u64>().unwrap() * 10)
+                .sum(),
+        )
     }
 
     pub(super) fn memory_kib(&self) -> u64 {
@@ -136,7 +162,10 @@ async fn latency(controller: &Controller) -> Latency {
         times.sort();
         times[times.len() / 2]
     };
-    Latency { open: median(open), fresh: median(fresh) }
+    Latency {
+        open: median(open),
+        fresh: median(fresh),
+    }
 }
 
 /// Panics unless the latency stays within the limit. Retries a few times, in case other processes load the machine.
@@ -202,11 +231,17 @@ async fn floods_hardly_slow_others_down_and_take_bounded_memory() {
     hardly_slower("4 routers that reset their streams", before, &controller).await;
     let (opened, connections) = rude.stop();
     println!("they opened {opened} streams on {connections} connections");
-    assert!(connections > RESETTING, "the controller closes the connections of a flood");
+    assert!(
+        connections > RESETTING,
+        "the controller closes the connections of a flood"
+    );
 
     let after = controller.memory_kib();
     println!("memory: {memory} KiB before, {after} KiB after");
-    assert!(after.saturating_sub(memory) < MEMORY_KIB_MAX, "{memory} KiB -> {after} KiB");
+    assert!(
+        after.saturating_sub(memory) < MEMORY_KIB_MAX,
+        "{memory} KiB -> {after} KiB"
+    );
 }
 
 /// Routers that flood the controller. They run on a separate thread, so that they do not slow down this test.
@@ -235,7 +270,10 @@ impl Rude {
                 });
                 futures::future::join_all::<_>(floods).await
             };
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap();
             runtime.block_on(async {
                 tokio::select! {
                     _ = flood => {}

@@ -61,8 +61,13 @@ pub(super) struct LeanRouter {
 impl LeanRouter {
     pub(super) fn new(id: String, pki: &Pki, counts: Arc<Counts>) -> Self {
         let (chain, key) = pki.chain_and_key(&format!("router/{id}"));
-        let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).map(Result::unwrap).collect();
-        let provider = CryptoProvider { kx_groups: vec![&BasePoint], ..rustls::crypto::ring::default_provider() };
+        let chain = CertificateDer::pem_slice_iter(chain.as_bytes())
+            .map(Result::unwrap)
+            .collect();
+        let provider = CryptoProvider {
+            kx_groups: vec![&BasePoint],
+            ..rustls::crypto::ring::default_provider()
+        };
         let config = ClientConfig::builder_with_provider(provider.into())
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -129,15 +134,30 @@ impl LeanRouter {
         None
     }
 
+    fn hello(&self) -> Hello {
+        Hello {
+            router_id: self.id.clone(),
+            protocol_min: 2,
+            protocol_max: 2,
+            capabilities: vec!["paced".to_owned()],
+            ..Hello::default()
+        }
+    }
+
+    fn registration(&self) -> RegisterRequest {
+        RegisterRequest {
+            router_id: self.id.clone(),
+            boot_id: vec![1; 16],
+            sequence: 1,
+            ..RegisterRequest::default()
+        }
+    }
+
     /// Returns `Ok` if the controller ends the session with a message or a status.
     async fn session(&mut self, mut connection: Connection<TlsStream<TcpStream>>) -> io::Result<()> {
         let say = |kind| RouterMessage { kind: Some(kind) }.encode_to_vec();
-        let (router_id, capabilities) = (self.id.clone(), vec!["paced".to_owned()]);
-        let hello = Hello { router_id, protocol_min: 2, protocol_max: 2, capabilities, ..Hello::default() };
-        let (router_id, boot_id) = (self.id.clone(), vec![1; 16]);
-        let registration =
-            RegisterRequest { router_id, boot_id, sequence: 1, ..RegisterRequest::default() }.encode_to_vec();
-        let session = connection.call(&say(FromRouter::Hello(hello)), false);
+        let registration = self.registration().encode_to_vec();
+        let session = connection.call(&say(FromRouter::Hello(self.hello())), false);
         connection.headers = headers("localhost", REGISTER);
         let (mut patience, mut held, mut is_registered) = (TIMING.welcome, None, false);
         loop {
@@ -154,16 +174,31 @@ impl LeanRouter {
                     Event::Message(_, bytes) => match ControllerMessage::decode(&bytes[..])?.kind {
                         Some(Kind::Welcome(_)) => _ = connection.call(&registration, true),
                         Some(Kind::Update(update)) => {
-                            let ControllerList { cluster_id, version, .. } = ControllerList::decode(update.list)?;
-                            let ack = Ack { nonce: update.nonce, version, digest: update.digest.clone(), rank: 3 };
-                            held = Some(HeldVersion { cluster_id, version, digest: update.digest, rank: ack.rank });
+                            let ControllerList {
+                                cluster_id, version, ..
+                            } = ControllerList::decode(update.list)?;
+                            let ack = Ack {
+                                nonce: update.nonce,
+                                version,
+                                digest: update.digest.clone(),
+                                rank: 3,
+                            };
+                            held = Some(HeldVersion {
+                                cluster_id,
+                                version,
+                                digest: update.digest,
+                                rank: ack.rank,
+                            });
                             connection.message(session, &say(FromRouter::Ack(ack)), false);
                         }
                         Some(Kind::Refused(_)) => return Ok(()),
                         Some(Kind::Heartbeat(told)) => {
                             patience = (TIMING.heartbeat_of(told.heartbeat_ms) * 10).min(SILENCE_MAX);
                             self.spread = TIMING.spread_of(told.reconnect_spread_ms);
-                            let beat = RouterHeartbeat { held: held.clone(), ..RouterHeartbeat::default() };
+                            let beat = RouterHeartbeat {
+                                held: held.clone(),
+                                ..RouterHeartbeat::default()
+                            };
                             connection.message(session, &say(FromRouter::Heartbeat(beat)), false);
                         }
                         _ => {}

@@ -40,7 +40,12 @@ const ATTEMPTS: usize = 3;
 /// Pauses a follower and continues it, then kills and restarts it. Returns the longest gap in writes.
 async fn disturb_follower(fleet: &mut Fleet, follower: usize, probe: &Probe) -> Duration {
     let mut longest = Duration::ZERO;
-    for (what, watched) in [("paused", PAUSE), ("continued", WATCHED), ("killed", WATCHED), ("restarted", WATCHED)] {
+    for (what, watched) in [
+        ("paused", PAUSE),
+        ("continued", WATCHED),
+        ("killed", WATCHED),
+        ("restarted", WATCHED),
+    ] {
         let mark = probe.mark().await;
         let unit = &mut fleet.controllers[follower].1;
         match what {
@@ -79,7 +84,11 @@ async fn a_paused_or_killed_follower_causes_no_election_and_no_gap() {
     while gaps.len() < ATTEMPTS && gaps.last().is_none_or(|gap| *gap >= GAP_MAX) {
         gaps.push(disturb_follower(&mut fleet, follower, &probe).await);
         let after = fleet.settled(3).await;
-        assert_eq!((&after["term"], &after["leader"]), (&before["term"], &before["leader"]), "there was an election");
+        assert_eq!(
+            (&after["term"], &after["leader"]),
+            (&before["term"], &before["leader"]),
+            "there was an election"
+        );
     }
     assert!(gaps.last().is_some_and(|gap| *gap < GAP_MAX), "{gaps:?}");
 }

@@ -25,7 +25,11 @@ const RATE_LEAST: f64 = 0.5;
 async fn register(port: u16, number: usize, routers: usize, count: Arc<AtomicUsize>) {
     let mut client = client(port);
     for turn in 0_usize.. {
-        if client.register(registration(&format!("edge-{number}-{}", turn % routers))).await.is_ok() {
+        if client
+            .register(registration(&format!("edge-{number}-{}", turn % routers)))
+            .await
+            .is_ok()
+        {
             count.fetch_add(1, Ordering::Relaxed);
         }
     }

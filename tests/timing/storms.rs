@@ -50,7 +50,10 @@ struct Routers {
 
 impl Routers {
     async fn start(lean: usize, controller: &Controller) -> Self {
-        let (counts, ports) = (Arc::<Counts>::default(), watch::Sender::new(vec![controller.endpoint().port()]));
+        let (counts, ports) = (
+            Arc::<Counts>::default(),
+            watch::Sender::new(vec![controller.endpoint().port()]),
+        );
         let (folder, mut agents) = (tempfile::tempdir().unwrap(), Vec::new());
         for id in (0..lean / ROUTERS_PER_AGENT).map(|number| format!("agent-{number}")) {
             let file = RouterFile {
@@ -70,19 +73,34 @@ impl Routers {
             let router = LeanRouter::new(format!("router-{number}"), &controller.pki, Arc::clone(&counts));
             tokio::spawn(router.run(ports.subscribe()));
         }
-        Self { lean, counts, ports, agents, _folder: folder }
+        Self {
+            lean,
+            counts,
+            ports,
+            agents,
+            _folder: folder,
+        }
     }
 
     fn sessions_of_agents(&self) -> usize {
-        let sessions = self.agents.iter().flat_map(|agent| agent.status().borrow().sessions.clone());
-        sessions.filter(|session| session.state != SessionState::Connecting).count()
+        let sessions = self
+            .agents
+            .iter()
+            .flat_map(|agent| agent.status().borrow().sessions.clone());
+        sessions
+            .filter(|session| session.state != SessionState::Connecting)
+            .count()
     }
 
     async fn served_by(&self, controllers: usize) {
         eventually("every router is served", SOON * 2, async || {
-            expect(self.counts.served.load(Relaxed) == self.lean, || format!("{:?}", self.counts))?;
+            expect(self.counts.served.load(Relaxed) == self.lean, || {
+                format!("{:?}", self.counts)
+            })?;
             let open = self.sessions_of_agents();
-            expect(open == self.agents.len() * controllers, || format!("agents have {open} sessions"))
+            expect(open == self.agents.len() * controllers, || {
+                format!("agents have {open} sessions")
+            })
         })
         .await;
     }
@@ -90,7 +108,12 @@ impl Routers {
     /// Waits until heartbeats have told all routers how to reconnect, and forgets earlier failures.
     async fn settle(&self) {
         sleep(Duration::from_millis(heartbeat_ms(self.lean).into()) * 5 / 4).await;
-        for failures in [&self.counts.rejected, &self.counts.refused, &self.counts.timed_out, &self.counts.wasted] {
+        for failures in [
+            &self.counts.rejected,
+            &self.counts.refused,
+            &self.counts.timed_out,
+            &self.counts.wasted,
+        ] {
             failures.store(0, Relaxed);
         }
     }
@@ -100,7 +123,11 @@ impl Routers {
         // They have to notice the loss first.
         sleep(Duration::from_millis(500)).await;
         self.served_by(controllers).await;
-        println!("{after}, all are served within {:.1?}: {:?}", began.elapsed(), self.counts);
+        println!(
+            "{after}, all are served within {:.1?}: {:?}",
+            began.elapsed(),
+            self.counts
+        );
         began.elapsed() < BACK_WITHIN && self.counts.wasted.load(Relaxed) + self.counts.timed_out.load(Relaxed) == 0
     }
 }
@@ -119,7 +146,9 @@ async fn client_hello(security: &Security) -> Vec<u8> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let to = format!("https://{}", listener.local_addr().unwrap()).parse().unwrap();
     let mut hello = Vec::with_capacity(4_096);
-    let _ = tokio::join!(security.dial(&to), async { listener.accept().await?.0.read_buf(&mut hello).await });
+    let _ = tokio::join!(security.dial(&to), async {
+        listener.accept().await?.0.read_buf(&mut hello).await
+    });
     hello
 }
 
@@ -146,12 +175,20 @@ async fn all_routers_are_back_soon_after_they_lose_their_controller() {
     let mut controller = Controller::first_of(3).await;
     let routers = Routers::start(count, &controller).await;
     routers.served_by(3).await;
-    println!("with {count} sessions, the controller has {} KiB: {:?}", controller.memory_kib(), routers.counts);
+    println!(
+        "with {count} sessions, the controller has {} KiB: {:?}",
+        controller.memory_kib(),
+        routers.counts
+    );
 
     routers.settle().await;
     controller.unit.process().signal(Signal::SIGSTOP);
     sleep(if count > ROUTERS { MANY_STILL } else { STILL }).await;
-    assert_eq!(routers.sessions_of_agents(), routers.agents.len() * 3, "agents outlast the pause");
+    assert_eq!(
+        routers.sessions_of_agents(),
+        routers.agents.len() * 3,
+        "agents outlast the pause"
+    );
     controller.unit.process().signal(Signal::SIGCONT);
     let paused = routers.are_back("after a pause", Instant::now(), 3).await;
 
@@ -159,7 +196,10 @@ async fn all_routers_are_back_soon_after_they_lose_their_controller() {
     controller.unit.kill().await;
     controller.unit.run();
     let restarted = routers.are_back("after a restart", Instant::now(), 3).await;
-    println!("that took the controller {:?} of processor time", controller.processor_time());
+    println!(
+        "that took the controller {:?} of processor time",
+        controller.processor_time()
+    );
 
     withstands_floods(&controller, &client_hello(&controller.pki.security("router/any")).await).await;
 
@@ -186,7 +226,10 @@ async fn withstands_floods(controller: &Controller, hello: &[u8]) {
         }
         stop.cancel();
         flooding.await.unwrap();
-        println!("in a flood of {} bytes each, a router waited at most {longest:?} for its list", bytes.len());
+        println!(
+            "in a flood of {} bytes each, a router waited at most {longest:?} for its list",
+            bytes.len()
+        );
         assert!(longest < DELAY_MAX, "{longest:?}");
     }
 }

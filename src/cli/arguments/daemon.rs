@@ -165,7 +165,10 @@ impl CommonFlags {
             text("log.format", "--log-format", self.log_format.as_deref()),
             text("log.level", "--log-level", self.log_level.as_deref()),
         ];
-        let set = self.set.iter().map(|(key, value)| FlagValue::new(key, "--set", value.clone()));
+        let set = self
+            .set
+            .iter()
+            .map(|(key, value)| FlagValue::new(key, "--set", value.clone()));
         named.into_iter().flatten().chain(set).collect()
     }
 }
@@ -196,7 +199,8 @@ impl RouterFlags {
         let named = [
             text("id", "--id", self.id.as_deref()),
             seeds,
-            self.sessions.map(|sessions| FlagValue::new("sessions", "--sessions", sessions)),
+            self.sessions
+                .map(|sessions| FlagValue::new("sessions", "--sessions", sessions)),
             text("http", "--http", self.http.as_deref()),
         ];
         named.into_iter().flatten().chain(self.common.values()).collect()
@@ -208,6 +212,8 @@ fn text(key: &str, flag: &str, value: Option<&str>) -> Option<FlagValue> {
 }
 
 fn key_value(pair: &str) -> Result<(String, Value), String> {
-    let (key, value) = pair.split_once('=').ok_or("write it as KEY=VALUE, as in raft.heartbeat_ms=150")?;
+    let (key, value) = pair
+        .split_once('=')
+        .ok_or("write it as KEY=VALUE, as in raft.heartbeat_ms=150")?;
     Ok((key.trim().to_owned(), parse_value(value)))
 }

@@ -34,7 +34,12 @@ impl From<String> for SecretText {
 #[derive(Debug, Args)]
 pub struct RouterEnroll {
     /// Join token, or - to read it from standard input, because process listings show arguments
-    #[arg(long, required_unless_present = "token_file", conflicts_with = "token_file", allow_hyphen_values = true)]
+    #[arg(
+        long,
+        required_unless_present = "token_file",
+        conflicts_with = "token_file",
+        allow_hyphen_values = true
+    )]
     pub token: Option<SecretText>,
     /// File with the join token
     #[arg(long, value_name = "FILE")]
@@ -113,7 +118,9 @@ impl FromStr for Owner {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let numbers = text.split_once(':').and_then(|(uid, gid)| Some((uid.parse().ok()?, gid.parse().ok()?)));
+        let numbers = text
+            .split_once(':')
+            .and_then(|(uid, gid)| Some((uid.parse().ok()?, gid.parse().ok()?)));
         let (uid, gid) = numbers.ok_or("write it as UID:GID, as in 65532:65532")?;
         Ok(Self { uid, gid })
     }

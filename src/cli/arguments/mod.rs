@@ -45,7 +45,12 @@ pub const ADMIN_SOCKET: &str = "/run/pilothouse/admin.sock";
 
 /// Raft-replicated controllers, and router agents that always keep a usable list of them.
 #[derive(Debug, Parser)]
-#[command(name = "pilothouse", version, subcommand_required = true, arg_required_else_help = true)]
+#[command(
+    name = "pilothouse",
+    version,
+    subcommand_required = true,
+    arg_required_else_help = true
+)]
 #[command(disable_help_subcommand = true)]
 #[command(after_help = "Exit codes: 0 done, 1 refused or failed (the reason is on stderr), 2 wrong usage.")]
 pub struct Arguments {
@@ -165,7 +170,10 @@ impl Args for OutputFlag {
             .default_value("table")
             .value_parser(["table", "wide", "json"])
             .help("Output format; wide adds columns to the tables of routers and members");
-        let json = Arg::new("json").long("json").action(ArgAction::SetTrue).conflicts_with("output");
+        let json = Arg::new("json")
+            .long("json")
+            .action(ArgAction::SetTrue)
+            .conflicts_with("output");
         command.arg(output).arg(json.help("The same as -o json"))
     }
 
@@ -176,13 +184,21 @@ impl Args for OutputFlag {
 
 impl FromArgMatches for OutputFlag {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let is = |format| matches.get_one::<String>("output").is_some_and(|chosen| chosen == format);
+        let is = |format| {
+            matches
+                .get_one::<String>("output")
+                .is_some_and(|chosen| chosen == format)
+        };
         let output = if is("json") || matches.get_flag("json") {
             Output::Json
         } else {
             Output::Table
         };
-        Ok(Self { output, wide: is("wide"), junit: is("junit") })
+        Ok(Self {
+            output,
+            wide: is("wide"),
+            junit: is("junit"),
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -223,12 +239,14 @@ impl Reach {
     /// The `--timeout`, or `default` if it was not given.
     #[must_use]
     pub fn deadline_or(&self, default: Duration) -> Duration {
-        self.timeout.map_or(default, |seconds| Duration::from_secs(u64::from(seconds.get())))
+        self.timeout
+            .map_or(default, |seconds| Duration::from_secs(u64::from(seconds.get())))
     }
 }
 
 fn endpoint(text: &str) -> Result<Endpoint, String> {
-    text.parse().map_err(|why| format!("{why}; write it as in https://127.0.0.1:7003"))
+    text.parse()
+        .map_err(|why| format!("{why}; write it as in https://127.0.0.1:7003"))
 }
 
 fn percent(text: &str) -> Result<f64, &'static str> {
@@ -239,7 +257,9 @@ fn percent(text: &str) -> Result<f64, &'static str> {
 }
 
 fn seconds(text: &str) -> Result<NonZeroU32, String> {
-    let seconds = text.parse().or_else(|_| token::duration(text).map(|time| time.as_secs()))?;
+    let seconds = text
+        .parse()
+        .or_else(|_| token::duration(text).map(|time| time.as_secs()))?;
     u32::try_from(seconds)
         .ok()
         .and_then(NonZeroU32::new)
@@ -272,7 +292,10 @@ mod tests {
                 reach.endpoints.len()
             })
         };
-        assert_eq!(parse(&["--endpoint", "http://a:1", "--endpoint", "http://b:2"]).unwrap(), 2);
+        assert_eq!(
+            parse(&["--endpoint", "http://a:1", "--endpoint", "http://b:2"]).unwrap(),
+            2
+        );
         assert_eq!(parse(&["--endpoint", "https://a:1,http://b:2"]).unwrap(), 2);
         assert!(parse(&["--insecure", "--tls-dir", "x"]).is_err());
         assert!(parse(&["--endpoint", "a:1"]).is_err());

@@ -80,7 +80,18 @@ mod tests {
         for (text, seconds) in [("90s", 90), ("15m", 900), ("12h", 43_200), ("7d", 604_800)] {
             assert_eq!(duration(text), Ok(Duration::from_secs(seconds)));
         }
-        for text in ["", "s", "1", "1w", "-1h", "1.5h", "1 h", "99999999999999999999h", "99999999999999999d", "1µ"] {
+        for text in [
+            "",
+            "s",
+            "1",
+            "1w",
+            "-1h",
+            "1.5h",
+            "1 h",
+            "99999999999999999999h",
+            "99999999999999999d",
+            "1µ",
+        ] {
             assert!(duration(text).unwrap_err().contains("15m"), "{text}");
         }
     }

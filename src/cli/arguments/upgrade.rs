@@ -46,6 +46,8 @@ pub struct UpgradeFinalize {
 }
 
 fn level(text: &str) -> Result<FeatureLevel, String> {
-    let number: u32 = text.parse().map_err(|_| "a feature level is a number from 1".to_owned())?;
+    let number: u32 = text
+        .parse()
+        .map_err(|_| "a feature level is a number from 1".to_owned())?;
     FeatureLevel::new(number).ok_or_else(|| "feature levels begin at 1".to_owned())
 }

@@ -11,17 +11,20 @@ use crate::render::json;
 use crate::signals;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_proto::admin::{AddMember, DrainRequest, Learners, Readdress, ResetTimeResponse, change_request};
+use pilothouse_proto::admin::change_request::Change as Wire;
+use pilothouse_proto::admin::{AddMember, DrainRequest, Learners, Readdress, ResetTimeResponse};
 
 const INTERRUPTED: &str = "error: interrupted: the controllers continue a change that has started\n\
     hint: `pilothouse cluster status` shows its progress";
 
 pub(super) async fn dispatch(command: ClusterCommand, console: Console) -> Result<ExitStatus, Failure> {
     use ClusterCommand::{Add, Demote, Promote, Remove, Replace, SetAddress};
-    if matches!(command, Add { .. } | Promote { .. } | Demote { .. } | Remove { .. } | Replace { .. } | SetAddress(_)) {
+    if matches!(
+        command,
+        Add { .. } | Promote { .. } | Demote { .. } | Remove { .. } | Replace { .. } | SetAddress(_)
+    ) {
         signals::explain_interruption(INTERRUPTED, console)?;
     }
-    use change_request::Change as Wire;
     match command {
         ClusterCommand::Status(asked) => status::of_cluster(asked, console).await,
         ClusterCommand::Members(reach) => status::show_members(&reach, console).await,
@@ -31,45 +34,57 @@ pub(super) async fn dispatch(command: ClusterCommand, console: Console) -> Resul
         ClusterCommand::Promote { ids, change } => {
             let wire = match ids[..] {
                 [id] => Wire::Promote(id.get()),
-                _ => Wire::PromoteAll(Learners { ids: ids.iter().map(|id| id.get()).collect() }),
+                _ => Wire::PromoteAll(Learners {
+                    ids: ids.iter().map(|id| id.get()).collect(),
+                }),
             };
             make("promote", wire, change, console).await
         }
         ClusterCommand::Demote { id, change } => make("demote", Wire::Demote(id.get()), change, console).await,
         ClusterCommand::Remove { id, leaving, change } => membership::remove(id, &leaving, &change, console).await,
-        ClusterCommand::Replace { id, peer, leaving, change } => {
-            membership::replace(id, &peer, &leaving, change, console).await
-        }
-        ClusterCommand::Drain { id, accept_risk, change } => {
-            maintenance::drain(
-                DrainRequest {
-                    controller: id.get(),
-                    accept_stranded_routers: accept_risk.is_some(),
-                    ..Default::default()
-                },
-                &change,
-                console,
-            )
-            .await
+        ClusterCommand::Replace {
+            id,
+            peer,
+            leaving,
+            change,
+        } => membership::replace(id, &peer, &leaving, change, console).await,
+        ClusterCommand::Drain {
+            id,
+            accept_risk,
+            change,
+        } => {
+            let request = DrainRequest {
+                controller: id.get(),
+                accept_stranded_routers: accept_risk.is_some(),
+                ..Default::default()
+            };
+            maintenance::drain(request, &change, console).await
         }
         ClusterCommand::Undrain { id, change } => {
-            maintenance::drain(
-                DrainRequest { controller: id.get(), lift: true, ..Default::default() },
-                &change,
-                console,
-            )
-            .await
+            let request = DrainRequest {
+                controller: id.get(),
+                lift: true,
+                ..Default::default()
+            };
+            maintenance::drain(request, &change, console).await
         }
         ClusterCommand::Rebalance(reach) => maintenance::rebalance(&reach, console).await,
-        ClusterCommand::SetAddress(ClusterSetAddress { id, peer, router, admin, change }) => {
-            let texts = |list: Vec<Endpoint>| list.iter().map(Endpoint::to_string).collect();
-            let wire = Readdress { id: id.get(), peer: texts(peer), router: texts(router), admin: texts(admin) };
-            make("readdress", Wire::Readdress(wire), change, console).await
-        }
+        ClusterCommand::SetAddress(asked) => set_address(asked, console).await,
         ClusterCommand::Upgrade(command) => upgrade::dispatch(command, console).await,
         ClusterCommand::Time(TimeCommand::Reset(reach)) => reset_time(reach, console).await,
         ClusterCommand::Transfer { to, reach } => transfer(to, reach, console).await,
     }
+}
+
+async fn set_address(asked: ClusterSetAddress, console: Console) -> Result<ExitStatus, Failure> {
+    let texts = |list: Vec<Endpoint>| list.iter().map(Endpoint::to_string).collect();
+    let wire = Readdress {
+        id: asked.id.get(),
+        peer: texts(asked.peer),
+        router: texts(asked.router),
+        admin: texts(asked.admin),
+    };
+    make("readdress", Wire::Readdress(wire), asked.change, console).await
 }
 
 async fn reset_time(reach: Reach, console: Console) -> Result<ExitStatus, Failure> {
@@ -90,8 +105,10 @@ async fn transfer(to: Option<ControllerId>, reach: Reach, console: Console) -> R
     let asking = async { Ok(connect(&reach).await?.transfer(to).await?) };
     let leader = within(reach.deadline_or(ANSWER_MAX), asking).await?;
     let Some(leader) = leader else {
-        return Err(Failure::new("the leader stepped down, and no new leader is elected yet")
-            .hint("check `pilothouse cluster status` in a few seconds"));
+        return Err(
+            Failure::new("the leader stepped down, and no new leader is elected yet")
+                .hint("check `pilothouse cluster status` in a few seconds"),
+        );
     };
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({ "leader": leader.get() })),

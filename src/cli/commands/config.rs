@@ -25,7 +25,10 @@ pub(super) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitS
         Role::Controller => layered::<ControllerFile>(show.config.clone(), show.flags.values())?.settings,
         Role::Router => layered::<RouterFile>(show.config.clone(), show.flags.values())?.settings,
     };
-    let view = Settings { role: role.as_str(), settings };
+    let view = Settings {
+        role: role.as_str(),
+        settings,
+    };
     console.data(&match (show.output.output, show.origin) {
         (Output::Json, _) => json(&view),
         (Output::Table, true) => with_origins(&view, console.style()),
@@ -36,7 +39,9 @@ pub(super) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitS
 
 /// Detects the role of a configuration file: the one that knows more of its keys.
 pub(super) fn detect_role(file: Option<&Path>) -> Result<Role, Failure> {
-    let text = file.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+    let text = file
+        .and_then(|path| std::fs::read_to_string(path).ok())
+        .unwrap_or_default();
     let written: Map<String, Value> = toml_edit::de::from_str(&text).unwrap_or_default();
     let known = |defaults: Value| written.keys().filter(|key| defaults.get(key).is_some()).count();
     match known(serde_json::json!(ControllerFile::defaults())).cmp(&known(serde_json::json!(RouterFile::defaults()))) {

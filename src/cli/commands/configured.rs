@@ -15,7 +15,11 @@ pub(super) trait Daemon: Written {
 
 /// Loads all layers: defaults, file, environment and flags.
 pub(super) fn layered<T: Written>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Loaded<T>, Failure> {
-    Ok(load(&Layers { file, environment: variables()?, flags })?)
+    Ok(load(&Layers {
+        file,
+        environment: variables()?,
+        flags,
+    })?)
 }
 
 pub(super) fn configured<T: Daemon>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<T::Config, Failure> {
@@ -24,7 +28,9 @@ pub(super) fn configured<T: Daemon>(file: Option<PathBuf>, flags: Vec<FlagValue>
 
 pub(super) fn validated<T: Daemon>(loaded: Loaded<T>) -> Result<T::Config, Failure> {
     let Loaded { written, origins, .. } = loaded;
-    written.resolve().map_err(|invalid| refused(&invalid.problems, &origins))
+    written
+        .resolve()
+        .map_err(|invalid| refused(&invalid.problems, &origins))
 }
 
 fn refused(problems: &[Problem], origins: &Origins) -> Failure {
@@ -52,13 +58,19 @@ pub(super) mod tests {
         let path = folder.path().join("example.toml");
         let read = |text: &str| -> Result<Loaded<T>, LoadError> {
             std::fs::write(&path, text).unwrap();
-            load(&Layers { file: Some(path.clone()), ..Layers::default() })
+            load(&Layers {
+                file: Some(path.clone()),
+                ..Layers::default()
+            })
         };
         let resolved = read(example).unwrap().written.resolve();
         assert!(resolved.is_ok(), "{:?}", resolved.err());
 
         let is_key = |line: &&str| line.starts_with('#') && !line.starts_with("# ") && line.contains(" = ");
-        let every: Vec<_> = example.lines().map(|line| if is_key(&line) { &line[1..] } else { line }).collect();
+        let every: Vec<_> = example
+            .lines()
+            .map(|line| if is_key(&line) { &line[1..] } else { line })
+            .collect();
         let loaded = read(&every.join("\n")).unwrap();
         for setting in &loaded.settings {
             let written = loaded.origins.of(&setting.key).to_string();

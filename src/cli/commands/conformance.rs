@@ -31,7 +31,11 @@ fn print_progress(console: &Console, progress: &Progress<'_>, where_to_wait: imp
     match progress {
         Progress::Waiting(endpoint) => console.note(&where_to_wait(endpoint)),
         Progress::Finished(finding) => {
-            let tone = if finding.outcome == Outcome::Fail { Tone::Bad } else { Tone::Plain };
+            let tone = if finding.outcome == Outcome::Fail {
+                Tone::Bad
+            } else {
+                Tone::Plain
+            };
             let words = console.err_paint(tone, finding.outcome.as_str());
             console.note(&format!("{:26}  {words}", finding.case));
             if finding.outcome == Outcome::Fail {
@@ -58,8 +62,10 @@ async fn liar(asked: &LiarConformance, console: Console) -> Result<ExitStatus, F
     };
     let routers = asked.routers.get().try_into().unwrap_or(usize::MAX);
     let waiting = |endpoint: &Endpoint| format!("waiting at {endpoint} for {routers} routers that hold a signed list");
-    let report =
-        pilothouse_conformance::lie(&settings, routers, |progress| print_progress(&console, &progress, waiting)).await;
+    let report = pilothouse_conformance::lie(&settings, routers, |progress| {
+        print_progress(&console, &progress, waiting)
+    })
+    .await;
     let report = report.map_err(|why| {
         Failure::new(&why).hint("this must be the router address of one of the cluster's controllers")
     })?;
@@ -92,10 +98,16 @@ async fn router(asked: &RouterConformance, console: Console) -> Result<ExitStatu
     }
     let skipped = report.count(Outcome::Skipped);
     if asked.strict && skipped > 0 {
-        console.note(&format!("{skipped} cases were skipped, which --strict forbids; the report lists what they need"));
+        console.note(&format!(
+            "{skipped} cases were skipped, which --strict forbids; the report lists what they need"
+        ));
         return Ok(ExitStatus::Failed);
     }
-    Ok(if report.conforms() { ExitStatus::Done } else { ExitStatus::Failed })
+    Ok(if report.conforms() {
+        ExitStatus::Done
+    } else {
+        ExitStatus::Failed
+    })
 }
 
 fn check_address(listen: SocketAddr, advertise: Option<&Endpoint>) -> Result<(), Failure> {
@@ -109,12 +121,21 @@ fn check_address(listen: SocketAddr, advertise: Option<&Endpoint>) -> Result<(),
 fn settings(asked: &RouterConformance) -> Result<RunSettings, Failure> {
     check_address(asked.listen, asked.advertise.as_ref())?;
     let (security, controller_id) = security(asked)?;
-    if let Some(endpoint) = asked.advertise.as_ref().filter(|endpoint| endpoint.scheme() != security.scheme()) {
-        return Err(Failure::usage(format!("{endpoint} does not start with {}://", security.scheme().as_str()))
-            .hint("use https:// with --tls-dir, and http:// with --insecure"));
+    if let Some(endpoint) = asked
+        .advertise
+        .as_ref()
+        .filter(|endpoint| endpoint.scheme() != security.scheme())
+    {
+        return Err(Failure::usage(format!(
+            "{endpoint} does not start with {}://",
+            security.scheme().as_str()
+        ))
+        .hint("use https:// with --tls-dir, and http:// with --insecure"));
     }
     let identities = asked.authority.as_deref().zip(security.store());
-    let identities = identities.map(|(authority, own)| identities_of(authority, own)).transpose()?;
+    let identities = identities
+        .map(|(authority, own)| identities_of(authority, own))
+        .transpose()?;
     let seconds = |seconds: std::num::NonZeroU32| Duration::from_secs(u64::from(seconds.get()));
     Ok(RunSettings {
         listen: asked.listen,
@@ -140,12 +161,18 @@ fn security(asked: &RouterConformance) -> Result<(Security, u64), Failure> {
 /// Reads the certificate of a controller from a directory, and the id in it.
 fn controller(dir: PathBuf) -> Result<(Security, u64), Failure> {
     let mut problems = Problems::default();
-    let meant = ControllerTlsFile { dir: Some(dir), ..ControllerTlsFile::default() }.resolve(&mut problems);
+    let meant = ControllerTlsFile {
+        dir: Some(dir),
+        ..ControllerTlsFile::default()
+    }
+    .resolve(&mut problems);
     let Some(meant) = meant else {
         return Err(Failure::usage(problems.into_invalid()));
     };
     let security = meant.open().map_err(Failure::of)?;
-    let role = security.store().map(|store| store.current().leaf().principal.role.clone());
+    let role = security
+        .store()
+        .map(|store| store.current().leaf().principal.role.clone());
     match role {
         Some(Role::Controller(id)) => Ok((security, id.get())),
         _ => Err(Failure::new("the certificate does not belong to a controller")

@@ -60,20 +60,30 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
     let format = config.log.format;
     let filter = config.log.level.clone();
     let again = flags.clone();
-    let reload = move || Ok(configured::<ControllerFile>(again.config.clone(), again.values())?.log.level);
-    daemon::run((format, &filter), reload, &flags.common, console, |ready, stop| async move {
-        let run = async {
-            let listeners = Listeners::bind(&config).await?;
-            pilothouse_controller::run(config, listeners, ready, stop).await
-        };
-        tokio::select! {
-            outcome = run => outcome.map_err(Failure::of),
-            // Stop also after panics that the controller does not detect, such as one in a request handler.
-            () = still_running_after_panic(panics::watch()) => {
-                Err(Failure::new("a task of this controller panicked: check the log, and restart it"))
+    let reload = move || {
+        Ok(configured::<ControllerFile>(again.config.clone(), again.values())?
+            .log
+            .level)
+    };
+    daemon::run(
+        (format, &filter),
+        reload,
+        &flags.common,
+        console,
+        |ready, stop| async move {
+            let run = async {
+                let listeners = Listeners::bind(&config).await?;
+                pilothouse_controller::run(config, listeners, ready, stop).await
+            };
+            tokio::select! {
+                outcome = run => outcome.map_err(Failure::of),
+                // Stop also after panics that the controller does not detect, such as one in a request handler.
+                () = still_running_after_panic(panics::watch()) => {
+                    Err(Failure::new("a task of this controller panicked: check the log, and restart it"))
+                }
             }
-        }
-    })
+        },
+    )
 }
 
 async fn still_running_after_panic(panicked: CancellationToken) {
@@ -86,29 +96,49 @@ pub(super) async fn check(config: ControllerConfig) -> Result<Findings, Failure>
     restrict_file_modes();
     logging::parse(&config.log.level)?;
     let mut findings = Findings::default();
-    findings.add("configuration", Ok::<_, String>(format!("{} is configured consistently", config.name)));
+    findings.add(
+        "configuration",
+        Ok::<_, String>(format!("{} is configured consistently", config.name)),
+    );
     let founders = match &config.bootstrap {
         Bootstrap::Found { members, .. } => members.as_slice(),
         Bootstrap::Join => &[],
     };
-    let advertised = [&config.advertise.peer, &config.advertise.router, &config.advertise.admin]
-        .into_iter()
-        .flatten();
+    let advertised = [
+        &config.advertise.peer,
+        &config.advertise.router,
+        &config.advertise.admin,
+    ]
+    .into_iter()
+    .flatten();
     let named: Vec<_> = advertised.chain(founders.iter().map(|member| &member.peer)).collect();
     findings.host(&config.tls, &config.data_dir, &named).await;
     let mut runs = None;
     if config.data_dir.exists() {
         let (finding, holder) = directory(&config);
         runs = holder;
-        findings.add("data directory", finding.map(|text| text + confinement(&config.data_dir)));
+        findings.add(
+            "data directory",
+            finding.map(|text| text + confinement(&config.data_dir)),
+        );
     } else {
         findings.creatable("data directory", &config.data_dir);
     }
     findings.space(&config.data_dir, ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES);
     findings.syncs(&config.data_dir, config.raft.timing());
     findings.limits();
-    let Listen { peer, router, admin, http } = config.listen;
-    for (what, address) in [("peer port", peer), ("router port", router), ("admin port", admin), ("http port", http)] {
+    let Listen {
+        peer,
+        router,
+        admin,
+        http,
+    } = config.listen;
+    for (what, address) in [
+        ("peer port", peer),
+        ("router port", router),
+        ("admin port", admin),
+        ("http port", http),
+    ] {
         findings.port(what, address, runs);
     }
     if let Bootstrap::Found { id, members } = &config.bootstrap {
@@ -133,9 +163,17 @@ fn confinement(data_dir: &Path) -> &'static str {
 /// Describes the data directory, and returns the process id of the controller that uses it.
 fn directory(config: &ControllerConfig) -> (Result<String, String>, Option<u32>) {
     match inspected(config) {
-        Err(OpenError::Locked { holder: Some(holder), .. }) => {
+        Err(OpenError::Locked {
+            holder: Some(holder), ..
+        }) => {
             let process = holder.strip_prefix("process ").and_then(|id| id.parse().ok());
-            (Ok(format!("{} is in use by the running controller ({holder})", config.data_dir.display())), process)
+            (
+                Ok(format!(
+                    "{} is in use by the running controller ({holder})",
+                    config.data_dir.display()
+                )),
+                process,
+            )
         }
         finding => (finding.map_err(|why| why.to_string()), None),
     }
@@ -143,7 +181,11 @@ fn directory(config: &ControllerConfig) -> (Result<String, String>, Option<u32>)
 
 fn inspected(config: &ControllerConfig) -> Result<String, OpenError> {
     let path = config.data_dir.display();
-    let unreadable = |source| OpenError::Io { operation: "read", path: config.data_dir.clone(), source };
+    let unreadable = |source| OpenError::Io {
+        operation: "read",
+        path: config.data_dir.clone(),
+        source,
+    };
     let empty = config.data_dir.read_dir().map_err(unreadable)?.next().is_none();
     if empty {
         return Ok(format!("{path} is empty and will be formatted at the first start"));
@@ -156,7 +198,10 @@ fn inspected(config: &ControllerConfig) -> Result<String, OpenError> {
     directory.check_owner(id, None)?;
     directory.close()?;
     Ok(match directory.marker().assignment {
-        Some(assignment) => format!("{path} belongs to controller {} of cluster {}", assignment.id, assignment.cluster),
+        Some(assignment) => format!(
+            "{path} belongs to controller {} of cluster {}",
+            assignment.id, assignment.cluster
+        ),
         None => format!("{path} belongs to no cluster yet"),
     })
 }
@@ -167,7 +212,12 @@ impl Written for ControllerFile {
         let times = RaftTimes::default();
         Self {
             join: Some(false),
-            listen: ListenFile { peer, router, admin, http },
+            listen: ListenFile {
+                peer,
+                router,
+                admin,
+                http,
+            },
             // The profile determines the timeouts.
             raft: RaftFile {
                 profile: Some(Profile::default().as_str().into()),
@@ -175,8 +225,14 @@ impl Written for ControllerFile {
                 snapshot_every_entries: Some(times.snapshot_every_entries),
                 ..RaftFile::default()
             },
-            alerts: AlertsFile { severity: Some(Severity::Warning.as_str().into()), ..AlertsFile::default() },
-            log: LogFile { format: Some("text".into()), level: Some("info".into()) },
+            alerts: AlertsFile {
+                severity: Some(Severity::Warning.as_str().into()),
+                ..AlertsFile::default()
+            },
+            log: LogFile {
+                format: Some("text".into()),
+                level: Some("info".into()),
+            },
             tls: ControllerTlsFile {
                 insecure: Some(false),
                 insecure_off_loopback: Some(false),
@@ -211,14 +267,20 @@ mod tests {
             name: Some("c".into()),
             data_dir: Some("/d".into()),
             join: Some(true),
-            tls: ControllerTlsFile { dir: Some("/t".into()), ..ControllerTlsFile::default() },
+            tls: ControllerTlsFile {
+                dir: Some("/t".into()),
+                ..ControllerTlsFile::default()
+            },
             ..ControllerFile::default()
         };
         let shown = ControllerFile {
             name: minimal.name.clone(),
             data_dir: minimal.data_dir.clone(),
             join: Some(true),
-            tls: ControllerTlsFile { dir: Some("/t".into()), ..ControllerFile::defaults().tls },
+            tls: ControllerTlsFile {
+                dir: Some("/t".into()),
+                ..ControllerFile::defaults().tls
+            },
             ..ControllerFile::defaults()
         };
         assert_eq!(minimal.validate().unwrap(), shown.validate().unwrap());

@@ -25,7 +25,11 @@ use pilothouse_proto::admin::{InspectRequest, RouterFilter, SetLogFilterRequest}
 pub(super) async fn dispatch(command: DebugCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
         DebugCommand::Bundle { file, reach } => bundle(&file, &reach, console).await,
-        DebugCommand::LogLevel { filter, controller, reach } => log_level(&filter, controller, &reach, console).await,
+        DebugCommand::LogLevel {
+            filter,
+            controller,
+            reach,
+        } => log_level(&filter, controller, &reach, console).await,
     }
 }
 
@@ -38,11 +42,22 @@ async fn log_level(
     logging::parse(filter)?;
     let ids = match only {
         Some(id) => vec![id.get()],
-        None => status::ask(reach).await?.members.iter().map(|member| member.id).collect(),
+        None => status::ask(reach)
+            .await?
+            .members
+            .iter()
+            .map(|member| member.id)
+            .collect(),
     };
     let set = async |controller| {
-        let asked = SetLogFilterRequest { controller, filter: filter.to_owned() };
-        (controller, request(reach, async |mut client| client.set_log_filter(asked).await).await)
+        let asked = SetLogFilterRequest {
+            controller,
+            filter: filter.to_owned(),
+        };
+        (
+            controller,
+            request(reach, async |mut client| client.set_log_filter(asked).await).await,
+        )
     };
     let (mut before, mut outcome) = (std::collections::BTreeMap::new(), Ok(ExitStatus::Done));
     for (id, answer) in join_all(ids.into_iter().map(set)).await {
@@ -72,8 +87,15 @@ impl Bundle {
     async fn collect(reach: &Reach) -> Result<Self, Failure> {
         let (status, members) = request(reach, async |mut client| {
             let status = client.status().await?;
-            let members =
-                status::inspect_members(&client, &status, InspectRequest { details: true, ..Default::default() }).await;
+            let members = status::inspect_members(
+                &client,
+                &status,
+                InspectRequest {
+                    details: true,
+                    ..Default::default()
+                },
+            )
+            .await;
             Ok((status, members))
         })
         .await?;
@@ -85,17 +107,29 @@ impl Bundle {
             "checks.txt",
             Ok(check::of_cluster(reach).await.text(Style::PLAIN) + &check::of_routers(reach).await.text(Style::PLAIN)),
         );
-        bundle.add("events.json", events.map(|events| json(&as_json(&merge(events, Severity::Info)))));
-        bundle.add("routers.json", fleet::count(&RouterFilter::default(), reach).await.map(|summary| json(&summary)));
+        bundle.add(
+            "events.json",
+            events.map(|events| json(&as_json(&merge(events, Severity::Info)))),
+        );
+        bundle.add(
+            "routers.json",
+            fleet::count(&RouterFilter::default(), reach)
+                .await
+                .map(|summary| json(&summary)),
+        );
         for (member, own) in members {
-            let Ok(mut own) = own.map_err(|why| bundle.missing.push(format!("{member}: {why}"))) else { continue };
+            let Ok(mut own) = own.map_err(|why| bundle.missing.push(format!("{member}: {why}"))) else {
+                continue;
+            };
             let files = [
                 ("metrics.txt", take(&mut own.metrics)),
                 ("log.txt", take(&mut own.log)),
                 ("configuration.txt", take(&mut own.configuration)),
                 ("status.json", json(&own)),
             ];
-            bundle.files.extend(files.map(|(name, content)| (format!("{member}/{name}"), content)));
+            bundle
+                .files
+                .extend(files.map(|(name, content)| (format!("{member}/{name}"), content)));
         }
         bundle.add("missing.txt", Ok(bundle.missing.join("\n")));
         Ok(bundle)
@@ -132,7 +166,10 @@ async fn bundle(path: &Path, reach: &Reach, console: Console) -> Result<ExitStat
     });
     written
         .map_err(|why| Failure::new(format!("cannot create {}: {why}", path.display())).hint("name another file"))?;
-    bundle.missing.iter().for_each(|missing| console.note(&format!("missing: {missing}")));
+    bundle
+        .missing
+        .iter()
+        .for_each(|missing| console.note(&format!("missing: {missing}")));
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({ "file": path.to_string_lossy(), "missing": bundle.missing })),
         Output::Table => format!("{}\n", path.display()),

@@ -59,8 +59,10 @@ pub(super) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
     match &asked.id {
         Some(id) => token.router = id.clone(),
         None if token.is_prefix => {
-            return Err(Failure::usage("this token is for several routers")
-                .hint(format!("name this one with --id; its id must begin with {}", token.router)));
+            return Err(Failure::usage("this token is for several routers").hint(format!(
+                "name this one with --id; its id must begin with {}",
+                token.router
+            )));
         }
         None => {}
     }
@@ -85,7 +87,10 @@ pub(super) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
     };
     let file = router_file(&token, &places, &seeds);
     if seeds.is_empty() && places.config.exists() {
-        console.note(&format!("{} already exists and stays unchanged", places.config.display()));
+        console.note(&format!(
+            "{} already exists and stays unchanged",
+            places.config.display()
+        ));
     } else {
         write_new(&places.config, &text(&file)?)?;
     }
@@ -103,16 +108,25 @@ fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool, Failu
         None => return Ok(false),
         Some(Some(owner)) if owner.role.kind() == RoleKind::Router => owner,
         Some(_) => {
-            return Err(Failure::new(format!("{} already exists and does not belong to a router", path.display()))
-                .hint("choose another directory with --tls-dir"));
+            return Err(Failure::new(format!(
+                "{} already exists and does not belong to a router",
+                path.display()
+            ))
+            .hint("choose another directory with --tls-dir"));
         }
     };
     let until = until(&path)?;
     let end = if until > now() { "valid until" } else { "expired at" };
     let until_text = instant(until);
-    console.note(&format!("{} already exists: {owner}, {end} {until_text}; skipping the enrollment", path.display()));
+    console.note(&format!(
+        "{} already exists: {owner}, {end} {until_text}; skipping the enrollment",
+        path.display()
+    ));
     if !config.exists() {
-        console.note(&format!("{} is missing: create it, unless variables configure the router", config.display()));
+        console.note(&format!(
+            "{} is missing: create it, unless variables configure the router",
+            config.display()
+        ));
     }
     if until <= now() {
         console.note("controllers refuse it: enroll the router again, with another --tls-dir and a new token");
@@ -128,9 +142,14 @@ async fn certified(
     within: Duration,
     console: Console,
 ) -> Result<Vec<Endpoint>, Failure> {
-    let granted = ask(token, &made.request_der, within, rand::random).await.map_err(refused)?;
+    let granted = ask(token, &made.request_der, within, rand::random)
+        .await
+        .map_err(refused)?;
     identity::complete(&places.tls_dir, &granted.certificate, &granted.ca_controllers).map_err(Failure::of)?;
-    console.note(&format!("{} issued a certificate to router {}", granted.from, token.router));
+    console.note(&format!(
+        "{} issued a certificate to router {}",
+        granted.from, token.router
+    ));
     Ok(token.controllers.iter().cloned().chain(granted.controllers).collect())
 }
 
@@ -169,7 +188,10 @@ fn read(from: impl Read) -> std::io::Result<String> {
 
 fn places(asked: &RouterEnroll) -> Result<Places, Failure> {
     let data_dir = absolute(&asked.data_dir)?;
-    let tls_dir = asked.tls_dir.as_ref().map_or_else(|| beside(&data_dir, "tls"), |dir| absolute(dir))?;
+    let tls_dir = asked
+        .tls_dir
+        .as_ref()
+        .map_or_else(|| beside(&data_dir, "tls"), |dir| absolute(dir))?;
     if tls_dir == data_dir {
         return Err(Failure::usage("--tls-dir and --data-dir are the same").hint("choose another --tls-dir"));
     }
@@ -177,12 +199,21 @@ fn places(asked: &RouterEnroll) -> Result<Places, Failure> {
         .config_out
         .as_ref()
         .map_or_else(|| beside(&tls_dir, "router.toml"), |file| absolute(file))?;
-    Ok(Places { data_dir, tls_dir, config })
+    Ok(Places {
+        data_dir,
+        tls_dir,
+        config,
+    })
 }
 
 fn router_file(token: &JoinToken, places: &Places, seeds: &[Endpoint]) -> RouterFile {
     let mut named: Vec<String> = Vec::new();
-    for seed in token.controllers.iter().chain(seeds).filter(|seed| seed.scheme() == Scheme::Tls) {
+    for seed in token
+        .controllers
+        .iter()
+        .chain(seeds)
+        .filter(|seed| seed.scheme() == Scheme::Tls)
+    {
         let seed = seed.to_string();
         if named.len() < SEEDS_MAX && !named.contains(&seed) {
             named.push(seed);
@@ -193,7 +224,10 @@ fn router_file(token: &JoinToken, places: &Places, seeds: &[Endpoint]) -> Router
         data_dir: Some(places.data_dir.clone()),
         seeds: named,
         renew_certificate: Some(true),
-        tls: TlsFile { dir: Some(places.tls_dir.clone()), ..TlsFile::default() },
+        tls: TlsFile {
+            dir: Some(places.tls_dir.clone()),
+            ..TlsFile::default()
+        },
         ..RouterFile::default()
     }
 }
@@ -201,7 +235,11 @@ fn router_file(token: &JoinToken, places: &Places, seeds: &[Endpoint]) -> Router
 /// Formats the configuration as TOML with comments.
 fn text(file: &RouterFile) -> Result<String, Failure> {
     let path = |path: &Option<PathBuf>| path.as_deref().and_then(Path::to_str).map(quoted).unwrap_or_default();
-    let seeds: String = file.seeds.iter().map(|seed| format!("    {},\n", quoted(seed))).collect();
+    let seeds: String = file
+        .seeds
+        .iter()
+        .map(|seed| format!("    {},\n", quoted(seed)))
+        .collect();
     let id = quoted(file.id.as_deref().unwrap_or_default());
     Ok(format!(
         "# Written by `pilothouse router enroll`. `pilothouse router example-config` explains every key.\n\n\
@@ -231,8 +269,12 @@ fn still_good(certificate: &Path) -> Result<(), Failure> {
     if until > now() {
         return Ok(());
     }
-    Err(Failure::new(format!("{} already exists and expired at {}", certificate.display(), instant(until)))
-        .hint("move it and key.pem away, and repeat the command to get a new key and certificate"))
+    Err(Failure::new(format!(
+        "{} already exists and expired at {}",
+        certificate.display(),
+        instant(until)
+    ))
+    .hint("move it and key.pem away, and repeat the command to get a new key and certificate"))
 }
 
 fn report(
@@ -265,15 +307,21 @@ fn report(
             enrolled.data_dir.display()
         ),
     })?;
-    console.note(&format!("next: pilothouse router run --config {}", enrolled.config.display()));
+    console.note(&format!(
+        "next: pilothouse router run --config {}",
+        enrolled.config.display()
+    ));
     Ok(())
 }
 
 fn refused(error: EnrollError) -> Failure {
     match error {
-        EnrollError::Refused { at, reason, message, hint } => {
-            Failure::new(format!("{at} refused: {message} ({reason})")).hint(hint)
-        }
+        EnrollError::Refused {
+            at,
+            reason,
+            message,
+            hint,
+        } => Failure::new(format!("{at} refused: {message} ({reason})")).hint(hint),
         EnrollError::NotIssued(attempts) => {
             let attempts: String = attempts.iter().map(|attempt| format!("\n  {attempt}")).collect();
             Failure::new(format!("no controller issued a certificate{attempts}")).hint(
@@ -306,18 +354,31 @@ mod tests {
             router: "edge-7".parse().unwrap(),
             trust_domain: "example.org".parse().unwrap(),
             ca_sha256: vec![[9; 32]],
-            controllers: ["https://c1.example:7002", "http://c9:1"].map(|text| text.parse().unwrap()).into(),
+            controllers: ["https://c1.example:7002", "http://c9:1"]
+                .map(|text| text.parse().unwrap())
+                .into(),
             id: TokenId::from_u128(1),
             secret: Secret::new([1; 32]),
             is_prefix: false,
         };
-        let more: Vec<Endpoint> = (1..200).map(|n| format!("https://c{n}.example:7002").parse().unwrap()).collect();
+        let more: Vec<Endpoint> = (1..200)
+            .map(|n| format!("https://c{n}.example:7002").parse().unwrap())
+            .collect();
         let file = router_file(&token, &places, &more);
-        assert_eq!((file.seeds.len(), file.seeds[0].as_str()), (SEEDS_MAX, "https://c1.example:7002"));
+        assert_eq!(
+            (file.seeds.len(), file.seeds[0].as_str()),
+            (SEEDS_MAX, "https://c1.example:7002")
+        );
         write_new(&places.config, &text(&file).unwrap()).unwrap();
-        let layers = Layers { file: Some(places.config.clone()), ..Layers::default() };
+        let layers = Layers {
+            file: Some(places.config.clone()),
+            ..Layers::default()
+        };
         let read = load::<RouterFile>(&layers).unwrap().written;
         assert_eq!(read.validate().unwrap(), file.validate().unwrap());
-        assert!(write_new(&places.config, "").is_err(), "existing files are not overwritten");
+        assert!(
+            write_new(&places.config, "").is_err(),
+            "existing files are not overwritten"
+        );
     }
 }

@@ -38,7 +38,9 @@ pub(super) async fn dispatch(arguments: EventsArguments, console: Console) -> Re
     let responses = within(deadline, all(&mut stream)).await?;
     let mut merged = merge(responses, arguments.severity.into());
     let mut shown = Shown::default();
-    merged.events.retain(|event| shown.is_new(event) && is_wanted(event, &arguments));
+    merged
+        .events
+        .retain(|event| shown.is_new(event) && is_wanted(event, &arguments));
     console.data(&match arguments.reach.output.output {
         Output::Json => json(&as_json(&merged)),
         Output::Table => table(&merged.events, console.style()),
@@ -51,9 +53,16 @@ pub(super) async fn dispatch(arguments: EventsArguments, console: Console) -> Re
 }
 
 fn is_wanted(event: &Event, arguments: &EventsArguments) -> bool {
-    let since_ms = arguments.since.map_or(0, |since| millis(since_1970().saturating_sub(since)));
+    let since_ms = arguments
+        .since
+        .map_or(0, |since| millis(since_1970().saturating_sub(since)));
     event.is_audit() == arguments.audit
-        && concerns(&event.source, &event.told, arguments.router.as_ref().map(RouterId::as_str), since_ms)
+        && concerns(
+            &event.source,
+            &event.told,
+            arguments.router.as_ref().map(RouterId::as_str),
+            since_ms,
+        )
 }
 
 pub(super) async fn all(stream: &mut Stream) -> Result<Vec<EventsResponse>, Failure> {
@@ -73,7 +82,9 @@ async fn follow(mut stream: Stream, arguments: &EventsArguments, console: Consol
             match stream.next().await {
                 Ok(Some(response)) => {
                     let mut merged = merge(vec![response], arguments.severity.into());
-                    merged.events.retain(|event| shown.is_new(event) && is_wanted(event, arguments));
+                    merged
+                        .events
+                        .retain(|event| shown.is_new(event) && is_wanted(event, arguments));
                     if !print(&merged, arguments, console)? {
                         return Ok(ExitStatus::Done);
                     }
@@ -89,7 +100,9 @@ async fn follow(mut stream: Stream, arguments: &EventsArguments, console: Consol
                 Err(error) => break error.to_string(),
             }
         };
-        console.note(&format!("the controller no longer sends events ({ended}): reconnecting"));
+        console.note(&format!(
+            "the controller no longer sends events ({ended}): reconnecting"
+        ));
         stream = again(arguments).await?;
     }
 }
@@ -111,7 +124,10 @@ async fn again(arguments: &EventsArguments) -> Result<Stream, Failure> {
         tokio::time::sleep(delay(Backoff::DIAL, attempt, rand::random())).await;
         let asking = async {
             match connect(&arguments.reach).await {
-                Ok(mut client) => client.events(true).await.map_err(|error| (is_final(&error), error.into())),
+                Ok(mut client) => client
+                    .events(true)
+                    .await
+                    .map_err(|error| (is_final(&error), error.into())),
                 Err(why) => Err((false, why)),
             }
         };
@@ -152,7 +168,13 @@ impl Shown {
         if !self.is_first(event) {
             return false;
         }
-        let ReportedEvent { code, subject, phase, severity, .. } = &event.told;
+        let ReportedEvent {
+            code,
+            subject,
+            phase,
+            severity,
+            ..
+        } = &event.told;
         let condition = || (code.clone(), subject.clone());
         match Phase::from_name(phase) {
             _ if event.source != CLUSTER => true,
@@ -179,7 +201,10 @@ impl Shown {
 
 fn warn_of_gaps(merged: &Events, console: Console) {
     for gap in &merged.not_asked {
-        console.note(&format!("events of controller {} are missing: {}", gap.controller, gap.why));
+        console.note(&format!(
+            "events of controller {} are missing: {}",
+            gap.controller, gap.why
+        ));
     }
     if merged.dropped > 0 {
         console.note(&format!("{} older events were evicted", merged.dropped));
@@ -191,21 +216,48 @@ mod tests {
     use super::*;
 
     fn event(number: u64) -> Event {
-        let told = ReportedEvent { number, ..ReportedEvent::default() };
-        Event { source: "router edge-1".into(), instance: 0, reported_by: 1, told }
+        let told = ReportedEvent {
+            number,
+            ..ReportedEvent::default()
+        };
+        Event {
+            source: "router edge-1".into(),
+            instance: 0,
+            reported_by: 1,
+            told,
+        }
     }
 
     #[test]
     fn shows_a_cluster_condition_once_from_several_controllers() {
         let mut shown = Shown::default();
         let mut shows = |reported_by, number, phase: &str, severity: &str| {
-            let told = ReportedEvent { phase: phase.into(), severity: severity.into(), ..event(number).told };
-            shown.is_new(&Event { source: CLUSTER.into(), instance: reported_by, reported_by, told })
+            let told = ReportedEvent {
+                phase: phase.into(),
+                severity: severity.into(),
+                ..event(number).told
+            };
+            shown.is_new(&Event {
+                source: CLUSTER.into(),
+                instance: reported_by,
+                reported_by,
+                told,
+            })
         };
-        let begins = [shows(1, 1, "began", "warning"), shows(2, 7, "began", "warning"), shows(2, 8, "began", "error")];
+        let begins = [
+            shows(1, 1, "began", "warning"),
+            shows(2, 7, "began", "warning"),
+            shows(2, 8, "began", "error"),
+        ];
         assert_eq!(begins, [true, false, true]);
-        assert_eq!([shows(1, 2, "over", "warning"), shows(2, 9, "over", "error")], [true, false]);
-        assert!(!shows(1, 1, "began", "warning"), "another controller sends its events again");
+        assert_eq!(
+            [shows(1, 2, "over", "warning"), shows(2, 9, "over", "error")],
+            [true, false]
+        );
+        assert!(
+            !shows(1, 1, "began", "warning"),
+            "another controller sends its events again"
+        );
         assert!(shows(1, 3, "began", "warning"), "it began again");
     }
 
@@ -213,9 +265,15 @@ mod tests {
     fn an_event_is_new_only_once_and_memory_is_bounded() {
         let mut shown = Shown::default();
         assert!(shown.is_new(&event(1)) && !shown.is_new(&event(1)));
-        let from_another = Event { reported_by: 2, ..event(1) };
+        let from_another = Event {
+            reported_by: 2,
+            ..event(1)
+        };
         assert!(!shown.is_new(&from_another), "any controller may report it");
-        let restarted = Event { instance: 1, ..event(1) };
+        let restarted = Event {
+            instance: 1,
+            ..event(1)
+        };
         assert!(shown.is_new(&restarted));
         for number in 2..=SHOWN_MAX as u64 + 1 {
             assert!(shown.is_new(&event(number)));

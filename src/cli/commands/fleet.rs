@@ -27,7 +27,15 @@ use pilothouse_rpc::fleet::EXAMPLES;
 const CHANGED_AT_ONCE: usize = 250;
 
 pub(super) fn wire(filter: Filter) -> Result<RouterFilter, Failure> {
-    let Filter { selector, state, held, source, software, controller, silent_for } = filter;
+    let Filter {
+        selector,
+        state,
+        held,
+        source,
+        software,
+        controller,
+        silent_for,
+    } = filter;
     let [state, held, source, software_version] = [state, held, source, software].map(Option::unwrap_or_default);
     let filter = RouterFilter {
         labels: selector.iter().cloned().collect(),
@@ -59,11 +67,19 @@ pub(super) async fn find(
             // Older builds know only the call without a filter.
             let mut page = if *filter == RouterFilter::default() {
                 client
-                    .list_routers(ListRoutersRequest { after, limit: left, only: String::new() })
+                    .list_routers(ListRoutersRequest {
+                        after,
+                        limit: left,
+                        only: String::new(),
+                    })
                     .await?
             } else {
                 client
-                    .find_routers(FindRoutersRequest { filter: Some(filter.clone()), after, limit: left })
+                    .find_routers(FindRoutersRequest {
+                        filter: Some(filter.clone()),
+                        after,
+                        limit: left,
+                    })
                     .await?
             };
             // If one page may be outdated or incomplete, the whole list may be.
@@ -139,7 +155,10 @@ pub(super) async fn converge(percent: f64, reach: &Reach, console: Console) -> R
         match count(&RouterFilter::default(), reach).await {
             Ok(summary) if has_converged(&summary, percent) => return Ok(summary),
             last if Instant::now() >= deadline => {
-                let message = format!("{percent} % of the routers were not confirmed in time: {}", spread(&last?));
+                let message = format!(
+                    "{percent} % of the routers were not confirmed in time: {}",
+                    spread(&last?)
+                );
                 return Err(Failure::new(message).hint("`pilothouse check --routers` shows why"));
             }
             last => progress.so_far(last.map_or_else(|why| why.into_texts().0, |summary| spread(&summary))),
@@ -165,20 +184,28 @@ pub(super) async fn forget(
         return print(&found, reach, console);
     }
     if !View::of(&found).current || !found.unreachable.is_empty() && !filter.state.is_empty() {
-        return Err(Failure::new("a controller did not respond, so routers could be selected by mistake")
-            .hint("nothing was changed; run `pilothouse check`"));
+        return Err(
+            Failure::new("a controller did not respond, so routers could be selected by mistake")
+                .hint("nothing was changed; run `pilothouse check`"),
+        );
     }
     let ids: Vec<_> = found.routers.into_iter().map(|router| router.id).collect();
     let (all, done) = (counted(ids.len(), "router"), if ban { "banned" } else { "forgotten" });
     if !targets.yes {
-        console.note(&format!("{all} will be {done}, among them {}", listed(&ids[..ids.len().min(EXAMPLES)])));
+        console.note(&format!(
+            "{all} will be {done}, among them {}",
+            listed(&ids[..ids.len().min(EXAMPLES)])
+        ));
         confirm(console)?;
     }
     let progress = Progress::begin(console, "changing routers …");
     for (round, some) in ids.chunks(CHANGED_AT_ONCE).enumerate() {
         let so_far = format!("at least {} of {all} are {done}", round * CHANGED_AT_ONCE);
         progress.so_far(so_far.clone());
-        let asked = ForgetRoutersRequest { ids: some.to_vec(), ban };
+        let asked = ForgetRoutersRequest {
+            ids: some.to_vec(),
+            ban,
+        };
         request(reach, async |mut client| client.forget_routers(asked).await)
             .await
             .map_err(|why| why.doing(format!("stopped when {so_far}")))?;
@@ -198,12 +225,46 @@ mod tests {
 
     #[test]
     fn what_is_unknown_has_not_converged() {
-        let by = |respondent: &str| Some(admin::View { respondent: respondent.into(), ..Default::default() });
-        let by_state = vec![RouterGroup { name: "disconnected".into(), count: 5, ..Default::default() }];
-        let known = RouterSummary { current: 95, connected: 100, by_state, view: by("leader"), ..Default::default() };
+        let by = |respondent: &str| {
+            Some(admin::View {
+                respondent: respondent.into(),
+                ..Default::default()
+            })
+        };
+        let by_state = vec![RouterGroup {
+            name: "disconnected".into(),
+            count: 5,
+            ..Default::default()
+        }];
+        let known = RouterSummary {
+            current: 95,
+            connected: 100,
+            by_state,
+            view: by("leader"),
+            ..Default::default()
+        };
         assert!(has_converged(&known, 95.0) && !has_converged(&known, 95.1));
-        assert!(!has_converged(&RouterSummary { view: by("follower"), ..known.clone() }, 95.0));
-        assert!(!has_converged(&RouterSummary { unreachable: vec![3], ..known.clone() }, 95.0));
-        assert!(!has_converged(&RouterSummary { current: 0, connected: 0, ..known }, 95.0));
+        assert!(!has_converged(
+            &RouterSummary {
+                view: by("follower"),
+                ..known.clone()
+            },
+            95.0
+        ));
+        assert!(!has_converged(
+            &RouterSummary {
+                unreachable: vec![3],
+                ..known.clone()
+            },
+            95.0
+        ));
+        assert!(!has_converged(
+            &RouterSummary {
+                current: 0,
+                connected: 0,
+                ..known
+            },
+            95.0
+        ));
     }
 }

@@ -86,10 +86,16 @@ pub(super) async fn ask(asked: &Health, console: Console) -> Result<ExitStatus, 
     let place = place(asked)?;
     let path = if asked.alive { LIVENESS } else { READINESS };
     let deadline = Duration::from_secs(u64::from(asked.timeout.get()));
-    let (status, body) = tokio::time::timeout(deadline, probe(&place, path)).await.unwrap_or_else(|_| {
-        Err(Failure::new(format!("{} did not respond within {} s", place.name(), deadline.as_secs()))
+    let (status, body) = tokio::time::timeout(deadline, probe(&place, path))
+        .await
+        .unwrap_or_else(|_| {
+            Err(Failure::new(format!(
+                "{} did not respond within {} s",
+                place.name(),
+                deadline.as_secs()
+            ))
             .hint("check the daemon's log; --timeout extends the time"))
-    })?;
+        })?;
     judge(&place.name(), path, status, &body)?;
     console.data(&body)?;
     Ok(ExitStatus::Done)
@@ -109,12 +115,22 @@ pub(super) async fn router_api(config: &Path, path: &str) -> Result<serde_json::
 /// or has a session: then the errors may be old.
 pub(super) async fn router_failures(http: &HttpListen) -> Option<BTreeMap<String, String>> {
     let place = match http {
-        HttpListen::Tcp(address) => Place::Router { at: format!("http://{address}").parse().ok()? },
+        HttpListen::Tcp(address) => Place::Router {
+            at: format!("http://{address}").parse().ok()?,
+        },
         HttpListen::Unix(path) => Place::Socket(path.clone()),
     };
-    let (_, body) = tokio::time::timeout(FAILURES_WITHIN, probe(&place, "/api/v1/status")).await.ok()?.ok()?;
+    let (_, body) = tokio::time::timeout(FAILURES_WITHIN, probe(&place, "/api/v1/status"))
+        .await
+        .ok()?
+        .ok()?;
     let mut status: serde_json::Value = serde_json::from_str(&body).ok()?;
-    if status.get("sessions")?.as_array()?.iter().any(|session| session["state"] != "connecting") {
+    if status
+        .get("sessions")?
+        .as_array()?
+        .iter()
+        .any(|session| session["state"] != "connecting")
+    {
         return None;
     }
     serde_json::from_value(status.get_mut("failures")?.take()).ok()
@@ -152,7 +168,10 @@ fn place(asked: &Health) -> Result<Place, Failure> {
         (Scheme::Plain, Some(_)) => {
             Err(Failure::usage(format!("--ca has no effect on {at}, which does not use TLS")).hint("leave out --ca"))
         }
-        _ => Ok(Place::Url { at, ca: asked.ca.clone() }),
+        _ => Ok(Place::Url {
+            at,
+            ca: asked.ca.clone(),
+        }),
     }
 }
 
@@ -165,17 +184,26 @@ fn configured(file: Option<&Path>) -> Result<Place, Failure> {
              PILOTHOUSE_… variables are enough",
         ));
     }
-    let layers = Layers { file: file.map(Path::to_owned), environment, ..Layers::default() };
+    let layers = Layers {
+        file: file.map(Path::to_owned),
+        environment,
+        ..Layers::default()
+    };
     let no_controller = match load::<ControllerFile>(&layers) {
         Ok(loaded) => {
             let config = validated(loaded)?;
-            return Ok(Place::Controller { at: reached(config.tls.scheme(), config.listen.http)?, tls: config.tls });
+            return Ok(Place::Controller {
+                at: reached(config.tls.scheme(), config.listen.http)?,
+                tls: config.tls,
+            });
         }
         Err(why) => why,
     };
     match load::<RouterFile>(&layers) {
         Ok(loaded) => match validated(loaded)?.http {
-            Some(HttpListen::Tcp(address)) => Ok(Place::Router { at: reached(Scheme::Plain, address)? }),
+            Some(HttpListen::Tcp(address)) => Ok(Place::Router {
+                at: reached(Scheme::Plain, address)?,
+            }),
             Some(HttpListen::Unix(path)) => Ok(Place::Socket(path)),
             None => Err(Failure::new("this router has no HTTP listener")
                 .hint("set http = \"127.0.0.1:7080\" in its configuration, and restart it")),
@@ -222,12 +250,21 @@ mod tests {
         let controller = "name = \"c\"\ndata_dir = \"/d\"\njoin = true\n";
         let tls = "[tls]\ndir = \"/t\"\n";
         assert_eq!(find(&format!("{controller}{tls}")), "https://127.0.0.1:7004");
-        assert_eq!(find(&format!("{controller}[listen]\nhttp = \"0.0.0.0:9\"\n{tls}")), "https://127.0.0.1:9");
-        assert_eq!(find(&format!("{controller}[listen]\nhttp = \"[::]:9\"\n{tls}")), "https://[::1]:9");
+        assert_eq!(
+            find(&format!("{controller}[listen]\nhttp = \"0.0.0.0:9\"\n{tls}")),
+            "https://127.0.0.1:9"
+        );
+        assert_eq!(
+            find(&format!("{controller}[listen]\nhttp = \"[::]:9\"\n{tls}")),
+            "https://[::1]:9"
+        );
         assert!(find(&format!("{controller}[listen]\nhttp = \"127.0.0.1:0\"\n{tls}")).contains("--url"));
 
         let router = "id = \"edge-1\"\ndata_dir = \"/d\"\nseeds = [\"https://a:1\"]\n";
-        assert_eq!(find(&format!("{router}http = \"127.0.0.1:8\"\n{tls}")), "http://127.0.0.1:8");
+        assert_eq!(
+            find(&format!("{router}http = \"127.0.0.1:8\"\n{tls}")),
+            "http://127.0.0.1:8"
+        );
         assert_eq!(find(&format!("{router}http = \"unix:/run/r\"\n{tls}")), "unix:/run/r");
         assert!(find(&format!("{router}{tls}")).contains("has no HTTP listener"));
         assert!(find("nonsense = 1").contains("valid neither for a controller"));
@@ -255,12 +292,17 @@ mod tests {
     fn only_status_200_passes_and_failed_checks_are_printed() {
         assert!(judge("a", READINESS, 200, "ready\n").is_ok());
         assert!(judge("a", LIVENESS, 200, "").is_ok());
-        let failure = judge("a", LIVENESS, 503, "[-] progress\n").unwrap_err().rendered(str::to_owned);
+        let failure = judge("a", LIVENESS, 503, "[-] progress\n")
+            .unwrap_err()
+            .rendered(str::to_owned);
         assert!(failure.contains("a is not alive\n[-] progress\nhint: "), "{failure}");
         let failure = judge("http://a:1", READINESS, 503, "[-] list failed: none\n")
             .unwrap_err()
             .rendered(str::to_owned);
-        assert!(failure.contains("http://a:1 is not ready\n[-] list failed: none\nhint: "), "{failure}");
+        assert!(
+            failure.contains("http://a:1 is not ready\n[-] list failed: none\nhint: "),
+            "{failure}"
+        );
         assert!(judge("a", READINESS, 404, "").is_err());
     }
 }

@@ -23,7 +23,10 @@ fn page(name: &str) -> Option<&'static Page> {
 }
 
 fn pages() -> String {
-    let lines: String = PAGES.iter().map(|page| format!("  {:<14} {}\n", page.topic, page.about)).collect();
+    let lines: String = PAGES
+        .iter()
+        .map(|page| format!("  {:<14} {}\n", page.topic, page.about))
+        .collect();
     format!("\nPages of the guide, for `pilothouse help TOPIC`:\n{lines}")
 }
 
@@ -54,7 +57,10 @@ mod tests {
     #[test]
     fn prints_pages_without_marks_and_the_help_of_commands() {
         let recovery = readable(page("recovery").unwrap());
-        assert!(recovery.starts_with("# Controllers are lost") && !recovery.contains("<!--"), "{recovery}");
+        assert!(
+            recovery.starts_with("# Controllers are lost") && !recovery.contains("<!--"),
+            "{recovery}"
+        );
         let path = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
         assert!(help_of(&path("cluster add")).unwrap().contains("--peer"));
         assert!(help_of(&path("cluster nonsense")).is_err());

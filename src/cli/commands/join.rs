@@ -31,13 +31,19 @@ pub(super) fn join(asked: &ControllerJoin, console: Console) -> Result<ExitStatu
             .hint("--peer, --router, --admin and --http must be addresses of this host, as in --peer 10.0.0.4:7001")
     })?;
     refuse_existing(&config_out)?;
-    let principal = Principal { domain: asked.trust_domain.clone(), role: Role::Controller(asked.id) };
+    let principal = Principal {
+        domain: asked.trust_domain.clone(),
+        role: Role::Controller(asked.id),
+    };
     let made = match identity::prepare(&tls_dir, &principal).map_err(Failure::of)? {
         Enrolment::Requested(made) => made,
         Enrolment::Complete => {
             let certificate = identity::certificate(&tls_dir);
-            return Err(Failure::new(format!("{} already exists: it is that of {principal}", certificate.display()))
-                .hint("start it with `pilothouse controller run`, or choose another directory with --tls-dir"));
+            return Err(Failure::new(format!(
+                "{} already exists: it is that of {principal}",
+                certificate.display()
+            ))
+            .hint("start it with `pilothouse controller run`, or choose another directory with --tls-dir"));
         }
     };
     let request = tls_dir.join(REQUEST);
@@ -75,11 +81,20 @@ fn controller_file(asked: &ControllerJoin, tls_dir: &Path) -> Result<ControllerF
 /// Formats the configuration as TOML with comments.
 fn text(file: &ControllerFile) -> String {
     let path = |path: &Option<PathBuf>| path.as_deref().and_then(Path::to_str).map(quoted).unwrap_or_default();
-    let ListenFile { peer, router, admin, http } = &file.listen;
+    let ListenFile {
+        peer,
+        router,
+        admin,
+        http,
+    } = &file.listen;
     let listen = [("peer", peer), ("router", router), ("admin", admin), ("http", http)];
     let listen: String = listen
         .into_iter()
-        .filter_map(|(kind, address)| address.as_ref().map(|address| format!("{kind} = {}\n", quoted(address))))
+        .filter_map(|(kind, address)| {
+            address
+                .as_ref()
+                .map(|address| format!("{kind} = {}\n", quoted(address)))
+        })
         .collect();
     format!(
         "# Written by `pilothouse controller join`. `pilothouse controller example-config` explains every key.\n\n\
@@ -99,8 +114,12 @@ fn steps(asked: &ControllerJoin, config: &ControllerConfig, request: &Path, conf
         .peer
         .first()
         .map_or_else(|| format!("https://{}", config.listen.peer), |to| to.to_string());
-    let [certificate, controllers, routers, admins] =
-        [file_names::CERTIFICATE, file_names::CA_CONTROLLERS, file_names::CA_ROUTERS, file_names::CA_ADMINS];
+    let [certificate, controllers, routers, admins] = [
+        file_names::CERTIFICATE,
+        file_names::CA_CONTROLLERS,
+        file_names::CA_ROUTERS,
+        file_names::CA_ADMINS,
+    ];
     format!(
         "created a key and a certificate request for controller {id} in {}; the key must stay here\n\n\
          1. on the host with the authority (CA), with a copy of request.pem:\n   \
@@ -142,9 +161,12 @@ mod tests {
         let file = controller_file(&asked, &asked.tls_dir).unwrap();
         let path = folder.path().join("c.toml");
         write_new(&path, &text(&file)).unwrap();
-        let read = load::<ControllerFile>(&Layers { file: Some(path.clone()), ..Layers::default() })
-            .unwrap()
-            .written;
+        let read = load::<ControllerFile>(&Layers {
+            file: Some(path.clone()),
+            ..Layers::default()
+        })
+        .unwrap()
+        .written;
         let meant = file.validate().unwrap();
         assert_eq!(read.validate().unwrap(), meant);
         let steps = steps(&asked, &meant, &asked.tls_dir.join(REQUEST), &path);

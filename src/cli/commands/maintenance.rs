@@ -22,7 +22,11 @@ const BALANCED_WITHIN: Duration = Duration::from_secs(600);
 
 pub(super) async fn drain(asked: DrainRequest, change: &Change, console: Console) -> Result<ExitStatus, Failure> {
     let (reach, id) = (&change.reach, asked.controller);
-    let send = |dry_run| request(reach, async move |mut client| client.drain(DrainRequest { dry_run, ..asked }).await);
+    let send = |dry_run| {
+        request(reach, async move |mut client| {
+            client.drain(DrainRequest { dry_run, ..asked }).await
+        })
+    };
     if !consent(&send(true).await?, change, console)? {
         return Ok(ExitStatus::Done);
     }
@@ -65,7 +69,11 @@ async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Fai
 /// Sessions stay in their zone, because routers would return to it.
 fn next(status: &StatusResponse) -> Option<Move> {
     let mut zones = BTreeMap::<_, BTreeMap<_, _>>::new();
-    for member in status.members.iter().filter(|member| member.state == "up" && !member.drained) {
+    for member in status
+        .members
+        .iter()
+        .filter(|member| member.state == "up" && !member.drained)
+    {
         zones
             .entry(&member.zone)
             .or_default()
@@ -81,11 +89,20 @@ pub(super) async fn rebalance(reach: &Reach, console: Console) -> Result<ExitSta
         let mut client = connect(reach).await?;
         let mut status = client.status().await?;
         for _ in 0..2 * status.members.len() {
-            let Some(Move { from, to, sessions }) = next(&status) else { break };
+            let Some(Move { from, to, sessions }) = next(&status) else {
+                break;
+            };
             let moved = client
-                .move_sessions(MoveSessionsRequest { from: from.get(), to: to.get(), sessions })
+                .move_sessions(MoveSessionsRequest {
+                    from: from.get(),
+                    to: to.get(),
+                    sessions,
+                })
                 .await?;
-            progress.step(&format!("moving {} from controller {from} to {to}", counted(moved.sessions, "session")));
+            progress.step(&format!(
+                "moving {} from controller {from} to {to}",
+                counted(moved.sessions, "session")
+            ));
             tokio::time::sleep(Duration::from_millis(moved.within_ms)).await;
             status = client.status().await?;
         }
@@ -93,7 +110,11 @@ pub(super) async fn rebalance(reach: &Reach, console: Console) -> Result<ExitSta
     };
     let status = within(reach.deadline_or(BALANCED_WITHIN), moving).await?;
     drop(progress);
-    let sessions: BTreeMap<_, _> = status.members.iter().map(|member| (member.id, member.sessions)).collect();
+    let sessions: BTreeMap<_, _> = status
+        .members
+        .iter()
+        .map(|member| (member.id, member.sessions))
+        .collect();
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({ "sessions": sessions })),
         Output::Table => sessions

@@ -49,7 +49,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("file");
         fs::write(&file, "").unwrap();
-        let refused = write(&file.join("man"), None, Console::detect()).unwrap_err().rendered(str::to_owned);
-        assert!(refused.contains(&file.display().to_string()) && refused.contains("\nhint: "), "{refused}");
+        let refused = write(&file.join("man"), None, Console::detect())
+            .unwrap_err()
+            .rendered(str::to_owned);
+        assert!(
+            refused.contains(&file.display().to_string()) && refused.contains("\nhint: "),
+            "{refused}"
+        );
     }
 }

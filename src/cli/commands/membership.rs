@@ -25,7 +25,10 @@ pub(super) async fn make(
     change: Change,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
-    let asked = ChangeRequest { change: Some(wire), ..ChangeRequest::default() };
+    let asked = ChangeRequest {
+        change: Some(wire),
+        ..ChangeRequest::default()
+    };
     if is_wanted(&asked, &change, console).await? {
         print(&run(name, asked, &change, console).await?, &change, console)?;
     }
@@ -49,7 +52,11 @@ pub(super) async fn remove(
     if !is_wanted(&removal(id, leaving), change, console).await? {
         return Ok(ExitStatus::Done);
     }
-    print(&run("remove", removal(id, leaving), change, console).await?, change, console)?;
+    print(
+        &run("remove", removal(id, leaving), change, console).await?,
+        change,
+        console,
+    )?;
     if let Some(percent) = leaving.wait_routers {
         console.note(&spread(&converge(percent, &change.reach, console).await?));
     }
@@ -66,12 +73,21 @@ pub(super) async fn replace(
 ) -> Result<ExitStatus, Failure> {
     let members = status::ask(&change.reach).await?.members;
     let unknown = || Failure::new(format!("controller {old} is not a member")).hint("`pilothouse members` shows them");
-    let votes = members.iter().find(|member| member.id == old.get()).ok_or_else(unknown)?.role == "voter";
-    let asked = |wire| ChangeRequest { change: Some(wire), ..ChangeRequest::default() };
+    let votes = members
+        .iter()
+        .find(|member| member.id == old.get())
+        .ok_or_else(unknown)?
+        .role
+        == "voter";
+    let asked = |wire| ChangeRequest {
+        change: Some(wire),
+        ..ChangeRequest::default()
+    };
     let add = asked(Wire::Add(AddMember { peer: peer.to_string() }));
     if change.dry_run {
         let mut plan = request(&change.reach, async |mut client| client.plan_change(add).await).await?;
-        plan.steps.extend(votes.then(|| "making it a voter once it has caught up".to_owned()));
+        plan.steps
+            .extend(votes.then(|| "making it a voter once it has caught up".to_owned()));
         plan.steps.push(format!("removing controller {old}"));
         return consent(&plan, &change, console).map(|_| ExitStatus::Done);
     }
@@ -85,14 +101,18 @@ pub(super) async fn replace(
         None => (run("add", add, &change, console).await?.member, false),
     };
     if has_vote
-        && request(&change.reach, async |mut client| client.plan_change(removal(old, leaving)).await)
-            .await
-            .map(|plan| lowers(&plan))?
+        && request(&change.reach, async |mut client| {
+            client.plan_change(removal(old, leaving)).await
+        })
+        .await
+        .map(|plan| lowers(&plan))?
     {
         return Err(Failure::new(format!(
             "controller {new} at {peer} votes already, so the failure tolerance would fall"
         ))
-        .hint(format!("name a new controller, or run `pilothouse cluster remove {old}`")));
+        .hint(format!(
+            "name a new controller, or run `pilothouse cluster remove {old}`"
+        )));
     }
     if votes && !has_vote {
         run("promote", asked(Wire::Promote(new)), &change, console).await?;
@@ -124,7 +144,11 @@ async fn is_wanted(asked: &ChangeRequest, change: &Change, console: Console) -> 
         return Ok(true);
     }
     let is_too_old = |reason: &str| reason == "leader_too_old" || reason == Denied::Unknown.code();
-    match request(&change.reach, async |mut client| Ok(client.plan_change(asked.clone()).await)).await? {
+    match request(&change.reach, async |mut client| {
+        Ok(client.plan_change(asked.clone()).await)
+    })
+    .await?
+    {
         Err(ClientError::Refused { reason, .. }) if is_too_old(&reason) && !change.dry_run => {
             console.note("this may lower the failure tolerance, or strand routers: the controllers are too old to say");
             confirm(console).map(|()| true)
@@ -140,12 +164,17 @@ async fn run(
     change: &Change,
     console: Console,
 ) -> Result<MembershipChange, Failure> {
-    let deadline = change.reach.deadline_or(if change.wait { WAIT_MAX } else { CHANGE_MAX });
+    let deadline = change
+        .reach
+        .deadline_or(if change.wait { WAIT_MAX } else { CHANGE_MAX });
     let promoted = match &asked.change {
         Some(Wire::PromoteAll(learners)) => learners.ids.clone(),
         _ => Vec::new(),
     };
-    let request = ChangeRequest { wait: change.wait, ..asked };
+    let request = ChangeRequest {
+        wait: change.wait,
+        ..asked
+    };
     let progress = Progress::begin(console, &format!("{name} …"));
     let done = within(deadline, async {
         let mut steps = connect(&change.reach).await?.change(request).await?;
@@ -153,7 +182,12 @@ async fn run(
             if step.done {
                 let (member, failure_tolerance) = (step.member, step.failure_tolerance);
                 let others = promoted.into_iter().filter(|id| *id != member).collect();
-                return Ok(MembershipChange { change: name, member, others, failure_tolerance });
+                return Ok(MembershipChange {
+                    change: name,
+                    member,
+                    others,
+                    failure_tolerance,
+                });
             }
             progress.step(&step.message);
         }

@@ -76,5 +76,8 @@ pub fn dispatch(command: Command, console: Console) -> Result<ExitStatus, Failur
 
 /// Runs an async command on this thread.
 fn wait_for(command: impl Future<Output = Result<ExitStatus, Failure>>) -> Result<ExitStatus, Failure> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(command)
 }

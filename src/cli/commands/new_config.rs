@@ -26,8 +26,10 @@ pub(super) fn beside(path: &Path, name: &str) -> Result<PathBuf, Failure> {
 
 pub(super) fn refuse_existing(path: &Path) -> Result<(), Failure> {
     if path.symlink_metadata().is_ok() {
-        return Err(Failure::new(format!("{} already exists and is not overwritten", path.display()))
-            .hint("choose another file with --config-out, or move the existing one away"));
+        return Err(
+            Failure::new(format!("{} already exists and is not overwritten", path.display()))
+                .hint("choose another file with --config-out, or move the existing one away"),
+        );
     }
     Ok(())
 }

@@ -47,13 +47,19 @@ mod tests {
     use super::*;
 
     fn me() -> Owner {
-        Owner { uid: geteuid().as_raw(), gid: getegid().as_raw() }
+        Owner {
+            uid: geteuid().as_raw(),
+            gid: getegid().as_raw(),
+        }
     }
 
     /// Another owner, if the test may change owners.
     fn receiver() -> Owner {
         if geteuid().is_root() {
-            Owner { uid: 65_532, gid: 65_533 }
+            Owner {
+                uid: 65_532,
+                gid: 65_533,
+            }
         } else {
             me()
         }
@@ -66,7 +72,11 @@ mod tests {
         assert!(give(&directory, receiver()).unwrap());
         let found = fs::metadata(&directory).unwrap();
         assert_eq!((found.uid(), found.gid()), (receiver().uid, receiver().gid));
-        assert_eq!(fs::metadata(folder.path().join("new")).unwrap().uid(), me().uid, "only what was named");
+        assert_eq!(
+            fs::metadata(folder.path().join("new")).unwrap().uid(),
+            me().uid,
+            "only what was named"
+        );
 
         fs::write(directory.join("list.current"), "kept").unwrap();
         assert!(!give(&directory, receiver()).unwrap(), "nothing had to be done");
@@ -88,7 +98,13 @@ mod tests {
 
     #[test]
     fn parses_an_owner_from_two_numeric_ids() {
-        assert_eq!("65532:65533".parse(), Ok(Owner { uid: 65_532, gid: 65_533 }));
+        assert_eq!(
+            "65532:65533".parse(),
+            Ok(Owner {
+                uid: 65_532,
+                gid: 65_533
+            })
+        );
         for text in ["", "65532", "user:group", "1:2:3", "-1:0", ":"] {
             assert!(text.parse::<Owner>().is_err(), "{text}");
         }

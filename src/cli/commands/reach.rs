@@ -79,7 +79,11 @@ pub(super) async fn request<T>(
     reach: &Reach,
     ask: impl AsyncFnOnce(AdminClient) -> Result<T, ClientError>,
 ) -> Result<T, Failure> {
-    within(reach.deadline_or(ANSWER_MAX), Box::pin(async { Ok(ask(connect(reach).await?).await?) })).await
+    within(
+        reach.deadline_or(ANSWER_MAX),
+        Box::pin(async { Ok(ask(connect(reach).await?).await?) }),
+    )
+    .await
 }
 
 /// Runs a command once, or with `--watch` until stdout is closed. A failure is then shown, and does not end it.
@@ -127,7 +131,10 @@ pub(super) async fn within<T>(
 fn find(reach: &Reach, socket: &Path) -> Result<Destination, Failure> {
     let mut found = match &reach.config {
         Some(path) => from_file(path)?,
-        None => Destination { socket: socket.exists().then(|| socket.to_owned()), ..Destination::default() },
+        None => Destination {
+            socket: socket.exists().then(|| socket.to_owned()),
+            ..Destination::default()
+        },
     };
     if !reach.endpoints.is_empty() {
         found.endpoints.clone_from(&reach.endpoints);
@@ -136,12 +143,17 @@ fn find(reach: &Reach, socket: &Path) -> Result<Destination, Failure> {
     if reach.insecure {
         found.tls = Some(TlsConfig::Insecure { off_loopback: false });
     } else if let Some(dir) = &reach.tls_dir {
-        found.tls = resolve(TlsFile { dir: Some(dir.clone()), ..TlsFile::default() })?;
+        found.tls = resolve(TlsFile {
+            dir: Some(dir.clone()),
+            ..TlsFile::default()
+        })?;
     }
     let tls = found.endpoints.iter().find(|endpoint| endpoint.scheme() == Scheme::Tls);
     if let (Some(TlsConfig::Insecure { .. }), Some(endpoint)) = (&found.tls, tls) {
-        return Err(Failure::usage(format!("{endpoint} uses TLS, which --insecure turns off"))
-            .hint("replace --insecure (PILOTHOUSE_INSECURE, tls.insecure) by --tls-dir, or use http://"));
+        return Err(
+            Failure::usage(format!("{endpoint} uses TLS, which --insecure turns off"))
+                .hint("replace --insecure (PILOTHOUSE_INSECURE, tls.insecure) by --tls-dir, or use http://"),
+        );
     }
     if let (Some(path), true, None) = (&reach.config, found.endpoints.is_empty(), &found.socket) {
         return Err(Failure::new(format!("{} names no endpoint", path.display()))
@@ -163,7 +175,10 @@ fn resolve(file: TlsFile) -> Result<Option<TlsConfig>, Failure> {
 
 /// Reads a client configuration, or else the configuration of a controller.
 fn from_file(path: &Path) -> Result<Destination, Failure> {
-    let layers = Layers { file: Some(path.to_owned()), ..Layers::default() };
+    let layers = Layers {
+        file: Some(path.to_owned()),
+        ..Layers::default()
+    };
     match load::<OperatorFile>(&layers) {
         Ok(file) => {
             let parsed = file.written.endpoints.iter().map(|text| {
@@ -171,7 +186,11 @@ fn from_file(path: &Path) -> Result<Destination, Failure> {
                     .map_err(|why| Failure::new(format!("{}: endpoints: {text:?} {why}", path.display())))
             });
             let endpoints: Vec<_> = parsed.collect::<Result<_, _>>()?;
-            Ok(Destination { endpoints, socket: None, tls: resolve(file.written.tls)? })
+            Ok(Destination {
+                endpoints,
+                socket: None,
+                tls: resolve(file.written.tls)?,
+            })
         }
         Err(LoadError::UnknownKey { .. }) => from_controller(&load::<ControllerFile>(&layers)?.written, path),
         Err(other) => Err(other.into()),
@@ -180,9 +199,12 @@ fn from_file(path: &Path) -> Result<Destination, Failure> {
 
 fn from_controller(file: &ControllerFile, path: &Path) -> Result<Destination, Failure> {
     let listen = file.listen.admin.as_deref().unwrap_or_default();
-    let address: SocketAddr = listen
-        .parse()
-        .map_err(|_| Failure::new(format!("{}: listen.admin: {listen:?} is not ADDRESS:PORT", path.display())))?;
+    let address: SocketAddr = listen.parse().map_err(|_| {
+        Failure::new(format!(
+            "{}: listen.admin: {listen:?} is not ADDRESS:PORT",
+            path.display()
+        ))
+    })?;
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
@@ -199,7 +221,11 @@ fn from_controller(file: &ControllerFile, path: &Path) -> Result<Destination, Fa
         .parse()
         .map_err(|why| Failure::new(format!("{}: listen.admin: {why}", path.display())))?;
     let socket = file.admin_socket.clone().filter(|socket| socket.exists());
-    Ok(Destination { endpoints: vec![endpoint], socket, tls })
+    Ok(Destination {
+        endpoints: vec![endpoint],
+        socket,
+        tls,
+    })
 }
 
 #[cfg(test)]
@@ -215,7 +241,11 @@ mod tests {
             tls_dir: None,
             insecure: false,
             timeout: None,
-            output: OutputFlag { output: Output::Table, wide: false, junit: false },
+            output: OutputFlag {
+                output: Output::Table,
+                wide: false,
+                junit: false,
+            },
         }
     }
 
@@ -239,8 +269,10 @@ mod tests {
         };
         let socket = file("admin.sock", "");
         let operator = file("operator.toml", "endpoints = [\"http://a:1\", \"http://b:2\"]\n");
-        let controller =
-            file("controller.toml", "name = \"c\"\n[listen]\nadmin = \"0.0.0.0:7003\"\n[tls]\ninsecure = true\n");
+        let controller = file(
+            "controller.toml",
+            "name = \"c\"\n[listen]\nadmin = \"0.0.0.0:7003\"\n[tls]\ninsecure = true\n",
+        );
         let find =
             |endpoints: &[&str], config: Option<&PathBuf>| shown(find(&reach(endpoints, config.cloned()), &socket));
 

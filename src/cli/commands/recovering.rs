@@ -49,7 +49,9 @@ pub(super) async fn restore(asked: ControllerRestore, console: Console) -> Resul
 
 /// What the lost cluster had besides its state, and what this controller lacks. Snapshots do not contain it.
 fn missing(plan: &Plan, tls: &TlsConfig) -> Vec<&'static str> {
-    let TlsConfig::Files(files) = tls else { return Vec::new() };
+    let TlsConfig::Files(files) = tls else {
+        return Vec::new();
+    };
     let enrols = !plan.from.routers.is_empty() || !plan.from.tokens.is_empty();
     let issuer = (enrols && files.router_issuer.is_none()).then_some(
         "the issuer of routers: until a controller has router-issuer.pem and router-issuer-key.pem in its tls.dir, \
@@ -79,7 +81,11 @@ async fn carry_out(plan: Plan, yes: bool, console: Console) -> Result<ExitStatus
 }
 
 fn describe(plan: &Plan) -> String {
-    let members = plan.from.membership.iter().flat_map(|applied| applied.membership.members());
+    let members = plan
+        .from
+        .membership
+        .iter()
+        .flat_map(|applied| applied.membership.members());
     let gone: Vec<_> = members
         .filter(|member| member.id != plan.member.id)
         .map(|member| member.id.to_string())
@@ -98,8 +104,10 @@ fn describe(plan: &Plan) -> String {
 
 pub(super) fn confirm(console: Console) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
-        return Err(Failure::usage("this needs a confirmation, but stdin is not a terminal; nothing was changed")
-            .hint("confirm with --yes"));
+        return Err(
+            Failure::usage("this needs a confirmation, but stdin is not a terminal; nothing was changed")
+                .hint("confirm with --yes"),
+        );
     }
     console.note("continue? [y/N]");
     let mut answer = String::new();

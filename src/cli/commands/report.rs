@@ -11,12 +11,16 @@ use crate::render::json;
 pub(super) fn report(findings: &Findings, format: Option<OutputFlag>, console: Console) -> Result<ExitStatus, Failure> {
     console.data(&match format {
         Some(OutputFlag { junit: true, .. }) => findings.junit(),
-        Some(OutputFlag { output: Output::Json, .. }) => json(findings),
+        Some(OutputFlag {
+            output: Output::Json, ..
+        }) => json(findings),
         _ => findings.text(console.style()),
     })?;
     match findings.failures().count() {
         0 => Ok(ExitStatus::Done),
-        failed => Err(Failure::new(format!("{failed} of {} checks found a problem", findings.checks.len()))
-            .hint("each finding names its remedy; nothing was changed")),
+        failed => Err(
+            Failure::new(format!("{failed} of {} checks found a problem", findings.checks.len()))
+                .hint("each finding names its remedy; nothing was changed"),
+        ),
     }
 }

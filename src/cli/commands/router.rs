@@ -60,8 +60,21 @@ pub(super) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitS
                 Output::Table => held::list(&inspection, console.style()),
             })?;
         }
-        RouterCommand::Trust { cluster, reset_floor, flags } => {
-            trust_cluster(&flags, cluster, if reset_floor { FloorPolicy::Reset } else { FloorPolicy::Kept }, console)?;
+        RouterCommand::Trust {
+            cluster,
+            reset_floor,
+            flags,
+        } => {
+            trust_cluster(
+                &flags,
+                cluster,
+                if reset_floor {
+                    FloorPolicy::Reset
+                } else {
+                    FloorPolicy::Kept
+                },
+                console,
+            )?;
         }
         RouterCommand::ExampleConfig => console.data(EXAMPLE)?,
     }
@@ -74,17 +87,29 @@ fn run(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
     let filter = config.log.level.clone();
     let again = flags.clone();
     let reload = move || Ok(configured_router(&again)?.log.level);
-    daemon::run((format, &filter), reload, &flags.common, console, |ready, stop| async move {
-        log_checks(config.clone());
-        pilothouse_router::run(config, ready, stop).await.map_err(Failure::of)
-    })
+    daemon::run(
+        (format, &filter),
+        reload,
+        &flags.common,
+        console,
+        |ready, stop| async move {
+            log_checks(config.clone());
+            pilothouse_router::run(config, ready, stop).await.map_err(Failure::of)
+        },
+    )
 }
 
 /// Checks the host beside the start. No result, and no disk or nameserver that hangs, may keep a router from starting.
 fn log_checks(config: RouterConfig) {
     let runtime = tokio::runtime::Handle::current();
     let _ = std::thread::Builder::new().name("checks".into()).spawn(move || {
-        for Line { check, result, finding, hint } in runtime.block_on(check_host(&config)).checks {
+        for Line {
+            check,
+            result,
+            finding,
+            hint,
+        } in runtime.block_on(check_host(&config)).checks
+        {
             match result {
                 Grade::Ok => tracing::info!("checked {check}: {finding}"),
                 Grade::Warn | Grade::Fail => tracing::warn!(hint, "checked {check}: {finding}"),
@@ -95,7 +120,10 @@ fn log_checks(config: RouterConfig) {
 
 async fn check_host(config: &RouterConfig) -> Findings {
     let mut findings = Findings::default();
-    findings.add("configuration", Ok::<_, String>(format!("{} is configured consistently", config.id)));
+    findings.add(
+        "configuration",
+        Ok::<_, String>(format!("{} is configured consistently", config.id)),
+    );
     findings
         .host(&config.tls, &config.data_dir, &config.seeds.iter().collect::<Vec<_>>())
         .await;
@@ -114,7 +142,10 @@ pub(super) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
     if config.data_dir.exists() {
         match inspect(&config.data_dir) {
             Ok(inspection) => saved(&inspection, &config, &mut findings),
-            Err(why) => findings.add("data directory", Err::<String, _>(format!("{:#}", anyhow::Error::from(why)))),
+            Err(why) => findings.add(
+                "data directory",
+                Err::<String, _>(format!("{:#}", anyhow::Error::from(why))),
+            ),
         }
     } else {
         findings.creatable("data directory", &config.data_dir);
@@ -137,7 +168,10 @@ pub(super) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
 
 /// The process that last locked the data directory.
 fn running_process(config: &RouterConfig) -> Option<u32> {
-    files::lock_holder(&config.data_dir.join(LOCK))?.strip_prefix("process ")?.parse().ok()
+    files::lock_holder(&config.data_dir.join(LOCK))?
+        .strip_prefix("process ")?
+        .parse()
+        .ok()
 }
 
 /// Reports which saved files are usable, and which list the next start uses.
@@ -147,7 +181,9 @@ fn saved(inspection: &Inspection, config: &RouterConfig, findings: &mut Findings
             name,
             match unusable {
                 None => Ok("absent or valid"),
-                Some(why) => Err(format!("{why}; the next start sets it aside and uses the next best source")),
+                Some(why) => Err(format!(
+                    "{why}; the next start sets it aside and uses the next best source"
+                )),
             },
         );
     };
@@ -160,9 +196,15 @@ fn saved(inspection: &Inspection, config: &RouterConfig, findings: &mut Findings
         Some(held) => {
             let (list, endorsed) = (&held.list, endorsement(held.rank.as_str(), &held.signers));
             let controllers = counted(list.controllers().len(), "controller");
-            format!("the next start uses list {} with {controllers} ({endorsed})", list.version())
+            format!(
+                "the next start uses list {} with {controllers} ({endorsed})",
+                list.version()
+            )
         }
-        None => format!("no list is saved: the next start uses {}", counted(config.seeds.len(), "configured seed")),
+        None => format!(
+            "no list is saved: the next start uses {}",
+            counted(config.seeds.len(), "configured seed")
+        ),
     };
     findings.add("list", Ok::<_, String>(start));
     if let (Some(cluster), Some(configured)) = (inspection.cluster, config.cluster)
@@ -193,7 +235,9 @@ fn trust_cluster(
     let trusted = trust(&config.data_dir, cluster, floors).map_err(anyhow::Error::from)?;
     let id = &config.id;
     if trusted.before == Some(cluster) {
-        let floor = trusted.floor_before.map_or_else(|| "none".to_owned(), |floor| floor.to_string());
+        let floor = trusted
+            .floor_before
+            .map_or_else(|| "none".to_owned(), |floor| floor.to_string());
         console.data(&format!(
             "router {id} forgot its floor {floor}: it accepts the next list of cluster {cluster} in any version\n"
         ))?;
@@ -201,7 +245,9 @@ fn trust_cluster(
         let before = trusted
             .before
             .map_or_else(|| "no cluster".to_owned(), |before| format!("cluster {before}"));
-        console.data(&format!("router {id} now belongs to cluster {cluster}; before, it belonged to {before}\n"))?;
+        console.data(&format!(
+            "router {id} now belongs to cluster {cluster}; before, it belonged to {before}\n"
+        ))?;
     }
     for path in &trusted.kept {
         console.note(&format!("kept: {}", path.display()));
@@ -216,9 +262,19 @@ impl Written for RouterFile {
             no_controller_after_ms: Some(millis(NO_CONTROLLER_AFTER)),
             renew_certificate: Some(false),
             allow_trust_reset: Some(false),
-            tls: TlsFile { insecure: Some(false), insecure_off_loopback: Some(false), ..TlsFile::default() },
-            alerts: AlertsFile { severity: Some(Severity::Warning.as_str().into()), ..AlertsFile::default() },
-            log: LogFile { format: Some("text".into()), level: Some("info".into()) },
+            tls: TlsFile {
+                insecure: Some(false),
+                insecure_off_loopback: Some(false),
+                ..TlsFile::default()
+            },
+            alerts: AlertsFile {
+                severity: Some(Severity::Warning.as_str().into()),
+                ..AlertsFile::default()
+            },
+            log: LogFile {
+                format: Some("text".into()),
+                level: Some("info".into()),
+            },
             ..Self::default()
         }
     }
@@ -248,14 +304,20 @@ mod tests {
             id: Some("edge-1".into()),
             data_dir: Some("/d".into()),
             seeds: vec!["https://127.0.0.1:7002".into()],
-            tls: TlsFile { dir: Some("/t".into()), ..TlsFile::default() },
+            tls: TlsFile {
+                dir: Some("/t".into()),
+                ..TlsFile::default()
+            },
             ..RouterFile::default()
         };
         let defaults = RouterFile::defaults();
         let shown = RouterFile {
             sessions: defaults.sessions,
             log: defaults.log,
-            tls: TlsFile { dir: Some("/t".into()), ..defaults.tls },
+            tls: TlsFile {
+                dir: Some("/t".into()),
+                ..defaults.tls
+            },
             ..minimal()
         };
         assert_eq!(minimal().validate().unwrap(), shown.validate().unwrap());

@@ -23,15 +23,27 @@ const LOOK_EVERY: Duration = Duration::from_millis(300);
 
 pub(super) async fn dispatch(command: RoutersCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
-        RoutersCommand::List { filter, summary, limit, after, watch, reach } => {
+        RoutersCommand::List {
+            filter,
+            summary,
+            limit,
+            after,
+            watch,
+            reach,
+        } => {
             let (filter, after) = (fleet::wire(filter)?, after.map(String::from).unwrap_or_default());
             let show = async || match summary {
-                true => {
-                    fleet::print_counts(&fleet::count(&filter, &reach).await?, render::fleet::summary, &reach, console)
-                }
-                false => {
-                    fleet::print(&fleet::find(&reach, &filter, &after, limit.map(u32::from)).await?, &reach, console)
-                }
+                true => fleet::print_counts(
+                    &fleet::count(&filter, &reach).await?,
+                    render::fleet::summary,
+                    &reach,
+                    console,
+                ),
+                false => fleet::print(
+                    &fleet::find(&reach, &filter, &after, limit.map(u32::from)).await?,
+                    &reach,
+                    console,
+                ),
             };
             repeat(watch, console, show).await
         }
@@ -40,38 +52,24 @@ pub(super) async fn dispatch(command: RoutersCommand, console: Console) -> Resul
         }
         RoutersCommand::Show { id, live, reach } => show_one(&id, live, &reach, console).await,
         RoutersCommand::TrustReset { ids, selector, reach } => trust_reset(ids, &selector, &reach, console).await,
-        RoutersCommand::Ban { targets, reach } | RoutersCommand::Forget { targets, ban: true, reach } => {
-            match &targets.id {
-                Some(id) => ban(id, &reach, console).await,
-                None => fleet::forget(targets, true, &reach, console).await,
-            }
-        }
-        RoutersCommand::Unban { id, reach } => {
-            let asking = async { Ok(connect(&reach).await?.allow(&id).await?) };
-            if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
-                return Err(Failure::new(format!("router {id} is not banned"))
-                    .hint("`pilothouse routers list` shows the banned routers"));
-            }
-            console.data(&match reach.output.output {
-                Output::Json => json(&serde_json::json!({ "allowed": id.to_string() })),
-                Output::Table => {
-                    format!("router {id} is no longer banned; its certificate is accepted again\n")
-                }
-            })?;
-            Ok(ExitStatus::Done)
-        }
-        RoutersCommand::Forget { targets, ban: false, reach } => {
-            let Some(id) = targets.id else { return fleet::forget(targets, false, &reach, console).await };
-            let asking = async { Ok(connect(&reach).await?.forget(&id).await?) };
-            if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
-                return Err(unknown(&id));
-            }
-            console.data(&match reach.output.output {
-                Output::Json => json(&serde_json::json!({ "forgotten": id.to_string() })),
-                Output::Table => format!("router {id} was deleted; if it connects again, it registers again\n"),
-            })?;
-            Ok(ExitStatus::Done)
-        }
+        RoutersCommand::Ban { targets, reach }
+        | RoutersCommand::Forget {
+            targets,
+            ban: true,
+            reach,
+        } => match &targets.id {
+            Some(id) => ban(id, &reach, console).await,
+            None => fleet::forget(targets, true, &reach, console).await,
+        },
+        RoutersCommand::Unban { id, reach } => unban(&id, &reach, console).await,
+        RoutersCommand::Forget {
+            targets,
+            ban: false,
+            reach,
+        } => match &targets.id {
+            Some(id) => forget(id, &reach, console).await,
+            None => fleet::forget(targets, false, &reach, console).await,
+        },
     }
 }
 
@@ -84,7 +82,10 @@ async fn convergence(wait: Option<f64>, reach: &Reach, console: Console) -> Resu
 }
 
 async fn show_one(id: &RouterId, live: bool, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
-    let only = ListRoutersRequest { only: id.to_string(), ..Default::default() };
+    let only = ListRoutersRequest {
+        only: id.to_string(),
+        ..Default::default()
+    };
     let found = request(reach, async |mut client| client.list_routers(only).await).await?;
     staleness::warn(&View::of(&found), console);
     staleness::warn_of_gaps(&found.unreachable, console);
@@ -92,11 +93,16 @@ async fn show_one(id: &RouterId, live: bool, reach: &Reach, console: Console) ->
     let diagnosis = match router.controllers.first() {
         _ if !live => None,
         None => {
-            return Err(Failure::new(format!("router {id} has no session, so it cannot be asked"))
-                .hint("run `pilothouse status` on its host"));
+            return Err(
+                Failure::new(format!("router {id} has no session, so it cannot be asked"))
+                    .hint("run `pilothouse status` on its host"),
+            );
         }
         Some(&controller) => {
-            let asked = DiagnoseRouterRequest { id: id.to_string(), controller };
+            let asked = DiagnoseRouterRequest {
+                id: id.to_string(),
+                controller,
+            };
             Some(request(reach, async |mut client| client.diagnose_router(asked).await).await?)
         }
     };
@@ -125,7 +131,11 @@ async fn trust_reset(
                 .await?
                 .routers
                 .into_iter()
-                .filter(|router| selector.iter().all(|(label, value)| router.labels.get(label) == Some(value)))
+                .filter(|router| {
+                    selector
+                        .iter()
+                        .all(|(label, value)| router.labels.get(label) == Some(value))
+                })
                 .map(|router| router.id)
                 .collect();
         }
@@ -137,7 +147,10 @@ async fn trust_reset(
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             let routers = fleet::find(reach, &RouterFilter::default(), "", None).await?.routers;
-            let asked = routers.into_iter().filter(|router| ids.contains(&router.id)).collect::<Vec<_>>();
+            let asked = routers
+                .into_iter()
+                .filter(|router| ids.contains(&router.id))
+                .collect::<Vec<_>>();
             let decided = |router: &RouterStatus| router.current || !answer.offered.contains(&router.id);
             if asked.iter().all(decided) || Instant::now() > until {
                 return Ok((ids, asked, answer));
@@ -156,7 +169,11 @@ async fn trust_reset(
     if behind == 0 {
         return Ok(ExitStatus::Done);
     }
-    Err(Failure::new(format!("{behind} of {} routers do not hold the cluster's list", ids.len())).hint(
+    Err(Failure::new(format!(
+        "{behind} of {} routers do not hold the cluster's list",
+        ids.len()
+    ))
+    .hint(
         "a router needs a session with a controller, and `allow_trust_reset = true` in its configuration; otherwise \
          stop it and run `pilothouse router trust --cluster UUID --reset-floor` on its host",
     ))
@@ -177,6 +194,33 @@ async fn ban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatu
             "router {id} is banned: its sessions are closed, and all controllers refuse it; \
              to enroll it again use `pilothouse token create`; to lift the ban run `pilothouse routers unban {id}`\n"
         ),
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+async fn unban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let asking = async { Ok(connect(reach).await?.allow(id).await?) };
+    if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
+        return Err(Failure::new(format!("router {id} is not banned"))
+            .hint("`pilothouse routers list` shows the banned routers"));
+    }
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({ "allowed": id.to_string() })),
+        Output::Table => {
+            format!("router {id} is no longer banned; its certificate is accepted again\n")
+        }
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+async fn forget(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let asking = async { Ok(connect(reach).await?.forget(id).await?) };
+    if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
+        return Err(unknown(id));
+    }
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({ "forgotten": id.to_string() })),
+        Output::Table => format!("router {id} was deleted; if it connects again, it registers again\n"),
     })?;
     Ok(ExitStatus::Done)
 }

@@ -62,7 +62,14 @@ async fn download(
     to: &mut impl Write,
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let (mut request, mut total_bytes, mut failures) = (SaveSnapshotRequest { stale, ..Default::default() }, 0, 0);
+    let (mut request, mut total_bytes, mut failures) = (
+        SaveSnapshotRequest {
+            stale,
+            ..Default::default()
+        },
+        0,
+        0,
+    );
     loop {
         let before = request.offset;
         let read = read_pieces(client, &mut request, &mut total_bytes, to, progress).await?;
@@ -98,13 +105,20 @@ async fn read_pieces(
                 request.offset += piece.content.len() as u64;
                 request.copy = piece.copy;
                 *total_bytes = piece.total_bytes;
-                progress.so_far(format!("{} of {} MiB", request.offset / MIB, piece.total_bytes.div_ceil(MIB)));
+                progress.so_far(format!(
+                    "{} of {} MiB",
+                    request.offset / MIB,
+                    piece.total_bytes.div_ceil(MIB)
+                ));
             }
             // A resumed stream has no piece if the last one arrived before the connection broke.
             Ok(None) if request.offset > 0 && request.offset == *total_bytes => return Ok(Ok(())),
             // A controller that stops ends its streams in order.
             Ok(None) => {
-                let ended = Failure::new(format!("the snapshot ended after {} of {total_bytes} bytes", request.offset));
+                let ended = Failure::new(format!(
+                    "the snapshot ended after {} of {total_bytes} bytes",
+                    request.offset
+                ));
                 return Err(ended.hint("save it again"));
             }
             Err(error) if lost(&error) => return Ok(Err(error)),

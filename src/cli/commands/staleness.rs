@@ -11,7 +11,10 @@ const ELSEWHERE: &str = "name the cluster's other controllers with --endpoint, o
 /// Prints a note if the data in a response may be outdated.
 pub(super) fn warn(view: &View, console: Console) {
     if let Some(warning) = view.warning() {
-        console.note(&format!("{} {warning}; {ELSEWHERE}", console.err_paint(Tone::Doubtful, "note:")));
+        console.note(&format!(
+            "{} {warning}; {ELSEWHERE}",
+            console.err_paint(Tone::Doubtful, "note:")
+        ));
     }
 }
 
@@ -20,12 +23,14 @@ pub(super) fn check(view: &View) -> Result<(), Failure> {
     if !view.is_outside() {
         return Ok(());
     }
-    Err(Failure::new("no member of a cluster responded").hint(match view.respondent {
-        "blank" => {
-            "start all controllers of its initial_members, or, if it has join = true, run `pilothouse cluster add`"
-        }
-        _ => ELSEWHERE,
-    }))
+    Err(
+        Failure::new("no member of a cluster responded").hint(match view.respondent {
+            "blank" => {
+                "start all controllers of its initial_members, or, if it has join = true, run `pilothouse cluster add`"
+            }
+            _ => ELSEWHERE,
+        }),
+    )
 }
 
 pub(super) fn warn_of_gaps(unreachable: &[u64], console: Console) {

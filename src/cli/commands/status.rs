@@ -54,7 +54,12 @@ pub(super) async fn of_cluster(Status { all, watch, reach }: Status, console: Co
 }
 
 async fn show_router(file: &Path, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
-    let asking = async { tokio::try_join!(router_api(file, "/api/v1/status"), router_api(file, "/api/v1/conditions")) };
+    let asking = async {
+        tokio::try_join!(
+            router_api(file, "/api/v1/status"),
+            router_api(file, "/api/v1/conditions")
+        )
+    };
     let (mut own, conditions) = within(reach.deadline_or(ANSWER_MAX), asking).await?;
     if let Some(own) = own.as_object_mut() {
         own.insert("conditions".to_owned(), conditions);
@@ -67,7 +72,10 @@ async fn show_router(file: &Path, reach: &Reach, console: Console) -> Result<Exi
 }
 
 async fn show_controller(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
-    let own = request(reach, async |mut client| client.inspect(InspectRequest::default()).await).await?;
+    let own = request(reach, async |mut client| {
+        client.inspect(InspectRequest::default()).await
+    })
+    .await?;
     console.data(&match reach.output.output {
         Output::Json => json(&own),
         Output::Table => daemon::controller(&own, console.style()),
@@ -87,10 +95,9 @@ async fn asked(whom: String, asking: impl Future<Output = Result<Inspection, Cli
 pub(super) async fn inspect_members(client: &AdminClient, status: &StatusResponse, what: InspectRequest) -> Vec<Asked> {
     join_all(status.members.iter().map(|member| {
         let (mut client, controller) = (client.clone(), member.id);
-        asked(
-            format!("controller-{controller}"),
-            async move { client.inspect(InspectRequest { controller, ..what }).await },
-        )
+        asked(format!("controller-{controller}"), async move {
+            client.inspect(InspectRequest { controller, ..what }).await
+        })
     }))
     .await
 }
@@ -104,7 +111,10 @@ async fn show_views(reach: &Reach, console: Console) -> Result<ExitStatus, Failu
         if given.is_empty() {
             return Ok(inspect_members(&client, &status, InspectRequest::default()).await);
         }
-        let learnt = status.members.iter().filter_map(|member| member.admin.first()?.parse().ok());
+        let learnt = status
+            .members
+            .iter()
+            .filter_map(|member| member.admin.first()?.parse().ok());
         let all: BTreeSet<Endpoint> = learnt.chain(given).collect();
         let inspect = async |at| {
             AdminClient::connect(&[at], None, client.security().clone())
@@ -150,8 +160,11 @@ async fn show_status(reach: &Reach, console: Console) -> Result<ExitStatus, Fail
     if answer.leader > 0 {
         return Ok(ExitStatus::Done);
     }
-    Err(Failure::new(format!("the cluster has no leader, {}", write_blocker(&answer)))
-        .hint("an election takes a few seconds; if it fails, start controllers until a majority of the voters is up"))
+    Err(
+        Failure::new(format!("the cluster has no leader, {}", write_blocker(&answer))).hint(
+            "an election takes a few seconds; if it fails, start controllers until a majority of the voters is up",
+        ),
+    )
 }
 
 pub(super) async fn show_members(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {

@@ -16,7 +16,10 @@ pub(super) async fn dispatch(command: TokenCommand, console: Console) -> Result<
     match command {
         TokenCommand::Create(creation) => create(creation, console).await,
         TokenCommand::List(reach) => {
-            let found = request(&reach, async |mut client| client.list_tokens(ListTokensRequest {}).await).await?;
+            let found = request(&reach, async |mut client| {
+                client.list_tokens(ListTokensRequest {}).await
+            })
+            .await?;
             let view = View::of(&found);
             staleness::warn(&view, console);
             console.data(&match reach.output.output {
@@ -45,7 +48,14 @@ pub(super) async fn dispatch(command: TokenCommand, console: Console) -> Result<
 }
 
 async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, Failure> {
-    let TokenCreate { role, id, prefix, uses, ttl, reach } = creation;
+    let TokenCreate {
+        role,
+        id,
+        prefix,
+        uses,
+        ttl,
+        reach,
+    } = creation;
     let [id, prefix] = [id, prefix].map(|name| name.map(String::from).unwrap_or_default());
     let (shown, certificates, flag) = match uses {
         Some(uses) => (format!("{prefix}*"), format!("{uses} certificates"), " --id ID"),

@@ -24,13 +24,19 @@ pub(super) async fn dispatch(command: UpgradeCommand, console: Console) -> Resul
             .await
             .map(|_| ExitStatus::Done),
         UpgradeCommand::Plan { to, reach } => {
-            let request = UpgradeRequest { level: to.map_or(0, FeatureLevel::get), plan: true };
+            let request = UpgradeRequest {
+                level: to.map_or(0, FeatureLevel::get),
+                plan: true,
+            };
             let shown = show(request, CHANGE_MAX, &reach, console).await?;
             if is_harmless(&shown) {
                 return Ok(ExitStatus::Done);
             }
-            Err(Failure::new(format!("raising the feature level to {} would cause problems", shown.target))
-                .hint("they are listed above; nothing was changed"))
+            Err(Failure::new(format!(
+                "raising the feature level to {} would cause problems",
+                shown.target
+            ))
+            .hint("they are listed above; nothing was changed"))
         }
         UpgradeCommand::Finalize(finalizing) => finalize(finalizing, console).await,
     }
@@ -57,7 +63,10 @@ async fn finalize(
     console: Console,
 ) -> Result<ExitStatus, Failure> {
     let deadline = reach.deadline_or(if wait { FINALIZE_WAIT_MAX } else { CHANGE_MAX });
-    let request = FinalizeUpgradeRequest { level: to.map_or(0, FeatureLevel::get), wait };
+    let request = FinalizeUpgradeRequest {
+        level: to.map_or(0, FeatureLevel::get),
+        wait,
+    };
     let progress = Progress::begin(console, "finalize …");
     let done = within(deadline, async {
         let mut steps = connect(&reach).await?.finalize_upgrade(request).await?;

@@ -21,7 +21,12 @@ const NOT_KEYS: [&str; 8] = [
 ];
 
 /// Variables whose empty value switches off what the file has switched on.
-const EMPTY_MEANS_OFF: [&str; 4] = ["ALERTS__URL", "BACKUP__AFTER_SAVE", "OUTPUT__JSON_FILE", "OUTPUT__ON_CHANGE"];
+const EMPTY_MEANS_OFF: [&str; 4] = [
+    "ALERTS__URL",
+    "BACKUP__AFTER_SAVE",
+    "OUTPUT__JSON_FILE",
+    "OUTPUT__ON_CHANGE",
+];
 
 /// Reads all `PILOTHOUSE_…` variables of this process. Most empty ones count as unset.
 pub fn variables() -> Result<Vec<(String, String)>, LoadError> {
@@ -70,7 +75,10 @@ mod tests {
     #[test]
     fn double_underscores_separate_tables_from_keys() {
         assert_eq!(key("PILOTHOUSE_DATA_DIR").as_deref(), Some("data_dir"));
-        assert_eq!(key("PILOTHOUSE_RAFT__HEARTBEAT_MS").as_deref(), Some("raft.heartbeat_ms"));
+        assert_eq!(
+            key("PILOTHOUSE_RAFT__HEARTBEAT_MS").as_deref(),
+            Some("raft.heartbeat_ms")
+        );
     }
 
     #[test]
@@ -82,9 +90,19 @@ mod tests {
 
     #[test]
     fn values_that_are_not_toml_are_strings() {
-        for text in ["edge-1", "10.0.0.1:7001", "1.2", "2026-12-21", "inf", "rsync \"$FILE\" host:"] {
+        for text in [
+            "edge-1",
+            "10.0.0.1:7001",
+            "1.2",
+            "2026-12-21",
+            "inf",
+            "rsync \"$FILE\" host:",
+        ] {
             assert_eq!(parse_value(text), text);
         }
-        assert_eq!(parse_value("[{ id = 1, name = \"c\" }]"), serde_json::json!([{ "id": 1, "name": "c" }]));
+        assert_eq!(
+            parse_value("[{ id = 1, name = \"c\" }]"),
+            serde_json::json!([{ "id": 1, "name": "c" }])
+        );
     }
 }

@@ -33,15 +33,26 @@ pub enum LoadError {
         allowed: Vec<String>,
     },
     #[error("{key} = {value} ({origin}): {reason}")]
-    BadValue { key: String, value: String, origin: Origin, reason: String },
+    BadValue {
+        key: String,
+        value: String,
+        origin: Origin,
+        reason: String,
+    },
 }
 
 impl LoadError {
     #[must_use]
     pub fn hint(&self) -> String {
         match self {
-            Self::UnknownKey { origin: Origin::Environment(variable), .. }
-            | Self::BadValue { origin: Origin::Environment(variable), .. } => {
+            Self::UnknownKey {
+                origin: Origin::Environment(variable),
+                ..
+            }
+            | Self::BadValue {
+                origin: Origin::Environment(variable),
+                ..
+            } => {
                 format!("{} (or unset {variable})", self.correction())
             }
             _ => self.correction(),
@@ -58,12 +69,20 @@ impl LoadError {
             Self::TooLarge { .. } | Self::TooManyKeys { .. } => "check that this is a configuration file".into(),
             Self::NotToml { .. } => "correct that line; strings need quotes, as in name = \"controller-1\"".into(),
             Self::NotUnicode { variable } => format!("set {variable} again, or unset it"),
-            Self::UnknownKey { origin: Origin::Environment(variable), .. } if is_service_link(variable) => {
+            Self::UnknownKey {
+                origin: Origin::Environment(variable),
+                ..
+            } if is_service_link(variable) => {
                 "Kubernetes sets it for a Service with this name: set `enableServiceLinks: false` for the pod".into()
             }
-            Self::UnknownKey { nearest: Some(nearest), .. } => format!("did you mean {nearest:?}?"),
+            Self::UnknownKey {
+                nearest: Some(nearest), ..
+            } => format!("did you mean {nearest:?}?"),
             Self::UnknownKey { allowed, .. } => format!("known keys there: {}", allowed.join(", ")),
-            Self::BadValue { origin: Origin::Environment(variable), .. } => format!(
+            Self::BadValue {
+                origin: Origin::Environment(variable),
+                ..
+            } => format!(
                 "quote a string that looks like a number: {variable}='\"123\"'; write a list as \
                  {variable}='[\"a\", \"b\"]'"
             ),
@@ -89,7 +108,12 @@ pub(super) fn explain(
 ) -> LoadError {
     if !reason.starts_with("unknown field") {
         let (key, value, origin) = (key.to_owned(), toml_text(value), origins.of(key));
-        return LoadError::BadValue { key, value, origin, reason: reason.to_owned() };
+        return LoadError::BadValue {
+            key,
+            value,
+            origin,
+            reason: reason.to_owned(),
+        };
     }
     // serde puts names into backquotes: first the unknown one, then the known ones.
     let mut names = reason.split('`').skip(1).step_by(2).map(|name| dotted(key, name));
@@ -98,5 +122,10 @@ pub(super) fn explain(
     // In a list element, only suggest keys of the same element.
     let anywhere = known.iter().map(|(key, _)| key).filter(|_| !unknown.contains('['));
     let nearest = nearest(&unknown, anywhere.chain(&allowed).map(String::as_str)).map(str::to_owned);
-    LoadError::UnknownKey { origin: origins.of(&unknown), key: unknown, nearest, allowed }
+    LoadError::UnknownKey {
+        origin: origins.of(&unknown),
+        key: unknown,
+        nearest,
+        allowed,
+    }
 }

@@ -12,7 +12,12 @@ use super::dotted;
 /// On failure, returns the innermost key and value that do not fit, and the reason.
 pub(super) fn deserialize<T: DeserializeOwned>(values: &Value) -> Result<T, (String, &Value, Error)> {
     let misfit = OnceCell::new();
-    T::deserialize(Keyed { key: String::new(), value: values, misfit: &misfit }).map_err(|why| {
+    T::deserialize(Keyed {
+        key: String::new(),
+        value: values,
+        misfit: &misfit,
+    })
+    .map_err(|why| {
         let (key, value) = misfit.into_inner().unwrap_or_else(|| (String::new(), values));
         (key, value, why)
     })
@@ -41,11 +46,16 @@ impl<'de> Deserializer<'de> for Keyed<'de, '_> {
         let inner = |key: String, value: &'de Value| Keyed { key, value, misfit };
         let result: Result<V::Value, Error> = match value {
             Value::Array(list) => {
-                let elements = list.iter().enumerate().map(|(place, value)| inner(format!("{key}[{place}]"), value));
+                let elements = list
+                    .iter()
+                    .enumerate()
+                    .map(|(place, value)| inner(format!("{key}[{place}]"), value));
                 visitor.visit_seq(SeqDeserializer::new(elements))
             }
             Value::Object(table) => {
-                let fields = table.iter().map(|(name, value)| (name.as_str(), inner(dotted(&key, name), value)));
+                let fields = table
+                    .iter()
+                    .map(|(name, value)| (name.as_str(), inner(dotted(&key, name), value)));
                 visitor.visit_map(MapDeserializer::new(fields))
             }
             plain => plain.deserialize_any(visitor),

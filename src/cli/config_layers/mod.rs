@@ -47,7 +47,11 @@ pub struct FlagValue {
 
 impl FlagValue {
     pub fn new(key: &str, flag: &str, value: impl Into<Value>) -> Self {
-        Self { key: key.into(), flag: flag.into(), value: value.into() }
+        Self {
+            key: key.into(),
+            flag: flag.into(),
+            value: value.into(),
+        }
     }
 }
 
@@ -91,12 +95,18 @@ pub fn load<T: Written>(layers: &Layers) -> Result<Loaded<T>, LoadError> {
             .add_file(path, &document)
             .ok_or_else(|| LoadError::TooManyKeys { path: path.clone() })?;
         // serde_json reserves some keys for itself.
-        let values =
-            from_document(document).map_err(|why| LoadError::NotToml { path: path.clone(), why: why.to_string() })?;
+        let values = from_document(document).map_err(|why| LoadError::NotToml {
+            path: path.clone(),
+            why: why.to_string(),
+        })?;
         overlay(&mut merged, values);
     }
     let variables = layers.environment.iter().filter_map(|(variable, text)| {
-        Some((environment::key(variable)?, parse_value(text), Origin::Environment(variable.clone())))
+        Some((
+            environment::key(variable)?,
+            parse_value(text),
+            Origin::Environment(variable.clone()),
+        ))
     });
     let flags = layers
         .flags
@@ -104,19 +114,34 @@ pub fn load<T: Written>(layers: &Layers) -> Result<Loaded<T>, LoadError> {
         .map(|flag| (flag.key.clone(), flag.value.clone(), Origin::Flag(flag.flag.clone())));
     for (key, value, origin) in variables.chain(flags) {
         // `a.b` becomes `{a: {b: value}}`.
-        let values = key.rsplitn(KEY_PARTS_MAX, '.').fold(value, |inner, part| json!({ part: inner }));
+        let values = key
+            .rsplitn(KEY_PARTS_MAX, '.')
+            .fold(value, |inner, part| json!({ part: inner }));
         origins.add(&values, &origin);
         overlay(&mut merged, values);
     }
     let written = keyed::deserialize(&merged)
         .map_err(|(key, value, why)| error::explain(&key, value, &why.to_string(), &origins, &known))?;
     let settings = flatten("", &merged).into_iter();
-    let settings = settings.map(|(key, value)| Setting { origin: origins.exact(&key), key, value }).collect();
-    Ok(Loaded { written, settings, origins })
+    let settings = settings
+        .map(|(key, value)| Setting {
+            origin: origins.exact(&key),
+            key,
+            value,
+        })
+        .collect();
+    Ok(Loaded {
+        written,
+        settings,
+        origins,
+    })
 }
 
 fn read(path: &Path) -> Result<ImDocument<String>, LoadError> {
-    let unreadable = |source| LoadError::Unreadable { path: path.into(), source };
+    let unreadable = |source| LoadError::Unreadable {
+        path: path.into(),
+        source,
+    };
     // Pipes and devices do not state their size.
     let mut file = File::open(path).map_err(unreadable)?.take(FILE_BYTES_MAX + 1);
     let mut text = String::new();
@@ -125,7 +150,10 @@ fn read(path: &Path) -> Result<ImDocument<String>, LoadError> {
         return Err(LoadError::TooLarge { path: path.into() });
     }
     read.map_err(unreadable)?;
-    ImDocument::parse(text).map_err(|why| LoadError::NotToml { path: path.into(), why: why.to_string() })
+    ImDocument::parse(text).map_err(|why| LoadError::NotToml {
+        path: path.into(),
+        why: why.to_string(),
+    })
 }
 
 /// Merges tables. Any other value replaces that of the lower layer.
@@ -143,7 +171,10 @@ fn overlay(lower: &mut Value, upper: Value) {
 /// Lists the keys in `table` with their values. The elements of lists have no keys of their own.
 fn flatten(table: &str, value: &Value) -> Vec<(String, Value)> {
     match value {
-        Value::Object(fields) => fields.iter().flat_map(|(name, value)| flatten(&dotted(table, name), value)).collect(),
+        Value::Object(fields) => fields
+            .iter()
+            .flat_map(|(name, value)| flatten(&dotted(table, name), value))
+            .collect(),
         _ => vec![(table.to_owned(), value.clone())],
     }
 }

@@ -30,8 +30,15 @@ pub(super) fn nearest<'a>(written: &str, known: impl IntoIterator<Item = &'a str
 mod tests {
     use super::nearest;
 
-    const KNOWN: [&str; 7] =
-        ["name", "data_dir", "listen.peer", "listen.http", "advertise.peer", "raft.heartbeat_ms", "log.level"];
+    const KNOWN: [&str; 7] = [
+        "name",
+        "data_dir",
+        "listen.peer",
+        "listen.http",
+        "advertise.peer",
+        "raft.heartbeat_ms",
+        "log.level",
+    ];
 
     #[test]
     fn finds_typos_other_spellings_and_wrong_tables() {

@@ -46,12 +46,14 @@ impl Origins {
         let ends: Vec<_> = document.raw().match_indices('\n').map(|(end, _)| end).collect();
         let line = |at: usize| 1 + ends.partition_point(|end| *end < at);
         let found = positions(document.as_item())?.into_iter();
-        self.0.extend(found.map(|(key, at)| (key, Origin::File(path.into(), line(at)))));
+        self.0
+            .extend(found.map(|(key, at)| (key, Origin::File(path.into(), line(at)))));
         Some(())
     }
 
     pub(super) fn add(&mut self, values: &Value, origin: &Origin) {
-        self.0.extend(flatten("", values).into_iter().map(|(key, _)| (key, origin.clone())));
+        self.0
+            .extend(flatten("", values).into_iter().map(|(key, _)| (key, origin.clone())));
     }
 
     /// Finds the source of exactly this key.

@@ -34,7 +34,10 @@ impl Written for File {
     fn defaults() -> Self {
         Self {
             sessions: 2,
-            listen: Listen { http: Some("h".into()), peer: None },
+            listen: Listen {
+                http: Some("h".into()),
+                peer: None,
+            },
             ..Self::default()
         }
     }
@@ -49,7 +52,13 @@ fn written(toml: &str) -> Case {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("c.toml");
     std::fs::write(&path, toml).unwrap();
-    Case { layers: Layers { file: Some(path), ..Layers::default() }, _folder: folder }
+    Case {
+        layers: Layers {
+            file: Some(path),
+            ..Layers::default()
+        },
+        _folder: folder,
+    }
 }
 
 impl Case {
@@ -70,7 +79,15 @@ impl Case {
     /// The error with its hint, without the name of the temporary folder.
     fn refused(&self) -> String {
         let error = self.load().expect_err("it must be refused");
-        let folder = self.layers.file.as_ref().unwrap().parent().unwrap().display().to_string();
+        let folder = self
+            .layers
+            .file
+            .as_ref()
+            .unwrap()
+            .parent()
+            .unwrap()
+            .display()
+            .to_string();
         format!("{error}\n{}", error.hint()).replace(&format!("{folder}/"), "")
     }
 }
@@ -87,7 +104,11 @@ fn each_layer_overrides_the_lower_one_and_origins_are_recorded() {
     assert_eq!(loaded.written.seeds, ["b", "c"]);
     assert_eq!(loaded.written.sessions, 2);
 
-    let origins: Vec<_> = loaded.settings.iter().map(|s| format!("{} {}", s.key, s.origin)).collect();
+    let origins: Vec<_> = loaded
+        .settings
+        .iter()
+        .map(|s| format!("{} {}", s.key, s.origin))
+        .collect();
     assert_eq!(
         origins,
         [
@@ -103,7 +124,9 @@ fn each_layer_overrides_the_lower_one_and_origins_are_recorded() {
 
 #[test]
 fn a_value_from_the_file_has_its_line_as_origin() {
-    let loaded = written("# first\n[listen]\n\npeer = \"x\"\n[labels]\nzone = \"a\"\n").load().unwrap();
+    let loaded = written("# first\n[listen]\n\npeer = \"x\"\n[labels]\nzone = \"a\"\n")
+        .load()
+        .unwrap();
     assert!(loaded.origins.of("listen.peer").to_string().ends_with("c.toml:4"));
     assert!(loaded.origins.of("labels.zone").to_string().ends_with("c.toml:6"));
 }
@@ -112,9 +135,20 @@ fn a_value_from_the_file_has_its_line_as_origin() {
 fn finds_lines_of_keys_tables_inline_tables_and_lists() {
     let text = "name = \"c\"\n\nlabels = { zone = \"a\" }\n[listen]\n# why\npeer = \"x\"\n[[members]]\nid = 1\n[[members]]\n\nid = 2\n";
     let origins = written(text).load().unwrap().origins;
-    let keys = ["name", "labels.zone", "listen.peer", "members", "members[0].id", "members[1].id"];
+    let keys = [
+        "name",
+        "labels.zone",
+        "listen.peer",
+        "members",
+        "members[0].id",
+        "members[1].id",
+    ];
     for (key, line) in keys.into_iter().zip([1, 3, 6, 7, 8, 11]) {
-        assert!(origins.of(key).to_string().ends_with(&format!("c.toml:{line}")), "{key}: {}", origins.of(key));
+        assert!(
+            origins.of(key).to_string().ends_with(&format!("c.toml:{line}")),
+            "{key}: {}",
+            origins.of(key)
+        );
     }
 }
 
@@ -124,7 +158,10 @@ fn unknown_key_error_names_its_line_and_the_nearest_key() {
         written("name = \"c\"\n[listen]\nhtpp = \"x\"\n").refused(),
         "unknown key \"listen.htpp\" (c.toml:3)\ndid you mean \"listen.http\"?"
     );
-    assert_eq!(written("peer = \"x\"\n").refused(), "unknown key \"peer\" (c.toml:1)\ndid you mean \"listen.peer\"?");
+    assert_eq!(
+        written("peer = \"x\"\n").refused(),
+        "unknown key \"peer\" (c.toml:1)\ndid you mean \"listen.peer\"?"
+    );
     assert_eq!(
         written("[[members]]\nid = 1\nnmae = 2\n").refused(),
         "unknown key \"members[0].nmae\" (c.toml:3)\nknown keys there: members[0].id"
@@ -137,9 +174,16 @@ fn unknown_key_error_names_its_line_and_the_nearest_key() {
 
 #[test]
 fn unknown_variable_of_a_kubernetes_service_has_its_own_hint() {
-    for variable in ["PILOTHOUSE_PORT", "PILOTHOUSE_PORT_7002_TCP_ADDR", "PILOTHOUSE_SERVICE_HOST"] {
+    for variable in [
+        "PILOTHOUSE_PORT",
+        "PILOTHOUSE_PORT_7002_TCP_ADDR",
+        "PILOTHOUSE_SERVICE_HOST",
+    ] {
         let error = written("").env(variable, "tcp://10.0.0.1:7002").refused();
-        assert!(error.contains(variable) && error.contains("enableServiceLinks"), "{error}");
+        assert!(
+            error.contains(variable) && error.contains("enableServiceLinks"),
+            "{error}"
+        );
     }
 }
 
@@ -178,5 +222,10 @@ fn rejects_a_missing_invalid_or_oversized_file() {
 
 #[test]
 fn variables_of_operator_commands_are_ignored() {
-    assert!(written("").env("PILOTHOUSE_ENDPOINT", "http://127.0.0.1:7003").load().is_ok());
+    assert!(
+        written("")
+            .env("PILOTHOUSE_ENDPOINT", "http://127.0.0.1:7003")
+            .load()
+            .is_ok()
+    );
 }

@@ -23,7 +23,11 @@ impl RunningDemo {
     pub(crate) async fn change(&mut self, change: Change) -> anyhow::Result<u64> {
         let asked = format!("{change:?}");
         // The tour strands a stopped router on purpose, to show that it finds its way back.
-        let request = ChangeRequest { change: Some(change), wait: true, accept_stranded_routers: true };
+        let request = ChangeRequest {
+            change: Some(change),
+            wait: true,
+            accept_stranded_routers: true,
+        };
         let client = self.admin().await?;
         let done = tokio::time::timeout(CHANGE_DEADLINE, carry_out(client, request)).await;
         let done = done
@@ -43,9 +47,11 @@ impl RunningDemo {
         let endpoint = admin_endpoint(&self.layout, number);
         let security = self.security.clone();
         let answers = async || {
-            Ok(AdminClient::connect(std::slice::from_ref(&endpoint), None, security.clone())
-                .await
-                .map(drop)?)
+            Ok(
+                AdminClient::connect(std::slice::from_ref(&endpoint), None, security.clone())
+                    .await
+                    .map(drop)?,
+            )
         };
         until(START_DEADLINE, answers)
             .await

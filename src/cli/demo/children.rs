@@ -52,7 +52,11 @@ pub(crate) struct Children {
 impl Children {
     /// Creates an empty set of children. They run `program`.
     pub(crate) const fn new(program: PathBuf) -> Self {
-        Self { program, others: BTreeMap::new(), running: BTreeMap::new() }
+        Self {
+            program,
+            others: BTreeMap::new(),
+            running: BTreeMap::new(),
+        }
     }
 
     /// Makes a child run another program from its next start.
@@ -75,7 +79,10 @@ impl Children {
     pub(crate) fn start(&mut self, layout: &Layout, unit: Unit) -> anyhow::Result<()> {
         anyhow::ensure!(!self.running.contains_key(&unit), "{unit} is already running");
         let mut command = self.command(layout, unit, &["run", parent::FLAG]);
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
         let mut process = command
             .spawn()
             .with_context(|| format!("start {unit} ({})", self.program_of(unit).display()))?;
@@ -85,8 +92,16 @@ impl Children {
         let stderr = process.stderr.take().context("the output is piped")?;
         let log = tokio::spawn(keep(stderr, BoundedLog::open(layout.log_of(unit))?));
         let pid_file = layout.pid_file_of(unit);
-        self.running
-            .insert(unit, Running { process, stdin, pid, pid_file: pid_file.clone(), log });
+        self.running.insert(
+            unit,
+            Running {
+                process,
+                stdin,
+                pid,
+                pid_file: pid_file.clone(),
+                log,
+            },
+        );
         // Rename the complete file, so that readers never see an empty one.
         let new = pid_file.with_extension("new");
         std::fs::write(&new, format!("{pid}\n"))
@@ -103,7 +118,12 @@ impl Children {
         let output = output.with_context(|| format!("{name}: no result within {COMMAND_DEADLINE:?}"))?;
         let output = output.with_context(|| format!("start {name}"))?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        anyhow::ensure!(output.status.success(), "{name} ({}): {}", output.status, text(&output.stderr));
+        anyhow::ensure!(
+            output.status.success(),
+            "{name} ({}): {}",
+            output.status,
+            text(&output.stderr)
+        );
         Ok(text(&output.stdout))
     }
 
@@ -114,7 +134,11 @@ impl Children {
     /// Creates a command with the configuration of a child. It does not inherit `PILOTHOUSE_…` variables of the demo.
     fn command(&self, layout: &Layout, unit: Unit, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.program_of(unit));
-        command.arg(unit.command()).args(arguments).arg("--config").arg(layout.config_of(unit));
+        command
+            .arg(unit.command())
+            .args(arguments)
+            .arg("--config")
+            .arg(layout.config_of(unit));
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PILOTHOUSE_")) {
             command.env_remove(name);
         }
@@ -144,7 +168,10 @@ impl Children {
 
     /// Kills a child with SIGKILL.
     pub(crate) async fn kill(&mut self, unit: Unit) -> anyhow::Result<()> {
-        let running = self.running.get_mut(&unit).with_context(|| format!("{unit} is not running"))?;
+        let running = self
+            .running
+            .get_mut(&unit)
+            .with_context(|| format!("{unit} is not running"))?;
         let killed = tokio::time::timeout(KILL_DEADLINE, running.process.kill()).await;
         killed.with_context(|| format!("{unit} survived SIGKILL for {KILL_DEADLINE:?}"))??;
         self.forget(unit);
@@ -153,7 +180,10 @@ impl Children {
 
     /// Stops a child with SIGTERM, or with SIGKILL after the deadline. Returns false if it had to be killed.
     pub(crate) async fn stop(&mut self, unit: Unit) -> anyhow::Result<bool> {
-        let running = self.running.get_mut(&unit).with_context(|| format!("{unit} is not running"))?;
+        let running = self
+            .running
+            .get_mut(&unit)
+            .with_context(|| format!("{unit} is not running"))?;
         let obeyed = obey(running).await;
         self.forget(unit);
         obeyed
@@ -247,7 +277,13 @@ mod tests {
     }
 
     fn pid_of(layout: &Layout) -> Pid {
-        Pid::from_raw(std::fs::read_to_string(layout.pid_file_of(UNIT)).unwrap().trim().parse().unwrap())
+        Pid::from_raw(
+            std::fs::read_to_string(layout.pid_file_of(UNIT))
+                .unwrap()
+                .trim()
+                .parse()
+                .unwrap(),
+        )
     }
 
     #[tokio::test]
@@ -285,11 +321,20 @@ mod tests {
     #[tokio::test]
     async fn a_command_returns_its_output_or_its_error() {
         let folder = tempfile::tempdir().unwrap();
-        let (children, layout) =
-            children(folder.path(), "[ $2 = check ] && echo fine && exit; echo $2 is bad >&2; exit 1");
+        let (children, layout) = children(
+            folder.path(),
+            "[ $2 = check ] && echo fine && exit; echo $2 is bad >&2; exit 1",
+        );
         assert_eq!(children.run_command(&layout, UNIT, &["check"]).await.unwrap(), "fine");
-        let failed = children.run_command(&layout, UNIT, &["list", "--all"]).await.unwrap_err().to_string();
-        assert!(failed.starts_with("pilothouse router list --all") && failed.ends_with("list is bad"), "{failed}");
+        let failed = children
+            .run_command(&layout, UNIT, &["list", "--all"])
+            .await
+            .unwrap_err()
+            .to_string();
+        assert!(
+            failed.starts_with("pilothouse router list --all") && failed.ends_with("list is bad"),
+            "{failed}"
+        );
     }
 
     #[tokio::test]
@@ -303,7 +348,10 @@ mod tests {
         let running = children.running.get_mut(&UNIT).unwrap();
         running.process.wait().await.unwrap();
         let ended = children.ended().await;
-        assert!(matches!(ended.as_slice(), [(UNIT, status)] if status.code() == Some(3)), "{ended:?}");
+        assert!(
+            matches!(ended.as_slice(), [(UNIT, status)] if status.code() == Some(3)),
+            "{ended:?}"
+        );
         assert_eq!(std::fs::read_to_string(layout.log_of(UNIT)).unwrap(), "router run\n");
         assert!(children.ended().await.is_empty() && children.units().is_empty());
         assert!(!layout.pid_file_of(UNIT).exists());

@@ -36,7 +36,9 @@ pub(crate) fn prepare(layout: &Layout) -> anyhow::Result<Security> {
             std::fs::remove_dir_all(&unfinished).with_context(|| format!("remove {}", unfinished.display()))?;
         }
         let domain = TrustDomain::new(TRUST_DOMAIN).context("the trust domain of a demo is valid")?;
-        AuthorityDir(&unfinished).found(&domain, lasting()).map_err(Failure::into_error)?;
+        AuthorityDir(&unfinished)
+            .found(&domain, lasting())
+            .map_err(Failure::into_error)?;
         std::fs::rename(&unfinished, &authority).with_context(|| format!("create {}", authority.display()))?;
     }
     let dir = layout.admin_tls();
@@ -57,7 +59,10 @@ pub(crate) fn of_unit(layout: &Layout, unit: Unit) -> anyhow::Result<()> {
 
 /// Credentials of a router that is not a child process.
 pub(crate) fn of_router(layout: &Layout, id: &str) -> anyhow::Result<Security> {
-    let dir = layout.authority().join("issued").join(format!("{}-{id}", RoleKind::Router));
+    let dir = layout
+        .authority()
+        .join("issued")
+        .join(format!("{}-{id}", RoleKind::Router));
     if layout.secure {
         issue(layout, RoleKind::Router, id, &dir)?;
     }
@@ -83,8 +88,19 @@ fn issue(layout: &Layout, kind: RoleKind, id: &str, dir: &Path) -> anyhow::Resul
         let folder = layout.authority();
         let authority = AuthorityDir(&folder);
         let issuer = authority.issuer(kind)?;
-        let principal = Principal { domain: issuer.trust_domain().clone(), role };
-        let signed = Signed::with_new_key(&issuer, &LeafSpec { principal, dns, ips, valid: lasting() })?;
+        let principal = Principal {
+            domain: issuer.trust_domain().clone(),
+            role,
+        };
+        let signed = Signed::with_new_key(
+            &issuer,
+            &LeafSpec {
+                principal,
+                dns,
+                ips,
+                valid: lasting(),
+            },
+        )?;
         authority.fill(dir, kind, kind == RoleKind::Controller, &signed)
     };
     made()
@@ -103,8 +119,16 @@ fn security(layout: &Layout, kind: RoleKind, dir: &Path) -> anyhow::Result<Secur
     }
     let (dir, mut problems) = (Some(dir.to_owned()), Problems::default());
     let meant = match kind {
-        RoleKind::Controller => ControllerTlsFile { dir, ..ControllerTlsFile::default() }.resolve(&mut problems),
-        RoleKind::Router | RoleKind::Admin => TlsFile { dir, ..TlsFile::default() }.resolve(kind, &mut problems),
+        RoleKind::Controller => ControllerTlsFile {
+            dir,
+            ..ControllerTlsFile::default()
+        }
+        .resolve(&mut problems),
+        RoleKind::Router | RoleKind::Admin => TlsFile {
+            dir,
+            ..TlsFile::default()
+        }
+        .resolve(kind, &mut problems),
     };
     let meant = meant.with_context(|| problems.into_invalid().to_string())?;
     Ok(meant.open()?)
@@ -118,7 +142,14 @@ mod tests {
     use pilothouse_tls::authority::{describe, read_certificates};
 
     fn layout(folder: PathBuf, secure: bool) -> Layout {
-        Layout { folder, base_port: 20_000, controllers: 3, places: 4, routers: 1, secure }
+        Layout {
+            folder,
+            base_port: 20_000,
+            controllers: 3,
+            places: 4,
+            routers: 1,
+            secure,
+        }
     }
 
     fn identity(dir: &Path) -> String {
@@ -148,8 +179,13 @@ mod tests {
         assert_eq!(identity(&controller), "spiffe://demo.pilothouse/controller/4");
         assert_eq!(identity(&router), "spiffe://demo.pilothouse/router/router-1");
         assert!(matches!(as_controller(&layout, 4).unwrap(), Security::Tls(_)));
-        let Security::Tls(probe) = of_router(&layout, "tour-probe-1").unwrap() else { panic!("plain") };
-        assert_eq!(probe.current().leaf().principal.to_string(), "spiffe://demo.pilothouse/router/tour-probe-1");
+        let Security::Tls(probe) = of_router(&layout, "tour-probe-1").unwrap() else {
+            panic!("plain")
+        };
+        assert_eq!(
+            probe.current().leaf().principal.to_string(),
+            "spiffe://demo.pilothouse/router/tour-probe-1"
+        );
     }
 
     #[test]

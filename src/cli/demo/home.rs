@@ -72,11 +72,18 @@ impl Home {
         let lock = lock(&folder)?;
         let record = remembered(&folder)?;
         if request.fresh && record.is_some() {
-            bail!("{} is not empty, but this needs a new cluster: give a new folder", folder.display());
+            bail!(
+                "{} is not empty, but this needs a new cluster: give a new folder",
+                folder.display()
+            );
         }
         let base_port = base_port(request, record.as_ref(), &folder)?;
         let layout = laid_out(request, folder, base_port);
-        let home = Self { layout, temporary, _lock: lock };
+        let home = Self {
+            layout,
+            temporary,
+            _lock: lock,
+        };
         if let Some(taken) = home.layout.all_ports().into_iter().find(|port| !is_free(*port)) {
             bail!("port {taken} is in use: stop the process that uses it, or give another --base-port");
         }
@@ -101,24 +108,56 @@ impl Home {
     }
 
     fn remember(&self) -> anyhow::Result<()> {
-        let Layout { base_port, controllers, routers, secure, .. } = self.layout;
-        let record = Record { base_port, controllers, routers, secure };
+        let Layout {
+            base_port,
+            controllers,
+            routers,
+            secure,
+            ..
+        } = self.layout;
+        let record = Record {
+            base_port,
+            controllers,
+            routers,
+            secure,
+        };
         let path = self.layout.folder.join(RECORD);
         std::fs::write(&path, serde_json::to_string(&record)?).with_context(|| format!("write {}", path.display()))
     }
 }
 
 fn laid_out(request: &HomeRequest, folder: PathBuf, base_port: u16) -> Layout {
-    let HomeRequest { controllers, places, routers, secure, .. } = *request;
-    Layout { folder, base_port, controllers, places, routers, secure }
+    let HomeRequest {
+        controllers,
+        places,
+        routers,
+        secure,
+        ..
+    } = *request;
+    Layout {
+        folder,
+        base_port,
+        controllers,
+        places,
+        routers,
+        secure,
+    }
 }
 
 fn given(folder: &Path) -> anyhow::Result<PathBuf> {
     std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
-    let folder = folder.canonicalize().with_context(|| format!("find {}", folder.display()))?;
-    anyhow::ensure!(folder.to_str().is_some(), "{} is not a UTF-8 path: give another --data-dir", folder.display());
+    let folder = folder
+        .canonicalize()
+        .with_context(|| format!("find {}", folder.display()))?;
+    anyhow::ensure!(
+        folder.to_str().is_some(),
+        "{} is not a UTF-8 path: give another --data-dir",
+        folder.display()
+    );
     let ours = |name: &str| {
-        let child = name.strip_prefix("controller-").or_else(|| name.strip_prefix("router-"));
+        let child = name
+            .strip_prefix("controller-")
+            .or_else(|| name.strip_prefix("router-"));
         let known = [
             RECORD,
             LOCK,
@@ -133,7 +172,11 @@ fn given(folder: &Path) -> anyhow::Result<PathBuf> {
     for entry in std::fs::read_dir(&folder).with_context(|| format!("read {}", folder.display()))? {
         let name = entry?.file_name();
         if !ours(&name.to_string_lossy()) {
-            bail!("{} contains {:?}, which is not part of a demo: give an empty folder", folder.display(), name);
+            bail!(
+                "{} contains {:?}, which is not part of a demo: give an empty folder",
+                folder.display(),
+                name
+            );
         }
     }
     Ok(folder)
@@ -156,7 +199,10 @@ fn lock(folder: &Path) -> anyhow::Result<File> {
     match pilothouse_ops::files::lock(&file) {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
-            bail!("another demo runs in {}: stop it, or give another --data-dir", folder.display())
+            bail!(
+                "another demo runs in {}: stop it, or give another --data-dir",
+                folder.display()
+            )
         }
         Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("lock {}", path.display())),
     }
@@ -257,13 +303,35 @@ mod tests {
         let again = Home::settle(&request(Some(given.path().to_owned()))).unwrap();
         assert_eq!(again.layout.base_port, port);
         again.leave().unwrap();
-        let other = HomeRequest { controllers: 5, ..request(Some(given.path().to_owned())) };
-        assert!(Home::settle(&other).unwrap_err().to_string().contains("give a new folder"));
-        let plain = HomeRequest { secure: false, ..request(Some(given.path().to_owned())) };
+        let other = HomeRequest {
+            controllers: 5,
+            ..request(Some(given.path().to_owned()))
+        };
+        assert!(
+            Home::settle(&other)
+                .unwrap_err()
+                .to_string()
+                .contains("give a new folder")
+        );
+        let plain = HomeRequest {
+            secure: false,
+            ..request(Some(given.path().to_owned()))
+        };
         let refused = Home::settle(&plain).unwrap_err().to_string();
-        assert!(refused.contains("with TLS") && refused.contains("give a new folder"), "{refused}");
-        let fresh = HomeRequest { fresh: true, ..request(Some(given.path().to_owned())) };
-        assert!(Home::settle(&fresh).unwrap_err().to_string().contains("needs a new cluster"));
+        assert!(
+            refused.contains("with TLS") && refused.contains("give a new folder"),
+            "{refused}"
+        );
+        let fresh = HomeRequest {
+            fresh: true,
+            ..request(Some(given.path().to_owned()))
+        };
+        assert!(
+            Home::settle(&fresh)
+                .unwrap_err()
+                .to_string()
+                .contains("needs a new cluster")
+        );
     }
 
     #[test]
@@ -271,10 +339,18 @@ mod tests {
         let given = tempfile::tempdir().unwrap();
         let requested = request(Some(given.path().to_owned()));
         let home = Home::settle(&requested).unwrap();
-        assert!(Home::settle(&requested).unwrap_err().to_string().contains("another demo runs"));
+        assert!(
+            Home::settle(&requested)
+                .unwrap_err()
+                .to_string()
+                .contains("another demo runs")
+        );
 
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, home.layout.ports(1).admin)).unwrap();
-        let same_ports = HomeRequest { base_port: Some(home.layout.base_port), ..request(None) };
+        let same_ports = HomeRequest {
+            base_port: Some(home.layout.base_port),
+            ..request(None)
+        };
         assert!(Home::settle(&same_ports).unwrap_err().to_string().contains("is in use"));
         drop(taken);
 

@@ -50,11 +50,16 @@ impl Imposter {
     /// Starts to listen on the port of a stopped controller.
     pub(crate) async fn start(port: u16, claim: Claim, security: Security) -> anyhow::Result<Self> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let listener = TcpListener::bind(address).await.with_context(|| format!("listen on {address}"))?;
+        let listener = TcpListener::bind(address)
+            .await
+            .with_context(|| format!("listen on {address}"))?;
         let (answered, answers) = mpsc::channel(ANSWERS_MAX);
         let (service, events) = Service::new(|| Err(Status::unavailable("another controller is the leader")));
         let server = FakeController::open(listener, security, service)?;
-        Ok(Self { answers, task: tokio::spawn(offer_empty_lists(server, claim, events, answered)) })
+        Ok(Self {
+            answers,
+            task: tokio::spawn(offer_empty_lists(server, claim, events, answered)),
+        })
     }
 }
 
@@ -74,7 +79,9 @@ async fn offer_empty_lists(
     let mut open = BTreeMap::new();
     while let Some(event) = events.recv().await {
         match event {
-            Event::Opened { session, connection, .. } => {
+            Event::Opened {
+                session, connection, ..
+            } => {
                 let offer = match connection {
                     Connection::Session(_) => claim.structured(),
                     Connection::Watch(_) => vec![claim.flat()],
@@ -105,16 +112,26 @@ impl Claim {
     }
 
     fn flat(&self) -> Kind {
-        let list = FlatList { addresses: Vec::new(), index: self.flat_index() };
+        let list = FlatList {
+            addresses: Vec::new(),
+            index: self.flat_index(),
+        };
         sealed(FLAT, list.encode_to_vec())
     }
 
     fn structured(&self) -> Vec<Kind> {
-        let Self { controller_id, cluster_id, epoch } = self.clone();
+        let Self {
+            controller_id,
+            cluster_id,
+            epoch,
+        } = self.clone();
         let list = ControllerList {
             domain_tag: list_codec::DOMAIN_TAG.to_owned(),
             cluster_id: cluster_id.clone(),
-            version: Some(ListVersion { epoch, index: u64::from(u32::MAX) }),
+            version: Some(ListVersion {
+                epoch,
+                index: u64::from(u32::MAX),
+            }),
             term: u64::from(u32::MAX),
             digest_scheme: 1,
             ..ControllerList::default()
@@ -134,5 +151,11 @@ impl Claim {
 /// Adds a valid digest to a list, so that only its content is wrong.
 fn sealed(protocol: u32, list: Vec<u8>) -> Kind {
     let digest = Some(list_codec::digest_to_wire(list_codec::digest(&list)));
-    Kind::Update(ListUpdate { nonce: 1, protocol, list: list.into(), digest, ..ListUpdate::default() })
+    Kind::Update(ListUpdate {
+        nonce: 1,
+        protocol,
+        list: list.into(),
+        digest,
+        ..ListUpdate::default()
+    })
 }

@@ -117,7 +117,12 @@ impl Layout {
     pub(crate) const fn ports(&self, number: u16) -> Ports {
         let place = (number - 1) % self.places + 1;
         let first = self.base_port + CONTROLLER_STRIDE * place;
-        Ports { peer: first, router: first + 1, admin: first + 2, http: first + 3 }
+        Ports {
+            peer: first,
+            router: first + 1,
+            admin: first + 2,
+            http: first + 3,
+        }
     }
 
     pub(crate) const fn router_http(&self, number: u16) -> u16 {
@@ -184,7 +189,8 @@ impl Layout {
 
     pub(crate) fn endpoint(&self, port: u16) -> Endpoint {
         let text = format!("{}://127.0.0.1:{port}", self.scheme().as_str());
-        text.parse().expect("a loopback address with a port above 0 is an endpoint")
+        text.parse()
+            .expect("a loopback address with a port above 0 is an endpoint")
     }
 
     /// The `[tls]` table of a configuration with the certificate in `dir`.
@@ -231,7 +237,10 @@ impl Layout {
 
     /// Default settings of a router: the first controllers as seeds, and two sessions.
     pub(crate) fn usual_choice(&self) -> RouterChoice {
-        RouterChoice { seeds: self.founders().collect(), sessions: 2 }
+        RouterChoice {
+            seeds: self.founders().collect(),
+            sessions: 2,
+        }
     }
 
     pub(crate) fn router_config(&self, number: u16, choice: &RouterChoice) -> String {
@@ -262,13 +271,23 @@ mod tests {
 
     fn layout() -> Layout {
         let folder = PathBuf::from("/tmp/a \"quoted\" \\ folder");
-        Layout { folder, base_port: 20_000, controllers: 3, places: 4, routers: 2, secure: true }
+        Layout {
+            folder,
+            base_port: 20_000,
+            controllers: 3,
+            places: 4,
+            routers: 2,
+            secure: true,
+        }
     }
 
     #[test]
     fn ports_have_the_documented_offsets() {
         let ports = layout().ports(2);
-        assert_eq!((ports.peer, ports.router, ports.admin, ports.http), (20_020, 20_021, 20_022, 20_023));
+        assert_eq!(
+            (ports.peer, ports.router, ports.admin, ports.http),
+            (20_020, 20_021, 20_022, 20_023)
+        );
         assert_eq!(layout().router_http(1), 20_501);
         assert_eq!(layout().ports(6), ports, "it reuses the ports of controller 2");
     }
@@ -291,11 +310,16 @@ mod tests {
     #[test]
     fn a_controllers_configuration_is_valid() {
         let parse = |text: &str| toml_edit::de::from_str::<ControllerFile>(text).unwrap();
-        let plain = Layout { secure: false, ..layout() };
+        let plain = Layout {
+            secure: false,
+            ..layout()
+        };
         let insecure = parse(&plain.controller_config(2, Entry::Founds)).validate().unwrap();
         assert_eq!(insecure.tls, TlsConfig::Insecure { off_loopback: false });
         let founder = parse(&layout().controller_config(2, Entry::Founds)).validate().unwrap();
-        let TlsConfig::Files(files) = &founder.tls else { panic!("plain text") };
+        let TlsConfig::Files(files) = &founder.tls else {
+            panic!("plain text")
+        };
         assert!(files.key.starts_with(layout().tls_of(Unit::Controller(2))), "{files:?}");
         assert_eq!(founder.name.as_str(), "controller-2");
         assert_eq!(founder.data_dir, layout().data_of(Unit::Controller(2)));

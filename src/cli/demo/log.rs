@@ -26,8 +26,16 @@ impl BoundedLog {
     fn with_limit(path: PathBuf, limit: u64) -> anyhow::Result<Self> {
         let opened = OpenOptions::new().create(true).append(true).open(&path);
         let file = opened.with_context(|| format!("open {}", path.display()))?;
-        let written = file.metadata().with_context(|| format!("read the size of {}", path.display()))?.len();
-        Ok(Self { path, file, written, limit })
+        let written = file
+            .metadata()
+            .with_context(|| format!("read the size of {}", path.display()))?
+            .len();
+        Ok(Self {
+            path,
+            file,
+            written,
+            limit,
+        })
     }
 
     /// Appends to the file, and starts a new one first if the limit would be exceeded.
@@ -59,9 +67,16 @@ mod tests {
                 log.append(format!("{round} {line} ........\n").as_bytes()).unwrap();
             }
         }
-        let (newest, older) =
-            (std::fs::read_to_string(&path).unwrap(), std::fs::read(path.with_extension("1")).unwrap());
-        assert!(newest.len() <= 100 && older.len() <= 100, "{} {}", newest.len(), older.len());
+        let (newest, older) = (
+            std::fs::read_to_string(&path).unwrap(),
+            std::fs::read(path.with_extension("1")).unwrap(),
+        );
+        assert!(
+            newest.len() <= 100 && older.len() <= 100,
+            "{} {}",
+            newest.len(),
+            older.len()
+        );
         assert!(newest.ends_with("9 9 ........\n"), "{newest}");
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
     }

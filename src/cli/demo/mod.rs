@@ -129,7 +129,12 @@ impl DemoArguments {
 impl Mode {
     /// Checks that the arguments provide the controllers, routers and certificates that it needs.
     fn check_arguments(&self, arguments: &DemoArguments) -> Result<(), Failure> {
-        let DemoArguments { controllers, routers, insecure, .. } = *arguments;
+        let DemoArguments {
+            controllers,
+            routers,
+            insecure,
+            ..
+        } = *arguments;
         let wrong = match self {
             Self::Scenario(scenario) if insecure && scenario.needs_certificates() => {
                 return Err(Failure::usage(
@@ -142,7 +147,10 @@ impl Mode {
                 format!("the tour kills a controller, so it needs at least {least} controllers and a router")
             }
             Self::Scenario(_) if controllers != scenario::CONTROLLERS || routers < 1 => {
-                format!("a scenario needs {} controllers and at least one router", scenario::CONTROLLERS)
+                format!(
+                    "a scenario needs {} controllers and at least one router",
+                    scenario::CONTROLLERS
+                )
             }
             Self::Interactive | Self::Tour | Self::Scenario(_) => return Ok(()),
         };
@@ -160,7 +168,10 @@ impl Mode {
 
     /// Result after a signal: a tour or scenario has failed if it was interrupted.
     fn interrupted(&self) -> anyhow::Result<()> {
-        anyhow::ensure!(matches!(self, Self::Interactive), "it was interrupted before its last step");
+        anyhow::ensure!(
+            matches!(self, Self::Interactive),
+            "it was interrupted before its last step"
+        );
         Ok(())
     }
 }

@@ -84,7 +84,15 @@ mod tests {
 
     fn view(leader: Option<u64>, members: &[(u64, bool, bool)], list: &str) -> ClusterView {
         let member = |(id, voter, up): &(u64, bool, bool)| {
-            (*id, MemberView { name: format!("c{id}"), voter: *voter, up: *up, version: String::new() })
+            (
+                *id,
+                MemberView {
+                    name: format!("c{id}"),
+                    voter: *voter,
+                    up: *up,
+                    version: String::new(),
+                },
+            )
         };
         ClusterView {
             leader,
@@ -116,19 +124,34 @@ mod tests {
                 view(Some(2), &[(1, true, false), (2, true, true)], "1.1"),
                 &["c2 is the leader", "c1 no longer responds"],
             ),
-            (two(), view(None, &[(1, true, true), (2, true, true)], "1.1"), &["there is no leader"]),
+            (
+                two(),
+                view(None, &[(1, true, true), (2, true, true)], "1.1"),
+                &["there is no leader"],
+            ),
             (
                 two(),
                 view(Some(1), &[(1, true, true), (2, true, true), (3, false, true)], "1.9"),
-                &["c3 joined the cluster (id 3, learner)", "list 1.9 is committed: c1, c2, c3"],
+                &[
+                    "c3 joined the cluster (id 3, learner)",
+                    "list 1.9 is committed: c1, c2, c3",
+                ],
             ),
-            (two(), view(Some(1), &[(1, true, true)], "1.1"), &["c2 (id 2) was removed"]),
+            (
+                two(),
+                view(Some(1), &[(1, true, true)], "1.1"),
+                &["c2 (id 2) was removed"],
+            ),
             (
                 two(),
                 with_router(two(), "1.1", &[1, 2], ""),
                 &["r1 is registered", "r1 holds list 1.1", "r1 has sessions on c1 and c2"],
             ),
-            (with_router(two(), "1.1", &[1], ""), with_router(two(), "1.1", &[], ""), &["r1 has no session"]),
+            (
+                with_router(two(), "1.1", &[1], ""),
+                with_router(two(), "1.1", &[], ""),
+                &["r1 has no session"],
+            ),
             (
                 with_router(two(), "1.1", &[1], ""),
                 with_router(two(), "1.1", &[1], "empty"),
@@ -139,7 +162,13 @@ mod tests {
         for (before, after, expected) in table {
             let lines = sentences(&before, &after);
             assert_eq!(lines.len(), expected.len(), "{lines:?}");
-            assert!(lines.iter().zip(expected).all(|(lines, expected)| lines.starts_with(expected)), "{lines:?}");
+            assert!(
+                lines
+                    .iter()
+                    .zip(expected)
+                    .all(|(lines, expected)| lines.starts_with(expected)),
+                "{lines:?}"
+            );
         }
     }
 }

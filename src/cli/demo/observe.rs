@@ -29,7 +29,10 @@ pub(crate) async fn admin(
     controllers: &BTreeSet<u16>,
     security: &Security,
 ) -> anyhow::Result<AdminClient> {
-    let endpoints: Vec<Endpoint> = controllers.iter().map(|number| admin_endpoint(layout, *number)).collect();
+    let endpoints: Vec<Endpoint> = controllers
+        .iter()
+        .map(|number| admin_endpoint(layout, *number))
+        .collect();
     Ok(AdminClient::connect(&endpoints, None, security.clone()).await?)
 }
 
@@ -42,7 +45,13 @@ async fn routers(client: &mut AdminClient) -> anyhow::Result<Vec<RouterStatus>> 
     let mut found: Vec<RouterStatus> = Vec::new();
     for _ in 0..PAGES_MAX {
         let after = found.last().map(|router| router.id.clone()).unwrap_or_default();
-        let page = client.list_routers(ListRoutersRequest { after, limit: 0, only: String::new() }).await?;
+        let page = client
+            .list_routers(ListRoutersRequest {
+                after,
+                limit: 0,
+                only: String::new(),
+            })
+            .await?;
         found.extend(page.routers);
         if !page.more {
             break;

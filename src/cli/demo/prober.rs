@@ -41,7 +41,10 @@ impl Prober {
         let ports = (1..).zip(controllers).map(|(probe, number)| {
             // A router can only register itself, so each one needs its own certificate.
             let routers = Self::ids(probe).map(|id| credentials::of_router(layout, &id).map(|security| (id, security)));
-            Ok((layout.endpoint(layout.ports(number).router), routers.collect::<anyhow::Result<_>>()?))
+            Ok((
+                layout.endpoint(layout.ports(number).router),
+                routers.collect::<anyhow::Result<_>>()?,
+            ))
         });
         Ok(Self::start(ports.collect::<anyhow::Result<_>>()?))
     }
@@ -50,7 +53,9 @@ impl Prober {
     fn start(ports: Vec<(Endpoint, Vec<(String, Security)>)>) -> Self {
         let (acks_ms, began) = (Arc::default(), Instant::now());
         let probe = |(endpoint, routers): (Endpoint, Vec<(String, Security)>)| {
-            let routers = routers.into_iter().map(|(id, security)| (id, channel(endpoint.clone(), security)));
+            let routers = routers
+                .into_iter()
+                .map(|(id, security)| (id, channel(endpoint.clone(), security)));
             tokio::spawn(probe(routers.collect(), Arc::clone(&acks_ms), began))
         };
         let probes = ports.into_iter().map(probe).collect();
@@ -109,7 +114,10 @@ async fn probe(routers: Vec<(String, Channel)>, acks_ms: Arc<Mutex<Vec<u64>>>, b
     for turn in 0.. {
         let ((router_id, channel), sequence) = (&routers[turn % routers.len()], turn / routers.len() + 1);
         // Repeat the same registration until it is acknowledged. It is idempotent.
-        while register(channel.clone(), router_id, &boot_id, sequence as u64).await.is_err() {
+        while register(channel.clone(), router_id, &boot_id, sequence as u64)
+            .await
+            .is_err()
+        {
             ticks.tick().await;
         }
         acks_ms.lock().push(millis(began.elapsed()));

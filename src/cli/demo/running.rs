@@ -38,7 +38,15 @@ impl RunningDemo {
     /// Creates a demo without processes.
     pub(crate) fn new(layout: Layout, children: Children, program: String) -> Self {
         let (asked, security) = (BTreeSet::new(), Security::default());
-        Self { layout, children, asked, program, security, client: None, began: Instant::now() }
+        Self {
+            layout,
+            children,
+            asked,
+            program,
+            security,
+            client: None,
+            began: Instant::now(),
+        }
     }
 
     /// Issues all certificates, then starts the first controllers and the routers.
@@ -111,7 +119,10 @@ impl RunningDemo {
     /// Describes each child that ended unexpectedly, with its exit status and last log lines.
     pub(crate) async fn exit_reports(&mut self) -> Vec<(Unit, String)> {
         let ended = self.children.ended().await;
-        ended.into_iter().map(|(unit, status)| (unit, self.exit_report(unit, status))).collect()
+        ended
+            .into_iter()
+            .map(|(unit, status)| (unit, self.exit_report(unit, status)))
+            .collect()
     }
 
     /// Starts a child that has ended, with its existing configuration.
@@ -124,7 +135,9 @@ impl RunningDemo {
         let lines: Vec<&str> = log.lines().filter(|line| !line.trim().is_empty()).collect();
         let last = lines[lines.len().saturating_sub(LAST_LINES)..].iter();
         // A killed process logs no reason.
-        let last = last.filter(|_| status.code().is_some()).map(|line| format!("{INDENT}| {line}"));
+        let last = last
+            .filter(|_| status.code().is_some())
+            .map(|line| format!("{INDENT}| {line}"));
         let first = format!("{unit} ended ({status})");
         let lines: Vec<String> = std::iter::once(first).chain(last).collect();
         lines.join("\n")

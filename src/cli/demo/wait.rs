@@ -43,7 +43,10 @@ mod tests {
             Ok(looks)
         });
         assert_eq!(seen.await.unwrap(), 3);
-        let error = until(Duration::from_millis(1), async || bail!("no leader") as anyhow::Result<()>).await;
+        let error = until(Duration::from_millis(1), async || {
+            bail!("no leader") as anyhow::Result<()>
+        })
+        .await;
         assert!(error.unwrap_err().to_string().contains("no leader"));
     }
 }

@@ -46,14 +46,33 @@ pub struct BenchReport {
 
 #[must_use]
 pub fn table(report: &BenchReport, style: Style) -> String {
-    let BenchReport { clients, seconds, operations, ops_per_second, p50_ms, p99_ms, max_ms, .. } = report;
-    let failures: Vec<_> = report.failures.iter().map(|(reason, count)| format!("{reason} ({count})")).collect();
+    let BenchReport {
+        clients,
+        seconds,
+        operations,
+        ops_per_second,
+        p50_ms,
+        p99_ms,
+        max_ms,
+        ..
+    } = report;
+    let failures: Vec<_> = report
+        .failures
+        .iter()
+        .map(|(reason, count)| format!("{reason} ({count})"))
+        .collect();
     facts(
         style,
         &[
             ("clients", clients.to_string()),
-            ("operations", format!("{operations} in {seconds} s, {ops_per_second} per second")),
-            ("latency", format!("median {p50_ms} ms, 99 % within {p99_ms} ms, longest {max_ms} ms")),
+            (
+                "operations",
+                format!("{operations} in {seconds} s, {ops_per_second} per second"),
+            ),
+            (
+                "latency",
+                format!("median {p50_ms} ms, 99 % within {p99_ms} ms, longest {max_ms} ms"),
+            ),
             ("failures", listed(&failures)),
             ("verdict", report.verdict.clone()),
         ],
@@ -63,8 +82,18 @@ pub fn table(report: &BenchReport, style: Style) -> String {
 /// What the numbers mean for an operator.
 #[must_use]
 pub fn verdict(report: &BenchReport) -> String {
-    let BenchReport { clients, operations, p50_ms, p99_ms, max_ms, .. } = report;
-    let (failures, gap_ms) = (report.failures.values().sum::<u64>(), report.longest_gap_ms.unwrap_or_default());
+    let BenchReport {
+        clients,
+        operations,
+        p50_ms,
+        p99_ms,
+        max_ms,
+        ..
+    } = report;
+    let (failures, gap_ms) = (
+        report.failures.values().sum::<u64>(),
+        report.longest_gap_ms.unwrap_or_default(),
+    );
     let election_ms = TIMING.election_min_ms;
     let slow = *p50_ms > TYPICAL_WRITE_MS_MAX as f64 || *p99_ms > election_ms as f64;
     match report.operation {
@@ -91,7 +120,10 @@ pub fn verdict(report: &BenchReport) -> String {
              `pilothouse events`"
         ),
         Operation::Storm if *operations < 2 * u64::from(*clients) => {
-            format!("only {operations} of {} sessions got their list in time", 2 * u64::from(*clients))
+            format!(
+                "only {operations} of {} sessions got their list in time",
+                2 * u64::from(*clients)
+            )
         }
         Operation::Storm => format!("all {clients} routers had their list within {max_ms} ms, both times"),
         Operation::Fanout if failures > 0 => format!("{failures} sessions were lost or refused: see the failures"),
@@ -128,7 +160,13 @@ mod tests {
         for (operation, clients, operations, ms, expected) in [
             (Register, 4, 0, 0.0, "nothing succeeded"),
             (Register, 4, 9, 4.0, "fast enough for elections within 400 ms"),
-            (Register, 4, 9, 60.0, "the slowest 1 % 600 ms: repeat this with --clients 1"),
+            (
+                Register,
+                4,
+                9,
+                60.0,
+                "the slowest 1 % 600 ms: repeat this with --clients 1",
+            ),
             (Register, 1, 9, 60.0, "too slow for elections within 400 ms"),
             (Failover, 4, 9, 30.0, "no leader was lost"),
             (Failover, 4, 9, 900.0, "paused for 900 ms, as is usual"),
@@ -142,14 +180,23 @@ mod tests {
             assert!(verdict.contains(expected), "{expected}: {verdict}");
         }
         let failures = [("draining".to_owned(), 2)].into();
-        let lost = BenchReport { failures, ..report(Fanout, 4, 8, 3.0) };
+        let lost = BenchReport {
+            failures,
+            ..report(Fanout, 4, 8, 3.0)
+        };
         assert!(verdict(&lost).contains("2 sessions were lost"));
     }
 
     #[test]
     fn table_groups_failures_by_reason() {
         let failures = [("no_leader".to_owned(), 3), ("too_fast".to_owned(), 1)].into();
-        let shown = table(&BenchReport { failures, ..report(Operation::Register, 4, 5, 1.5) }, Style::PLAIN);
+        let shown = table(
+            &BenchReport {
+                failures,
+                ..report(Operation::Register, 4, 5, 1.5)
+            },
+            Style::PLAIN,
+        );
         assert!(shown.contains("failures    no_leader (3), too_fast (1)\n"), "{shown}");
         assert!(shown.contains("operations  5 in 10 s, 0.5 per second\n"), "{shown}");
     }

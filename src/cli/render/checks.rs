@@ -58,7 +58,9 @@ impl Findings {
         if problems.is_empty() {
             self.push(Grade::Ok, check, good, "");
         }
-        problems.iter().for_each(|problem| self.push(grade, check, problem, hint));
+        problems
+            .iter()
+            .for_each(|problem| self.push(grade, check, problem, hint));
     }
 
     pub fn failures(&self) -> impl Iterator<Item = &Line> {
@@ -68,7 +70,12 @@ impl Findings {
     #[must_use]
     pub fn text(&self, style: Style) -> String {
         let width = self.checks.iter().map(|line| line.check.len()).max().unwrap_or(0);
-        let line = |Line { check, result, finding, hint }: &Line| {
+        let line = |Line {
+                        check,
+                        result,
+                        finding,
+                        hint,
+                    }: &Line| {
             let (tone, result) = match result {
                 Grade::Ok => (Tone::Plain, "ok"),
                 Grade::Warn => (Tone::Doubtful, "warn"),
@@ -79,7 +86,12 @@ impl Findings {
             } else {
                 fold(style, &format!("      {:width$}  ", ""), &format!("hint: {hint}")) + "\n"
             };
-            paint(style.colour, tone, &fold(style, &format!("{result:4}  {check:width$}  "), finding)) + "\n" + &hint
+            paint(
+                style.colour,
+                tone,
+                &fold(style, &format!("{result:4}  {check:width$}  "), finding),
+            ) + "\n"
+                + &hint
         };
         self.checks.iter().map(line).collect()
     }

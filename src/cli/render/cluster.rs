@@ -84,7 +84,11 @@ fn by_id(answer: &StatusResponse) -> Vec<&MemberStatus> {
 
 /// Ids of all voters; during a change, those of both voter sets.
 fn voters(answer: &StatusResponse) -> BTreeSet<u64> {
-    answer.voter_sets.iter().flat_map(|set| set.ids.iter().copied()).collect()
+    answer
+        .voter_sets
+        .iter()
+        .flat_map(|set| set.ids.iter().copied())
+        .collect()
 }
 
 /// Why the cluster accepts no writes, as in `no quorum: 1 of 3 voters is up`.
@@ -98,7 +102,10 @@ pub fn write_blocker(answer: &StatusResponse) -> String {
     match answer.voter_sets.iter().find(lacks) {
         Some(VoterSet { ids }) => {
             let (up, all) = (ids.iter().filter(answers).count(), ids.len());
-            let (voters, are) = (if all == 1 { "voter" } else { "voters" }, if up == 1 { "is" } else { "are" });
+            let (voters, are) = (
+                if all == 1 { "voter" } else { "voters" },
+                if up == 1 { "is" } else { "are" },
+            );
             format!("no quorum: {up} of {all} {voters} {are} up")
         }
         None => "an election is pending".to_owned(),
@@ -130,7 +137,12 @@ fn tone(member: &MemberStatus) -> Tone {
 #[must_use]
 pub fn status(answer: &StatusResponse, style: Style) -> String {
     let (voters, members) = (voters(answer), by_id(answer));
-    let name_of = |id: u64| members.iter().find(|member| member.id == id).map_or("?", |member| &member.name);
+    let name_of = |id: u64| {
+        members
+            .iter()
+            .find(|member| member.id == id)
+            .map_or("?", |member| &member.name)
+    };
     let leader = match answer.leader {
         0 => "none".to_owned(),
         id => format!("{id} ({}), term {}", name_of(id), answer.term),
@@ -145,16 +157,25 @@ pub fn status(answer: &StatusResponse, style: Style) -> String {
     };
     let routers = match answer.routers_ahead {
         0 => answer.routers.to_string(),
-        ahead => format!("{} ({ahead} refuse the list and hold newer ones, see `pilothouse events`)", answer.routers),
+        ahead => format!(
+            "{} ({ahead} refuse the list and hold newer ones, see `pilothouse events`)",
+            answer.routers
+        ),
     };
     let id = ClusterId::from_slice(&answer.cluster_id);
     let list = ListVersion::from_wire(answer.epoch, answer.list_index);
     let mut text = facts(
         style,
         &[
-            ("cluster", id.map_or_else(|| "not formed yet".into(), |id| id.to_string())),
+            (
+                "cluster",
+                id.map_or_else(|| "not formed yet".into(), |id| id.to_string()),
+            ),
             ("epoch", answer.epoch.to_string()),
-            ("list version", list.map_or_else(|| "unknown".into(), |version| version.to_string())),
+            (
+                "list version",
+                list.map_or_else(|| "unknown".into(), |version| version.to_string()),
+            ),
             ("leader", leader),
             ("voters", shown_voters),
             ("failure tolerance", tolerance(answer)),
@@ -167,10 +188,25 @@ pub fn status(answer: &StatusResponse, style: Style) -> String {
     if members.is_empty() {
         return text;
     }
-    let mut table =
-        Table::new(&["ID", "NAME", "ROLE", "LEADER", "STATE", "VERSION", "APPLIED", "LAG", "SESSIONS", "LAST CONTACT"]);
-    for member in &members {
-        let (leads, (applied, lag)) = (member.id == answer.leader, progress(member));
+    text.push('\n');
+    text + &status_table(&members, answer.leader).render(style) + &transfers(&members)
+}
+
+fn status_table(members: &[&MemberStatus], leader: u64) -> Table {
+    let mut table = Table::new(&[
+        "ID",
+        "NAME",
+        "ROLE",
+        "LEADER",
+        "STATE",
+        "VERSION",
+        "APPLIED",
+        "LAG",
+        "SESSIONS",
+        "LAST CONTACT",
+    ]);
+    for member in members {
+        let (leads, (applied, lag)) = (member.id == leader, progress(member));
         let cells = vec![
             member.id.to_string(),
             member.name.clone(),
@@ -185,8 +221,7 @@ pub fn status(answer: &StatusResponse, style: Style) -> String {
         ];
         table.row(tone(member), cells);
     }
-    text.push('\n');
-    text + &table.render(style) + &transfers(&members)
+    table
 }
 
 fn tolerance(answer: &StatusResponse) -> String {
@@ -207,8 +242,16 @@ fn tolerance(answer: &StatusResponse) -> String {
 /// One line for each member that is receiving a snapshot.
 fn transfers(members: &[&MemberStatus]) -> String {
     let line = |member: &&MemberStatus| {
-        let admin::Transfer { received_bytes, total_bytes, bytes_per_second } = member.transfer?;
-        let transfer = Transfer { received_bytes, total_bytes, bytes_per_second };
+        let admin::Transfer {
+            received_bytes,
+            total_bytes,
+            bytes_per_second,
+        } = member.transfer?;
+        let transfer = Transfer {
+            received_bytes,
+            total_bytes,
+            bytes_per_second,
+        };
         Some(format!("controller {} {transfer}\n", member.id))
     };
     let lines: String = members.iter().filter_map(line).collect();
@@ -231,7 +274,10 @@ pub fn members(answer: &StatusResponse, style: Style) -> String {
         table.row(tone(member), cells);
     }
     if answer.members.iter().any(|member| !member.zone.is_empty()) {
-        table.column("ZONE", by_id(answer).iter().map(|member| or_hyphen(known(&member.zone))));
+        table.column(
+            "ZONE",
+            by_id(answer).iter().map(|member| or_hyphen(known(&member.zone))),
+        );
     }
     let next = known(&answer.next_id).map_or_else(String::new, |id| format!("\nnext free id: {id}\n"));
     table.render(style) + &next
@@ -332,7 +378,11 @@ mod tests {
             committed_index: 42,
             next_id: 6,
             routers_ahead: 0,
-            view: Some(View { controller: 2, respondent: "leader".into(), leader_heard_ms: Some(35) }),
+            view: Some(View {
+                controller: 2,
+                respondent: "leader".into(),
+                leader_heard_ms: Some(35),
+            }),
         }
     }
 
@@ -344,10 +394,17 @@ mod tests {
     #[test]
     fn status_shows_the_progress_of_snapshot_transfers() {
         let mut answer = answer();
-        let transfer = admin::Transfer { received_bytes: 41, total_bytes: 100, bytes_per_second: 125_000 };
+        let transfer = admin::Transfer {
+            received_bytes: 41,
+            total_bytes: 100,
+            bytes_per_second: 125_000,
+        };
         answer.members[0].transfer = Some(transfer);
         let text = status(&answer, Style::PLAIN);
-        assert!(text.ends_with("\n\ncontroller 4 receives a snapshot: 41 %, 1.0 Mbit/s\n"), "{text}");
+        assert!(
+            text.ends_with("\n\ncontroller 4 receives a snapshot: 41 %, 1.0 Mbit/s\n"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -375,18 +432,43 @@ mod tests {
     fn status_explains_why_writes_are_blocked() {
         let of = |states: [&str; 3]| {
             let members = (1..).zip(states).map(|(id, state)| member(id, state, None)).collect();
-            let view = Some(View { respondent: "without_leader".into(), ..View::default() });
-            StatusResponse { leader: 0, failure_tolerance: 0, members, view, ..answer() }
+            let view = Some(View {
+                respondent: "without_leader".into(),
+                ..View::default()
+            });
+            StatusResponse {
+                leader: 0,
+                failure_tolerance: 0,
+                members,
+                view,
+                ..answer()
+            }
         };
-        assert_eq!(write_blocker(&of(["up", "unreachable", "unreachable"])), "no quorum: 1 of 3 voters is up");
-        assert_eq!(write_blocker(&of(["up", "unknown", "unreachable"])), "an election is pending");
+        assert_eq!(
+            write_blocker(&of(["up", "unreachable", "unreachable"])),
+            "no quorum: 1 of 3 voters is up"
+        );
+        assert_eq!(
+            write_blocker(&of(["up", "unknown", "unreachable"])),
+            "an election is pending"
+        );
         let text = status(&of(["up", "down", "down"]), Style::PLAIN);
-        assert!(text.contains("0 (no leader, no quorum: 1 of 3 voters is up; "), "{text}");
+        assert!(
+            text.contains("0 (no leader, no quorum: 1 of 3 voters is up; "),
+            "{text}"
+        );
     }
 
     #[test]
     fn a_removal_lists_the_remaining_manual_steps() {
-        let text = |change| changed(&MembershipChange { change, member: 3, others: Vec::new(), failure_tolerance: 0 });
+        let text = |change| {
+            changed(&MembershipChange {
+                change,
+                member: 3,
+                others: Vec::new(),
+                failure_tolerance: 0,
+            })
+        };
         assert!(text("remove").ends_with("\nstop its process; remove it from endpoints and seeds\n"));
         assert!(text("demote").ends_with("\nfailure tolerance: 0\n"));
     }

@@ -22,15 +22,29 @@ pub fn controller(own: &Inspection, style: Style) -> String {
         .map(|one| one.not_after_s.unsigned_abs().saturating_mul(1_000))
         .min();
     let unready = own.readiness.iter().filter_map(|check| known(&check.failure).cloned());
-    let conditions = own.conditions.iter().map(|one| format!("{} (hint: {})", one.message, one.hint));
+    let conditions = own
+        .conditions
+        .iter()
+        .map(|one| format!("{} (hint: {})", one.message, one.hint));
     let lines = vec![
-        ("controller", format!("{} (id {}), version {}", own.name, or_hyphen(known(&own.id)), own.software_version)),
+        (
+            "controller",
+            format!(
+                "{} (id {}), version {}",
+                own.name,
+                or_hyphen(known(&own.id)),
+                own.software_version
+            ),
+        ),
         ("cluster", or_hyphen(known(&own.cluster))),
         ("is", own.summary.clone()),
         ("log", format!("term {}, applied up to {}", own.term, own.applied_index)),
         (
             "certificates",
-            expires.map_or_else(|| "none (plain text)".to_owned(), |at| format!("valid until {}", rfc3339(at))),
+            expires.map_or_else(
+                || "none (plain text)".to_owned(),
+                |at| format!("valid until {}", rfc3339(at)),
+            ),
         ),
         ("log level", own.log_filter.clone()),
     ];
@@ -52,11 +66,29 @@ pub fn router(own: &Value, style: Style) -> String {
         .flatten()
         .map(|(at, why)| format!("{at}, last attempt: {}", text(why)));
     let lines = vec![
-        ("router", format!("{}, version {}", text(&own["router"]), text(&own["software_version"]))),
+        (
+            "router",
+            format!("{}, version {}", text(&own["router"]), text(&own["software_version"])),
+        ),
         ("cluster", text(&own["cluster"])),
-        ("list", format!("{} (source: {})", text(&own["held"]["version_text"]), text(&own["source"]))),
+        (
+            "list",
+            format!(
+                "{} (source: {})",
+                text(&own["held"]["version_text"]),
+                text(&own["source"])
+            ),
+        ),
         ("sessions", listed(&sessions)),
-        ("registered", if own["registered"] == true { "yes" } else { "not since its start" }.to_owned()),
+        (
+            "registered",
+            if own["registered"] == true {
+                "yes"
+            } else {
+                "not since its start"
+            }
+            .to_owned(),
+        ),
     ];
     with_problems(style, lines, conditions.chain(failures).collect())
 }
@@ -65,7 +97,11 @@ fn with_problems(style: Style, mut lines: Vec<(&str, String)>, problems: Vec<Str
     if problems.is_empty() {
         lines.push(("problems", "none".to_owned()));
     }
-    lines.extend(problems.into_iter().map(|problem| ("problem", problem.replace(is_unprintable, " "))));
+    lines.extend(
+        problems
+            .into_iter()
+            .map(|problem| ("problem", problem.replace(is_unprintable, " "))),
+    );
     facts(style, &lines)
 }
 
@@ -73,20 +109,32 @@ fn with_problems(style: Style, mut lines: Vec<(&str, String)>, problems: Vec<Str
 #[must_use]
 pub fn disagreements(asked: &[Asked]) -> Vec<&'static str> {
     let differ = |of: fn(&Inspection) -> String| {
-        asked.iter().flat_map(|(_, own)| own).map(of).collect::<BTreeSet<_>>().len() > 1
+        asked
+            .iter()
+            .flat_map(|(_, own)| own)
+            .map(of)
+            .collect::<BTreeSet<_>>()
+            .len()
+            > 1
     };
     let topics = [
         ("cluster", differ(|own| own.cluster.clone())),
         ("leader", differ(|own| own.leader.to_string())),
         ("list", differ(|own| own.list.clone())),
     ];
-    topics.into_iter().filter(|(_, differ)| *differ).map(|(topic, _)| topic).collect()
+    topics
+        .into_iter()
+        .filter(|(_, differ)| *differ)
+        .map(|(topic, _)| topic)
+        .collect()
 }
 
 #[must_use]
 pub fn views(asked: &[Asked], style: Style) -> String {
-    let (mut table, mut silent) =
-        (Table::new(&["ASKED", "ID", "CLUSTER", "LEADER", "TERM", "APPLIED", "LIST"]), String::new());
+    let (mut table, mut silent) = (
+        Table::new(&["ASKED", "ID", "CLUSTER", "LEADER", "TERM", "APPLIED", "LIST"]),
+        String::new(),
+    );
     for (whom, own) in asked {
         match own {
             Ok(own) => {

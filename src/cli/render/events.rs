@@ -68,8 +68,20 @@ pub fn event_json(event: &Event) -> impl Serialize {
 }
 
 impl Event {
-    fn of(admin::Event { instance, source, reported_by, told }: admin::Event) -> Option<Self> {
-        Some(Self { source, instance, reported_by, told: told? })
+    fn of(
+        admin::Event {
+            instance,
+            source,
+            reported_by,
+            told,
+        }: admin::Event,
+    ) -> Option<Self> {
+        Some(Self {
+            source,
+            instance,
+            reported_by,
+            told: told?,
+        })
     }
 
     #[must_use]
@@ -113,10 +125,16 @@ impl Event {
 /// Merges the responses of several controllers, sorted by time, without events below the severity `least`.
 #[must_use]
 pub fn merge(responses: Vec<admin::EventsResponse>, least: Severity) -> Events {
-    let mut merged = Events { events: Vec::new(), not_asked: Vec::new(), dropped: 0 };
+    let mut merged = Events {
+        events: Vec::new(),
+        not_asked: Vec::new(),
+        dropped: 0,
+    };
     for response in responses {
         let matters = |event: &Event| Severity::from_name(&event.told.severity).is_none_or(|found| found >= least);
-        merged.events.extend(response.events.into_iter().filter_map(Event::of).filter(matters));
+        merged
+            .events
+            .extend(response.events.into_iter().filter_map(Event::of).filter(matters));
         merged.not_asked = response.not_asked;
         merged.dropped += response.dropped;
     }
@@ -133,7 +151,13 @@ pub fn table(events: &[Event], style: Style) -> String {
     let mut table = Table::new(&["TIME", "SEVERITY", "WHO", "WHAT", "HINT"]);
     for event in events {
         let told = &event.told;
-        let cells = [rfc3339(told.at_ms), told.severity.clone(), event.who(), event.what(), told.hint.clone()];
+        let cells = [
+            rfc3339(told.at_ms),
+            told.severity.clone(),
+            event.who(),
+            event.what(),
+            told.hint.clone(),
+        ];
         table.row(event.tone(), cells.into());
     }
     table.render(style)
@@ -142,7 +166,9 @@ pub fn table(events: &[Event], style: Style) -> String {
 /// Formats one event of `--follow`. Its columns are not aligned, because later events are not known yet.
 #[must_use]
 pub fn line(event: &Event, style: Style) -> String {
-    let ReportedEvent { at_ms, severity, hint, .. } = &event.told;
+    let ReportedEvent {
+        at_ms, severity, hint, ..
+    } = &event.told;
     let text = format!("{}  {severity:7}  {}  {}", rfc3339(*at_ms), event.who(), event.what());
     let hint = if event.is_over() || hint.is_empty() {
         String::new()
@@ -154,7 +180,9 @@ pub fn line(event: &Event, style: Style) -> String {
 
 pub(super) fn rfc3339(at_ms: u64) -> String {
     let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_ms) * 1_000_000);
-    at.ok().and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_else(|| "-".to_owned())
+    at.ok()
+        .and_then(|at| at.format(&Rfc3339).ok())
+        .unwrap_or_else(|| "-".to_owned())
 }
 
 #[cfg(test)]
@@ -173,18 +201,42 @@ mod tests {
             subject: source.into(),
             message: "adopted a list in memory only: the disk\nis full".into(),
             hint: "free space".into(),
-            facts: vec![Fact { name: "disk".into(), value: "full".into() }],
+            facts: vec![Fact {
+                name: "disk".into(),
+                value: "full".into(),
+            }],
         };
-        admin::Event { instance: 0xab, source: source.into(), reported_by: 2, told: Some(told) }
+        admin::Event {
+            instance: 0xab,
+            source: source.into(),
+            reported_by: 2,
+            told: Some(told),
+        }
     }
 
     fn responses() -> Vec<admin::EventsResponse> {
-        let gap = NotAsked { controller: 3, why: "its build is older and does not report events".into() };
-        let (late, early) =
-            (event(9_000, "error", "over", "router edge-1"), event(1_000, "error", "began", "router edge-1"));
-        let first = admin::EventsResponse { events: vec![late], not_asked: vec![gap.clone()], dropped: 4 };
+        let gap = NotAsked {
+            controller: 3,
+            why: "its build is older and does not report events".into(),
+        };
+        let (late, early) = (
+            event(9_000, "error", "over", "router edge-1"),
+            event(1_000, "error", "began", "router edge-1"),
+        );
+        let first = admin::EventsResponse {
+            events: vec![late],
+            not_asked: vec![gap.clone()],
+            dropped: 4,
+        };
         let own = event(2_000, "info", "once", "controller 2");
-        vec![first, admin::EventsResponse { events: vec![own, early], not_asked: vec![gap], dropped: 0 }]
+        vec![
+            first,
+            admin::EventsResponse {
+                events: vec![own, early],
+                not_asked: vec![gap],
+                dropped: 0,
+            },
+        ]
     }
 
     #[test]

@@ -10,7 +10,12 @@ use pilothouse_proto::router::Diagnosis;
 /// How far the committed list has spread, in one line.
 #[must_use]
 pub fn spread(summary: &RouterSummary) -> String {
-    let RouterSummary { current, connected, list, .. } = summary;
+    let RouterSummary {
+        current,
+        connected,
+        list,
+        ..
+    } = summary;
     format!("{current} of {connected} connected routers hold list {list}")
 }
 
@@ -21,21 +26,42 @@ pub fn convergence(summary: &RouterSummary, style: Style) -> String {
 
 #[must_use]
 pub fn summary(summary: &RouterSummary, style: Style) -> String {
-    let RouterSummary { by_source, by_software, by_protocol, by_controller, .. } = summary;
+    let RouterSummary {
+        by_source,
+        by_software,
+        by_protocol,
+        by_controller,
+        ..
+    } = summary;
     groups(
         summary,
-        &[("source", by_source), ("version", by_software), ("protocol", by_protocol), ("controller", by_controller)],
+        &[
+            ("source", by_source),
+            ("version", by_software),
+            ("protocol", by_protocol),
+            ("controller", by_controller),
+        ],
         style,
     )
 }
 
 fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], style: Style) -> String {
     let mut table = Table::new(&["BY", "VALUE", "ROUTERS", "FOR EXAMPLE"]);
-    for (by, groups) in [("state", &summary.by_state), ("list", &summary.by_list), ("refusal", &summary.by_refusal)]
-        .iter()
-        .chain(more)
+    for (by, groups) in [
+        ("state", &summary.by_state),
+        ("list", &summary.by_list),
+        ("refusal", &summary.by_refusal),
+    ]
+    .iter()
+    .chain(more)
     {
-        for RouterGroup { name, count, examples, controller } in *groups {
+        for RouterGroup {
+            name,
+            count,
+            examples,
+            controller,
+        } in *groups
+        {
             let name = known(controller).map_or_else(|| name.clone(), |id| format!("{id}, list {name}"));
             let tone = if *by == "refusal" { Tone::Bad } else { Tone::Plain };
             table.row(tone, vec![(*by).to_owned(), name, count.to_string(), listed(examples)]);
@@ -55,7 +81,14 @@ pub fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
             or_hyphen(one.connected.then_some("yes")),
             or_hyphen(known(&one.failure)),
         ];
-        table.row(if one.failure.is_empty() { Tone::Plain } else { Tone::Doubtful }, cells);
+        table.row(
+            if one.failure.is_empty() {
+                Tone::Plain
+            } else {
+                Tone::Doubtful
+            },
+            cells,
+        );
     }
     table.render(style)
 }
@@ -63,8 +96,23 @@ pub fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
 #[must_use]
 pub fn tokens(tokens: &[TokenStatus], style: Style) -> String {
     let mut table = Table::new(&["ID", "FOR", "USED", "EXPIRES"]);
-    for TokenStatus { id, routers, uses, used, expires_ms } in tokens {
-        table.row(Tone::Plain, vec![id.clone(), routers.clone(), format!("{used} of {uses}"), rfc3339(*expires_ms)]);
+    for TokenStatus {
+        id,
+        routers,
+        uses,
+        used,
+        expires_ms,
+    } in tokens
+    {
+        table.row(
+            Tone::Plain,
+            vec![
+                id.clone(),
+                routers.clone(),
+                format!("{used} of {uses}"),
+                rfc3339(*expires_ms),
+            ],
+        );
     }
     table.render(style)
 }

@@ -18,8 +18,14 @@ pub fn list(inspection: &Inspection, style: Style) -> String {
         &[
             ("data directory", inspection.data_dir.display().to_string()),
             ("cluster", cluster.unwrap_or_else(|| "none yet".into())),
-            ("list", version.unwrap_or_else(|| "none: only the configured seeds are known".into())),
-            ("endorsed", in_use.map_or_else(|| "-".into(), |held| endorsement(held.rank.as_str(), &held.signers))),
+            (
+                "list",
+                version.unwrap_or_else(|| "none: only the configured seeds are known".into()),
+            ),
+            (
+                "endorsed",
+                in_use.map_or_else(|| "-".into(), |held| endorsement(held.rank.as_str(), &held.signers)),
+            ),
             ("floor", floor.unwrap_or_else(|| "none".into())),
             ("retired controllers", listed(&inspection.retired)),
             ("set aside", listed(&inspection.set_aside)),
@@ -42,8 +48,14 @@ pub fn list(inspection: &Inspection, style: Style) -> String {
     for file in &inspection.lists {
         files.row(tone(file), vec![file.name.into(), state(file)]);
     }
-    files.row(tone(&inspection.floor_file), vec![inspection.floor_file.name.into(), state(&inspection.floor_file)]);
-    files.row(tone(&inspection.reserve), vec![inspection.reserve.name.into(), state(&inspection.reserve)]);
+    files.row(
+        tone(&inspection.floor_file),
+        vec![inspection.floor_file.name.into(), state(&inspection.floor_file)],
+    );
+    files.row(
+        tone(&inspection.reserve),
+        vec![inspection.reserve.name.into(), state(&inspection.reserve)],
+    );
     text + "\n" + &files.render(style)
 }
 

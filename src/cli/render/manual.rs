@@ -63,7 +63,10 @@ fn page(command: &Command, parent: Option<&Command>, date: &str) -> Page {
         closing_sections(command, parent).to_writer(&mut text)
     };
     written().expect("writing to a Vec cannot fail");
-    Page { file: man.get_filename(), text: tidied(&String::from_utf8_lossy(&text)) }
+    Page {
+        file: man.get_filename(),
+        text: tidied(&String::from_utf8_lossy(&text)),
+    }
 }
 
 /// The sections that clap does not know, in the order of man-pages(7).
@@ -87,13 +90,21 @@ fn closing_sections(command: &Command, parent: Option<&Command>) -> Roff {
     entry(&mut roff, "NO_COLOR", "Turns colours off, unless it is empty.");
     if has(command, "endpoint") {
         roff.control("SH", ["FILES"]);
-        entry(&mut roff, ADMIN_SOCKET, "The controller on this host; used without --endpoint and --config.");
+        entry(
+            &mut roff,
+            ADMIN_SOCKET,
+            "The controller on this host; used without --endpoint and --config.",
+        );
     }
     roff.control("SH", ["SEE ALSO"]);
     let related = parent.into_iter().chain(visible(command));
     let mut line = Vec::new();
     for other in related {
-        line.extend([roman(if line.is_empty() { "" } else { ", " }), bold(full_name(other)), roman("(1)")]);
+        line.extend([
+            roman(if line.is_empty() { "" } else { ", " }),
+            bold(full_name(other)),
+            roman("(1)"),
+        ]);
     }
     roff.text(line);
     roff
@@ -124,7 +135,9 @@ fn visible(command: &Command) -> impl Iterator<Item = &Command> {
 }
 
 fn has(command: &Command, flag: &str) -> bool {
-    command.get_arguments().any(|argument: &Arg| argument.get_long() == Some(flag))
+    command
+        .get_arguments()
+        .any(|argument: &Arg| argument.get_long() == Some(flag))
 }
 
 #[cfg(test)]
@@ -148,7 +161,10 @@ mod tests {
         assert_eq!(pages.len(), all.len());
         for command in all {
             let name = full_name(&command);
-            let at = pages.iter().position(|page| page.file == format!("{name}.1")).expect(name);
+            let at = pages
+                .iter()
+                .position(|page| page.file == format!("{name}.1"))
+                .expect(name);
             let page = pages.swap_remove(at);
             let has = |what: &str| assert!(page.text.contains(what), "{name} lacks {what}:\n{}", page.text);
             for argument in command.get_arguments().filter(|argument| !argument.is_hide_set()) {
@@ -170,7 +186,11 @@ mod tests {
             let (_, related) = page.text.rsplit_once(".SH \"SEE ALSO\"\n").expect(&page.file);
             for other in related.trim_end().split(", ") {
                 let file = other.replace("\\fB", "").replace("\\fR(1)", ".1").replace('\\', "");
-                assert!(pages.iter().any(|page| page.file == file), "{} refers to {file}", page.file);
+                assert!(
+                    pages.iter().any(|page| page.file == file),
+                    "{} refers to {file}",
+                    page.file
+                );
             }
         }
     }
@@ -191,8 +211,16 @@ mod tests {
     fn help_and_pages_list_the_same_exit_codes() {
         let help = Arguments::command().get_after_help().expect("it has one").to_string();
         for &status in ExitStatus::VARIANTS {
-            let first = status.meaning().split([';', '.']).next().expect("a word").to_lowercase();
-            assert!(help.contains(&format!("{} {first}", status.code())), "{status:?}: {help}");
+            let first = status
+                .meaning()
+                .split([';', '.'])
+                .next()
+                .expect("a word")
+                .to_lowercase();
+            assert!(
+                help.contains(&format!("{} {first}", status.code())),
+                "{status:?}: {help}"
+            );
         }
     }
 }

@@ -85,11 +85,18 @@ pub fn listed<T: ToString>(items: &[T]) -> String {
 /// Compares with `tests/data/cli/NAME`. `BLESS=1 cargo test` rewrites that file; review the difference.
 #[cfg(test)]
 pub(crate) fn golden(name: &str, shown: &str) {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/cli").join(name);
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../tests/data/cli")
+        .join(name);
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(&path, shown).unwrap();
     }
-    assert_eq!(shown, std::fs::read_to_string(&path).unwrap_or_default(), "{}", path.display());
+    assert_eq!(
+        shown,
+        std::fs::read_to_string(&path).unwrap_or_default(),
+        "{}",
+        path.display()
+    );
 }
 
 #[cfg(test)]
@@ -98,7 +105,18 @@ mod tests {
 
     #[test]
     fn formats_ages_in_the_largest_fitting_unit() {
-        let shown = [None, Some(7), Some(1_999), Some(125_000), Some(7_200_000), Some(400_000_000)].map(ago);
-        assert_eq!(shown, ["-", "7 ms ago", "1 s ago", "2 min ago", "2 h ago", "4 days ago"]);
+        let shown = [
+            None,
+            Some(7),
+            Some(1_999),
+            Some(125_000),
+            Some(7_200_000),
+            Some(400_000_000),
+        ]
+        .map(ago);
+        assert_eq!(
+            shown,
+            ["-", "7 ms ago", "1 s ago", "2 min ago", "2 h ago", "4 days ago"]
+        );
     }
 }

@@ -72,12 +72,24 @@ impl Shown {
 #[must_use]
 pub fn instant(at: OffsetDateTime) -> String {
     // Formatting fails only for years above 9999, which certificates cannot contain.
-    at.replace_nanosecond(0).unwrap_or(at).format(&Rfc3339).unwrap_or_else(|_| at.to_string())
+    at.replace_nanosecond(0)
+        .unwrap_or(at)
+        .format(&Rfc3339)
+        .unwrap_or_else(|_| at.to_string())
 }
 
 #[must_use]
 pub fn show(certificates: &Certificates, style: Style) -> String {
-    let mut table = Table::new(&["FILE", "IDENTITY", "CA", "ISSUER", "FROM", "UNTIL", "DAYS LEFT", "SHA256"]);
+    let mut table = Table::new(&[
+        "FILE",
+        "IDENTITY",
+        "CA",
+        "ISSUER",
+        "FROM",
+        "UNTIL",
+        "DAYS LEFT",
+        "SHA256",
+    ]);
     for shown in &certificates.certificates {
         let left = if shown.days_left < 0 {
             format!("{} (expired)", shown.days_left)
@@ -124,8 +136,15 @@ mod tests {
             ips: vec!["127.0.0.1".parse().unwrap()],
             ..issuer.clone()
         };
-        let ended = CertificateInfo { not_after: at(-1), ..leaf.clone() };
-        let shown = [("ca-controllers.pem", issuer), ("certificate.pem", leaf), ("old.pem", ended)];
+        let ended = CertificateInfo {
+            not_after: at(-1),
+            ..leaf.clone()
+        };
+        let shown = [
+            ("ca-controllers.pem", issuer),
+            ("certificate.pem", leaf),
+            ("old.pem", ended),
+        ];
         Certificates {
             certificates: shown.map(|(file, what)| Shown::of(file.into(), what, at(0))).to_vec(),
         }

@@ -56,7 +56,10 @@ pub fn router_json(router: &RouterStatus) -> impl Serialize {
 }
 
 fn tone(router: &RouterStatus) -> Tone {
-    match (router.controllers.is_empty(), !router.last_refusal.is_empty() || !router.current) {
+    match (
+        router.controllers.is_empty(),
+        !router.last_refusal.is_empty() || !router.current,
+    ) {
         (true, _) => Tone::Bad,
         (false, true) => Tone::Doubtful,
         (false, false) => Tone::Plain,
@@ -104,12 +107,26 @@ pub fn wide_list(routers: &[RouterStatus], style: Style) -> String {
 }
 
 fn labels(router: &RouterStatus) -> String {
-    listed(&router.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>())
+    listed(
+        &router
+            .labels
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect::<Vec<_>>(),
+    )
 }
 
 fn table(routers: &[RouterStatus]) -> Table {
-    let mut table =
-        Table::new(&["ID", "VERSION", "PROTOCOL", "HELD LIST", "CONTROLLERS", "SOURCE", "LAST HEARD", "LAST REFUSAL"]);
+    let mut table = Table::new(&[
+        "ID",
+        "VERSION",
+        "PROTOCOL",
+        "HELD LIST",
+        "CONTROLLERS",
+        "SOURCE",
+        "LAST HEARD",
+        "LAST REFUSAL",
+    ]);
     for router in routers {
         let cells = vec![
             router.id.clone(),
@@ -140,7 +157,10 @@ pub fn show(router: &RouterStatus, style: Style) -> String {
             ("version", or_hyphen(known(&router.software_version))),
             ("protocol", or_hyphen(known(&router.protocol))),
             ("held list", held(router)),
-            ("endorsed", or_hyphen(known(&router.rank).map(|rank| endorsement(rank, &router.signers)))),
+            (
+                "endorsed",
+                or_hyphen(known(&router.rank).map(|rank| endorsement(rank, &router.signers))),
+            ),
             ("source of the list", or_hyphen(known(&router.source))),
             ("sessions on", listed(&router.controllers)),
             ("has reached", listed(&router.reached_controllers)),
@@ -149,7 +169,10 @@ pub fn show(router: &RouterStatus, style: Style) -> String {
             ("labels", labels(router)),
         ],
     );
-    shown.lines().map(|line| line.replace(is_unprintable, " ") + "\n").collect()
+    shown
+        .lines()
+        .map(|line| line.replace(is_unprintable, " ") + "\n")
+        .collect()
 }
 
 #[cfg(test)]
@@ -184,8 +207,16 @@ mod tests {
             last_refusal: "empty".into(),
             ..live.clone()
         };
-        let away = RouterStatus { id: "edge-3".into(), registered: true, ..RouterStatus::default() };
-        let banned = RouterStatus { id: "edge-4".into(), banned: true, ..RouterStatus::default() };
+        let away = RouterStatus {
+            id: "edge-3".into(),
+            registered: true,
+            ..RouterStatus::default()
+        };
+        let banned = RouterStatus {
+            id: "edge-4".into(),
+            banned: true,
+            ..RouterStatus::default()
+        };
         vec![live, refusing, away, banned]
     }
 
@@ -197,8 +228,17 @@ mod tests {
 
     #[test]
     fn formats_routers_as_json() {
-        let view = admin::View { controller: 2, respondent: "without_leader".into(), leader_heard_ms: Some(9_000) };
-        let answer = ListRoutersResponse { routers: answers(), more: false, unreachable: vec![2], view: Some(view) };
+        let view = admin::View {
+            controller: 2,
+            respondent: "without_leader".into(),
+            leader_heard_ms: Some(9_000),
+        };
+        let answer = ListRoutersResponse {
+            routers: answers(),
+            more: false,
+            unreachable: vec![2],
+            view: Some(view),
+        };
         golden("routers.json", &json(&list_json(&answer)));
     }
 }

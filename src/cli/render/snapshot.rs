@@ -12,19 +12,25 @@ use pilothouse_domain::text::counted;
 use pilothouse_storage::SnapshotFile;
 
 fn members(state: &ClusterState) -> Vec<&pilothouse_domain::membership::Member> {
-    state.membership.iter().flat_map(|applied| applied.membership.members()).collect()
+    state
+        .membership
+        .iter()
+        .flat_map(|applied| applied.membership.members())
+        .collect()
 }
 
 fn position(state: &ClusterState) -> String {
-    state
-        .applied
-        .map_or_else(|| "none".to_owned(), |at| format!("term {}, index {}", at.term, at.index))
+    state.applied.map_or_else(
+        || "none".to_owned(),
+        |at| format!("term {}, index {}", at.term, at.index),
+    )
 }
 
 fn identity(state: &ClusterState) -> (String, u32) {
-    state
-        .identity
-        .map_or_else(|| ("none yet".to_owned(), 0), |identity| (identity.cluster.to_string(), identity.epoch.get()))
+    state.identity.map_or_else(
+        || ("none yet".to_owned(), 0),
+        |identity| (identity.cluster.to_string(), identity.epoch.get()),
+    )
 }
 
 /// What a restore needs besides the snapshot.
@@ -35,7 +41,10 @@ pub const KEPT_BESIDE: &str = "also keep what a snapshot does not contain: the d
 #[must_use]
 pub fn summary(file: &SnapshotFile, state: &ClusterState) -> String {
     let (cluster, epoch) = identity(state);
-    let (members, routers) = (counted(members(state).len(), "member"), counted(state.routers.len(), "router"));
+    let (members, routers) = (
+        counted(members(state).len(), "member"),
+        counted(state.routers.len(), "router"),
+    );
     format!(
         "complete; cluster {cluster}, epoch {epoch}, {}, {members}, {routers}, {} bytes",
         position(state),
@@ -46,14 +55,20 @@ pub fn summary(file: &SnapshotFile, state: &ClusterState) -> String {
 #[must_use]
 pub fn table(file: &SnapshotFile, state: &ClusterState, style: Style) -> String {
     let (cluster, epoch) = identity(state);
-    let names: Vec<_> = members(state).iter().map(|member| format!("{} {}", member.id, member.name)).collect();
+    let names: Vec<_> = members(state)
+        .iter()
+        .map(|member| format!("{} {}", member.id, member.name))
+        .collect();
     facts(
         style,
         &[
             ("cluster", cluster),
             ("epoch", epoch.to_string()),
             ("up to", position(state)),
-            ("feature level", state.level.map_or_else(|| "none".to_owned(), |level| level.to_string())),
+            (
+                "feature level",
+                state.level.map_or_else(|| "none".to_owned(), |level| level.to_string()),
+            ),
             ("members", names.join(", ")),
             ("routers", state.routers.len().to_string()),
             ("banned", state.banned.len().to_string()),
@@ -91,7 +106,15 @@ pub fn as_json(file: &SnapshotFile, state: &ClusterState) -> Value {
 pub fn survey(mut found: Vec<(&Path, Option<ControllerId>, ClusterState)>, style: Style) -> String {
     found
         .sort_by_key(|(_, _, state)| std::cmp::Reverse((state.identity.map(|identity| identity.epoch), state.applied)));
-    let mut rows = Table::new(&["ID", "EPOCH", "LAST ENTRY", "MEMBERS", "ROUTERS", "CLUSTER", "DIRECTORY"]);
+    let mut rows = Table::new(&[
+        "ID",
+        "EPOCH",
+        "LAST ENTRY",
+        "MEMBERS",
+        "ROUTERS",
+        "CLUSTER",
+        "DIRECTORY",
+    ]);
     for (path, id, state) in &found {
         let (cluster, epoch) = identity(state);
         let ids: Vec<_> = members(state).iter().map(|member| member.id.to_string()).collect();

@@ -18,7 +18,10 @@ pub struct Table {
 impl Table {
     #[must_use]
     pub fn new(header: &[&'static str]) -> Self {
-        Self { header: header.to_vec(), rows: Vec::new() }
+        Self {
+            header: header.to_vec(),
+            rows: Vec::new(),
+        }
     }
 
     pub fn row(&mut self, tone: Tone, cells: Vec<String>) {
@@ -28,7 +31,10 @@ impl Table {
     /// Adds a column to the rows so far.
     pub fn column(&mut self, name: &'static str, cells: impl Iterator<Item = String>) {
         self.header.push(name);
-        self.rows.iter_mut().zip(cells).for_each(|((_, row), cell)| row.push(cell));
+        self.rows
+            .iter_mut()
+            .zip(cells)
+            .for_each(|((_, row), cell)| row.push(cell));
     }
 
     /// One line for each row, or a block of facts for each if the lines would be too long.
@@ -102,7 +108,10 @@ mod tests {
         table.row(Tone::Bad, vec!["22".into(), "down\nfor long".into()]);
         assert_eq!(table.render(Style::PLAIN), "ID  STATE\n1   up\n22  down for long\n");
         assert_eq!(
-            table.render(Style { colour: true, columns: 17 }),
+            table.render(Style {
+                colour: true,
+                columns: 17
+            }),
             "\x1b[1mID  STATE\x1b[0m\n1   up\n\x1b[31m22  down for long\x1b[0m\n"
         );
     }
@@ -112,7 +121,13 @@ mod tests {
         let mut table = Table::new(&["ID", "STATE"]);
         table.row(Tone::Plain, vec!["1".into(), "down since\nlast week".into()]);
         table.row(Tone::Plain, vec!["2".into(), "é".repeat(12)]);
-        let shown = table.render(Style { columns: 17, ..Style::PLAIN });
-        assert_eq!(shown, "ID     1\nSTATE  down since\n       last week\n\nID     2\nSTATE  éééééééééé\n       éé\n");
+        let shown = table.render(Style {
+            columns: 17,
+            ..Style::PLAIN
+        });
+        assert_eq!(
+            shown,
+            "ID     1\nSTATE  down since\n       last week\n\nID     2\nSTATE  éééééééééé\n       éé\n"
+        );
     }
 }

@@ -67,7 +67,11 @@ fn plan_json(plan: &UpgradePlan) -> impl Serialize {
 }
 
 fn range(min: u32, max: u32) -> String {
-    if min == max { min.to_string() } else { format!("{min} to {max}") }
+    if min == max {
+        min.to_string()
+    } else {
+        format!("{min} to {max}")
+    }
 }
 
 fn known_range(min: u32, max: u32) -> Option<String> {
@@ -129,8 +133,16 @@ pub fn upgrade(answer: &UpgradeResponse, style: Style) -> String {
 }
 
 fn controllers(answer: &UpgradeResponse, style: Style) -> String {
-    let mut table =
-        Table::new(&["ID", "NAME", "LEADER", "STATE", "VERSION", "READS LEVELS", "PROTOCOLS", "REPLICATED STATE"]);
+    let mut table = Table::new(&[
+        "ID",
+        "NAME",
+        "LEADER",
+        "STATE",
+        "VERSION",
+        "READS LEVELS",
+        "PROTOCOLS",
+        "REPLICATED STATE",
+    ]);
     for build in &answer.builds {
         let replicated = match (build.state.as_str(), build.compared_at) {
             _ if build.id == answer.answered_by => "(reference)".to_owned(),
@@ -237,7 +249,11 @@ mod tests {
             target: 3,
             answered_by: 1,
             leader: 1,
-            builds: vec![build(1, "0.2.0", 3, "equal"), build(2, "0.1.0", 2, "unknown"), build(3, "", 0, "unknown")],
+            builds: vec![
+                build(1, "0.2.0", 3, "equal"),
+                build(2, "0.1.0", 2, "unknown"),
+                build(3, "", 0, "unknown"),
+            ],
             blockers: vec![
                 blocker(
                     "cannot_read",
@@ -256,8 +272,12 @@ mod tests {
     }
 
     fn planned() -> UpgradeResponse {
-        let router =
-            |id: &str, from, to| admin::AffectedRouter { id: id.into(), software_version: "0.1.0".into(), from, to };
+        let router = |id: &str, from, to| admin::AffectedRouter {
+            id: id.into(),
+            software_version: "0.1.0".into(),
+            from,
+            to,
+        };
         let plan = UpgradePlan {
             protocol_min: 1,
             protocol_max: 2,
@@ -267,11 +287,22 @@ mod tests {
             changed: 1,
             routers: vec![router("edge-1", 0, 0), router("edge-2", 2, 3)],
             trials: vec![
-                admin::Trial { id: 1, bytes: 2_048, failure: String::new() },
-                admin::Trial { id: 2, bytes: 0, failure: "its version knows no upgrades yet".into() },
+                admin::Trial {
+                    id: 1,
+                    bytes: 2_048,
+                    failure: String::new(),
+                },
+                admin::Trial {
+                    id: 2,
+                    bytes: 0,
+                    failure: "its version knows no upgrades yet".into(),
+                },
             ],
         };
-        UpgradeResponse { plan: Some(plan), ..answer() }
+        UpgradeResponse {
+            plan: Some(plan),
+            ..answer()
+        }
     }
 
     #[test]
@@ -291,7 +322,10 @@ mod tests {
             answer
         };
         assert!(is_harmless(&clean()));
-        let blocked = UpgradeResponse { blockers: answer().blockers, ..clean() };
+        let blocked = UpgradeResponse {
+            blockers: answer().blockers,
+            ..clean()
+        };
         assert!(!is_harmless(&blocked));
         let with = |change: fn(&mut UpgradePlan)| {
             let mut answer = clean();

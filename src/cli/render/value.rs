@@ -12,7 +12,10 @@ pub fn toml_text(value: &Value) -> String {
             format!("[{}]", inner.join(", "))
         }
         Value::Object(table) => {
-            let inner: Vec<_> = table.iter().map(|(key, value)| format!("{key} = {}", toml_text(value))).collect();
+            let inner: Vec<_> = table
+                .iter()
+                .map(|(key, value)| format!("{key} = {}", toml_text(value)))
+                .collect();
             format!("{{ {} }}", inner.join(", "))
         }
         // TOML and JSON write these in the same way.
@@ -27,7 +30,14 @@ mod tests {
 
     #[test]
     fn formats_values_as_toml() {
-        for text in ["\"a\"", "7", "-7", "true", "[\"a\", \"b\"]", "[{ id = 1, name = \"c\" }]"] {
+        for text in [
+            "\"a\"",
+            "7",
+            "-7",
+            "true",
+            "[\"a\", \"b\"]",
+            "[{ id = 1, name = \"c\" }]",
+        ] {
             assert_eq!(toml_text(&parse_value(text)), text);
         }
     }

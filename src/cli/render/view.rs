@@ -35,9 +35,10 @@ impl View {
     /// A warning that the data may be outdated; `None` if it is current.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        let who = self
-            .controller
-            .map_or_else(|| "the controller that responded".to_owned(), |id| format!("controller {id}"));
+        let who = self.controller.map_or_else(
+            || "the controller that responded".to_owned(),
+            |id| format!("controller {id}"),
+        );
         let heard = match self.leader_heard_ms {
             None => "no contact since its start".to_owned(),
             heard => format!("last contact {}", ago(heard)),
@@ -60,7 +61,10 @@ impl View {
     /// Whether the controller that responded is not a member of a cluster.
     #[must_use]
     pub fn is_outside(&self) -> bool {
-        matches!(Respondent::from_name(self.respondent), Respondent::Blank | Respondent::Removed)
+        matches!(
+            Respondent::from_name(self.respondent),
+            Respondent::Blank | Respondent::Removed
+        )
     }
 }
 
@@ -72,8 +76,15 @@ mod tests {
     #[test]
     fn warns_unless_a_confirmed_leader_or_an_older_build_responded() {
         let of = |respondent: &str| {
-            let view = admin::View { controller: 2, respondent: respondent.into(), leader_heard_ms: Some(12_000) };
-            View::of(&admin::ListRoutersResponse { view: Some(view), ..Default::default() })
+            let view = admin::View {
+                controller: 2,
+                respondent: respondent.into(),
+                leader_heard_ms: Some(12_000),
+            };
+            View::of(&admin::ListRoutersResponse {
+                view: Some(view),
+                ..Default::default()
+            })
         };
         assert!(of("leader").warning().is_none() && of("leader").current);
         let older = View::of(&admin::ListRoutersResponse::default());
@@ -85,7 +96,10 @@ mod tests {
             ("blank", "controller 2 is blank"),
         ] {
             let view = of(respondent);
-            assert!(view.warning().unwrap().starts_with(expected) && !view.current, "{view:?}");
+            assert!(
+                view.warning().unwrap().starts_with(expected) && !view.current,
+                "{view:?}"
+            );
             assert_eq!(view.is_outside(), ["removed", "blank"].contains(&respondent));
         }
     }

@@ -57,7 +57,11 @@ struct Queues<T> {
 
 impl<T> Queues<T> {
     const fn new(free: usize) -> Self {
-        Self { free, queues: BTreeMap::new(), order: VecDeque::new() }
+        Self {
+            free,
+            queues: BTreeMap::new(),
+            order: VecDeque::new(),
+        }
     }
 
     /// Admits a connection, or lets it wait.
@@ -117,7 +121,9 @@ impl Admission {
 
     /// Waits for the first turn of a handshake; `None` if that takes too long.
     pub(super) async fn turn(&self, source: Source) -> Option<Turn> {
-        tokio::time::timeout(WAITS_MAX, self.wait(source, Step::First)).await.ok()
+        tokio::time::timeout(WAITS_MAX, self.wait(source, Step::First))
+            .await
+            .ok()
     }
 
     /// Runs a handshake to its end, with a turn for each step. The caller sets the deadline.
@@ -194,7 +200,11 @@ mod tests {
         queues.arrive(source(1), Step::Later, 'A');
         let next: String = (0..6).filter_map(|_| queues.leave()).collect();
         assert_eq!(next, "Axbcd");
-        assert_eq!(queues.arrive(source(3), Step::First, 'z'), Arrival::Admitted, "the place is free again");
+        assert_eq!(
+            queues.arrive(source(3), Step::First, 'z'),
+            Arrival::Admitted,
+            "the place is free again"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -232,7 +242,10 @@ mod tests {
         let (send_rest, rest) = oneshot::channel();
         let mut split = pin!(admission.run(source(1), admission.turn(source(1)).await.unwrap(), rest));
         assert!(tokio::time::timeout(WAITS_MAX, &mut split).await.is_err());
-        let other = admission.turn(source(2)).await.expect("a handshake that waits for its peer has no turn");
+        let other = admission
+            .turn(source(2))
+            .await
+            .expect("a handshake that waits for its peer has no turn");
         send_rest.send(()).unwrap();
         assert!(tokio::time::timeout(2 * WAITS_MAX, &mut split).await.is_err());
         drop(other);

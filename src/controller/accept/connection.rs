@@ -47,7 +47,10 @@ impl<Io> Connection<Io> {
         } else {
             entry.enter_stage(Stage::Silent)
         }
-        let allow = |limits: Anonymous| Allowance { end: Box::pin(sleep(limits.age)), bytes: limits.bytes };
+        let allow = |limits: Anonymous| Allowance {
+            end: Box::pin(sleep(limits.age)),
+            bytes: limits.bytes,
+        };
         Self {
             io,
             closed: Box::pin(entry.closed().cancelled_owned()),

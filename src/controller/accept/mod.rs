@@ -55,7 +55,10 @@ pub const UNFINISHED_HANDSHAKES_MAX: usize = 2_048;
 /// Most connections of one identity to one port. One more closes the oldest.
 pub const CONNECTIONS_PER_IDENTITY_MAX: usize = 32;
 /// How often a router may connect: 16 times at once, then 4 times per second.
-pub const CONNECTIONS_PER_ROUTER: Rate = Rate { burst: 16, every_ms: 250 };
+pub const CONNECTIONS_PER_ROUTER: Rate = Rate {
+    burst: 16,
+    every_ms: 250,
+};
 /// Most identities whose connection rate is tracked: twice as many as can have sessions here.
 pub const PACED_IDENTITIES_MAX: usize = 32_000;
 /// Longest delay of a connection that comes too soon after others; a longer one closes it.
@@ -135,13 +138,19 @@ impl Limits {
             age: ANONYMOUS_AGE_MAX,
             bytes: ANONYMOUS_BYTES_MAX,
         };
-        Self { anonymous: Some(anonymous), ..self }
+        Self {
+            anonymous: Some(anonymous),
+            ..self
+        }
     }
 
     /// The same, for a port with many clients that connect rarely.
     #[must_use]
     pub const fn with_pace(self, pace: Rate) -> Self {
-        Self { pace: Some(pace), ..self }
+        Self {
+            pace: Some(pace),
+            ..self
+        }
     }
 
     /// The same, for a port that requires no certificate. A quarter of its connections is reserved for clients that
@@ -149,8 +158,15 @@ impl Limits {
     #[must_use]
     pub const fn with_passing_strangers(self) -> Self {
         let connections = self.connections - self.connections / 4;
-        let anonymous = Anonymous { connections, age: STRANGER_AGE_MAX, bytes: STRANGER_BYTES_MAX };
-        Self { anonymous: Some(anonymous), ..self }
+        let anonymous = Anonymous {
+            connections,
+            age: STRANGER_AGE_MAX,
+            bytes: STRANGER_BYTES_MAX,
+        };
+        Self {
+            anonymous: Some(anonymous),
+            ..self
+        }
     }
 }
 
@@ -170,9 +186,18 @@ impl Connections {
     #[must_use]
     pub fn new(limits: Limits, refused: Counter) -> Self {
         let places = Arc::new(Semaphore::new(limits.connections));
-        let rejections = Arc::new(Rejections { refused, throttle: KeyedLogThrottle::new() });
+        let rejections = Arc::new(Rejections {
+            refused,
+            throttle: KeyedLogThrottle::new(),
+        });
         let admission = Admission::new(limits.handshakes);
-        Self { places, limits, open: Arc::new(Open::new(limits)), admission, rejections }
+        Self {
+            places,
+            limits,
+            open: Arc::new(Open::new(limits)),
+            admission,
+            rejections,
+        }
     }
 
     pub fn close_all(&self) {
@@ -208,7 +233,9 @@ impl Connections {
             waiting: None,
             opening: JoinSet::new(),
         };
-        futures::stream::unfold(incoming, |mut incoming| async move { Some((Ok(incoming.next().await), incoming)) })
+        futures::stream::unfold(incoming, |mut incoming| async move {
+            Some((Ok(incoming.next().await), incoming))
+        })
     }
 }
 
@@ -284,7 +311,8 @@ impl Connections {
         };
         entry.enter_stage(Stage::Queued);
         let Some(turn) = self.admission.turn(entry.source()).await else {
-            self.rejections.log("crowded", entry.source(), &"too many handshakes are waiting");
+            self.rejections
+                .log("crowded", entry.source(), &"too many handshakes are waiting");
             return None;
         };
         entry.enter_stage(Stage::Unfinished);
@@ -324,8 +352,11 @@ impl Connections {
             }
             Err(_) => {
                 let within = self.limits.handshake;
-                self.rejections
-                    .log("silent", source, &format_args!("its handshake did not finish within {within:?}"));
+                self.rejections.log(
+                    "silent",
+                    source,
+                    &format_args!("its handshake did not finish within {within:?}"),
+                );
                 None
             }
         }
@@ -414,7 +445,10 @@ impl Gate for Secured {
     async fn open(&self, io: TcpStream) -> io::Result<(pilothouse_tls::Stream, Caller)> {
         // A client that gave up in the backlog or in the queue is not worth a signature.
         if self.0.store().is_some() && has_left(&io) {
-            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer left before its handshake"));
+            return Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "the peer left before its handshake",
+            ));
         }
         self.0.accept(self.1, io).await
     }

@@ -56,11 +56,19 @@ struct Displaceable {
 
 impl Displaceable {
     fn insert(&mut self, source: Source, since: u64, number: u64) {
-        self.count += usize::from(self.by_source.entry(source).or_default().insert(since, number).is_none());
+        self.count += usize::from(
+            self.by_source
+                .entry(source)
+                .or_default()
+                .insert(since, number)
+                .is_none(),
+        );
     }
 
     fn remove(&mut self, source: Source, since: u64) {
-        let Some(theirs) = self.by_source.get_mut(&source) else { return };
+        let Some(theirs) = self.by_source.get_mut(&source) else {
+            return;
+        };
         self.count -= usize::from(theirs.remove(&since).is_some());
         if theirs.is_empty() {
             self.by_source.remove(&source);
@@ -73,7 +81,10 @@ impl Displaceable {
             .by_source
             .iter()
             .max_by_key(|(_, theirs)| (theirs.len(), Reverse(theirs.keys().next())))?;
-        let (source, (since, oldest)) = (*source, theirs.first_key_value().map(|(since, oldest)| (*since, *oldest))?);
+        let (source, (since, oldest)) = (
+            *source,
+            theirs.first_key_value().map(|(since, oldest)| (*since, *oldest))?,
+        );
         self.remove(source, since);
         Some(oldest)
     }
@@ -89,7 +100,9 @@ struct Handle {
 impl Registry {
     fn settle(&mut self, source: Source, number: u64) {
         if let Some(handle) = self.handles.get(&number) {
-            self.stages.iter_mut().for_each(|stage| stage.remove(source, handle.since));
+            self.stages
+                .iter_mut()
+                .for_each(|stage| stage.remove(source, handle.since));
         }
     }
 
@@ -102,7 +115,9 @@ impl Registry {
         };
         let since = self.next;
         self.next += 1;
-        let Some(handle) = self.handles.get_mut(&number) else { return };
+        let Some(handle) = self.handles.get_mut(&number) else {
+            return;
+        };
         handle.since = since;
         let all = &mut self.stages[stage as usize];
         all.insert(source, since, number);
@@ -124,13 +139,22 @@ fn excess(set: &mut BTreeSet<u64>, limit: usize) -> Option<u64> {
 
 impl Open {
     pub(super) fn new(limits: Limits) -> Self {
-        let paced = limits.pace.map(|rate| Mutex::new(KeyedLimiter::new(rate, PACED_IDENTITIES_MAX)));
-        Self { limits, registry: Mutex::default(), began: Instant::now(), paced }
+        let paced = limits
+            .pace
+            .map(|rate| Mutex::new(KeyedLimiter::new(rate, PACED_IDENTITIES_MAX)));
+        Self {
+            limits,
+            registry: Mutex::default(),
+            began: Instant::now(),
+            paced,
+        }
     }
 
     /// Waits until this identity may connect again.
     pub(super) async fn turn(&self, caller: &Caller) {
-        let (Some(paced), Some(bearer)) = (&self.paced, caller.bearer()) else { return };
+        let (Some(paced), Some(bearer)) = (&self.paced, caller.bearer()) else {
+            return;
+        };
         loop {
             let turn = paced.lock().take(&bearer, millis(self.began.elapsed()));
             match turn {
@@ -150,15 +174,32 @@ impl Open {
         let number = registry.next;
         registry.next += 1;
         let close = CancellationToken::new();
-        registry.handles.insert(number, Handle { close: close.clone(), caller: None, since: 0 });
+        registry.handles.insert(
+            number,
+            Handle {
+                close: close.clone(),
+                caller: None,
+                since: 0,
+            },
+        );
         registry.enter_stage(Stage::Silent, source, number, &self.limits);
-        Entry { open: Arc::clone(self), number, source, close, _place: place }
+        Entry {
+            open: Arc::clone(self),
+            number,
+            source,
+            close,
+            _place: place,
+        }
     }
 
     /// Closes a connection of the fullest stage, where a flood would be.
     pub(super) fn make_room(&self) {
         let mut registry = self.lock();
-        let oldest = registry.stages.iter_mut().max_by_key(|stage| stage.count).and_then(Displaceable::pop);
+        let oldest = registry
+            .stages
+            .iter_mut()
+            .max_by_key(|stage| stage.count)
+            .and_then(Displaceable::pop);
         registry.cancel(oldest);
     }
 
@@ -168,7 +209,9 @@ impl Open {
 
     pub(super) fn close(&self, bearer: &Bearer) -> usize {
         let registry = self.lock();
-        let Some(theirs) = registry.identities.get(bearer) else { return 0 };
+        let Some(theirs) = registry.identities.get(bearer) else {
+            return 0;
+        };
         theirs.iter().for_each(|number| registry.cancel(Some(*number)));
         theirs.len()
     }
@@ -202,7 +245,9 @@ impl Entry {
     /// have none.
     pub(super) fn identify(&self, caller: &Caller) {
         let mut registry = self.open.lock();
-        let Some(handle) = registry.handles.get_mut(&self.number) else { return };
+        let Some(handle) = registry.handles.get_mut(&self.number) else {
+            return;
+        };
         handle.caller = Some(caller.clone());
         let oldest = match (caller.bearer(), self.open.limits.anonymous) {
             (Some(bearer), _) => {
@@ -229,7 +274,9 @@ impl Entry {
     }
 
     pub(super) fn enter_stage(&self, stage: Stage) {
-        self.open.lock().enter_stage(stage, self.source, self.number, &self.open.limits);
+        self.open
+            .lock()
+            .enter_stage(stage, self.source, self.number, &self.open.limits);
     }
 }
 
@@ -239,7 +286,9 @@ impl Drop for Entry {
         registry.settle(self.source, self.number);
         registry.anonymous.remove(&self.number);
         let caller = registry.handles.remove(&self.number).and_then(|handle| handle.caller);
-        let Some(bearer) = caller.and_then(|caller| caller.bearer()) else { return };
+        let Some(bearer) = caller.and_then(|caller| caller.bearer()) else {
+            return;
+        };
         if let Some(theirs) = registry.identities.get_mut(&bearer) {
             theirs.remove(&self.number);
             if theirs.is_empty() {

@@ -33,7 +33,12 @@ impl Listen for TestListener {
     type Io = DuplexStream;
 
     async fn accept_one(&self) -> io::Result<DuplexStream> {
-        self.0.lock().await.recv().await.ok_or_else(|| io::Error::other("no more"))
+        self.0
+            .lock()
+            .await
+            .recv()
+            .await
+            .ok_or_else(|| io::Error::other("no more"))
     }
 }
 
@@ -51,8 +56,13 @@ async fn dial(to: &mpsc::Sender<DuplexStream>) -> DuplexStream {
 #[tokio::test]
 async fn closes_silent_connections_but_not_active_ones() {
     let (to, made) = listener();
-    let connections =
-        Connections::new(Limits { first_bytes: Duration::from_millis(50), ..Limits::of(8) }, Counter::default());
+    let connections = Connections::new(
+        Limits {
+            first_bytes: Duration::from_millis(50),
+            ..Limits::of(8)
+        },
+        Counter::default(),
+    );
     let mut incoming = std::pin::pin!(connections.incoming(made, PLAIN));
     let _silent = dial(&to).await;
     let mut first = incoming.next().await.unwrap().unwrap();
@@ -91,7 +101,10 @@ async fn a_handle_closes_its_connection() {
     let _dialled = dial(&to).await;
     let mut connection = incoming.next().await.unwrap().unwrap();
     connections.close_all();
-    assert_eq!(connection.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+    assert_eq!(
+        connection.read_u8().await.unwrap_err().kind(),
+        io::ErrorKind::ConnectionAborted
+    );
     drop(connection);
     assert_eq!(connections.count(), 0);
 }
@@ -114,7 +127,9 @@ async fn through(connections: &Connections, caller: Caller) -> (DuplexStream, Co
 
 /// Awaited events take milliseconds. The timeout only keeps a failing test from hanging.
 async fn soon<T>(awaited: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(5), awaited).await.expect("timed out")
+    tokio::time::timeout(Duration::from_secs(5), awaited)
+        .await
+        .expect("timed out")
 }
 
 async fn is_closed(connection: &mut Connection<DuplexStream>) -> bool {
@@ -141,15 +156,29 @@ async fn closes_only_the_connections_of_one_identity() {
     assert_eq!(connections.close(&bearer(&router("edge-1"))), 2);
     assert_eq!(connections.close(&bearer(&router("edge-9"))), 0);
     for (number, (_, connection)) in accepted.iter_mut().enumerate() {
-        assert_eq!(is_closed(connection).await, [0, 2].contains(&number), "connection {number}");
+        assert_eq!(
+            is_closed(connection).await,
+            [0, 2].contains(&number),
+            "connection {number}"
+        );
     }
     accepted.clear();
-    assert_eq!(connections.close(&bearer(&router("edge-1"))), 0, "ended connections do not count");
+    assert_eq!(
+        connections.close(&bearer(&router("edge-1"))),
+        0,
+        "ended connections do not count"
+    );
 }
 
 #[tokio::test]
 async fn one_identity_keeps_only_its_newest_connections() {
-    let connections = Connections::new(Limits { per_identity: 2, ..Limits::of(8) }, Counter::default());
+    let connections = Connections::new(
+        Limits {
+            per_identity: 2,
+            ..Limits::of(8)
+        },
+        Counter::default(),
+    );
     let mut accepted = Vec::new();
     for caller in ["edge-1", "edge-2", "edge-1", "edge-1"].map(router) {
         accepted.push(through(&connections, caller).await);
@@ -161,8 +190,15 @@ async fn one_identity_keeps_only_its_newest_connections() {
 
 #[tokio::test]
 async fn limits_connections_time_and_bytes_without_a_certificate() {
-    let anonymous = Anonymous { connections: 1, age: Duration::from_millis(50), bytes: 4 };
-    let limits = Limits { anonymous: Some(anonymous), ..Limits::of(8) };
+    let anonymous = Anonymous {
+        connections: 1,
+        age: Duration::from_millis(50),
+        bytes: 4,
+    };
+    let limits = Limits {
+        anonymous: Some(anonymous),
+        ..Limits::of(8)
+    };
     let connections = Connections::new(limits, Counter::default());
     let (_first, mut displaced) = through(&connections, Caller::Anonymous).await;
     let (mut talker, mut second) = through(&connections, Caller::Anonymous).await;
@@ -170,12 +206,20 @@ async fn limits_connections_time_and_bytes_without_a_certificate() {
     talker.write_all(b"12345678").await.unwrap();
     let mut said = [0; 4];
     second.read_exact(&mut said).await.unwrap();
-    assert_eq!(second.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted, "its bytes are used up");
+    assert_eq!(
+        second.read_u8().await.unwrap_err().kind(),
+        io::ErrorKind::ConnectionAborted,
+        "its bytes are used up"
+    );
 
     let (mut alive, mut slow) = through(&connections, Caller::Anonymous).await;
     alive.write_all(b"1").await.unwrap();
     slow.read_u8().await.unwrap();
-    assert_eq!(soon(slow.read_u8()).await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted, "its time is over");
+    assert_eq!(
+        soon(slow.read_u8()).await.unwrap_err().kind(),
+        io::ErrorKind::ConnectionAborted,
+        "its time is over"
+    );
     let (_quiet, mut verified) = through(&connections, router("edge-1")).await;
     assert!(!is_closed(&mut verified).await, "a verified caller has neither limit");
 }
@@ -183,7 +227,10 @@ async fn limits_connections_time_and_bytes_without_a_certificate() {
 #[tokio::test]
 async fn a_flood_of_silent_connections_closes_its_own_oldest() {
     let (to, made) = listener();
-    let limits = Limits { silent: 2, ..Limits::of(8) };
+    let limits = Limits {
+        silent: 2,
+        ..Limits::of(8)
+    };
     let connections = Connections::new(limits, Counter::default());
     let mut incoming = std::pin::pin!(connections.incoming(made, PLAIN));
     let mut talking = dial(&to).await;
@@ -198,13 +245,22 @@ async fn a_flood_of_silent_connections_closes_its_own_oldest() {
     for (number, (_, connection)) in flood.iter_mut().enumerate() {
         assert_eq!(is_closed(connection).await, number < 2, "connection {number}");
     }
-    assert!(!is_closed(&mut spoke).await, "an active connection is not part of the flood");
+    assert!(
+        !is_closed(&mut spoke).await,
+        "an active connection is not part of the flood"
+    );
 }
 
 #[tokio::test]
 async fn the_oldest_silent_connection_makes_room_when_all_places_are_taken() {
     let (to, made) = listener();
-    let connections = Connections::new(Limits { silent: 8, ..Limits::of(2) }, Counter::default());
+    let connections = Connections::new(
+        Limits {
+            silent: 8,
+            ..Limits::of(2)
+        },
+        Counter::default(),
+    );
     let mut incoming = std::pin::pin!(connections.incoming(made, PLAIN));
     let _first = dial(&to).await;
     let mut first = incoming.next().await.unwrap().unwrap();
@@ -218,31 +274,54 @@ async fn the_oldest_silent_connection_makes_room_when_all_places_are_taken() {
 
 #[tokio::test]
 async fn closes_a_connection_whose_peer_accepts_no_data() {
-    let connections =
-        Connections::new(Limits { taken: Duration::from_millis(50), ..Limits::of(8) }, Counter::default());
+    let connections = Connections::new(
+        Limits {
+            taken: Duration::from_millis(50),
+            ..Limits::of(8)
+        },
+        Counter::default(),
+    );
     let (_here, mut connection) = through(&connections, router("edge-1")).await;
     let written = tokio::time::timeout(Duration::from_secs(5), connection.write_all(&[0; 1024])).await;
     let written = written.expect("the write ends").unwrap_err();
-    assert_eq!(written.kind(), io::ErrorKind::TimedOut, "64 bytes fit, and the peer reads none");
+    assert_eq!(
+        written.kind(),
+        io::ErrorKind::TimedOut,
+        "64 bytes fit, and the peer reads none"
+    );
     let (_here, mut connection) = through(&connections, router("edge-2")).await;
     connections.close(&bearer(&router("edge-2")));
     // An HTTP/2 server that cannot write does not read, so the handle has to end writes, too.
-    assert_eq!(connection.write_all(b"1").await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+    assert_eq!(
+        connection.write_all(b"1").await.unwrap_err().kind(),
+        io::ErrorKind::ConnectionAborted
+    );
     connection.shutdown().await.unwrap();
 }
 
 #[tokio::test]
 async fn delays_only_the_identity_that_connects_too_often() {
-    let pace = Rate { burst: 2, every_ms: 200 };
+    let pace = Rate {
+        burst: 2,
+        every_ms: 200,
+    };
     let connections = Connections::new(Limits::of(16).with_pace(pace), Counter::default());
     let began = std::time::Instant::now();
     let mut open = Vec::new();
     for caller in ["edge-1", "edge-1", "edge-2", "edge-2"].map(router) {
         open.push(through(&connections, caller).await);
     }
-    assert!(began.elapsed() < Duration::from_millis(150), "both have two at once: {:?}", began.elapsed());
+    assert!(
+        began.elapsed() < Duration::from_millis(150),
+        "both have two at once: {:?}",
+        began.elapsed()
+    );
     open.push(through(&connections, router("edge-1")).await);
-    assert!(began.elapsed() >= Duration::from_millis(150), "the third waits: {:?}", began.elapsed());
+    assert!(
+        began.elapsed() >= Duration::from_millis(150),
+        "the third waits: {:?}",
+        began.elapsed()
+    );
     for plain in [Caller::Plain, Caller::Local(0), Caller::Anonymous] {
         let (before, _) = (std::time::Instant::now(), through(&connections, plain).await);
         assert!(before.elapsed() < Duration::from_millis(150));
@@ -251,7 +330,10 @@ async fn delays_only_the_identity_that_connects_too_often() {
 
 #[tokio::test]
 async fn closes_a_connection_that_would_be_delayed_too_long() {
-    let pace = Rate { burst: 1, every_ms: 60_000 };
+    let pace = Rate {
+        burst: 1,
+        every_ms: 60_000,
+    };
     let connections = Connections::new(Limits::of(16).with_pace(pace), Counter::default());
     through(&connections, router("edge-1")).await;
     let (to, made) = listener();
@@ -266,7 +348,10 @@ async fn closes_a_connection_that_would_be_delayed_too_long() {
 #[tokio::test]
 async fn an_unfinished_handshake_gives_its_place_back() {
     let (to, made) = listener();
-    let limits = Limits { handshake: Duration::from_millis(50), ..Limits::of(1) };
+    let limits = Limits {
+        handshake: Duration::from_millis(50),
+        ..Limits::of(1)
+    };
     let connections = Connections::new(limits, Counter::default());
     let incoming = connections.incoming(made, TestGate(None));
     let task = tokio::spawn(async move { std::pin::pin!(incoming).next().await.map(drop) });
@@ -279,14 +364,24 @@ async fn an_unfinished_handshake_gives_its_place_back() {
 #[tokio::test]
 async fn silent_connections_occupy_no_handshake() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let connections = Connections::new(Limits { handshakes: 1, ..Limits::of(8) }, Counter::default());
+    let connections = Connections::new(
+        Limits {
+            handshakes: 1,
+            ..Limits::of(8)
+        },
+        Counter::default(),
+    );
     let to = listener.local_addr().unwrap();
     let gate = Secured(Security::default(), ListenerKind::Router);
     let mut incoming = std::pin::pin!(connections.incoming(listener, gate));
     let mut silent = Vec::new();
     for _ in 0..4 {
         silent.push(connect_to(to).await.unwrap());
-        assert!(tokio::time::timeout(Duration::from_millis(20), incoming.next()).await.is_err());
+        assert!(
+            tokio::time::timeout(Duration::from_millis(20), incoming.next())
+                .await
+                .is_err()
+        );
     }
     let mut talking = connect_to(to).await.unwrap();
     talking.write_all(b"1").await.unwrap();
@@ -311,7 +406,10 @@ async fn a_slow_handshake_makes_way_and_is_closed_only_in_a_flood() {
     let mut slow = dial(&to).await;
     assert!(stays_open(&mut slow, Duration::from_millis(1)).await);
     soon(through(&connections, router("edge-1"))).await;
-    let _silent = (through(&connections, Caller::Plain).await, through(&connections, Caller::Plain).await);
+    let _silent = (
+        through(&connections, Caller::Plain).await,
+        through(&connections, Caller::Plain).await,
+    );
     assert!(stays_open(&mut slow, HANDSHAKE_WITHIN).await);
     let _flood = (dial(&to).await, dial(&to).await);
     assert!(!stays_open(&mut slow, HANDSHAKE_WITHIN).await);
@@ -320,17 +418,32 @@ async fn a_slow_handshake_makes_way_and_is_closed_only_in_a_flood() {
 
 #[tokio::test]
 async fn no_flood_displaces_a_finished_handshake() {
-    let connections = Connections::new(Limits { silent: 1, ..Limits::of(8) }, Counter::default());
+    let connections = Connections::new(
+        Limits {
+            silent: 1,
+            ..Limits::of(8)
+        },
+        Counter::default(),
+    );
     let (_here, mut verified) = through(&connections, router("edge-1")).await;
-    let _flood = (through(&connections, Caller::Plain).await, through(&connections, Caller::Plain).await);
+    let _flood = (
+        through(&connections, Caller::Plain).await,
+        through(&connections, Caller::Plain).await,
+    );
     assert!(!is_closed(&mut verified).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn stalled_handshakes_make_room_on_a_full_port() {
     let (to, made) = listener();
-    let connections =
-        Connections::new(Limits { silent: 2, handshake: Duration::MAX, ..Limits::of(2) }, Counter::default());
+    let connections = Connections::new(
+        Limits {
+            silent: 2,
+            handshake: Duration::MAX,
+            ..Limits::of(2)
+        },
+        Counter::default(),
+    );
     let incoming = connections.incoming(made, TestGate(None));
     let task = tokio::spawn(async move { std::pin::pin!(incoming).next().await.map(drop) });
     let (mut first, _second) = (dial(&to).await, dial(&to).await);

@@ -21,7 +21,9 @@ use pilothouse_rpc::session::TEXT_CHARS_MAX;
 
 /// How often the request was forwarded. A missing or malformed number means that it was not forwarded.
 pub(super) fn hops<T>(request: &Request<T>) -> u32 {
-    text(request, HOPS_METADATA).and_then(|hops| hops.parse().ok()).unwrap_or(0)
+    text(request, HOPS_METADATA)
+        .and_then(|hops| hops.parse().ok())
+        .unwrap_or(0)
 }
 
 fn text<'r, T>(request: &'r Request<T>, name: &str) -> Option<&'r str> {
@@ -46,7 +48,10 @@ pub(super) fn origin<T>(request: &Request<T>) -> Origin {
 /// The error of a leader for a request that its build may not know.
 pub(super) fn forwarded_newer(leader: ControllerId, error: ClientError) -> AdminError {
     match error {
-        ClientError::Refused { code: Code::Unimplemented, .. } => AdminError::LeaderTooOld { leader },
+        ClientError::Refused {
+            code: Code::Unimplemented,
+            ..
+        } => AdminError::LeaderTooOld { leader },
         error => forwarded(leader, error),
     }
 }
@@ -108,9 +113,15 @@ impl AdminService {
         let Place::There(id, client) = self.leader.place_at(controller, origin)? else {
             return Ok(Response::new(here.await?));
         };
-        let not_asked = |reason| AdminError::NotAsked { whom: format!("controller {id}"), reason };
+        let not_asked = |reason| AdminError::NotAsked {
+            whom: format!("controller {id}"),
+            reason,
+        };
         let answer = there(*client).await.map_err(|error| match error {
-            ClientError::Refused { code: Code::Unimplemented, .. } => not_asked("its version is too old".to_owned()),
+            ClientError::Refused {
+                code: Code::Unimplemented,
+                ..
+            } => not_asked("its version is too old".to_owned()),
             ClientError::Refused { .. } => forwarded(id, error),
             ClientError::Unreachable { mut tried } => not_asked(tried.pop().map(|(_, why)| why).unwrap_or_default()),
             error => not_asked(error.to_string()),

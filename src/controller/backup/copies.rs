@@ -44,7 +44,10 @@ pub(super) struct Reader {
 
 impl Default for Copies {
     fn default() -> Self {
-        Self { places: Arc::new(Semaphore::new(COPIES_MAX)), kept: Mutex::default() }
+        Self {
+            places: Arc::new(Semaphore::new(COPIES_MAX)),
+            kept: Mutex::default(),
+        }
     }
 }
 
@@ -64,9 +67,15 @@ impl Copies {
     /// Keeps a new copy for its first reader.
     pub(super) fn begin(&self, place: OwnedSemaphorePermit, copy: Copy) -> Reader {
         let name = rand::random();
-        self.kept
-            .lock()
-            .insert(name, StoredCopy { copy: copy.clone(), reads: 0, in_use: true, _place: place });
+        self.kept.lock().insert(
+            name,
+            StoredCopy {
+                copy: copy.clone(),
+                reads: 0,
+                in_use: true,
+                _place: place,
+            },
+        );
         Reader { name, copy, read: 0 }
     }
 
@@ -76,12 +85,21 @@ impl Copies {
         let mut copies = self.kept.lock();
         let kept = copies.get_mut(&name).ok_or(AdminError::CopyGone)?;
         (kept.reads, kept.in_use) = (kept.reads + 1, true);
-        Ok(Reader { name, copy: kept.copy.clone(), read: kept.reads })
+        Ok(Reader {
+            name,
+            copy: kept.copy.clone(),
+            read: kept.reads,
+        })
     }
 
     /// The reader is done or lost its connection: from now on the copy waits.
     pub(super) fn rest(&self, reader: &Reader) {
-        if let Some(kept) = self.kept.lock().get_mut(&reader.name).filter(|kept| kept.reads == reader.read) {
+        if let Some(kept) = self
+            .kept
+            .lock()
+            .get_mut(&reader.name)
+            .filter(|kept| kept.reads == reader.read)
+        {
             kept.in_use = false;
         }
     }

@@ -39,7 +39,11 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     pub(super) fn new(leader: Leader, tasks: Tasks) -> Self {
-        Self { leader, copies: Arc::default(), tasks }
+        Self {
+            leader,
+            copies: Arc::default(),
+            tasks,
+        }
     }
 
     /// Sends a snapshot of the state that the whole cluster has agreed on, or with `stale` of the state that is applied
@@ -71,7 +75,9 @@ impl Snapshots {
         if !stale {
             self.leader.catch_up(CURRENT_WITHIN).await?;
         }
-        Ok(self.copies.begin(place, self.leader.node().copy_of_state().await.map_err(failed)?))
+        Ok(self
+            .copies
+            .begin(place, self.leader.node().copy_of_state().await.map_err(failed)?))
     }
 }
 
@@ -83,8 +89,11 @@ async fn send(reader: &Reader, offset: u64, to: mpsc::Sender<Result<SnapshotPiec
     while sent < total_bytes {
         turn.tick().await;
         let piece = reader.copy.read(sent).await.map_err(failed);
-        let piece =
-            piece.map(|content| SnapshotPiece { content: content.to_vec(), total_bytes, copy: reader.name.to_vec() });
+        let piece = piece.map(|content| SnapshotPiece {
+            content: content.to_vec(),
+            total_bytes,
+            copy: reader.name.to_vec(),
+        });
         sent += piece.as_ref().map_or(total_bytes, |piece| piece.content.len() as u64);
         if to.send(piece).await.is_err() {
             return;
@@ -93,5 +102,8 @@ async fn send(reader: &Reader, offset: u64, to: mpsc::Sender<Result<SnapshotPiec
 }
 
 fn failed(why: impl std::fmt::Display) -> AdminError {
-    AdminError::StepFailed { step: "the snapshot".to_owned(), reason: why.to_string() }
+    AdminError::StepFailed {
+        step: "the snapshot".to_owned(),
+        reason: why.to_string(),
+    }
 }

@@ -25,7 +25,10 @@ const AFTER_SAVE_MAX: Duration = Duration::from_secs(3_600);
 /// Longest time to write a snapshot before an operator is alerted.
 const SAVE_MAX: Duration = Duration::from_secs(1_800);
 /// Shortest and longest pause before a failed backup is repeated.
-const AGAIN: Backoff = Backoff { base: Duration::from_secs(5), cap: Duration::from_secs(1_800) };
+const AGAIN: Backoff = Backoff {
+    base: Duration::from_secs(5),
+    cap: Duration::from_secs(1_800),
+};
 /// How often a controller that is not a member yet checks whether it has become one.
 const MEMBER_LOOK: Duration = Duration::from_secs(5);
 
@@ -45,14 +48,17 @@ pub(crate) async fn follow(
     };
     // Controllers of several clusters may share a name and a directory.
     let begin = format!("pilothouse-{}-{name}-", cluster.split('-').next().unwrap_or_default());
-    let files = Files { dir: backup.dir.clone(), begin };
+    let files = Files {
+        dir: backup.dir.clone(),
+        begin,
+    };
     let before = files.newest().ok().flatten();
     if let Some(before) = before.as_ref().filter(|_| backup.after_save.is_none()) {
         metrics.backed_up(before.at);
     }
-    let mut wait = before
-        .as_ref()
-        .map_or(Duration::ZERO, |before| due_in(before.at, SystemTime::now(), backup.every));
+    let mut wait = before.as_ref().map_or(Duration::ZERO, |before| {
+        due_in(before.at, SystemTime::now(), backup.every)
+    });
     // It is unknown whether the command succeeded before the restart, so it runs again.
     let mut unsent = before.filter(|_| backup.after_save.is_some());
     if unsent.is_some() {
@@ -116,7 +122,9 @@ async fn save(leader: &Leader, events: &Events, files: &Files, keep: usize) -> R
     let saving = move || {
         let at = SystemTime::now();
         let file = files.dir.join(files.name_at(at));
-        files.remove_unfinished().map_err(|why| format!("{}: {why}", files.dir.display()))?;
+        files
+            .remove_unfinished()
+            .map_err(|why| format!("{}: {why}", files.dir.display()))?;
         copy.save_as(&file).map_err(|why| why.to_string())?;
         tracing::info!(file = %file.display(), "saved a snapshot of the cluster");
         if let Err(why) = files.keep_with(&file, keep) {
@@ -214,7 +222,10 @@ impl Files {
     fn remove_unfinished(&self) -> std::io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
-            let name = path.file_name().and_then(OsStr::to_str).and_then(|name| name.strip_suffix(UNFINISHED));
+            let name = path
+                .file_name()
+                .and_then(OsStr::to_str)
+                .and_then(|name| name.strip_suffix(UNFINISHED));
             if name.is_some_and(|name| self.is_own(OsStr::new(name))) {
                 fs::remove_file(&path)?;
             }
@@ -230,7 +241,10 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
 
     fn files(dir: &Path) -> Files {
-        Files { dir: dir.to_path_buf(), begin: "pilothouse-edge-1-".to_owned() }
+        Files {
+            dir: dir.to_path_buf(),
+            begin: "pilothouse-edge-1-".to_owned(),
+        }
     }
 
     fn names(dir: &Path) -> Vec<String> {
@@ -249,12 +263,22 @@ mod tests {
         for day in 0..4 {
             fs::write(dir.path().join(files.name_at(UNIX_EPOCH + DAY * day)), b"").unwrap();
         }
-        let others = ["pilothouse-edge-1-2-19700101T000000Z.snapshot", "pilothouse-edge-1-notes.snapshot"];
-        others.iter().for_each(|other| fs::write(dir.path().join(other), b"").unwrap());
+        let others = [
+            "pilothouse-edge-1-2-19700101T000000Z.snapshot",
+            "pilothouse-edge-1-notes.snapshot",
+        ];
+        others
+            .iter()
+            .for_each(|other| fs::write(dir.path().join(other), b"").unwrap());
         fs::write(dir.path().join("pilothouse-edge-1-19700105T000000Z.snapshot.part"), b"").unwrap();
-        files.keep_with(&dir.path().join(files.name_at(UNIX_EPOCH + DAY * 3)), 2).unwrap();
+        files
+            .keep_with(&dir.path().join(files.name_at(UNIX_EPOCH + DAY * 3)), 2)
+            .unwrap();
         files.remove_unfinished().unwrap();
-        let kept = ["pilothouse-edge-1-19700103T000000Z.snapshot", "pilothouse-edge-1-19700104T000000Z.snapshot"];
+        let kept = [
+            "pilothouse-edge-1-19700103T000000Z.snapshot",
+            "pilothouse-edge-1-19700104T000000Z.snapshot",
+        ];
         assert_eq!(names(dir.path()), [kept[0], kept[1], others[0], others[1]]);
         assert_eq!(files.newest().unwrap().unwrap().file, dir.path().join(kept[1]));
     }
@@ -264,7 +288,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = files(dir.path());
         let [new, later, latest] = [1, 8, 9].map(|day| dir.path().join(files.name_at(UNIX_EPOCH + DAY * day)));
-        [&new, &later, &latest].iter().for_each(|file| fs::write(file, b"").unwrap());
+        [&new, &later, &latest]
+            .iter()
+            .for_each(|file| fs::write(file, b"").unwrap());
         files.keep_with(&new, 2).unwrap();
         assert!(new.exists() && latest.exists() && !later.exists());
     }

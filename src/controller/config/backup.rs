@@ -51,13 +51,26 @@ impl BackupFile {
         let every = self.every_s.map_or(EVERY_DEFAULT, Duration::from_secs);
         if !(BACKUP_EVERY_MIN..=BACKUP_EVERY_MAX).contains(&every) {
             let (least, most) = (BACKUP_EVERY_MIN.as_secs(), BACKUP_EVERY_MAX.as_secs());
-            problems.add("backup.every_s", format!("is {}", every.as_secs()), format!("choose {least} to {most}"));
+            problems.add(
+                "backup.every_s",
+                format!("is {}", every.as_secs()),
+                format!("choose {least} to {most}"),
+            );
         }
         let keep = self.keep.unwrap_or(KEEP_DEFAULT);
         if !(1..=BACKUPS_MAX).contains(&keep) {
-            problems.add("backup.keep", format!("is {keep}"), format!("choose 1 to {BACKUPS_MAX}"));
+            problems.add(
+                "backup.keep",
+                format!("is {keep}"),
+                format!("choose 1 to {BACKUPS_MAX}"),
+            );
         }
         let after_save = self.after_save.filter(|line| !line.trim().is_empty());
-        Some(BackupConfig { dir, every, keep: usize::try_from(keep).unwrap_or(usize::MAX), after_save })
+        Some(BackupConfig {
+            dir,
+            every,
+            keep: usize::try_from(keep).unwrap_or(usize::MAX),
+            after_save,
+        })
     }
 }

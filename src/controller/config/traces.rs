@@ -30,14 +30,28 @@ pub struct TracesConfig {
 impl TracesFile {
     pub(super) fn resolve(self, problems: &mut Problems) -> Option<TracesConfig> {
         let (url, percent) = (self.url?, self.percent.unwrap_or(100));
-        let invalid = |why| problems.add("traces.url", format!("{url:?} {why}"), "as in \"http://127.0.0.1:4318\"");
+        let invalid = |why| {
+            problems.add(
+                "traces.url",
+                format!("{url:?} {why}"),
+                "as in \"http://127.0.0.1:4318\"",
+            )
+        };
         let to: Endpoint = url.parse().map_err(invalid).ok()?;
         if to.scheme() == Scheme::Tls && self.ca.is_none() {
-            problems.add("traces.ca", "is missing, and traces.url is https://", "name a file with trusted CAs");
+            problems.add(
+                "traces.ca",
+                "is missing, and traces.url is https://",
+                "name a file with trusted CAs",
+            );
         }
         if !(1..=100).contains(&percent) {
             problems.add("traces.percent", format!("is {percent}"), "choose from 1 to 100");
         }
-        Some(TracesConfig { to, ca: self.ca, percent })
+        Some(TracesConfig {
+            to,
+            ca: self.ca,
+            percent,
+        })
     }
 }

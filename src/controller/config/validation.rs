@@ -22,13 +22,23 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
     let mut problems = Problems::default();
     let name = name(file.name, &mut problems);
     if file.data_dir.as_ref().is_none_or(|dir| dir.as_os_str().is_empty()) {
-        problems.add("data_dir", "is missing", "name a directory that only this controller uses");
+        problems.add(
+            "data_dir",
+            "is missing",
+            "name a directory that only this controller uses",
+        );
     }
     let tls = file.tls.resolve(&mut problems);
     let listen = listen(&file.listen, tls.as_ref(), &mut problems);
     let members = (file.id, file.join, file.initial_members);
     let bootstrap = bootstrap(members, name.as_ref(), tls.as_ref(), &mut problems);
-    let advertise = advertise(&file.advertise, listen.as_ref(), bootstrap.as_ref(), tls.as_ref(), &mut problems);
+    let advertise = advertise(
+        &file.advertise,
+        listen.as_ref(),
+        bootstrap.as_ref(),
+        tls.as_ref(),
+        &mut problems,
+    );
     let raft = raft(&file.raft, &mut problems);
     let finalize_after = finalize_after(&file.upgrade, &mut problems);
     let drain = drain(file.drain_s, &mut problems);
@@ -69,7 +79,11 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
 
 fn name(name: Option<String>, problems: &mut Problems) -> Option<ControllerName> {
     let Some(name) = name else {
-        problems.add("name", "is missing", "give this controller its own name, as in name = \"controller-1\"");
+        problems.add(
+            "name",
+            "is missing",
+            "give this controller its own name, as in name = \"controller-1\"",
+        );
         return None;
     };
     ControllerName::new(name)
@@ -85,11 +99,19 @@ fn listen(file: &ListenFile, tls: Tls<'_>, problems: &mut Problems) -> Option<Li
         let key = format!("listen.{kind}");
         let key = key.as_str();
         let Ok(address) = SocketAddr::from_str(text) else {
-            problems.add(key, format!("{text:?} is not ADDRESS:PORT"), "write it as in \"127.0.0.1:7001\"");
+            problems.add(
+                key,
+                format!("{text:?} is not ADDRESS:PORT"),
+                "write it as in \"127.0.0.1:7001\"",
+            );
             continue;
         };
         if let Some((other, _)) = bound.iter().find(|(_, other)| collide(*other, address)) {
-            problems.add(key, format!("uses {address}, as listen.{other} does"), "give each service its own port");
+            problems.add(
+                key,
+                format!("uses {address}, as listen.{other} does"),
+                "give each service its own port",
+            );
         }
         if let Some(TlsConfig::Insecure { off_loopback: false }) = tls
             && !address.ip().is_loopback()
@@ -103,7 +125,12 @@ fn listen(file: &ListenFile, tls: Tls<'_>, problems: &mut Problems) -> Option<Li
         bound.push((kind, address));
     }
     let [(_, peer), (_, router), (_, admin), (_, http)] = bound.try_into().ok()?;
-    Some(Listen { peer, router, admin, http })
+    Some(Listen {
+        peer,
+        router,
+        admin,
+        http,
+    })
 }
 
 /// Whether two listeners cannot both be bound.
@@ -136,7 +163,11 @@ fn bootstrap(
         }
         (true, None) => {
             if id.is_some() {
-                problems.add("id", "is set beside join", "remove it: `pilothouse cluster add` assigns the id");
+                problems.add(
+                    "id",
+                    "is set beside join",
+                    "remove it: `pilothouse cluster add` assigns the id",
+                );
             }
             Some(Bootstrap::Join)
         }
@@ -161,7 +192,11 @@ fn founding(
     }
     let mut parsed = initial_members(members, tls, problems);
     let Some(id) = id else {
-        problems.add("id", "is missing beside initial_members", "give this controller's id from that list");
+        problems.add(
+            "id",
+            "is missing beside initial_members",
+            "give this controller's id from that list",
+        );
         return None;
     };
     let Some(own) = ControllerId::new(id).and_then(|id| parsed.iter().find(|member| member.id == id)) else {
@@ -197,15 +232,29 @@ fn initial_members(members: Vec<InitialMemberFile>, tls: Tls<'_>, problems: &mut
             .map_err(|why| problems.add(key("name"), "is invalid", why.to_string()))
             .ok();
         let peer = endpoint(&key("peer"), &member.peer, tls, problems);
-        let (Some(id), Some(name), Some(peer)) = (id, name, peer) else { continue };
+        let (Some(id), Some(name), Some(peer)) = (id, name, peer) else {
+            continue;
+        };
         if !ids.insert(id) {
-            problems.add(key("id"), format!("{id} is listed twice"), "give each controller its own id");
+            problems.add(
+                key("id"),
+                format!("{id} is listed twice"),
+                "give each controller its own id",
+            );
         }
         if !names.insert(name.clone()) {
-            problems.add(key("name"), format!("{name} is listed twice"), "give each controller its own name");
+            problems.add(
+                key("name"),
+                format!("{name} is listed twice"),
+                "give each controller its own name",
+            );
         }
         if !peers.insert(peer.clone()) {
-            problems.add(key("peer"), format!("{peer} is listed twice"), "give each controller its own address");
+            problems.add(
+                key("peer"),
+                format!("{peer} is listed twice"),
+                "give each controller its own address",
+            );
         }
         parsed.push(InitialMember { id, name, peer });
     }
@@ -224,7 +273,11 @@ fn endpoint(key: &str, text: &str, tls: Tls<'_>, problems: &mut Problems) -> Opt
             Some(endpoint)
         }
         Err(why) => {
-            problems.add(key, format!("{text:?} {why}"), "write it as in \"https://10.0.0.1:7001\"");
+            problems.add(
+                key,
+                format!("{text:?} {why}"),
+                "write it as in \"https://10.0.0.1:7001\"",
+            );
             None
         }
     }
@@ -254,7 +307,10 @@ fn advertise(
                 "set the address at which others reach this controller",
             );
         }
-        let endpoints: Vec<_> = written.iter().filter_map(|text| endpoint(&key, text, tls, problems)).collect();
+        let endpoints: Vec<_> = written
+            .iter()
+            .filter_map(|text| endpoint(&key, text, tls, problems))
+            .collect();
         for endpoint in &endpoints {
             if let Some(other) = seen.insert(endpoint.clone(), key.clone()) {
                 problems.add(
@@ -284,8 +340,13 @@ fn advertise(
 }
 
 fn own_peer(bootstrap: &Bootstrap) -> Option<Endpoint> {
-    let Bootstrap::Found { id, members } = bootstrap else { return None };
-    members.iter().find(|member| member.id == *id).map(|member| member.peer.clone())
+    let Bootstrap::Found { id, members } = bootstrap else {
+        return None;
+    };
+    members
+        .iter()
+        .find(|member| member.id == *id)
+        .map(|member| member.peer.clone())
 }
 
 fn finalize_after(file: &UpgradeFile, problems: &mut Problems) -> Option<Duration> {
@@ -312,7 +373,9 @@ fn drain(seconds: Option<u64>, problems: &mut Problems) -> Duration {
 }
 
 fn profile(file: &RaftFile, problems: &mut Problems) -> Profile {
-    let Some(name) = &file.profile else { return Profile::default() };
+    let Some(name) = &file.profile else {
+        return Profile::default();
+    };
     name.parse().unwrap_or_else(|_| {
         let remedy = "use \"local\" for round trips up to 50 ms, or \"far\" for round trips up to 300 ms";
         problems.add("raft.profile", format!("is {name:?}"), remedy);
@@ -321,7 +384,11 @@ fn profile(file: &RaftFile, problems: &mut Problems) -> Profile {
 }
 
 fn raft(file: &RaftFile, problems: &mut Problems) -> RaftTimes {
-    let Timing { heartbeat_ms, election_min_ms, election_max_ms } = profile(file, problems).timing();
+    let Timing {
+        heartbeat_ms,
+        election_min_ms,
+        election_max_ms,
+    } = profile(file, problems).timing();
     let heartbeat_ms = file.heartbeat_ms.unwrap_or(heartbeat_ms);
     // A single key is enough to slow down: the others follow, as long as they are not set.
     let least_ms = heartbeat_ms.saturating_mul(HEARTBEATS_PER_ELECTION_MIN);
@@ -349,14 +416,20 @@ fn raft(file: &RaftFile, problems: &mut Problems) -> RaftTimes {
     if times.election_min_ms < least {
         problems.add(
             "raft.election_min_ms",
-            format!("is {}, with a heartbeat every {} ms", times.election_min_ms, times.heartbeat_ms),
+            format!(
+                "is {}, with a heartbeat every {} ms",
+                times.election_min_ms, times.heartbeat_ms
+            ),
             format!("use at least {least}: one lost heartbeat must not start an election"),
         );
     }
     if times.election_max_ms <= times.election_min_ms || times.election_max_ms > ELECTION_MS_MAX {
         problems.add(
             "raft.election_max_ms",
-            format!("is {}, with election_min_ms = {}", times.election_max_ms, times.election_min_ms),
+            format!(
+                "is {}, with election_min_ms = {}",
+                times.election_max_ms, times.election_min_ms
+            ),
             format!("use more than election_min_ms (twice as much is usual), at most {ELECTION_MS_MAX}"),
         );
     }

@@ -32,9 +32,19 @@ pub(super) struct Gate {
 impl Gate {
     pub(super) fn new(node: Node, mut hosts: Vec<String>) -> Self {
         let own = node.settings();
-        hosts.extend(own.peer.iter().chain(&own.router).chain(&own.admin).map(|at| at.host().to_owned()));
+        hosts.extend(
+            own.peer
+                .iter()
+                .chain(&own.router)
+                .chain(&own.admin)
+                .map(|at| at.host().to_owned()),
+        );
         hosts.push("localhost".to_owned());
-        Self { node, hosts, token: format!("{:032x}", rand::random::<u128>()) }
+        Self {
+            node,
+            hosts,
+            token: format!("{:032x}", rand::random::<u128>()),
+        }
     }
 
     /// The token for actions, if the caller may act.
@@ -57,7 +67,10 @@ impl Gate {
     fn check(&self, request: &Request) -> Result<(), Problem> {
         let forbidden = |reason, message: &str, hint| Problem::new(StatusCode::FORBIDDEN, reason, message, hint);
         let host = text(request.headers(), "host").unwrap_or_default();
-        if !host.parse::<Authority>().is_ok_and(|authority| self.is_own(authority.host())) {
+        if !host
+            .parse::<Authority>()
+            .is_ok_and(|authority| self.is_own(authority.host()))
+        {
             return Err(forbidden(
                 "wrong_host",
                 "this controller does not know this host name",
@@ -76,11 +89,19 @@ impl Gate {
         let acts = !request.method().is_safe();
         self.grant(if acts { Access::Admin } else { Access::Viewer }, request.extensions())
             .map_err(|why| {
-                forbidden(why.code(), &why.to_string(), "`pilothouse help monitoring` shows how to get access")
+                forbidden(
+                    why.code(),
+                    &why.to_string(),
+                    "`pilothouse help monitoring` shows how to get access",
+                )
             })?;
         // Hashes are compared, so that the time reveals nothing about the token.
         if acts && text(request.headers(), TOKEN_HEADER).map(Sha256::digest) != Some(Sha256::digest(&self.token)) {
-            return Err(forbidden("wrong_token", "the request lacks the token of /api/v1/session", "reload the page"));
+            return Err(forbidden(
+                "wrong_token",
+                "the request lacks the token of /api/v1/session",
+                "reload the page",
+            ));
         }
         Ok(())
     }

@@ -28,12 +28,19 @@ impl Feed {
         pause: fn(Duration) -> Duration,
         fetch: impl Fn() -> BoxFuture<'static, String> + Send + 'static,
     ) -> Self {
-        let feed = Self { name, newest: watch::Sender::new(None) };
+        let feed = Self {
+            name,
+            newest: watch::Sender::new(None),
+        };
         let newest = feed.newest.clone();
         tasks.follow("dashboard", async move {
             loop {
                 let began = Instant::now();
-                let value = if newest.is_closed() { None } else { Some(fetch().await.into()) };
+                let value = if newest.is_closed() {
+                    None
+                } else {
+                    Some(fetch().await.into())
+                };
                 newest.send_replace(value);
                 tokio::time::sleep(pause(began.elapsed())).await;
             }

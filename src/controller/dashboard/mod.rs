@@ -49,8 +49,16 @@ const FLEET_EVERY: Duration = Duration::from_secs(1);
 /// Path, media type and content.
 const FILES: [(&str, &str, &str); 4] = [
     ("/", "text/html; charset=utf-8", include_str!("index.html")),
-    ("/dashboard.css", "text/css; charset=utf-8", include_str!("dashboard.css")),
-    ("/dashboard.js", "text/javascript; charset=utf-8", include_str!("dashboard.js")),
+    (
+        "/dashboard.css",
+        "text/css; charset=utf-8",
+        include_str!("dashboard.css"),
+    ),
+    (
+        "/dashboard.js",
+        "text/javascript; charset=utf-8",
+        include_str!("dashboard.js"),
+    ),
     ("/icon.svg", "image/svg+xml", include_str!("icon.svg")),
 ];
 
@@ -67,10 +75,19 @@ type Answer = Result<Json<Value>, Problem>;
 
 pub(super) fn routes(admin: AdminService, config: Arc<ControllerConfig>, stop: CancellationToken) -> Router {
     let gate = Arc::new(Gate::new(admin.leader.node().clone(), config.dashboard_hosts.clone()));
-    let text = |answer: Answer| answer.map_or_else(|problem| json!({ "problem": problem }), |json| json.0).to_string();
+    let text = |answer: Answer| {
+        answer
+            .map_or_else(|problem| json!({ "problem": problem }), |json| json.0)
+            .to_string()
+    };
     let (for_status, for_fleet) = (admin.clone(), admin.clone());
     let feeds = [
-        Feed::start("cluster", &admin.tasks, |_| STATUS_EVERY, move || cluster(for_status.clone()).map(text).boxed()),
+        Feed::start(
+            "cluster",
+            &admin.tasks,
+            |_| STATUS_EVERY,
+            move || cluster(for_status.clone()).map(text).boxed(),
+        ),
         Feed::start(
             "fleet",
             &admin.tasks,
@@ -91,7 +108,13 @@ pub(super) fn routes(admin: AdminService, config: Arc<ControllerConfig>, stop: C
         .route("/api/v1/live", get(follow_all))
         .route("/api/v1/actions", post(act))
         .route_layer(middleware::from_fn_with_state(gate.clone(), gate::admit))
-        .with_state(Arc::new(Dashboard { admin, gate, feeds, streams: Arc::new(Semaphore::new(STREAMS_MAX)), stop }))
+        .with_state(Arc::new(Dashboard {
+            admin,
+            gate,
+            feeds,
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            stop,
+        }))
 }
 
 async fn session(this: Shared, extensions: Extensions) -> Json<Value> {
@@ -101,7 +124,10 @@ async fn session(this: Shared, extensions: Extensions) -> Json<Value> {
 
 async fn cluster(admin: AdminService) -> Answer {
     let status = admin.status(Request::new(StatusRequest {})).await?.into_inner();
-    let (id, lists) = (ClusterId::from_slice(&status.cluster_id), admin.sessions.publisher.history());
+    let (id, lists) = (
+        ClusterId::from_slice(&status.cluster_id),
+        admin.sessions.publisher.history(),
+    );
     Ok(Json(json!({ "id": id, "status": status, "lists": lists })))
 }
 
@@ -124,9 +150,26 @@ struct Search {
     limit: u32,
 }
 
-async fn routers(this: Shared, Query(Search { id, state, controller, after, limit }): Query<Search>) -> Answer {
-    let filter = Some(RouterFilter { id_contains: id, state, controller, ..RouterFilter::default() });
-    let page = this.admin.find_routers(Request::new(FindRoutersRequest { filter, after, limit })).await?;
+async fn routers(
+    this: Shared,
+    Query(Search {
+        id,
+        state,
+        controller,
+        after,
+        limit,
+    }): Query<Search>,
+) -> Answer {
+    let filter = Some(RouterFilter {
+        id_contains: id,
+        state,
+        controller,
+        ..RouterFilter::default()
+    });
+    let page = this
+        .admin
+        .find_routers(Request::new(FindRoutersRequest { filter, after, limit }))
+        .await?;
     Ok(Json(json!(page.get_ref())))
 }
 
@@ -144,7 +187,8 @@ async fn events(this: Shared, Query(filter): Query<EventFilter>) -> Answer {
         all.dropped += page.dropped;
         all.not_asked = page.not_asked;
     }
-    all.events.sort_by_key(|event| event.told.as_ref().map(|told| told.at_ms));
+    all.events
+        .sort_by_key(|event| event.told.as_ref().map(|told| told.at_ms));
     Ok(Json(json!(all)))
 }
 
@@ -175,7 +219,11 @@ fn as_event(page: EventsResponse) -> Event {
 
 impl Dashboard {
     async fn events(&self, filter: EventFilter, follow: bool) -> Result<BoxStream<'static, EventsResponse>, Problem> {
-        let pages = self.admin.events(Request::new(EventsRequest { follow })).await?.into_inner();
+        let pages = self
+            .admin
+            .events(Request::new(EventsRequest { follow }))
+            .await?
+            .into_inner();
         let filtered = pages.flat_map(stream::iter).map(move |mut page| {
             page.events.retain(|event| {
                 event
@@ -190,7 +238,14 @@ impl Dashboard {
 
     fn stream(&self, events: BoxStream<'static, Event>) -> Result<Response, Problem> {
         let message = format!("{STREAMS_MAX} clients follow this controller, which is its limit");
-        let full = |_| Problem::new(StatusCode::TOO_MANY_REQUESTS, "too_many_streams", &message, "use another one");
+        let full = |_| {
+            Problem::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                "too_many_streams",
+                &message,
+                "use another one",
+            )
+        };
         let place = self.streams.clone().try_acquire_owned().map_err(full)?;
         let end = self.stop.clone().cancelled_owned().map(move |()| drop(place));
         Ok(Sse::new(events.take_until(end).map(Ok::<_, Infallible>)).into_response())
@@ -220,7 +275,11 @@ enum Verb {
 async fn act(
     this: Shared,
     extensions: Extensions,
-    Json(Action { action, controller, dry_run }): Json<Action>,
+    Json(Action {
+        action,
+        controller,
+        dry_run,
+    }): Json<Action>,
 ) -> Result<Json<Option<ChangePlan>>, Problem> {
     // With the caller, whom the audit trail names.
     let request = Request::from_parts(MetadataMap::new(), extensions, ());
@@ -230,19 +289,36 @@ async fn act(
         Verb::Remove => Change::Remove(controller),
         Verb::Transfer => {
             if !dry_run {
-                this.admin.transfer(request.map(|()| TransferRequest { to: controller })).await?;
+                this.admin
+                    .transfer(request.map(|()| TransferRequest { to: controller }))
+                    .await?;
             }
             return Ok(Json(None));
         }
         Verb::Drain | Verb::Undrain => {
-            let drain = DrainRequest { controller, lift: action == Verb::Undrain, dry_run, ..DrainRequest::default() };
-            return Ok(Json(Some(this.admin.drain(request.map(|()| drain)).await?.into_inner())));
+            let drain = DrainRequest {
+                controller,
+                lift: action == Verb::Undrain,
+                dry_run,
+                ..DrainRequest::default()
+            };
+            return Ok(Json(Some(
+                this.admin.drain(request.map(|()| drain)).await?.into_inner(),
+            )));
         }
     };
-    let request = request.map(|()| ChangeRequest { change: Some(change), ..ChangeRequest::default() });
+    let request = request.map(|()| ChangeRequest {
+        change: Some(change),
+        ..ChangeRequest::default()
+    });
     if dry_run {
         return Ok(Json(Some(this.admin.plan_change(request).await?.into_inner())));
     }
-    this.admin.change(request).await?.into_inner().try_collect::<Vec<_>>().await?;
+    this.admin
+        .change(request)
+        .await?
+        .into_inner()
+        .try_collect::<Vec<_>>()
+        .await?;
     Ok(Json(None))
 }

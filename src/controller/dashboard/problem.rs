@@ -19,7 +19,12 @@ pub(super) struct Problem {
 
 impl Problem {
     pub(super) fn new(status: StatusCode, reason: &str, message: &str, hint: &str) -> Self {
-        Self { status, reason: reason.into(), message: message.into(), hint: hint.into() }
+        Self {
+            status,
+            reason: reason.into(),
+            message: message.into(),
+            hint: hint.into(),
+        }
     }
 }
 

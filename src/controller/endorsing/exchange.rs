@@ -26,7 +26,10 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 const EXCHANGE_EVERY: Duration = Duration::from_secs(600);
 /// Pause between two exchanges while another controller lacks this one's endorsement of the published list: it is down,
 /// or does not trust a new issuer yet.
-const NOT_TAKEN: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(60) };
+const NOT_TAKEN: Backoff = Backoff {
+    base: Duration::from_secs(1),
+    cap: Duration::from_secs(60),
+};
 /// Most lists that lead to the newest one.
 const BRIDGE_MAX: usize = 2;
 
@@ -77,14 +80,21 @@ impl Endorsing {
 
     /// Sends this controller's endorsement to every other one, and accepts theirs. Returns whether all have it now.
     async fn exchange(&self, store: &CredentialStore) -> bool {
-        let Some((digest, own)) = self.own_endorsement() else { return true };
+        let Some((digest, own)) = self.own_endorsement() else {
+            return true;
+        };
         let me = self.node.me().id;
         let others: Vec<ControllerId> = self.node.read(|state| {
             let members = state.membership.iter().flat_map(|applied| applied.membership.members());
             members.map(|member| member.id).filter(|id| Some(*id) != me).collect()
         });
         let list = Some(digest_to_wire(digest));
-        let request = EndorseRequest { header: None, list, own: own.clone(), bridge: self.bridge() };
+        let request = EndorseRequest {
+            header: None,
+            list,
+            own: own.clone(),
+            bridge: self.bridge(),
+        };
         let asked = others.into_iter().map(async |id| {
             match peers::endorse(&self.node, id, request.clone(), ANSWER_WITHIN).await {
                 Ok(answer) => {
@@ -103,7 +113,9 @@ impl Endorsing {
 
     /// The lists that lead routers from a bigger cluster to the newest list, if that has only one voter.
     fn bridge(&self) -> Vec<EndorsedList> {
-        let Some(published) = self.publisher.newest() else { return Vec::new() };
+        let Some(published) = self.publisher.newest() else {
+            return Vec::new();
+        };
         let me = self.node.me().id;
         let is_sole_voter = self
             .gathered
@@ -122,7 +134,10 @@ impl Endorsing {
 
     fn take_endorsements(&self, store: &CredentialStore, digest: Digest, answer: EndorseResponse) {
         self.take_bridge(store, &answer.bridge);
-        let listed = answer.list.as_ref().and_then(|digest| digest_from_wire(digest).ok().flatten());
+        let listed = answer
+            .list
+            .as_ref()
+            .and_then(|digest| digest_from_wire(digest).ok().flatten());
         if listed == Some(digest) {
             // Without a sender, because the response may be older than what its sender has sent since.
             self.take(store, None, answer.endorsements.iter());
@@ -131,7 +146,10 @@ impl Endorsing {
 
     /// A controller that missed how the cluster shrank to one voter gets the lists in between from the others.
     fn take_bridge(&self, store: &CredentialStore, bridge: &[EndorsedList]) {
-        let lacks_rank = self.publisher.newest().is_none_or(|newest| newest.held().rank < Rank::Majority);
+        let lacks_rank = self
+            .publisher
+            .newest()
+            .is_none_or(|newest| newest.held().rank < Rank::Majority);
         if (lacks_rank || !self.is_published()) && (1..=BRIDGE_MAX).contains(&bridge.len()) {
             // A lying member can sign a list of its own alone.
             self.publish_endorsed(store, bridge, Rank::Majority);
@@ -144,7 +162,10 @@ impl Endorsing {
             return EndorseResponse::default();
         };
         self.take_bridge(store, &request.bridge);
-        let listed = request.list.as_ref().and_then(|digest| digest_from_wire(digest).ok().flatten());
+        let listed = request
+            .list
+            .as_ref()
+            .and_then(|digest| digest_from_wire(digest).ok().flatten());
         let derived = self.gathered.lock().derived().map(|derived| derived.digest);
         if let (Some(listed), Some(own)) = (listed, &request.own) {
             if Some(listed) == derived {
@@ -173,7 +194,9 @@ impl Endorsing {
     ) {
         let mut gathered = self.gathered.lock();
         let endorsements = endorsements.filter_map(endorsement_from_wire);
-        let taken = endorsements.filter(|one| gathered.take(sender, one.clone(), store)).count();
+        let taken = endorsements
+            .filter(|one| gathered.take(sender, one.clone(), store))
+            .count();
         drop(gathered);
         if taken > 0 {
             self.gathered_more();

@@ -26,7 +26,11 @@ pub(super) struct Derived {
 impl Derived {
     pub(super) fn new(list: &ControllerList) -> Self {
         let bytes = list_codec::encode(list, ProtocolVersion::STRUCTURED);
-        Self { list: list.clone(), digest: list_codec::digest(&bytes), bytes }
+        Self {
+            list: list.clone(),
+            digest: list_codec::digest(&bytes),
+            bytes,
+        }
     }
 }
 

@@ -15,7 +15,10 @@ use pilothouse_tls::endorsement::Endorsement;
 /// The encoding for the disk and for peers.
 pub(super) fn to_wire(publication: &Publication) -> EndorsedList {
     let encoded = publication.encoding(ProtocolVersion::STRUCTURED);
-    EndorsedList { list: encoded.bytes.to_vec(), endorsements: encoded.endorsements.clone() }
+    EndorsedList {
+        list: encoded.bytes.to_vec(),
+        endorsements: encoded.endorsements.clone(),
+    }
 }
 
 /// The list and its endorsements; `None` if the bytes are not a list.
@@ -43,7 +46,9 @@ impl Endorsing {
                 return;
             }
         };
-        let lists = EndorsedLists::decode(payload.as_slice()).map(|saved| saved.lists).unwrap_or_default();
+        let lists = EndorsedLists::decode(payload.as_slice())
+            .map(|saved| saved.lists)
+            .unwrap_or_default();
         self.publish_endorsed(store, &lists, Rank::Single);
     }
 
@@ -72,7 +77,11 @@ impl Endorsing {
     pub(super) async fn save(&self) {
         let Some(newest) = self.publisher.newest() else { return };
         let version = newest.held().list.version();
-        let lists = newest.bridge().iter().map(|before| to_wire(before)).chain([to_wire(&newest)]);
+        let lists = newest
+            .bridge()
+            .iter()
+            .map(|before| to_wire(before))
+            .chain([to_wire(&newest)]);
         let payload = EndorsedLists { lists: lists.collect() }.encode_to_vec();
         if self.gathered.lock().is_saved(&payload) {
             return;

@@ -188,7 +188,9 @@ impl Endorsing {
             }
             self.gathered_more();
         }
-        let held = published.as_ref().map(|published| (&*published.held().list, published.held().rank));
+        let held = published
+            .as_ref()
+            .map(|published| (&*published.held().list, published.held().rank));
         // A leaving voter signs, too: a cluster that shrinks to one voter needs a second signature for that list.
         if list.voters().contains(&me) || held.is_some_and(|(held, _)| held.voters().contains(&me)) {
             self.sign(store, me);
@@ -202,8 +204,14 @@ impl Endorsing {
         }
         if followed.waits_long(list.version()) {
             let (signed, needed) = (signers.len(), signers_needed(list));
-            let message = format!("version {} has {signed} of {needed} required signatures", list.version());
-            self.events.raise(Event::PublicationWithheld { reason: "unendorsed", message });
+            let message = format!(
+                "version {} has {signed} of {needed} required signatures",
+                list.version()
+            );
+            self.events.raise(Event::PublicationWithheld {
+                reason: "unendorsed",
+                message,
+            });
         }
         false
     }
@@ -220,12 +228,16 @@ impl Endorsing {
         if !self.endorses() {
             return Ok(());
         }
-        let Some(version) = self.serving.committed() else { return Ok(()) };
+        let Some(version) = self.serving.committed() else {
+            return Ok(());
+        };
         let mut saved = self.saved.subscribe();
         let reached = saved.wait_for(|saved| *saved >= Some(version));
         match tokio::time::timeout(within, reached).await {
             Ok(_) => Ok(()),
-            Err(_) => Err(format!("version {version} of the controller list still lacks signatures or is not saved")),
+            Err(_) => Err(format!(
+                "version {version} of the controller list still lacks signatures or is not saved"
+            )),
         }
     }
 }

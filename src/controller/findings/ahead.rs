@@ -23,7 +23,11 @@ impl Ahead {
         };
         let since = *self.0.get_or_insert_with(Instant::now);
         let committed = newest.held().list.version().to_string();
-        let found = Finding::RoutersAhead { routers, highest: highest.to_string(), committed };
+        let found = Finding::RoutersAhead {
+            routers,
+            highest: highest.to_string(),
+            committed,
+        };
         (since.elapsed() >= AHEAD_FOR).then_some(found)
     }
 }

@@ -6,11 +6,15 @@ use pilothouse_raft::Node;
 /// Problems with time. Only a leader knows all clocks, and only its time is replicated.
 pub(super) fn look(node: &Node) -> Vec<Finding> {
     let clocks = node.clocks();
-    let Some(own) = node.me().id.filter(|_| node.status().borrow().leads()) else { return Vec::new() };
+    let Some(own) = node.me().id.filter(|_| node.status().borrow().leads()) else {
+        return Vec::new();
+    };
     let off = clocks
         .skewed(own)
         .into_iter()
         .map(|(controller, by_s)| Finding::ClockOff { controller, by_s });
-    let ahead = clocks.ahead_s(node.read(|state| state.time_ms)).map(|by_s| Finding::TimeAhead { by_s });
+    let ahead = clocks
+        .ahead_s(node.read(|state| state.time_ms))
+        .map(|by_s| Finding::TimeAhead { by_s });
     off.chain(ahead).collect()
 }

@@ -23,7 +23,10 @@ impl Room {
     pub(super) fn look(&mut self, node: &Node) -> Option<Finding> {
         let (controller, free) = (node.me().id?, node.free_bytes()?);
         self.low = disk_space::is_low(self.low, free);
-        self.low.then_some(Finding::DiskLow { controller, free_mib: free / (1024 * 1024) })
+        self.low.then_some(Finding::DiskLow {
+            controller,
+            free_mib: free / (1024 * 1024),
+        })
     }
 }
 
@@ -37,8 +40,14 @@ fn judge(times: SyncTimes, election_min_ms: u64) -> Vec<Finding> {
         found.push(Finding::DiskHangs);
     }
     let allowed_ms = election_min_ms / ELECTION_PARTS;
-    if let Some(typical) = times.median.filter(|typical| *typical > Duration::from_millis(allowed_ms)) {
-        found.push(Finding::DiskSlow { sync_ms: millis(typical), allowed_ms });
+    if let Some(typical) = times
+        .median
+        .filter(|typical| *typical > Duration::from_millis(allowed_ms))
+    {
+        found.push(Finding::DiskSlow {
+            sync_ms: millis(typical),
+            allowed_ms,
+        });
     }
     found
 }
@@ -49,13 +58,26 @@ mod tests {
 
     fn found(typical_ms: u64, under_way_ms: u64) -> Vec<Finding> {
         let ms = |ms| Some(Duration::from_millis(ms));
-        judge(SyncTimes { median: ms(typical_ms), in_progress: ms(under_way_ms), disk_full: false }, 500)
+        judge(
+            SyncTimes {
+                median: ms(typical_ms),
+                in_progress: ms(under_way_ms),
+                disk_full: false,
+            },
+            500,
+        )
     }
 
     #[test]
     fn distinguishes_a_slow_disk_from_one_that_hangs() {
         assert_eq!(found(100, 900), []);
-        assert_eq!(found(150, 150), [Finding::DiskSlow { sync_ms: 150, allowed_ms: 100 }]);
+        assert_eq!(
+            found(150, 150),
+            [Finding::DiskSlow {
+                sync_ms: 150,
+                allowed_ms: 100
+            }]
+        );
         assert_eq!(found(1, 1_001), [Finding::DiskHangs]);
         assert_eq!(judge(SyncTimes::default(), 500), []);
     }

@@ -41,9 +41,13 @@ struct Watched {
 
 impl Watched {
     fn look(&mut self, health: MemberHealth, now: Duration, patience: &Patience) {
-        let bounds = |begins_after| Bounds { begins_after, ends_after: patience.steady };
+        let bounds = |begins_after| Bounds {
+            begins_after,
+            ends_after: patience.steady,
+        };
         self.down.look(!health.up, now, bounds(patience.member_down));
-        self.behind.look(health.up && health.behind, now, bounds(patience.member_behind));
+        self.behind
+            .look(health.up && health.behind, now, bounds(patience.member_behind));
         // While a member recovers, it is reported as it was.
         if !health.up {
             self.urgent = health.urgent;
@@ -54,11 +58,15 @@ impl Watched {
 
     fn finding(&self, controller: ControllerId) -> Option<Finding> {
         if self.down.lasts() {
-            return Some(Finding::MemberDown { controller, urgent: self.urgent });
+            return Some(Finding::MemberDown {
+                controller,
+                urgent: self.urgent,
+            });
         }
-        self.behind
-            .lasts()
-            .then_some(Finding::MemberBehind { controller, receives: self.receives })
+        self.behind.lasts().then_some(Finding::MemberBehind {
+            controller,
+            receives: self.receives,
+        })
     }
 }
 
@@ -71,7 +79,10 @@ impl Health {
     pub(super) fn resuming(reported: &[EventRecord]) -> Self {
         let watched = |record: &EventRecord| {
             let (id, down) = member_of(record)?;
-            let mut watched = Watched { urgent: record.severity == Severity::Error, ..Watched::default() };
+            let mut watched = Watched {
+                urgent: record.severity == Severity::Error,
+                ..Watched::default()
+            };
             *(if down { &mut watched.down } else { &mut watched.behind }) = Debounce::lasting();
             Some((id, watched))
         };
@@ -109,13 +120,22 @@ impl Health {
 /// The other members, as this leader sees them. A rejected member counts as up, because it has a finding of its
 /// own.
 fn see_members(node: &Node, raft: &Status) -> Vec<(ControllerId, MemberHealth)> {
-    let kept_out: BTreeSet<_> = node.rejected_members().into_iter().map(|member| member.controller).collect();
+    let kept_out: BTreeSet<_> = node
+        .rejected_members()
+        .into_iter()
+        .map(|member| member.controller)
+        .collect();
     let live: BTreeSet<_> = raft.live(LIVE_WITHIN).collect();
     let health = |id: ControllerId, urgent| {
         let receives = node.links().transfers().to(id).is_some();
         let lags = raft.lag_entries(id).is_some_and(|lag| lag > CAUGHT_UP_LAG_ENTRIES_MAX);
         let up = live.contains(&id) || kept_out.contains(&id);
-        MemberHealth { up, urgent, behind: receives || lags, receives }
+        MemberHealth {
+            up,
+            urgent,
+            behind: receives || lags,
+            receives,
+        }
     };
     node.read(|state| {
         let Some(membership) = state.membership.as_ref().map(|applied| &applied.membership) else {
@@ -124,7 +144,9 @@ fn see_members(node: &Node, raft: &Status) -> Vec<(ControllerId, MemberHealth)> 
         let all = membership.members().map(|member| member.id).collect();
         let urgent = membership.failure_tolerance(&live) == 0 && membership.failure_tolerance(&all) > 0;
         let others = all.into_iter().filter(|id| Some(*id) != raft.id);
-        others.map(|id| (id, health(id, urgent && membership.role(id) == Role::Voter))).collect()
+        others
+            .map(|id| (id, health(id, urgent && membership.role(id) == Role::Voter)))
+            .collect()
     })
 }
 
@@ -135,7 +157,15 @@ async fn ask_after(node: &Node, some: impl Iterator<Item = ControllerId>) -> Vec
         let answer = peers::sessions(node, id, true, "", GATHER_WITHIN).await;
         let applied = answer.as_ref().map_or(0, |answer| answer.applied_index);
         let behind = own.saturating_sub(applied) > CAUGHT_UP_LAG_ENTRIES_MAX;
-        (id, MemberHealth { up: answer.is_ok(), urgent: false, behind, receives: false })
+        (
+            id,
+            MemberHealth {
+                up: answer.is_ok(),
+                urgent: false,
+                behind,
+                receives: false,
+            },
+        )
     }))
     .await
 }
@@ -144,8 +174,17 @@ async fn ask_after(node: &Node, some: impl Iterator<Item = ControllerId>) -> Vec
 mod tests {
     use super::*;
 
-    const UP: MemberHealth = MemberHealth { up: true, urgent: false, behind: false, receives: false };
-    const DOWN: MemberHealth = MemberHealth { up: false, urgent: true, ..UP };
+    const UP: MemberHealth = MemberHealth {
+        up: true,
+        urgent: false,
+        behind: false,
+        receives: false,
+    };
+    const DOWN: MemberHealth = MemberHealth {
+        up: false,
+        urgent: true,
+        ..UP
+    };
 
     fn findings(looks: &[(u64, MemberHealth)]) -> Vec<Option<Finding>> {
         let (mut watched, id) = (Watched::default(), ControllerId::new(3).unwrap());
@@ -158,19 +197,54 @@ mod tests {
 
     #[test]
     fn reports_an_outage_but_not_a_short_restart() {
-        assert_eq!(findings(&[(0, DOWN), (50, DOWN), (51, UP), (62, UP), (100, DOWN)]), [const { None }; 5]);
-        let down = |urgent| Some(Finding::MemberDown { controller: ControllerId::new(3).unwrap(), urgent });
+        assert_eq!(
+            findings(&[(0, DOWN), (50, DOWN), (51, UP), (62, UP), (100, DOWN)]),
+            [const { None }; 5]
+        );
+        let down = |urgent| {
+            Some(Finding::MemberDown {
+                controller: ControllerId::new(3).unwrap(),
+                urgent,
+            })
+        };
         let tolerable = MemberHealth { urgent: false, ..DOWN };
-        let looks = [(0, DOWN), (60, DOWN), (61, UP), (65, DOWN), (70, tolerable), (71, UP), (81, UP)];
-        assert_eq!(findings(&looks), [None, down(true), down(true), down(true), down(false), down(false), None]);
+        let looks = [
+            (0, DOWN),
+            (60, DOWN),
+            (61, UP),
+            (65, DOWN),
+            (70, tolerable),
+            (71, UP),
+            (81, UP),
+        ];
+        assert_eq!(
+            findings(&looks),
+            [None, down(true), down(true), down(true), down(false), down(false), None]
+        );
     }
 
     #[test]
     fn reports_a_member_that_lags_behind() {
         let behind = MemberHealth { behind: true, ..UP };
-        let found =
-            findings(&[(0, behind), (60, behind), (61, MemberHealth { receives: true, ..behind }), (62, UP), (72, UP)]);
-        let lags = |receives| Some(Finding::MemberBehind { controller: ControllerId::new(3).unwrap(), receives });
+        let found = findings(&[
+            (0, behind),
+            (60, behind),
+            (
+                61,
+                MemberHealth {
+                    receives: true,
+                    ..behind
+                },
+            ),
+            (62, UP),
+            (72, UP),
+        ]);
+        let lags = |receives| {
+            Some(Finding::MemberBehind {
+                controller: ControllerId::new(3).unwrap(),
+                receives,
+            })
+        };
         assert_eq!(found, [None, lags(false), lags(true), lags(true), None]);
     }
 }

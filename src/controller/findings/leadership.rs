@@ -21,10 +21,19 @@ pub(crate) struct Leaders {
 
 impl Leaders {
     pub(crate) fn look(&mut self, leader: Option<ControllerId>, raft: &Status, events: &Events) {
-        let Some(leader) = leader.filter(|heard| raft.leader == Some(*heard) && raft.term > self.term) else { return };
+        let Some(leader) = leader.filter(|heard| raft.leader == Some(*heard) && raft.term > self.term) else {
+            return;
+        };
         let before = self.last.filter(|last| *last != leader);
-        events.raise(Event::LeaderChanged { leader, before, term: raft.term });
-        *self = Self { last: Some(leader), term: raft.term };
+        events.raise(Event::LeaderChanged {
+            leader,
+            before,
+            term: raft.term,
+        });
+        *self = Self {
+            last: Some(leader),
+            term: raft.term,
+        };
     }
 }
 
@@ -48,14 +57,21 @@ impl Leadership {
         let by = me.id.filter(|_| me.cluster.is_some() && !serving.is_removed())?;
         // A leader counts as heard by itself while a majority responds to it.
         let missing = serving.leader().leader.is_none();
-        let bounds = Bounds { begins_after: patience.no_leader, ends_after: Duration::ZERO };
+        let bounds = Bounds {
+            begins_after: patience.no_leader,
+            ends_after: Duration::ZERO,
+        };
         let known = self.missing.lasts();
         if !self.missing.look(missing, now, bounds) {
             return None;
         }
         if !known {
             let answers = sessions.ask_members(true, "").await;
-            self.silent = answers.into_iter().filter(|(_, answer)| answer.is_none()).map(|(id, _)| id).collect();
+            self.silent = answers
+                .into_iter()
+                .filter(|(_, answer)| answer.is_none())
+                .map(|(id, _)| id)
+                .collect();
         }
         let silent = self.silent.clone();
         let leads = serving.node().status().borrow().leads();

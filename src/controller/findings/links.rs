@@ -8,7 +8,12 @@ use pilothouse_raft::links::RoundTrip;
 
 pub(super) fn look(node: &Node) -> Vec<Finding> {
     let is_member = |id: ControllerId| {
-        node.read(|state| state.membership.as_ref().is_some_and(|applied| applied.membership.member(id).is_some()))
+        node.read(|state| {
+            state
+                .membership
+                .as_ref()
+                .is_some_and(|applied| applied.membership.member(id).is_some())
+        })
     };
     let (own, links) = (node.settings().timing().announced(), node.links());
     let mut found = judge(own, &links.round_trips(), &links.timings());
@@ -24,16 +29,19 @@ fn judge(own: Timing, round_trips: &[RoundTrip], timings: &[(ControllerId, Timin
     let slow = round_trips
         .iter()
         .filter(|link| link.typical_ms > allowed_ms)
-        .map(|link| Finding::LinkSlow { controller: link.member, round_trip_ms: link.typical_ms, allowed_ms });
-    let differ =
-        timings
-            .iter()
-            .filter(|(_, theirs)| *theirs != own)
-            .map(|(controller, theirs)| Finding::TimingDiffers {
-                controller: *controller,
-                theirs: theirs.to_string(),
-                own: own.to_string(),
-            });
+        .map(|link| Finding::LinkSlow {
+            controller: link.member,
+            round_trip_ms: link.typical_ms,
+            allowed_ms,
+        });
+    let differ = timings
+        .iter()
+        .filter(|(_, theirs)| *theirs != own)
+        .map(|(controller, theirs)| Finding::TimingDiffers {
+            controller: *controller,
+            theirs: theirs.to_string(),
+            own: own.to_string(),
+        });
     slow.chain(differ).collect()
 }
 
@@ -46,11 +54,28 @@ mod tests {
     fn names_slow_links_and_members_with_other_times() {
         let id = |id| ControllerId::new(id).unwrap();
         let (local, far) = (Profile::Local.timing(), Profile::Far.timing());
-        let links = [(2, 50), (3, 130)].map(|(member, typical_ms)| RoundTrip { member: id(member), typical_ms });
+        let links = [(2, 50), (3, 130)].map(|(member, typical_ms)| RoundTrip {
+            member: id(member),
+            typical_ms,
+        });
         let found = judge(local, &links, &[(id(2), local), (id(3), far)]);
-        let slow = Finding::LinkSlow { controller: id(3), round_trip_ms: 130, allowed_ms: 50 };
+        let slow = Finding::LinkSlow {
+            controller: id(3),
+            round_trip_ms: 130,
+            allowed_ms: 50,
+        };
         let (theirs, own) = (far.to_string(), local.to_string());
-        assert_eq!(found, [slow, Finding::TimingDiffers { controller: id(3), theirs, own }]);
+        assert_eq!(
+            found,
+            [
+                slow,
+                Finding::TimingDiffers {
+                    controller: id(3),
+                    theirs,
+                    own
+                }
+            ]
+        );
         assert_eq!(judge(far, &links, &[]), []);
     }
 }

@@ -26,7 +26,9 @@ pub(super) struct Publication {
 impl Publication {
     /// Reports each new list once, on the leader. The first list that is published after a start is not new.
     pub(super) async fn look(&mut self, node: &Node, publisher: &ListPublisher, events: &Events, now: Duration) {
-        let Some(version) = publisher.newest().map(|newest| newest.held().list.version()) else { return };
+        let Some(version) = publisher.newest().map(|newest| newest.held().list.version()) else {
+            return;
+        };
         if self.version != Some(version) {
             (self.reported, self.since) = (self.version.is_none(), now);
             self.version = Some(version);
@@ -41,7 +43,11 @@ impl Publication {
         let (routers, holders, complete) = count_holders(node, publisher, version.index).await;
         if (complete && holders >= routers) || late {
             let behind = routers.saturating_sub(holders);
-            events.raise(Event::ListPublished { version, routers, behind });
+            events.raise(Event::ListPublished {
+                version,
+                routers,
+                behind,
+            });
             self.reported = true;
         }
     }
@@ -53,7 +59,12 @@ async fn count_holders(node: &Node, publisher: &ListPublisher, index: u64) -> (u
     let raft = node.status().borrow().clone();
     let others = raft.live(LIVE_WITHIN).filter(|id| Some(*id) != raft.id);
     let answers = join_all(others.map(|id| peers::holders(node, id, index, GATHER_WITHIN))).await;
-    let members = node.read(|state| state.membership.as_ref().map_or(0, |known| known.membership.members().count()));
+    let members = node.read(|state| {
+        state
+            .membership
+            .as_ref()
+            .map_or(0, |known| known.membership.members().count())
+    });
     let complete = answers.iter().flatten().count() + 1 >= members;
     let own = (publisher.session_count() as u64, publisher.holders(index));
     let sum = |all: (u64, u64), (routers, holders)| (all.0 + routers, all.1 + holders);

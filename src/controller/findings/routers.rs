@@ -30,10 +30,10 @@ impl Arrivals {
     }
 
     pub(super) fn take(&self) -> Option<Event> {
-        self.0
-            .lock()
-            .take()
-            .map(|(router, others)| Event::RouterRegistered { router: router.to_string(), others })
+        self.0.lock().take().map(|(router, others)| Event::RouterRegistered {
+            router: router.to_string(),
+            others,
+        })
     }
 }
 
@@ -77,8 +77,10 @@ impl FleetWatch {
                 .iter()
                 .filter(|(id, record)| record.registered_ms <= settled_ms && !connected.contains_key(id));
             let first: Vec<_> = lost.by_ref().take(EXAMPLES).map(|(id, _)| id.as_str()).collect();
-            (!first.is_empty())
-                .then(|| Finding::RoutersLost { routers: first.len() + lost.count(), examples: first.join(", ") })
+            (!first.is_empty()).then(|| Finding::RoutersLost {
+                routers: first.len() + lost.count(),
+                examples: first.join(", "),
+            })
         });
         search.await.ok()?
     }
@@ -86,7 +88,11 @@ impl FleetWatch {
 
 async fn capacity(sessions: &Sessions) -> Option<Finding> {
     let drained = sessions.serving.node().read(|state| state.drained.clone());
-    let serving = sessions.ask_all(true, "").await.into_iter().filter(|(id, _)| !drained.contains(id));
+    let serving = sessions
+        .ask_all(true, "")
+        .await
+        .into_iter()
+        .filter(|(id, _)| !drained.contains(id));
     // Older builds do not report their capacity.
     let known = serving
         .filter_map(|(_, answer)| answer)

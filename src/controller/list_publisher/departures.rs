@@ -19,7 +19,10 @@ pub(super) struct Departures {
 
 impl Default for Departures {
     fn default() -> Self {
-        Self { sessions: BTreeMap::new(), complete_since: Instant::now() }
+        Self {
+            sessions: BTreeMap::new(),
+            complete_since: Instant::now(),
+        }
     }
 }
 
@@ -49,7 +52,13 @@ mod tests {
     fn forgets_the_oldest_and_no_longer_claims_to_know_their_time() {
         let (mut departures, began) = (Departures::default(), Instant::now());
         for number in 0..=DEPARTURES_MAX as u64 {
-            let session = LiveSession::new(number.to_string().parse().unwrap(), None, "", ProtocolVersion::FLAT, None);
+            let session = LiveSession::new(
+                number.to_string().parse().unwrap(),
+                None,
+                "",
+                ProtocolVersion::FLAT,
+                None,
+            );
             departures.add(session.into(), began + Duration::from_secs(number));
         }
         assert_eq!(

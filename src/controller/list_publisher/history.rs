@@ -51,7 +51,10 @@ impl History {
 
     /// The time since the commit. A session that was opened after it says nothing about how fast the list spread.
     pub(super) fn acknowledged(&mut self, version: ListVersion, opened: Instant) -> Option<Duration> {
-        let list = self.0.iter_mut().find(|list| list.version == version && opened < list.at)?;
+        let list = self
+            .0
+            .iter_mut()
+            .find(|list| list.version == version && opened < list.at)?;
         let took = list.at.elapsed();
         list.converged_ms = Some(millis(took));
         Some(took)

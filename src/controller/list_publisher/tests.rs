@@ -14,17 +14,30 @@ use pilothouse_rpc::list_codec;
 /// The list of a cluster of `controllers`, from the membership entry at `log_index`.
 fn list(controllers: u64, log_index: u64) -> ControllerList {
     let voters: Vec<_> = (1..=controllers).collect();
-    Draft { log_index, ..Draft::new(&[&voters], &[]) }.list()
+    Draft {
+        log_index,
+        ..Draft::new(&[&voters], &[])
+    }
+    .list()
 }
 
 fn publisher(codec: Codec) -> (Arc<ListPublisher>, Events) {
     let events = Events::default();
-    (ListPublisher::new(codec, events.clone(), Metrics::new(&mut Registry::default())), events)
+    (
+        ListPublisher::new(codec, events.clone(), Metrics::new(&mut Registry::default())),
+        events,
+    )
 }
 
 fn session(router: &str, boot: u128) -> Arc<LiveSession> {
     let router = RouterId::new(router).unwrap();
-    Arc::new(LiveSession::new(router, Some(BootId::from_u128(boot)), "0.1.0", ProtocolVersion::STRUCTURED, None))
+    Arc::new(LiveSession::new(
+        router,
+        Some(BootId::from_u128(boot)),
+        "0.1.0",
+        ProtocolVersion::STRUCTURED,
+        None,
+    ))
 }
 
 fn superseded(events: &Events) -> usize {
@@ -46,9 +59,12 @@ const FAULTS: [fn(Bytes) -> Bytes; 4] = [
         bytes.into()
     },
     |bytes| {
-        [bytes, Bytes::from(vec![0; pilothouse_domain::controller_list::LIST_BYTES_MAX])]
-            .concat()
-            .into()
+        [
+            bytes,
+            Bytes::from(vec![0; pilothouse_domain::controller_list::LIST_BYTES_MAX]),
+        ]
+        .concat()
+        .into()
     },
 ];
 
@@ -83,7 +99,11 @@ fn check_faulty_encoding(wrong: ProtocolVersion, number: usize, fault: fn(Bytes)
     let seen = subscription.lists.borrow().clone().unwrap();
     assert_eq!(*seen.held().list, list(3, 5), "{case}");
     assert_eq!(publisher.newest(), Some(seen));
-    let withheld = events.kept().iter().filter(|e| e.event.code() == "publication_withheld").count();
+    let withheld = events
+        .kept()
+        .iter()
+        .filter(|e| e.event.code() == "publication_withheld")
+        .count();
     assert_eq!(withheld, 1, "{case}");
 }
 
@@ -95,7 +115,13 @@ fn detects_a_controller_missing_from_one_encoding() {
             list_codec::encode(if protocol == wrong { &SMALLER } else { whole }, protocol)
         }));
         assert!(!publisher.publish(&list(3, 5), &[]), "protocol {wrong}");
-        assert!(matches!(&events.kept()[0].event, Event::PublicationWithheld { reason: "undecodable", .. }));
+        assert!(matches!(
+            &events.kept()[0].event,
+            Event::PublicationWithheld {
+                reason: "undecodable",
+                ..
+            }
+        ));
     }
 }
 
@@ -116,10 +142,17 @@ fn withholds_an_older_list() {
     assert!(publisher.publish(&list(3, 9), &[]));
     assert!(!publisher.publish(&list(3, 5), &[]));
     assert_eq!(*publisher.newest().unwrap().held().list, list(3, 9));
-    assert!(matches!(&events.kept()[0].event, Event::PublicationWithheld { reason: "stale", .. }));
+    assert!(matches!(
+        &events.kept()[0].event,
+        Event::PublicationWithheld { reason: "stale", .. }
+    ));
     assert_eq!(events.active_conditions().len(), 1);
     assert!(publisher.publish(&list(3, 11), &[]));
-    assert_eq!(events.active_conditions(), [], "publishing a valid list ends the condition");
+    assert_eq!(
+        events.active_conditions(),
+        [],
+        "publishing a valid list ends the condition"
+    );
 }
 
 #[test]
@@ -130,8 +163,9 @@ fn encodes_a_list_once_per_protocol_for_all_sessions() {
         counted.fetch_add(1, Ordering::Relaxed);
         list_codec::encode(list, protocol)
     }));
-    let subscriptions: Vec<_> =
-        (0..100).map(|n| publisher.subscribe(session(&format!("edge-{n}"), 1)).unwrap()).collect();
+    let subscriptions: Vec<_> = (0..100)
+        .map(|n| publisher.subscribe(session(&format!("edge-{n}"), 1)).unwrap())
+        .collect();
     assert!(publisher.publish(&list(3, 5), &[]));
     assert!(publisher.publish(&list(3, 5), &[]));
     assert_eq!(encodings.load(Ordering::Relaxed), 2);
@@ -168,8 +202,13 @@ fn reports_no_event_when_the_same_process_reconnects() {
 #[test]
 fn rejects_sessions_while_full_and_reuses_a_freed_place() {
     let (publisher, _) = publisher(Codec::default());
-    let mut subscriptions: Vec<_> = (0..SESSIONS_MAX).map(|_| publisher.subscribe_watcher(None).unwrap()).collect();
-    assert_eq!(publisher.subscribe(session("edge-1", 1)).unwrap_err(), NotServing::Full { limit: SESSIONS_MAX });
+    let mut subscriptions: Vec<_> = (0..SESSIONS_MAX)
+        .map(|_| publisher.subscribe_watcher(None).unwrap())
+        .collect();
+    assert_eq!(
+        publisher.subscribe(session("edge-1", 1)).unwrap_err(),
+        NotServing::Full { limit: SESSIONS_MAX }
+    );
     subscriptions.pop();
     assert!(publisher.subscribe(session("edge-1", 1)).is_ok());
 }
@@ -181,13 +220,18 @@ fn limits_and_releases_the_watches_of_one_router() {
     let mut subscriptions: Vec<_> = (0..WATCHES_PER_ROUTER_MAX)
         .map(|_| publisher.subscribe_watcher(Some(&one)).unwrap())
         .collect();
-    let enough = NotServing::TooManyWatches { limit: WATCHES_PER_ROUTER_MAX };
+    let enough = NotServing::TooManyWatches {
+        limit: WATCHES_PER_ROUTER_MAX,
+    };
     assert_eq!(publisher.subscribe_watcher(Some(&one)).unwrap_err(), enough);
     assert!(publisher.subscribe_watcher(Some(&other)).is_ok() && publisher.subscribe(session("edge-1", 1)).is_ok());
     subscriptions.pop();
     assert!(publisher.subscribe_watcher(Some(&one)).is_ok());
     drop(subscriptions);
-    assert!(publisher.occupancy.lock().watches.is_empty(), "only routers that watch are tracked");
+    assert!(
+        publisher.occupancy.lock().watches.is_empty(),
+        "only routers that watch are tracked"
+    );
 }
 
 #[test]
@@ -197,7 +241,10 @@ fn a_closed_publisher_keeps_its_first_reason() {
     publisher.close(Farewell::NotMember);
     publisher.drain(FAREWELL_SPREAD);
     assert_eq!(*subscription.closing.borrow(), Some(Farewell::NotMember));
-    assert_eq!(publisher.subscribe(session("edge-1", 1)).unwrap_err(), NotServing::NotMember);
+    assert_eq!(
+        publisher.subscribe(session("edge-1", 1)).unwrap_err(),
+        NotServing::NotMember
+    );
 }
 
 #[test]
@@ -218,5 +265,8 @@ fn limits_and_releases_the_superseded_sessions_of_one_router() {
 fn drain_time_limits_the_spread_of_farewells() {
     let (publisher, _) = publisher(Codec::default());
     let _watchers: Vec<_> = (0..4_000).map(|_| publisher.subscribe_watcher(None).unwrap()).collect();
-    assert_eq!([1, 15].map(|drain_s| publisher.drain(Duration::from_secs(drain_s)).as_secs()), [1, 2]);
+    assert_eq!(
+        [1, 15].map(|drain_s| publisher.drain(Duration::from_secs(drain_s)).as_secs()),
+        [1, 2]
+    );
 }

@@ -14,16 +14,26 @@ const REJOIN_HINT: &str = "stop it, wipe its data directory, set `join = true` i
 
 /// The record of the blank controller at an address, with an id that was never used.
 pub(super) async fn new_member(node: &Node, peer: &Endpoint) -> Result<Member, AdminError> {
-    let refuse =
-        |reason: String, hint: &str| AdminError::NotAddable { peer: peer.to_string(), reason, hint: hint.into() };
+    let refuse = |reason: String, hint: &str| AdminError::NotAddable {
+        peer: peer.to_string(),
+        reason,
+        hint: hint.into(),
+    };
 
     let absent = |why: PeerError| {
-        refuse(why.to_string(), "start the controller there with `join = true`, and name its peer port (listen.peer)")
+        refuse(
+            why.to_string(),
+            "start the controller there with `join = true`, and name its peer port (listen.peer)",
+        )
     };
     let record = node.identify(peer, None).await.map_err(absent)?;
     let known = node.read(|state| {
         let applied = state.membership.as_ref()?;
-        applied.membership.members().find(|m| m.incarnation == record.incarnation).map(|m| m.id)
+        applied
+            .membership
+            .members()
+            .find(|m| m.incarnation == record.incarnation)
+            .map(|m| m.id)
     });
     if let Some(id) = known {
         return Err(Refusal::AlreadyMember { id }.into());
@@ -31,7 +41,10 @@ pub(super) async fn new_member(node: &Node, peer: &Endpoint) -> Result<Member, A
     let taken = taken_before(node, &record);
     let taken = taken.map_err(|reason| refuse(reason, REJOIN_HINT))?;
     if !record.joins {
-        return Err(refuse("it is not configured to join a cluster".into(), "set join = true in its configuration"));
+        return Err(refuse(
+            "it is not configured to join a cluster".into(),
+            "set join = true in its configuration",
+        ));
     }
     let build = record.announcement(record.id.unwrap_or_else(|| node.read(|state| next_id(&state.used_ids))));
     let fits = node.read(|state| state.judge_build(&build));
@@ -49,14 +62,18 @@ pub(super) async fn new_member(node: &Node, peer: &Endpoint) -> Result<Member, A
     }
     // A certificate is valid for one id, so a controller that has one keeps that id. The plan rejects an id that
     // was ever used.
-    let id = taken.or(record.id).unwrap_or_else(|| node.read(|state| next_id(&state.used_ids)));
+    let id = taken
+        .or(record.id)
+        .unwrap_or_else(|| node.read(|state| next_id(&state.used_ids)));
     Ok(record.member(id))
 }
 
 /// The id from an earlier attempt to add this controller, which failed after the controller had stored the id
 /// durably. A controller that has received a log entry was a member, and a former member cannot return.
 fn taken_before(node: &Node, record: &PeerRecord) -> Result<Option<ControllerId>, String> {
-    let Some((cluster, epoch)) = record.cluster else { return Ok(None) };
+    let Some((cluster, epoch)) = record.cluster else {
+        return Ok(None);
+    };
     let unused = |id: &ControllerId| node.read(|state| !state.used_ids.contains(id));
     let ours = node.me().cluster == Some((cluster, epoch)) && record.last_log.is_none();
     match record.id.filter(unused) {

@@ -53,7 +53,9 @@ pub(super) async fn run(node: Node, mut queue: mpsc::Receiver<Waiting>) {
 
 /// Forwards registrations to this leader. Those that get no answer are repeated by their callers.
 async fn forward(node: &Node, leader: Option<ControllerId>, batch: Vec<Waiting>) {
-    let Some(leader) = leader.filter(|leader| node.me().id != Some(*leader)) else { return };
+    let Some(leader) = leader.filter(|leader| node.me().id != Some(*leader)) else {
+        return;
+    };
     let answers = match batch.as_slice() {
         [] => return,
         [_] => Ok(vec![None]),

@@ -82,7 +82,10 @@ async fn next(left_over: &mut Option<Waiting>, queue: &mut mpsc::Receiver<Waitin
 /// Upper bound of the size of an encoded registration, in bytes. Counted, because encoding each one only for its size
 /// would take as long as writing it.
 pub(super) fn size(registration: &Registration) -> usize {
-    let labels = registration.labels.iter().map(|(name, value)| name.len() + value.len() + PART_BYTES_MAX);
+    let labels = registration
+        .labels
+        .iter()
+        .map(|(name, value)| name.len() + value.len() + PART_BYTES_MAX);
     let keys = registration.keys.iter().map(|key| key.bytes.len() + PART_BYTES_MAX);
     let texts = registration.router.as_str().len() + registration.software_version.len();
     FIXED_BYTES_MAX + texts + labels.sum::<usize>() + keys.sum::<usize>()
@@ -95,7 +98,9 @@ async fn settle(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<
     if judged.iter().any(|(_, judgement)| !needs_entry(judgement)) {
         let waiting: Vec<_> = judged.into_iter().map(|(waiting, _)| waiting).collect();
         if node.read_barrier(BARRIER_WITHIN).await.is_err() {
-            waiting.into_iter().for_each(|waiting| answer(waiting, Gathered::NotWritten));
+            waiting
+                .into_iter()
+                .for_each(|waiting| answer(waiting, Gathered::NotWritten));
             return;
         }
         judged = judge(node, waiting);
@@ -109,8 +114,18 @@ async fn settle(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<
         return;
     }
     match node.disk_shortage() {
-        Some(short) => to_write.into_iter().for_each(|(waiting, _)| answer(waiting, Gathered::NoRoom(short))),
-        None => write(node, metrics, arrivals, to_write.into_iter().map(|(waiting, _)| waiting).collect()).await,
+        Some(short) => to_write
+            .into_iter()
+            .for_each(|(waiting, _)| answer(waiting, Gathered::NoRoom(short))),
+        None => {
+            write(
+                node,
+                metrics,
+                arrivals,
+                to_write.into_iter().map(|(waiting, _)| waiting).collect(),
+            )
+            .await
+        }
     }
 }
 
@@ -150,11 +165,15 @@ async fn write(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<W
         }
         Ok((at, outcome)) => {
             tracing::error!(?at, %outcome, "registrations returned the outcome of another command; report this");
-            batch.into_iter().for_each(|waiting| answer(waiting, Gathered::NotWritten));
+            batch
+                .into_iter()
+                .for_each(|waiting| answer(waiting, Gathered::NotWritten));
         }
         Err(error) => {
             tracing::debug!(%error, registrations = batch.len(), "could not write registrations; clients will retry");
-            batch.into_iter().for_each(|waiting| answer(waiting, Gathered::NotWritten));
+            batch
+                .into_iter()
+                .for_each(|waiting| answer(waiting, Gathered::NotWritten));
         }
     }
 }
@@ -185,10 +204,19 @@ mod tests {
                 software_version: "v".repeat(length.min(200)),
                 protocols: ProtocolRange::SUPPORTED,
                 labels: (0..labels).map(label).collect(),
-                keys: vec![PublicKey { scheme: u32::MAX, bytes: vec![1; length] }; labels.min(4)],
+                keys: vec![
+                    PublicKey {
+                        scheme: u32::MAX,
+                        bytes: vec![1; length]
+                    };
+                    labels.min(4)
+                ],
             };
             let encoded = to_wire(&registration).encoded_len();
-            assert!(encoded <= size(&registration), "{labels} labels of {length} bytes: {encoded}");
+            assert!(
+                encoded <= size(&registration),
+                "{labels} labels of {length} bytes: {encoded}"
+            );
         }
     }
 }

@@ -63,7 +63,11 @@ mod tests {
         let mut offers = Offers::default();
         assert_eq!((offers.make(old), offers.make(new)), (1, 2));
         assert_eq!(offers.answer(2), AnswerMatch::Offer(new));
-        assert_eq!(offers.answer(1), AnswerMatch::Offer(old), "an answer may arrive after the next offer");
+        assert_eq!(
+            offers.answer(1),
+            AnswerMatch::Offer(old),
+            "an answer may arrive after the next offer"
+        );
         for nonce in [0, 1, 2, 3, u64::MAX] {
             assert_eq!(offers.answer(nonce), AnswerMatch::Unexpected, "{nonce}");
         }

@@ -34,7 +34,11 @@ type Report = mpsc::Sender<Result<admin::UpgradeProgress, AdminError>>;
 /// The audit entry for raising the level; `None` stands for the newest possible one.
 pub(super) fn raise_action(level: Option<FeatureLevel>) -> Action {
     let to = level.map_or_else(|| "the newest".to_owned(), |level| level.to_string());
-    Action::new("finalize_upgrade", "cluster", format!("raise the feature level to {to}"))
+    Action::new(
+        "finalize_upgrade",
+        "cluster",
+        format!("raise the feature level to {to}"),
+    )
 }
 
 /// Whether another attempt may succeed: a follower was too slow to be compared, or another change was running.
@@ -63,7 +67,12 @@ async fn pause(report: &Report, time: Duration) -> Result<(), AdminError> {
 
 async fn send_progress(report: &Report, message: String) {
     tracing::info!("upgrade: {message}");
-    let _ = report.send(Ok(admin::UpgradeProgress { message, ..Default::default() })).await;
+    let _ = report
+        .send(Ok(admin::UpgradeProgress {
+            message,
+            ..Default::default()
+        }))
+        .await;
 }
 
 impl Upgrade {
@@ -78,7 +87,11 @@ impl Upgrade {
         let level = raised.as_ref().ok().copied().or(FeatureLevel::new(request.level));
         self.audit.record(&origin, raise_action(level), outcome(&raised)).await;
         let end = match raised {
-            Ok(level) => Ok(admin::UpgradeProgress { done: true, feature_level: level.get(), message: "done".into() }),
+            Ok(level) => Ok(admin::UpgradeProgress {
+                done: true,
+                feature_level: level.get(),
+                message: "done".into(),
+            }),
             Err(error) => {
                 tracing::warn!(%error, "could not raise the feature level");
                 Err(error)
@@ -121,7 +134,14 @@ impl Upgrade {
             let (level, mut left) = self.node().read(|state| {
                 let level = FeatureLevel::new(request.level).unwrap_or_else(|| newest(state, &seen));
                 let done = state.level >= Some(level);
-                (level, if done { Vec::new() } else { blockers(state, level, &seen) })
+                (
+                    level,
+                    if done {
+                        Vec::new()
+                    } else {
+                        blockers(state, level, &seen)
+                    },
+                )
             });
             left.retain(|blocker| !matches!(blocker, Blocker::NotCompared { .. }));
             let waits = request.wait && !left.iter().any(differs);
@@ -150,7 +170,11 @@ impl Upgrade {
     /// or removed between the last check and the raise. The comparison itself blocks no other change, because a slow
     /// member can make it long. Repeating the call is safe.
     pub(super) async fn raise_level(&self, level: FeatureLevel) -> Result<FeatureLevel, AdminError> {
-        if let Some(current) = self.node().read(|state| state.level).filter(|current| *current >= level) {
+        if let Some(current) = self
+            .node()
+            .read(|state| state.level)
+            .filter(|current| *current >= level)
+        {
             return Ok(current);
         }
         let position = self.node().take_checkpoint().await.map_err(unproposed)?;
@@ -172,9 +196,10 @@ impl Upgrade {
                 Ok(level)
             }
             (_, Outcome::Refused(refusal)) => Err(refusal.into()),
-            (_, outcome) => {
-                Err(AdminError::StepFailed { step: "raising the level".into(), reason: outcome.to_string() })
-            }
+            (_, outcome) => Err(AdminError::StepFailed {
+                step: "raising the level".into(),
+                reason: outcome.to_string(),
+            }),
         }
     }
 }
@@ -187,9 +212,15 @@ mod tests {
     #[test]
     fn retries_after_temporary_blockers_only() {
         let controller = ControllerId::new(2).unwrap();
-        let blocked = |blockers| AdminError::UpgradeBlocked { level: FeatureLevel::THREE, blockers };
+        let blocked = |blockers| AdminError::UpgradeBlocked {
+            level: FeatureLevel::THREE,
+            blockers,
+        };
         assert!(is_temporary(&AdminError::ChangeInProgress));
-        assert!(is_temporary(&blocked(vec![Blocker::NotCompared { controller }, Blocker::Down { controller }])));
+        assert!(is_temporary(&blocked(vec![
+            Blocker::NotCompared { controller },
+            Blocker::Down { controller }
+        ])));
         assert!(!is_temporary(&blocked(vec![
             Blocker::NotCompared { controller },
             Blocker::StateDiffers { controller, index: 7 }

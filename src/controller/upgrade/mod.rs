@@ -63,8 +63,10 @@ impl Upgrade {
     /// newest hashes that both have.
     pub(super) async fn observations(&self) -> Observations {
         let own = self.node().checkpoints().borrow().clone();
-        self.observe(&own, |id| async move { peers::checkpoints(self.node(), id, HASHES_WITHIN).await.ok() })
-            .await
+        self.observe(&own, |id| async move {
+            peers::checkpoints(self.node(), id, HASHES_WITHIN).await.ok()
+        })
+        .await
     }
 
     /// Observes every member, but compares the hashes at one position and waits for members that have none there yet.
@@ -79,7 +81,9 @@ impl Upgrade {
                     tokio::time::sleep(HASHES_EVERY).await;
                 }
             };
-            let hash = tokio::time::timeout(pilothouse_raft::STATE_HASH_TIMEOUT, asking).await.ok()?;
+            let hash = tokio::time::timeout(pilothouse_raft::STATE_HASH_TIMEOUT, asking)
+                .await
+                .ok()?;
             Some(Checkpoints::from_iter([hash]))
         };
         self.observe(&Checkpoints::from_iter([own]), theirs).await
@@ -94,8 +98,16 @@ impl Upgrade {
             async move {
                 let runs = self.runs(&member).await;
                 if self.is_me(&member) {
-                    let index = self.node().read(|state| state.applied.map_or(0, |applied| applied.index));
-                    return (member.id, MemberObservation { runs, agreement: Agreement::Equal { index } });
+                    let index = self
+                        .node()
+                        .read(|state| state.applied.map_or(0, |applied| applied.index));
+                    return (
+                        member.id,
+                        MemberObservation {
+                            runs,
+                            agreement: Agreement::Equal { index },
+                        },
+                    );
                 }
                 // A member that does not respond under its own identity has no hashes either.
                 let theirs = if runs.is_some() { hashes.await } else { None };
@@ -115,7 +127,13 @@ impl Upgrade {
             let observation = seen.get(&member.id);
             async move {
                 let agreement = observation?.agreement;
-                Some((member.id, MemberObservation { runs: self.runs(&member).await, agreement }))
+                Some((
+                    member.id,
+                    MemberObservation {
+                        runs: self.runs(&member).await,
+                        agreement,
+                    },
+                ))
             }
         };
         join_all(self.node().read(members).into_iter().map(again))
@@ -141,8 +159,14 @@ impl Upgrade {
     /// Writes a copy of this controller's state at a level, and reads it back.
     pub(super) async fn try_level(&self, level: FeatureLevel) -> TryLevelResponse {
         match self.node().try_level(level).await {
-            Ok(trial) => TryLevelResponse { bytes: trial.bytes, failure: String::new() },
-            Err(error) => TryLevelResponse { bytes: 0, failure: error.to_string() },
+            Ok(trial) => TryLevelResponse {
+                bytes: trial.bytes,
+                failure: String::new(),
+            },
+            Err(error) => TryLevelResponse {
+                bytes: 0,
+                failure: error.to_string(),
+            },
         }
     }
 }

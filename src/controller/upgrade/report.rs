@@ -34,7 +34,11 @@ impl Upgrade {
         let level = FeatureLevel::new(request.level).unwrap_or_else(|| newest(&state, &seen));
         let build = |member: &Member| wire::build(member, state.announcements.get(&member.id), seen.get(&member.id));
         let done = state.level >= Some(level);
-        let blocking = if done { Vec::new() } else { blockers(&state, level, &seen) };
+        let blocking = if done {
+            Vec::new()
+        } else {
+            blockers(&state, level, &seen)
+        };
         let plan = if request.plan {
             Some(self.plan_of(&state, level).await)
         } else {
@@ -66,12 +70,24 @@ impl Upgrade {
                 peers::try_level(self.node(), id, level, TRIAL_WITHIN).await
             };
             match answer {
-                Ok(answer) => admin::Trial { id: id.get(), bytes: answer.bytes, failure: answer.failure },
+                Ok(answer) => admin::Trial {
+                    id: id.get(),
+                    bytes: answer.bytes,
+                    failure: answer.failure,
+                },
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
                     let failure = "its version does not support upgrades yet".to_owned();
-                    admin::Trial { id: id.get(), bytes: 0, failure }
+                    admin::Trial {
+                        id: id.get(),
+                        bytes: 0,
+                        failure,
+                    }
                 }
-                Err(status) => admin::Trial { id: id.get(), bytes: 0, failure: status.message().to_owned() },
+                Err(status) => admin::Trial {
+                    id: id.get(),
+                    bytes: 0,
+                    failure: status.message().to_owned(),
+                },
             }
         };
         plan.trials = join_all(members(state).into_iter().map(|member| try_on(member.id))).await;
@@ -82,8 +98,13 @@ impl Upgrade {
 fn router_builds(state: &ClusterState) -> Vec<admin::RouterBuilds> {
     let mut counts: BTreeMap<(&str, u32, u32), u64> = BTreeMap::new();
     for record in state.routers.values() {
-        let (version, speaks) = (record.registration.software_version.as_str(), record.registration.protocols);
-        *counts.entry((version, speaks.min().get(), speaks.max().get())).or_default() += 1;
+        let (version, speaks) = (
+            record.registration.software_version.as_str(),
+            record.registration.protocols,
+        );
+        *counts
+            .entry((version, speaks.min().get(), speaks.max().get()))
+            .or_default() += 1;
     }
     let kind = |((version, protocol_min, protocol_max), count): ((&str, u32, u32), u64)| admin::RouterBuilds {
         software_version: version.to_owned(),
@@ -107,13 +128,16 @@ fn affected(state: &ClusterState, now: ProtocolRange, then: ProtocolRange) -> ad
         ..admin::UpgradePlan::default()
     };
     for (id, record) in state.routers.iter() {
-        let Some(effect) = router_effect(record.registration.protocols, now, then) else { continue };
+        let Some(effect) = router_effect(record.registration.protocols, now, then) else {
+            continue;
+        };
         match effect {
             RouterEffect::Refused => plan.refused += 1,
             RouterEffect::ProtocolChange { .. } => plan.changed += 1,
         }
         if plan.routers.len() < AFFECTED_ROUTERS_MAX {
-            plan.routers.push(wire::affected(id, &record.registration.software_version, effect));
+            plan.routers
+                .push(wire::affected(id, &record.registration.software_version, effect));
         }
     }
     plan
@@ -155,15 +179,27 @@ mod tests {
             .into_iter()
             .enumerate()
             .map(|(number, (version, speaks))| record(number, version, speaks));
-        ClusterState { routers: records.collect(), ..ClusterState::default() }
+        ClusterState {
+            routers: records.collect(),
+            ..ClusterState::default()
+        }
     }
 
     #[test]
     fn a_plan_counts_all_affected_routers_and_names_the_first() {
-        let state = state([("1", range(1, 1)), ("2", range(1, 2)), ("3", range(1, 3)), ("3", range(1, 3))]);
+        let state = state([
+            ("1", range(1, 1)),
+            ("2", range(1, 2)),
+            ("3", range(1, 3)),
+            ("3", range(1, 3)),
+        ]);
         let plan = affected(&state, range(1, 2), range(2, 3));
         assert_eq!((plan.refused, plan.changed), (1, 2));
-        let named: Vec<_> = plan.routers.iter().map(|router| (router.id.as_str(), router.from, router.to)).collect();
+        let named: Vec<_> = plan
+            .routers
+            .iter()
+            .map(|router| (router.id.as_str(), router.from, router.to))
+            .collect();
         assert_eq!(named, [("edge-000", 0, 0), ("edge-002", 2, 3), ("edge-003", 2, 3)]);
         assert_eq!((plan.protocol_min, plan.protocol_max_then), (1, 3));
     }
@@ -172,14 +208,20 @@ mod tests {
     fn limits_the_listed_routers_but_not_the_counts() {
         let state = state((0..AFFECTED_ROUTERS_MAX + 7).map(|_| ("1", range(1, 1))));
         let plan = affected(&state, range(1, 2), range(2, 2));
-        assert_eq!((plan.routers.len(), plan.refused), (AFFECTED_ROUTERS_MAX, AFFECTED_ROUTERS_MAX as u64 + 7));
+        assert_eq!(
+            (plan.routers.len(), plan.refused),
+            (AFFECTED_ROUTERS_MAX, AFFECTED_ROUTERS_MAX as u64 + 7)
+        );
     }
 
     #[test]
     fn counts_routers_by_build_the_most_frequent_first() {
         let state = state([("1", range(1, 1)), ("2", range(1, 2)), ("2", range(1, 2))]);
         let kinds = router_builds(&state);
-        let kinds: Vec<_> = kinds.iter().map(|kind| (kind.software_version.as_str(), kind.count)).collect();
+        let kinds: Vec<_> = kinds
+            .iter()
+            .map(|kind| (kind.software_version.as_str(), kind.count))
+            .collect();
         assert_eq!(kinds, [("2", 2), ("1", 1)]);
     }
 }

@@ -26,7 +26,10 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// How long an upgrade may be blocked before an operator is alerted: controllers are restarted within minutes.
 const BLOCKED_PATIENCE: Duration = Duration::from_secs(30 * 60);
 /// Pause between two attempts to finalize automatically.
-const RAISE_AGAIN: Backoff = Backoff { base: Duration::from_secs(30), cap: Duration::from_secs(10 * 60) };
+const RAISE_AGAIN: Backoff = Backoff {
+    base: Duration::from_secs(30),
+    cap: Duration::from_secs(10 * 60),
+};
 
 /// Intervals of the leader's checks. Tests use shorter ones.
 #[derive(Debug, Clone, Copy)]
@@ -59,7 +62,10 @@ pub(crate) struct Soak {
 impl Soak {
     /// `needed` is the soak time after which a level is raised automatically; `None` disables that.
     pub(crate) fn new(needed: Option<Duration>) -> Self {
-        Self { needed, possible: Mutex::default() }
+        Self {
+            needed,
+            possible: Mutex::default(),
+        }
     }
 
     /// Required soak time in milliseconds.
@@ -82,7 +88,8 @@ impl Soak {
             Some((soaking, since)) if soaking == level => since,
             _ => possible.insert((level, now)).1,
         };
-        self.needed.is_some_and(|needed| now.saturating_duration_since(since) >= needed)
+        self.needed
+            .is_some_and(|needed| now.saturating_duration_since(since) >= needed)
     }
 
     fn reset(&self) {
@@ -163,7 +170,10 @@ impl Upgrade {
             return self.report_unblocked(seen);
         }
         // Members that were not compared yet are compared when the level is raised.
-        let left: Vec<_> = left.into_iter().filter(|found| !matches!(found, Blocker::NotCompared { .. })).collect();
+        let left: Vec<_> = left
+            .into_iter()
+            .filter(|found| !matches!(found, Blocker::NotCompared { .. }))
+            .collect();
         let left = if left.is_empty() {
             self.soaking(level, seen).await
         } else {
@@ -188,10 +198,18 @@ impl Upgrade {
         if !seen.raising.is_due(Instant::now()) {
             return seen.raising.left.clone();
         }
-        tracing::info!(level = level.get(), "the upgrade has soaked for the configured time; finalizing it");
+        tracing::info!(
+            level = level.get(),
+            "the upgrade has soaked for the configured time; finalizing it"
+        );
         let Err(error) = self.raise_level(level).await else {
-            let origin = Origin::here(format!("{} by itself (upgrade.finalize_after_s)", own_source(self.node())));
-            self.audit.record(&origin, raise_action(Some(level)), "done".into()).await;
+            let origin = Origin::here(format!(
+                "{} by itself (upgrade.finalize_after_s)",
+                own_source(self.node())
+            ));
+            self.audit
+                .record(&origin, raise_action(Some(level)), "done".into())
+                .await;
             seen.raising = RaiseAttempts::default();
             return Vec::new();
         };
@@ -209,11 +227,15 @@ impl Upgrade {
         self.metrics.states_differ(differing.len());
         for (controller, index) in &differing {
             if !seen.differing.contains_key(controller) {
-                self.events.raise(Event::StateDiffers { controller: *controller, index: *index });
+                self.events.raise(Event::StateDiffers {
+                    controller: *controller,
+                    index: *index,
+                });
             }
         }
         for controller in seen.differing.keys().filter(|was| !differing.contains_key(was)) {
-            self.events.resolve(Kind::StateDiffers, &Subject::Controller(controller.to_string()));
+            self.events
+                .resolve(Kind::StateDiffers, &Subject::Controller(controller.to_string()));
         }
         seen.differing = differing;
     }
@@ -254,7 +276,10 @@ mod tests {
 
         soak.reset();
         assert_eq!(soak.so_far_ms(FeatureLevel::THREE), None);
-        assert!(!soak.advance(FeatureLevel::THREE, began + HOUR * 2), "the interruption restarted the soak");
+        assert!(
+            !soak.advance(FeatureLevel::THREE, began + HOUR * 2),
+            "the interruption restarted the soak"
+        );
         let four = FeatureLevel::new(4).unwrap();
         assert!(!soak.advance(four, began + HOUR * 4), "another level starts at zero");
         assert_eq!(soak.so_far_ms(FeatureLevel::THREE), None);
@@ -271,10 +296,21 @@ mod tests {
         let differs = |index| Agreement::Differs { index };
         let equal = || Agreement::Equal { index: 9 };
         let first = differing(&BTreeMap::new(), &seen([differs(7), Agreement::Unknown, equal()]));
-        assert_eq!(first, BTreeMap::from([(ids[0], 7)]), "a member without hashes has no difference yet");
+        assert_eq!(
+            first,
+            BTreeMap::from([(ids[0], 7)]),
+            "a member without hashes has no difference yet"
+        );
         let away = differing(&first, &seen([Agreement::Unknown, Agreement::Unknown, differs(8)]));
-        assert_eq!(away, BTreeMap::from([(ids[0], 7), (ids[2], 8)]), "a restart does not repair a state");
-        assert_eq!(differing(&away, &seen([equal(), equal(), Agreement::Unknown])), BTreeMap::from([(ids[2], 8)]));
+        assert_eq!(
+            away,
+            BTreeMap::from([(ids[0], 7), (ids[2], 8)]),
+            "a restart does not repair a state"
+        );
+        assert_eq!(
+            differing(&away, &seen([equal(), equal(), Agreement::Unknown])),
+            BTreeMap::from([(ids[2], 8)])
+        );
         assert_eq!(differing(&away, &BTreeMap::new()), BTreeMap::new(), "it was removed");
     }
 
@@ -282,7 +318,9 @@ mod tests {
     fn repeats_a_failed_raise_later_and_keeps_its_blockers() {
         let (mut raising, began) = (RaiseAttempts::default(), Instant::now());
         assert!(raising.is_due(began));
-        let left = vec![Blocker::NotCompared { controller: ControllerId::new(2).unwrap() }];
+        let left = vec![Blocker::NotCompared {
+            controller: ControllerId::new(2).unwrap(),
+        }];
         raising.failed(left.clone(), began, u32::MAX);
         assert_eq!(raising.left, left);
         assert!(!raising.is_due(began + Duration::from_secs(29)) && raising.is_due(began + Duration::from_secs(30)));

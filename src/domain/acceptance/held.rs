@@ -58,7 +58,13 @@ impl Held {
     #[must_use]
     pub fn of(list: HeldList) -> Self {
         let (cluster, retired) = (Some(list.list.identity().cluster), list.list.retired().clone());
-        Self { cluster, floor: Some(list.floor()), list: Some(list), retired, ..Self::default() }
+        Self {
+            cluster,
+            floor: Some(list.floor()),
+            list: Some(list),
+            retired,
+            ..Self::default()
+        }
     }
 }
 
@@ -79,7 +85,12 @@ impl HeldList {
     /// A list without signatures.
     #[must_use]
     pub fn unsigned(list: Arc<ControllerList>, digest: Digest) -> Self {
-        Self { list, digest, rank: Rank::Unsigned, signers: BTreeSet::new() }
+        Self {
+            list,
+            digest,
+            rank: Rank::Unsigned,
+            signers: BTreeSet::new(),
+        }
     }
 
     /// The floor that adopting this list sets.
@@ -99,7 +110,12 @@ impl HeldList {
     #[must_use]
     pub fn held_version(&self) -> HeldVersion {
         let (cluster, version) = (self.list.identity().cluster, self.list.version());
-        HeldVersion { cluster, version, digest: Some(self.digest), rank: Some(self.rank) }
+        HeldVersion {
+            cluster,
+            version,
+            digest: Some(self.digest),
+            rank: Some(self.rank),
+        }
     }
 }
 
@@ -135,16 +151,28 @@ mod tests {
     fn rank_is_compared_before_version() {
         let held = |rank, index| HeldVersion {
             cluster: ClusterId::from_u128(1),
-            version: ListVersion { epoch: Epoch::FIRST, index },
+            version: ListVersion {
+                epoch: Epoch::FIRST,
+                index,
+            },
             digest: None,
             rank,
         };
         let committed = held(Some(Rank::Majority), 7);
         assert!(held(Some(Rank::Majority), 8).is_ahead_of(&committed));
-        assert!(!held(Some(Rank::Unsigned), 8).is_ahead_of(&committed), "it accepts the signed list");
-        assert!(held(None, 8).is_ahead_of(&committed), "an older build does not know ranks");
+        assert!(
+            !held(Some(Rank::Unsigned), 8).is_ahead_of(&committed),
+            "it accepts the signed list"
+        );
+        assert!(
+            held(None, 8).is_ahead_of(&committed),
+            "an older build does not know ranks"
+        );
         assert!(!held(None, 7).is_ahead_of(&committed));
-        let foreign = HeldVersion { cluster: ClusterId::from_u128(2), ..held(None, 8) };
+        let foreign = HeldVersion {
+            cluster: ClusterId::from_u128(2),
+            ..held(None, 8)
+        };
         assert!(!foreign.is_ahead_of(&committed));
     }
 }

@@ -119,7 +119,9 @@ pub fn decide(held: &Held, offer: &Offer) -> Verdict {
 
 fn judge(held: &Held, offer: &Offer) -> Result<Verdict, Refusal> {
     if offer.encoded_bytes > LIST_BYTES_MAX {
-        return Err(Refusal::Oversized { bytes: offer.encoded_bytes });
+        return Err(Refusal::Oversized {
+            bytes: offer.encoded_bytes,
+        });
     }
     match &offer.content {
         Content::Undecodable { detail } => Err(Refusal::Undecodable { detail: detail.clone() }),
@@ -137,10 +139,16 @@ fn judge(held: &Held, offer: &Offer) -> Result<Verdict, Refusal> {
 fn adopt(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Digest) -> Result<Verdict, Refusal> {
     let identity = list.identity();
     if let Some(cluster) = held.cluster.filter(|cluster| *cluster != identity.cluster) {
-        return Err(Refusal::ForeignCluster { held: cluster, offered: identity.cluster });
+        return Err(Refusal::ForeignCluster {
+            held: cluster,
+            offered: identity.cluster,
+        });
     }
     // After `router trust`, the held list may still be of the previous cluster. Then it does not count.
-    let current = held.list.as_ref().filter(|current| current.list.identity().cluster == identity.cluster);
+    let current = held
+        .list
+        .as_ref()
+        .filter(|current| current.list.identity().cluster == identity.cluster);
     let signers = offer.signers.clone();
     // The floor's file may be lost or outdated, so the held list counts as a floor too.
     let floors = [held.floor, current.map(HeldList::floor)];
@@ -152,8 +160,17 @@ fn adopt(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Digest) 
         let same = floor.version == list.version() && floor.digest.same_content(&digest) == Some(true);
         same || rank == Rank::Single && floor.sole_voter == list.sole_voter()
     };
-    let rank = floors.clone().filter(follows).map(|floor| floor.rank).fold(rank, Rank::max);
-    let offered = HeldList { list, digest, rank, signers };
+    let rank = floors
+        .clone()
+        .filter(follows)
+        .map(|floor| floor.rank)
+        .fold(rank, Rank::max);
+    let offered = HeldList {
+        list,
+        digest,
+        rank,
+        signers,
+    };
     floors.clone().try_for_each(|floor| check_floor(floor, &offered))?;
     if current.is_some_and(|current| current.list.version() == offered.list.version() && current.rank >= rank) {
         return Ok(Verdict::Unchanged);
@@ -179,7 +196,10 @@ fn check_floor(floor: &Floor, offered: &HeldList) -> Result<(), Refusal> {
         return Err(Refusal::RecoveryConflict { version });
     }
     if version < floor.version {
-        return Err(Refusal::Stale { floor: floor.version, offered: version });
+        return Err(Refusal::Stale {
+            floor: floor.version,
+            offered: version,
+        });
     }
     if version == floor.version && offered.digest.same_content(&floor.digest) == Some(false) {
         return Err(Refusal::Conflict { version });
@@ -207,7 +227,11 @@ fn merge(held: &Held, from: Offerer, addresses: &[String]) -> Result<Verdict, Re
     }
     let mut offered = parse_flat(addresses)?;
     if let Some(current) = &held.list {
-        let listed = current.list.controllers().iter().flat_map(|controller| &controller.endpoints);
+        let listed = current
+            .list
+            .controllers()
+            .iter()
+            .flat_map(|controller| &controller.endpoints);
         listed.for_each(|endpoint| _ = offered.remove(endpoint));
         if let Offerer::Controller(_) = from {
             unsigned::check_offerer(held, &current.list, from, None)?;
@@ -231,7 +255,9 @@ fn parse_flat(addresses: &[String]) -> Result<BTreeSet<Endpoint>, Refusal> {
     let mut offered = BTreeSet::new();
     let mut places = BTreeSet::new();
     for (position, address) in (1..).zip(addresses) {
-        let endpoint: Endpoint = address.parse().map_err(|reason| Refusal::BadAddress { position, reason })?;
+        let endpoint: Endpoint = address
+            .parse()
+            .map_err(|reason| Refusal::BadAddress { position, reason })?;
         if !places.insert(endpoint.authority()) {
             return Err(Defect::DuplicateEndpoint { endpoint }.into());
         }
@@ -254,17 +280,30 @@ mod tests {
 
     #[test]
     fn other_content_of_the_same_version_does_not_inherit_the_rank() {
-        let signed = HeldList { rank: Rank::Majority, ..held(&Draft::new(&[&[1, 2, 3]], &[]).list()) };
-        assert_eq!(code(&Held::of(signed), &Draft::new(&[&[1, 2]], &[])), Some("unendorsed"));
+        let signed = HeldList {
+            rank: Rank::Majority,
+            ..held(&Draft::new(&[&[1, 2, 3]], &[]).list())
+        };
+        assert_eq!(
+            code(&Held::of(signed), &Draft::new(&[&[1, 2]], &[])),
+            Some("unendorsed")
+        );
     }
 
     #[test]
     fn unsigned_list_begins_an_epoch_at_most_a_year_ahead() {
         let draft = |epoch, index| Draft::new(&[&[1]], &[]).version(epoch, index);
-        let holding = |epoch| Held { latest_time_s: Some(1_000), ..Held::of(held(&draft(epoch, 5).list())) };
+        let holding = |epoch| Held {
+            latest_time_s: Some(1_000),
+            ..Held::of(held(&draft(epoch, 5).list()))
+        };
         let last = 1_000 + 365 * 86_400;
         assert_eq!(code(&holding(1), &draft(last, 6)), None);
         assert_eq!(code(&holding(1), &draft(last + 1, 6)), Some("too_far_ahead"));
-        assert_eq!(code(&holding(last + 1), &draft(last + 1, 6)), None, "the held epoch continues");
+        assert_eq!(
+            code(&holding(last + 1), &draft(last + 1, 6)),
+            None,
+            "the held epoch continues"
+        );
     }
 }

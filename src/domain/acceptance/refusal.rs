@@ -123,14 +123,20 @@ impl Refusal {
     /// Finds a code that another process states among those of this build.
     #[must_use]
     pub fn known_code(stated: &str) -> Option<&'static str> {
-        RefusalKind::VARIANTS.iter().chain(Defect::VARIANTS).copied().find(|code| *code == stated)
+        RefusalKind::VARIANTS
+            .iter()
+            .chain(Defect::VARIANTS)
+            .copied()
+            .find(|code| *code == stated)
     }
 
     /// Whether the offer was only delayed: a newer list of the same epoch was adopted `ago`. After a membership change,
     /// the slower of two controllers sends the older list. It is rejected too, but does not raise an alert.
     #[must_use]
     pub fn is_late(&self, adopted: ListVersion, ago: Duration) -> bool {
-        let Self::Stale { floor, offered } = self else { return false };
+        let Self::Stale { floor, offered } = self else {
+            return false;
+        };
         *floor == adopted && offered.epoch == floor.epoch && ago <= LATE_WITHIN
     }
 
@@ -217,14 +223,29 @@ mod tests {
 
     #[test]
     fn offer_is_late_if_a_newer_one_of_its_epoch_was_just_adopted() {
-        let version = |epoch, index| ListVersion { epoch: Epoch::new(epoch).unwrap(), index };
-        let stale = |offered| Refusal::Stale { floor: version(2, 9), offered };
+        let version = |epoch, index| ListVersion {
+            epoch: Epoch::new(epoch).unwrap(),
+            index,
+        };
+        let stale = |offered| Refusal::Stale {
+            floor: version(2, 9),
+            offered,
+        };
         let moment = Duration::from_secs(1);
         assert!(stale(version(2, 8)).is_late(version(2, 9), moment));
         assert!(stale(version(2, 8)).is_late(version(2, 9), LATE_WITHIN));
-        assert!(!stale(version(2, 8)).is_late(version(2, 9), LATE_WITHIN + moment), "the sender stays behind");
-        assert!(!stale(version(1, 8)).is_late(version(2, 9), moment), "the sender missed a recovery");
-        assert!(!stale(version(2, 8)).is_late(version(2, 7), moment), "the floor is higher than the adopted version");
+        assert!(
+            !stale(version(2, 8)).is_late(version(2, 9), LATE_WITHIN + moment),
+            "the sender stays behind"
+        );
+        assert!(
+            !stale(version(1, 8)).is_late(version(2, 9), moment),
+            "the sender missed a recovery"
+        );
+        assert!(
+            !stale(version(2, 8)).is_late(version(2, 7), moment),
+            "the floor is higher than the adopted version"
+        );
         assert!(!Refusal::Conflict { version: version(2, 9) }.is_late(version(2, 9), moment));
         assert!(!Refusal::DigestMismatch.is_late(version(2, 9), moment));
     }

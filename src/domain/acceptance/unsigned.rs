@@ -29,13 +29,18 @@ pub(super) fn check(
         return Err(Refusal::RetiresOfferer { from });
     }
     check_distance(held, current, offered)?;
-    current.map_or(Ok(()), |current| check_offerer(held, &current.list, from, Some(offered.version().epoch)))
+    current.map_or(Ok(()), |current| {
+        check_offerer(held, &current.list, from, Some(offered.version().epoch))
+    })
 }
 
 /// Rejects versions that are too high, because the router would reject all later lists after it adopted one.
 fn check_distance(held: &Held, current: Option<&HeldList>, offered: &ControllerList) -> Result<(), Refusal> {
     let version = offered.version();
-    let known = held.floor.map(|floor| floor.version).max(current.map(|current| current.list.version()));
+    let known = held
+        .floor
+        .map(|floor| floor.version)
+        .max(current.map(|current| current.list.version()));
     let jumps = known.is_some_and(|known| {
         known.epoch == version.epoch && version.index.saturating_sub(known.index) > INDEX_JUMP_MAX
     });

@@ -122,7 +122,9 @@ impl ControllerList {
     /// Returns [`Defect`] if routers would reject the list. Then the last valid list stays published.
     /// `membership_change::plan` prevents that such a membership is proposed.
     pub fn derive(membership: &Membership, applied: Applied<'_>) -> Result<ListState, Defect> {
-        let Some(identity) = applied.identity else { return Ok(ListState::Unknown) };
+        let Some(identity) = applied.identity else {
+            return Ok(ListState::Unknown);
+        };
         if membership.is_blank() {
             return Ok(ListState::Unknown);
         }
@@ -132,9 +134,16 @@ impl ControllerList {
             identity: *identity,
             version: version(applied.log_index),
             term: applied.term,
-            controllers: members.map(|member| ListedController::of(member, membership.role(member.id))).collect(),
+            controllers: members
+                .map(|member| ListedController::of(member, membership.role(member.id)))
+                .collect(),
             voter_sets: membership.voter_sets().to_vec(),
-            retired: applied.used_ids.iter().copied().filter(|id| membership.member(*id).is_none()).collect(),
+            retired: applied
+                .used_ids
+                .iter()
+                .copied()
+                .filter(|id| membership.member(*id).is_none())
+                .collect(),
             predecessor: applied.previous_log_index.map(version),
         };
         list.check().map(ListState::Known)
@@ -208,7 +217,9 @@ impl ControllerList {
             return Err(Defect::Empty);
         }
         if self.controllers.len() > CONTROLLERS_MAX {
-            return Err(Defect::TooManyControllers { count: self.controllers.len() });
+            return Err(Defect::TooManyControllers {
+                count: self.controllers.len(),
+            });
         }
         let (mut names, mut endpoints) = (BTreeSet::new(), BTreeSet::new());
         let mut previous = None;
@@ -219,16 +230,27 @@ impl ControllerList {
             }
             previous = Some(id);
             if !names.insert(&controller.name) {
-                return Err(Defect::DuplicateName { name: controller.name.clone() });
+                return Err(Defect::DuplicateName {
+                    name: controller.name.clone(),
+                });
             }
             if controller.endpoints.is_empty() {
                 return Err(Defect::NoEndpoints { id });
             }
             if controller.endpoints.len() > ENDPOINTS_PER_CONTROLLER_MAX {
-                return Err(Defect::TooManyEndpoints { id, count: controller.endpoints.len() });
+                return Err(Defect::TooManyEndpoints {
+                    id,
+                    count: controller.endpoints.len(),
+                });
             }
-            if let Some(endpoint) = controller.endpoints.iter().find(|endpoint| !endpoints.insert(endpoint.place())) {
-                return Err(Defect::DuplicateEndpoint { endpoint: endpoint.clone() });
+            if let Some(endpoint) = controller
+                .endpoints
+                .iter()
+                .find(|endpoint| !endpoints.insert(endpoint.place()))
+            {
+                return Err(Defect::DuplicateEndpoint {
+                    endpoint: endpoint.clone(),
+                });
             }
             if controller.keys.len() > KEYS_PER_CONTROLLER_MAX
                 || controller.keys.iter().any(|key| key.bytes.len() > KEY_BYTES_MAX)
@@ -260,11 +282,18 @@ impl ControllerList {
             return Err(Defect::NoVoters);
         }
         if self.voter_sets.len() > VOTER_SETS_MAX {
-            return Err(Defect::TooManyVoterSets { count: self.voter_sets.len() });
+            return Err(Defect::TooManyVoterSets {
+                count: self.voter_sets.len(),
+            });
         }
         let voters = self.voters();
         let listed = |controller: &&ListedController| controller.role == Role::Voter;
-        let as_voters: BTreeSet<_> = self.controllers.iter().filter(listed).map(|controller| controller.id).collect();
+        let as_voters: BTreeSet<_> = self
+            .controllers
+            .iter()
+            .filter(listed)
+            .map(|controller| controller.id)
+            .collect();
         match voters.symmetric_difference(&as_voters).next() {
             Some(id) => Err(Defect::RoleMismatch { id: *id }),
             None => Ok(()),

@@ -56,10 +56,15 @@ impl TryFrom<OfferedList> for ControllerList {
             return Err(Defect::Empty);
         }
         if offered.controllers.len() > CONTROLLERS_MAX {
-            return Err(Defect::TooManyControllers { count: offered.controllers.len() });
+            return Err(Defect::TooManyControllers {
+                count: offered.controllers.len(),
+            });
         }
         let identity = offered.identity.ok_or(Defect::NoIdentity)?;
-        let version = offered.version.filter(|v| v.epoch == identity.epoch).ok_or(Defect::NoVersion)?;
+        let version = offered
+            .version
+            .filter(|v| v.epoch == identity.epoch)
+            .ok_or(Defect::NoVersion)?;
         let mut controllers = offered
             .controllers
             .into_iter()
@@ -89,7 +94,10 @@ impl TryFrom<OfferedController> for ListedController {
     fn try_from(offered: OfferedController) -> Result<Self, Self::Error> {
         let id = ControllerId::new(offered.id).ok_or(Defect::NoId)?;
         if offered.endpoints.len() > ENDPOINTS_PER_CONTROLLER_MAX {
-            return Err(Defect::TooManyEndpoints { id, count: offered.endpoints.len() });
+            return Err(Defect::TooManyEndpoints {
+                id,
+                count: offered.endpoints.len(),
+            });
         }
         let parse = |text: String| text.parse().map_err(|reason| Defect::BadEndpoint { id, reason });
         Ok(Self {

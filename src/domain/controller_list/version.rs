@@ -66,7 +66,10 @@ impl ListVersion {
     /// The version of a list derived from the membership entry at `log_index`.
     #[must_use]
     pub const fn at(epoch: Epoch, log_index: u64) -> Self {
-        Self { epoch, index: log_index.saturating_add(1) }
+        Self {
+            epoch,
+            index: log_index.saturating_add(1),
+        }
     }
 
     /// Decodes a version. Returns `None` if either part is 0, which means "absent" on the wire.

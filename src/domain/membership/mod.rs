@@ -170,7 +170,10 @@ impl Membership {
     }
 
     pub(super) fn with_voter_sets(&self, voter_sets: Vec<BTreeSet<ControllerId>>) -> Self {
-        Self { voter_sets, members: self.members.clone() }
+        Self {
+            voter_sets,
+            members: self.members.clone(),
+        }
     }
 }
 
@@ -191,7 +194,11 @@ mod tests {
 
     #[test]
     fn a_majority_of_the_other_voters_confirms_a_removal() {
-        let ids = |ids: &[u64]| ids.iter().filter_map(|id| ControllerId::new(*id)).collect::<BTreeSet<_>>();
+        let ids = |ids: &[u64]| {
+            ids.iter()
+                .filter_map(|id| ControllerId::new(*id))
+                .collect::<BTreeSet<_>>()
+        };
         let confirmed = |sets: &[&[u64]], of: u64, says: &[u64]| {
             let membership = Membership::new(sets.iter().map(|set| ids(set)).collect(), []);
             membership.confirms_removal(ControllerId::new(of).unwrap(), &ids(says))
@@ -200,13 +207,23 @@ mod tests {
         assert!(!confirmed(&[&[1, 2, 3]], 3, &[1]), "one of the two may lie");
         assert!(confirmed(&[&[1, 2, 3, 4, 5]], 5, &[1, 2, 3]) && !confirmed(&[&[1, 2, 3, 4, 5]], 5, &[1, 2]));
         assert!(confirmed(&[&[1, 2, 3]], 9, &[1, 2]), "learners can be removed too");
-        assert!(!confirmed(&[&[1, 2, 3], &[1, 4, 5]], 3, &[1, 2]), "a joint change needs both sets");
-        assert!(!confirmed(&[&[1]], 1, &[]) && !confirmed(&[], 1, &[2]), "there are no other voters");
+        assert!(
+            !confirmed(&[&[1, 2, 3], &[1, 4, 5]], 3, &[1, 2]),
+            "a joint change needs both sets"
+        );
+        assert!(
+            !confirmed(&[&[1]], 1, &[]) && !confirmed(&[], 1, &[2]),
+            "there are no other voters"
+        );
     }
 
     #[test]
     fn failure_tolerance_considers_failed_voters() {
-        let ids = |ids: &[u64]| ids.iter().filter_map(|id| ControllerId::new(*id)).collect::<BTreeSet<_>>();
+        let ids = |ids: &[u64]| {
+            ids.iter()
+                .filter_map(|id| ControllerId::new(*id))
+                .collect::<BTreeSet<_>>()
+        };
         let of = |sets: &[&[u64]], live: &[u64]| {
             Membership::new(sets.iter().map(|set| ids(set)).collect(), []).failure_tolerance(&ids(live))
         };
@@ -214,7 +231,11 @@ mod tests {
         assert_eq!(of(&[&[1, 2, 3]], &[1, 2]), 0);
         assert_eq!(of(&[&[1, 2, 3]], &[1]), 0);
         assert_eq!(of(&[&[1, 2, 3, 4, 5]], &[1, 2, 3, 4, 5]), 2);
-        assert_eq!(of(&[&[1, 2, 3], &[1, 2]], &[1, 2, 3]), 0, "a joint change needs both sets");
+        assert_eq!(
+            of(&[&[1, 2, 3], &[1, 2]], &[1, 2, 3]),
+            0,
+            "a joint change needs both sets"
+        );
         assert_eq!(of(&[&[1]], &[1, 9]), 0, "learners do not count");
         assert_eq!(of(&[], &[]), 0);
     }

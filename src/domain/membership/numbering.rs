@@ -17,9 +17,15 @@ pub const MEMBER_ID_MAX: u64 = 1 << 32;
 #[must_use]
 pub fn next_id(used: &BTreeSet<ControllerId>) -> ControllerId {
     // Clusters that are older than this limit may have used higher ids.
-    let highest = used.iter().map(|id| id.get()).rfind(|id| *id <= MEMBER_ID_MAX).unwrap_or(0);
+    let highest = used
+        .iter()
+        .map(|id| id.get())
+        .rfind(|id| *id <= MEMBER_ID_MAX)
+        .unwrap_or(0);
     let free = |id: &ControllerId| !used.contains(id);
-    let mut candidates = (highest + 1..=MEMBER_ID_MAX).chain(1..=MEMBER_ID_MAX).filter_map(ControllerId::new);
+    let mut candidates = (highest + 1..=MEMBER_ID_MAX)
+        .chain(1..=MEMBER_ID_MAX)
+        .filter_map(ControllerId::new);
     candidates
         .find(free)
         .expect("a cluster has far fewer members in its life than there are ids")

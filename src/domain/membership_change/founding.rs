@@ -33,7 +33,10 @@ pub fn found(identity: &ClusterIdentity, members: Vec<Member>, judge: &Judge<'_>
     let voters: BTreeSet<_> = members.iter().map(|member| member.id).collect();
     let mut membership = Membership::new(vec![voters.clone()], []);
     for member in members {
-        check_record(&membership, &member).map_err(|reason| Unfoundable { about: Some(member.id), reason })?;
+        check_record(&membership, &member).map_err(|reason| Unfoundable {
+            about: Some(member.id),
+            reason,
+        })?;
         membership = membership.with_member(member);
     }
     let applied = Applied {

@@ -138,17 +138,30 @@ pub fn plan(current: &Current<'_>, request: &Request, judge: &Judge<'_>) -> Resu
         Request::Remove(id) => remove(current, *id)?,
         Request::SetZone(id, zone) => {
             let known = current.membership.member(*id).ok_or(Refusal::NotAMember { id: *id })?;
-            let member = Member { zone: zone.clone(), ..known.clone() };
-            (vec![Step::ReplaceMember(member.clone())], vec![current.membership.with_member(member)])
+            let member = Member {
+                zone: zone.clone(),
+                ..known.clone()
+            };
+            (
+                vec![Step::ReplaceMember(member.clone())],
+                vec![current.membership.with_member(member)],
+            )
         }
-        Request::Readdress { id, peer, router, admin } => {
-            readdress(current, *id, [peer.as_ref(), router.as_ref(), admin.as_ref()])?
-        }
+        Request::Readdress {
+            id,
+            peer,
+            router,
+            admin,
+        } => readdress(current, *id, [peer.as_ref(), router.as_ref(), admin.as_ref()])?,
     };
     for (nth, membership) in (1..).zip(&memberships) {
         vet(current, membership, nth, judge)?;
     }
-    Ok(Plan { steps, precondition: current.position, memberships })
+    Ok(Plan {
+        steps,
+        precondition: current.position,
+        memberships,
+    })
 }
 
 type Steps = (Vec<Step>, Vec<Membership>);
@@ -168,7 +181,10 @@ fn add(current: &Current<'_>, member: &Member) -> Result<Steps, Refusal> {
         return Err(Refusal::TooManyControllers);
     }
     check_record(current.membership, member)?;
-    Ok((vec![Step::AddLearner(member.clone())], vec![current.membership.with_member(member.clone())]))
+    Ok((
+        vec![Step::AddLearner(member.clone())],
+        vec![current.membership.with_member(member.clone())],
+    ))
 }
 
 fn promote<'a>(current: &Current<'_>, ids: impl IntoIterator<Item = &'a ControllerId>) -> Result<Steps, Refusal> {
@@ -197,7 +213,9 @@ fn demote(current: &Current<'_>, id: ControllerId) -> Result<Steps, Refusal> {
     }
     let mut steps = Vec::new();
     if current.leader == id {
-        steps.push(Step::HandOver { to: successor(current, id)? });
+        steps.push(Step::HandOver {
+            to: successor(current, id)?,
+        });
     }
     let memberships = change_voters(current, &voters);
     steps.push(Step::SetVoters(voters));
@@ -212,7 +230,11 @@ fn remove(current: &Current<'_>, id: ControllerId) -> Result<Steps, Refusal> {
         Role::Voter => demote(current, id)?,
         Role::Learner => Steps::default(),
     };
-    steps.extend([Step::AwaitApplied(id), Step::RemoveLearner(id), Step::NotifyRemoved(member)]);
+    steps.extend([
+        Step::AwaitApplied(id),
+        Step::RemoveLearner(id),
+        Step::NotifyRemoved(member),
+    ]);
     memberships.push(memberships.last().unwrap_or(current.membership).without_member(id));
     Ok((steps, memberships))
 }
@@ -220,7 +242,10 @@ fn remove(current: &Current<'_>, id: ControllerId) -> Result<Steps, Refusal> {
 fn readdress(current: &Current<'_>, id: ControllerId, kinds: [Option<&Vec<Endpoint>>; 3]) -> Result<Steps, Refusal> {
     let known = current.membership.member(id).ok_or(Refusal::NotAMember { id })?;
     let mut target = known.clone();
-    for (held, asked) in [&mut target.peer, &mut target.router, &mut target.admin].into_iter().zip(kinds) {
+    for (held, asked) in [&mut target.peer, &mut target.router, &mut target.admin]
+        .into_iter()
+        .zip(kinds)
+    {
         if let Some(asked) = asked {
             held.clone_from(asked);
         }
@@ -251,10 +276,16 @@ fn readdress(current: &Current<'_>, id: ControllerId, kinds: [Option<&Vec<Endpoi
 /// ones come last, because they are not confirmed yet.
 fn beside(known: &Member, target: &Member) -> Member {
     let mut both = known.clone();
-    for (both, target) in
-        [(&mut both.peer, &target.peer), (&mut both.router, &target.router), (&mut both.admin, &target.admin)]
-    {
-        let new = target.iter().filter(|endpoint| !both.contains(endpoint)).cloned().collect::<Vec<_>>();
+    for (both, target) in [
+        (&mut both.peer, &target.peer),
+        (&mut both.router, &target.router),
+        (&mut both.admin, &target.admin),
+    ] {
+        let new = target
+            .iter()
+            .filter(|endpoint| !both.contains(endpoint))
+            .cloned()
+            .collect::<Vec<_>>();
         both.extend(new);
     }
     both
@@ -271,7 +302,12 @@ fn confirm(known: &Member, target: &Member) -> Option<Step> {
     let services = [stay(&known.router, &target.router), stay(&known.admin, &target.admin)].concat();
     let Member { id, incarnation, .. } = *target;
     let nothing = peer.is_empty() && services.is_empty();
-    (!nothing).then_some(Step::ConfirmAddresses { id, incarnation, peer, services })
+    (!nothing).then_some(Step::ConfirmAddresses {
+        id,
+        incarnation,
+        peer,
+        services,
+    })
 }
 
 fn voters_of(current: &Current<'_>, id: ControllerId) -> Result<BTreeSet<ControllerId>, Refusal> {
@@ -281,7 +317,9 @@ fn voters_of(current: &Current<'_>, id: ControllerId) -> Result<BTreeSet<Control
 
 fn change_voters(current: &Current<'_>, voters: &BTreeSet<ControllerId>) -> Vec<Membership> {
     let joint = vec![current.membership.voters(), voters.clone()];
-    [joint, vec![voters.clone()]].map(|sets| current.membership.with_voter_sets(sets)).into()
+    [joint, vec![voters.clone()]]
+        .map(|sets| current.membership.with_voter_sets(sets))
+        .into()
 }
 
 fn successor(current: &Current<'_>, leaving: ControllerId) -> Result<ControllerId, Refusal> {
@@ -300,14 +338,25 @@ fn check_record(beside: &Membership, member: &Member) -> Result<(), Refusal> {
     let id = member.id;
     let others = || beside.members().filter(|other| other.id != id);
     if let Some(other) = others().find(|other| other.name == member.name) {
-        return Err(Refusal::NameTaken { name: member.name.clone(), by: other.id });
+        return Err(Refusal::NameTaken {
+            name: member.name.clone(),
+            by: other.id,
+        });
     }
-    for (kind, endpoints) in [("peer", &member.peer), ("router", &member.router), ("admin", &member.admin)] {
+    for (kind, endpoints) in [
+        ("peer", &member.peer),
+        ("router", &member.router),
+        ("admin", &member.admin),
+    ] {
         if endpoints.is_empty() {
             return Err(Refusal::NoEndpoint { id, kind });
         }
         if endpoints.len() > ENDPOINTS_PER_CONTROLLER_MAX {
-            return Err(Refusal::TooManyEndpoints { id, kind, count: endpoints.len() });
+            return Err(Refusal::TooManyEndpoints {
+                id,
+                kind,
+                count: endpoints.len(),
+            });
         }
     }
     let mut own = BTreeSet::new();
@@ -316,7 +365,10 @@ fn check_record(beside: &Membership, member: &Member) -> Result<(), Refusal> {
             .find(|other| other.endpoints().any(|theirs| theirs.place() == endpoint.place()))
             .map(|other| other.id);
         if let Some(by) = by.or_else(|| (!own.insert(endpoint.place())).then_some(id)) {
-            return Err(Refusal::EndpointTaken { endpoint: endpoint.clone(), by });
+            return Err(Refusal::EndpointTaken {
+                endpoint: endpoint.clone(),
+                by,
+            });
         }
     }
     Ok(())
@@ -338,7 +390,12 @@ fn vet(current: &Current<'_>, membership: &Membership, nth: u64, judge: &Judge<'
             return Err(Refusal::LosesQuorum { needed, live });
         }
     }
-    let used_ids = current.used_ids.iter().copied().chain(membership.members().map(|m| m.id)).collect();
+    let used_ids = current
+        .used_ids
+        .iter()
+        .copied()
+        .chain(membership.members().map(|m| m.id))
+        .collect();
     let applied = Applied {
         identity: Some(current.identity),
         term: current.position.term,
@@ -391,6 +448,12 @@ mod tests {
         };
         let with = |other| plan(&current, &Request::PromoteAll(id(2), ids(&[other])), &|_| Ok(()));
         assert_eq!(with(3).unwrap().steps, [Step::SetVoters(ids(&[1, 2, 3]))]);
-        assert_eq!(with(4), Err(Refusal::NotCaughtUp { id: id(4), lag_entries: None }));
+        assert_eq!(
+            with(4),
+            Err(Refusal::NotCaughtUp {
+                id: id(4),
+                lag_entries: None
+            })
+        );
     }
 }

@@ -75,7 +75,10 @@ impl ClusterState {
 
     /// The protocols that all announcements have in common, except that of one controller.
     fn announced_protocols(&self, without: Option<ControllerId>) -> Option<ProtocolRange> {
-        let others = self.announcements.values().filter(|announced| Some(announced.controller) != without);
+        let others = self
+            .announcements
+            .values()
+            .filter(|announced| Some(announced.controller) != without);
         // `judge_announcement` ensures that the intersection is not empty.
         others
             .map(|announced| announced.protocols)
@@ -93,7 +96,10 @@ impl ClusterState {
     /// # Errors
     /// Returns the [`CommandRefusal`] that applying the command would return.
     pub fn judge_announcement(&self, announcement: &Announcement) -> Result<(), CommandRefusal> {
-        let member = self.membership.as_ref().and_then(|m| m.membership.member(announcement.controller));
+        let member = self
+            .membership
+            .as_ref()
+            .and_then(|m| m.membership.member(announcement.controller));
         if member.is_none_or(|member| member.incarnation != announcement.incarnation) {
             return Err(CommandRefusal::NotAMember);
         }
@@ -111,9 +117,16 @@ impl ClusterState {
         }
         // Builds that only know earlier levels do not check this, and all builds must apply those levels in the same
         // way.
-        match self.level.filter(|level| *level >= FeatureLevel::THREE && !announcement.reads(*level)) {
+        match self
+            .level
+            .filter(|level| *level >= FeatureLevel::THREE && !announcement.reads(*level))
+        {
             Some(level) => {
-                let Announcement { level_min: min, level_max: max, .. } = *announcement;
+                let Announcement {
+                    level_min: min,
+                    level_max: max,
+                    ..
+                } = *announcement;
                 Err(CommandRefusal::OutsideLevel { min, max, level })
             }
             None => Ok(()),
@@ -132,11 +145,22 @@ impl ClusterState {
             let members = || self.announcements.values();
             let from = members().map(|member| member.level_min).max().unwrap_or(level);
             let to = members().map(|member| member.level_max).min().unwrap_or(level);
-            return Err(IncompatibleBuild::Level { version: version(), min, max, level, from, to });
+            return Err(IncompatibleBuild::Level {
+                version: version(),
+                min,
+                max,
+                level,
+                from,
+                to,
+            });
         }
         let (serves, served) = (build.protocols, self.protocols());
         if !serves.covers(served) {
-            return Err(IncompatibleBuild::Protocols { version: version(), serves, served });
+            return Err(IncompatibleBuild::Protocols {
+                version: version(),
+                serves,
+                served,
+            });
         }
         Ok(())
     }
@@ -155,9 +179,17 @@ impl ClusterState {
         }
         // Unlike in `all_read`, a member that has not announced its build counts as unable to read the level.
         let needed = level.raised_by();
-        let unread = |id: &ControllerId| !self.announcements.get(id).is_some_and(|announced| announced.reads(needed));
+        let unread = |id: &ControllerId| {
+            !self
+                .announcements
+                .get(id)
+                .is_some_and(|announced| announced.reads(needed))
+        };
         match applied.membership.members().map(|member| member.id).find(unread) {
-            Some(controller) => Err(CommandRefusal::CannotRead { controller, level: needed }),
+            Some(controller) => Err(CommandRefusal::CannotRead {
+                controller,
+                level: needed,
+            }),
             None => Ok(level),
         }
     }
@@ -171,8 +203,15 @@ impl ClusterState {
         let (Some(current), Some(applied)) = (self.level, &self.membership) else {
             return Err(CommandRefusal::NoLevel { level });
         };
-        match applied.membership.members().find(|member| !self.announcements.contains_key(&member.id)) {
-            Some(member) if current < level => Err(CommandRefusal::CannotRead { controller: member.id, level }),
+        match applied
+            .membership
+            .members()
+            .find(|member| !self.announcements.contains_key(&member.id))
+        {
+            Some(member) if current < level => Err(CommandRefusal::CannotRead {
+                controller: member.id,
+                level,
+            }),
             _ => Ok(()),
         }
     }
@@ -180,7 +219,11 @@ impl ClusterState {
     /// Whether every member's build reads this level. Members that have not announced their build are assumed to run
     /// the same build as this controller.
     pub(super) fn all_read(&self, level: FeatureLevel) -> bool {
-        self.level >= Some(level) || self.announcements.values().all(|announced| announced.level_max >= level)
+        self.level >= Some(level)
+            || self
+                .announcements
+                .values()
+                .all(|announced| announced.level_max >= level)
     }
 
     /// Raises the level after an entry that requires it, so that builds which cannot read the entry are rejected.
@@ -194,8 +237,13 @@ impl ClusterState {
         }
         let start = announcement.start.filter(|_| self.level >= Some(FeatureLevel::FOUR));
         let start = start.or(self.started(announcement.controller));
-        self.announcements
-            .insert(announcement.controller, Announcement { start, ..announcement.clone() });
+        self.announcements.insert(
+            announcement.controller,
+            Announcement {
+                start,
+                ..announcement.clone()
+            },
+        );
         Outcome::Done
     }
 

@@ -103,10 +103,14 @@ impl ClusterState {
         match &command.change {
             Change::Found { identity, level } => self.found(*identity, *level),
             Change::Register(routers) => Outcome::Registered(routers.iter().map(|r| self.register(r)).collect()),
-            Change::Forget(router) => Outcome::Forgotten { existed: self.routers.remove(router).is_some() },
+            Change::Forget(router) => Outcome::Forgotten {
+                existed: self.routers.remove(router).is_some(),
+            },
             Change::Announce(announcement) => self.announce(announcement),
             Change::Ban(router) => self.ban(router),
-            Change::Allow(router) => Outcome::Allowed { existed: self.banned.remove(router) },
+            Change::Allow(router) => Outcome::Allowed {
+                existed: self.banned.remove(router),
+            },
             Change::CreateToken(token) => Outcome::TokenCreated(self.create_token(token)),
             Change::RedeemToken(redemption) => Outcome::TokenRedeemed(self.redeem_token(redemption)),
             Change::Raise(level) => self.raise(*level),
@@ -133,7 +137,11 @@ impl ClusterState {
         self.announcements.retain(|id, _| membership.member(*id).is_some());
         self.drained.retain(|id| membership.member(*id).is_some());
         let previous_log_index = self.membership.as_ref().map(|applied| applied.position.index);
-        self.membership = Some(AppliedMembership { position, previous_log_index, membership });
+        self.membership = Some(AppliedMembership {
+            position,
+            previous_log_index,
+            membership,
+        });
     }
 
     /// Derives the controller list from the applied membership.
@@ -141,7 +149,9 @@ impl ClusterState {
     /// # Errors
     /// Returns the same errors as [`ControllerList::derive`].
     pub fn list(&self) -> Result<ListState, Defect> {
-        let Some(applied) = &self.membership else { return Ok(ListState::Unknown) };
+        let Some(applied) = &self.membership else {
+            return Ok(ListState::Unknown);
+        };
         ControllerList::derive(
             &applied.membership,
             Applied {
@@ -185,7 +195,11 @@ impl ClusterState {
     pub fn judge_ban_of_admin(&self, admin: &AdminId, lift: bool) -> Result<(), CommandRefusal> {
         self.require_level(FeatureLevel::FIVE)?;
         let full = self.banned_admins.len() >= BANNED_ADMINS_MAX && !self.banned_admins.contains(admin);
-        if full && !lift { Err(CommandRefusal::BansFull) } else { Ok(()) }
+        if full && !lift {
+            Err(CommandRefusal::BansFull)
+        } else {
+            Ok(())
+        }
     }
 
     /// Reasons to reject an identity whose certificate was issued at `made_s`, in seconds since 1970. `None` stands for
@@ -195,18 +209,29 @@ impl ClusterState {
     pub fn identity_status(&self, role: &Role, made_s: Option<u64>) -> IdentityStatus {
         match role {
             Role::Controller(id) => {
-                let Some(applied) = &self.membership else { return IdentityStatus::default() };
+                let Some(applied) = &self.membership else {
+                    return IdentityStatus::default();
+                };
                 let (member, used) = (applied.membership.member(*id).is_some(), self.used_ids.contains(id));
-                IdentityStatus { retired: used && !member, joining: !used && !member, ..IdentityStatus::default() }
+                IdentityStatus {
+                    retired: used && !member,
+                    joining: !used && !member,
+                    ..IdentityStatus::default()
+                }
             }
             Role::Router(router) => {
                 let older = |made| self.certified_since_s.get(router).is_some_and(|since| made < *since);
                 let (banned, replaced) = (self.banned.contains(router), made_s.is_some_and(older));
-                IdentityStatus { banned, replaced, ..IdentityStatus::default() }
+                IdentityStatus {
+                    banned,
+                    replaced,
+                    ..IdentityStatus::default()
+                }
             }
-            Role::Admin(admin) | Role::Viewer(admin) => {
-                IdentityStatus { banned: self.banned_admins.contains(admin), ..IdentityStatus::default() }
-            }
+            Role::Admin(admin) | Role::Viewer(admin) => IdentityStatus {
+                banned: self.banned_admins.contains(admin),
+                ..IdentityStatus::default()
+            },
         }
     }
 
@@ -214,7 +239,10 @@ impl ClusterState {
     #[must_use]
     pub fn revocations(&self) -> IdentityStatus {
         IdentityStatus {
-            retired: self.used_ids.iter().any(|id| self.identity_status(&Role::Controller(*id), None).retired),
+            retired: self
+                .used_ids
+                .iter()
+                .any(|id| self.identity_status(&Role::Controller(*id), None).retired),
             banned: !self.banned.is_empty() || !self.banned_admins.is_empty(),
             replaced: !self.certified_since_s.is_empty(),
             joining: false,
@@ -225,7 +253,11 @@ impl ClusterState {
     /// are trusted; other controllers only if this state already says the same.
     #[must_use]
     pub fn accepts_removal_notice(&self, own: Option<ControllerId>, by: ControllerId) -> bool {
-        let member = |id| self.membership.as_ref().is_some_and(|applied| applied.membership.member(id).is_some());
+        let member = |id| {
+            self.membership
+                .as_ref()
+                .is_some_and(|applied| applied.membership.member(id).is_some())
+        };
         member(by) || own.is_none_or(|own| !member(own))
     }
 
@@ -245,8 +277,11 @@ impl ClusterState {
         self.raise_to(FeatureLevel::TWO);
         self.banned.insert(router.clone());
         // Otherwise a token that was created before the ban could be used after the ban is lifted.
-        self.tokens.retain(|_, token| token.shared.is_some() || token.subject != *router);
-        Outcome::Banned { existed: self.routers.remove(router).is_some() }
+        self.tokens
+            .retain(|_, token| token.shared.is_some() || token.subject != *router);
+        Outcome::Banned {
+            existed: self.routers.remove(router).is_some(),
+        }
     }
 
     fn drain(&mut self, controller: ControllerId, lift: bool) -> Outcome {

@@ -98,8 +98,16 @@ fn superseded(record: &RouterRecord, boot: BootId) -> Box<[BootId]> {
 }
 
 fn check_limits(registration: &Registration) -> Result<(), RegistrationRefusal> {
-    let over = |what, limit| RegistrationRefusal::OverLimit { router: registration.router.clone(), what, limit };
-    let label_bytes: usize = registration.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let over = |what, limit| RegistrationRefusal::OverLimit {
+        router: registration.router.clone(),
+        what,
+        limit,
+    };
+    let label_bytes: usize = registration
+        .labels
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
     if label_bytes > LABEL_BYTES_MAX {
         return Err(over("the size of the labels", LABEL_BYTES_MAX));
     }

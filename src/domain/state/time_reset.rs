@@ -77,8 +77,18 @@ mod tests {
     }
 
     fn redeemed(state: &ClusterState, n: u128, now_ms: u64) -> Result<Redeemed, TokenRefusal> {
-        let Token { id, secret_sha256, subject, .. } = token(n);
-        let redemption = Redemption { id, secret_sha256, subject, key_sha256: [1; 32] };
+        let Token {
+            id,
+            secret_sha256,
+            subject,
+            ..
+        } = token(n);
+        let redemption = Redemption {
+            id,
+            secret_sha256,
+            subject,
+            key_sha256: [1; 32],
+        };
         state.judge_redemption(&redemption, state.time_ms.max(now_ms))
     }
 
@@ -101,9 +111,15 @@ mod tests {
 
     /// A leader's clock shows 2096 for one entry, and the correct time afterwards.
     fn after_a_wrong_clock(level: FeatureLevel) -> ClusterState {
-        let mut state = ClusterState { level: Some(level), ..ClusterState::default() };
+        let mut state = ClusterState {
+            level: Some(level),
+            ..ClusterState::default()
+        };
         register(&mut state, YEAR_2096);
-        assert!(matches!(apply(&mut state, NOW, Change::CreateToken(token(1))), Outcome::TokenCreated(Ok(_))));
+        assert!(matches!(
+            apply(&mut state, NOW, Change::CreateToken(token(1))),
+            Outcome::TokenCreated(Ok(_))
+        ));
         state
     }
 
@@ -111,14 +127,25 @@ mod tests {
     fn token_expires_after_a_time_reset() {
         let mut state = after_a_wrong_clock(FeatureLevel::FOUR);
         let month_later = NOW + 31 * 24 * 60 * MINUTE;
-        assert_eq!(redeemed(&state, 1, month_later), Ok(Redeemed::First), "this is what the reset is for");
+        assert_eq!(
+            redeemed(&state, 1, month_later),
+            Ok(Redeemed::First),
+            "this is what the reset is for"
+        );
 
         let reset = apply(&mut state, YEAR_2096, Change::ResetTime { time_ms: NOW });
-        assert_eq!((reset, state.time_ms), (Outcome::TimeReset { before_ms: YEAR_2096 }, NOW));
+        assert_eq!(
+            (reset, state.time_ms),
+            (Outcome::TimeReset { before_ms: YEAR_2096 }, NOW)
+        );
         assert_eq!(redeemed(&state, 1, NOW + MINUTE - 1), Ok(Redeemed::First));
         assert_eq!(redeemed(&state, 1, NOW + MINUTE), Err(TokenRefusal::Expired));
         assert_eq!(state.routers.values().map(|record| record.updated_ms).max(), Some(NOW));
-        apply(&mut state, NOW + MINUTE, Change::Forget(RouterId::new("edge-7").unwrap()));
+        apply(
+            &mut state,
+            NOW + MINUTE,
+            Change::Forget(RouterId::new("edge-7").unwrap()),
+        );
         assert_eq!(state.time_ms, NOW + MINUTE, "time goes on");
     }
 
@@ -128,7 +155,11 @@ mod tests {
         let router = RouterId::new("edge-7").unwrap();
         state.certified_since_s.insert(router.clone(), YEAR_2096 / 1_000);
         apply(&mut state, NOW, Change::ResetTime { time_ms: NOW });
-        assert!(state.identity_status(&Role::Router(router.clone()), Some(NOW / 1_000 - 1)).replaced);
+        assert!(
+            state
+                .identity_status(&Role::Router(router.clone()), Some(NOW / 1_000 - 1))
+                .replaced
+        );
         assert!(!state.identity_status(&Role::Router(router), Some(NOW / 1_000)).replaced);
     }
 
@@ -144,16 +175,25 @@ mod tests {
 
     #[test]
     fn time_reset_to_a_later_time_advances_the_time() {
-        let mut state = ClusterState { level: Some(FeatureLevel::FOUR), time_ms: NOW, ..ClusterState::default() };
+        let mut state = ClusterState {
+            level: Some(FeatureLevel::FOUR),
+            time_ms: NOW,
+            ..ClusterState::default()
+        };
         apply(&mut state, NOW, Change::CreateToken(token(1)));
         apply(&mut state, NOW, Change::ResetTime { time_ms: NOW + 1 });
-        assert_eq!((state.time_ms, state.tokens.values().next().unwrap().expires_ms), (NOW + 1, NOW + MINUTE));
+        assert_eq!(
+            (state.time_ms, state.tokens.values().next().unwrap().expires_ms),
+            (NOW + 1, NOW + MINUTE)
+        );
     }
 
     #[test]
     fn rejects_time_reset_below_feature_level_4() {
         let mut state = after_a_wrong_clock(FeatureLevel::THREE);
-        let refused = Outcome::Refused(CommandRefusal::BelowLevel { needs: FeatureLevel::FOUR });
+        let refused = Outcome::Refused(CommandRefusal::BelowLevel {
+            needs: FeatureLevel::FOUR,
+        });
         assert_eq!(apply(&mut state, NOW, Change::ResetTime { time_ms: NOW }), refused);
         assert_eq!(state.time_ms, YEAR_2096);
     }

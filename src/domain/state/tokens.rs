@@ -83,12 +83,28 @@ impl ClusterState {
         self.judge_token(token, now_ms)?;
         self.raise_to(FeatureLevel::TWO);
         self.tokens.retain(|_, known| known.expires_ms > now_ms);
-        let Token { id, secret_sha256, role, ref subject, ttl_ms, uses } = *token;
+        let Token {
+            id,
+            secret_sha256,
+            role,
+            ref subject,
+            ttl_ms,
+            uses,
+        } = *token;
         let shared = uses.map(|uses| SharedUse { uses, users: [].into() });
         let expires_ms = now_ms.saturating_add(ttl_ms);
         let subject = subject.clone();
-        self.tokens
-            .insert(id, TokenRecord { secret_sha256, role, subject, expires_ms, used_by: None, shared });
+        self.tokens.insert(
+            id,
+            TokenRecord {
+                secret_sha256,
+                role,
+                subject,
+                expires_ms,
+                used_by: None,
+                shared,
+            },
+        );
         Ok(expires_ms)
     }
 
@@ -102,7 +118,8 @@ impl ClusterState {
         }
         // The new token lifts a ban, but only for the new key: certificates from before stay rejected.
         if self.banned.remove(&redemption.subject) {
-            self.certified_since_s.insert(redemption.subject.clone(), self.time_ms / 1_000);
+            self.certified_since_s
+                .insert(redemption.subject.clone(), self.time_ms / 1_000);
         }
         Ok(redeemed)
     }
@@ -135,7 +152,12 @@ mod tests {
 
     fn redemption(n: u128) -> Redemption {
         let (id, subject) = (TokenId::from_u128(n), router("edge-7"));
-        Redemption { id, secret_sha256: [7; 32], subject, key_sha256: [1; 32] }
+        Redemption {
+            id,
+            secret_sha256: [7; 32],
+            subject,
+            key_sha256: [1; 32],
+        }
     }
 
     fn apply(state: &mut ClusterState, time_ms: u64, change: Change) -> Outcome {
@@ -166,10 +188,16 @@ mod tests {
         create(&mut state, MINUTE, token(1)).unwrap();
         assert_eq!(redeem(&mut state, MINUTE, redemption(1)), Ok(Redeemed::First));
         assert_eq!(redeem(&mut state, 2 * MINUTE, redemption(1)), Ok(Redeemed::Again));
-        let other = Redemption { key_sha256: [2; 32], ..redemption(1) };
+        let other = Redemption {
+            key_sha256: [2; 32],
+            ..redemption(1)
+        };
         assert_eq!(redeem(&mut state, 2 * MINUTE, other.clone()), Err(TokenRefusal::Used));
         assert_eq!(redeem(&mut state, 6 * MINUTE - 1, redemption(1)), Ok(Redeemed::Again));
-        assert_eq!(redeem(&mut state, 6 * MINUTE, redemption(1)), Err(TokenRefusal::Expired));
+        assert_eq!(
+            redeem(&mut state, 6 * MINUTE, redemption(1)),
+            Err(TokenRefusal::Expired)
+        );
         assert_eq!(redeem(&mut state, 6 * MINUTE, other), Err(TokenRefusal::Expired));
     }
 
@@ -179,8 +207,14 @@ mod tests {
         create(&mut state, MINUTE, token(1)).unwrap();
         let mut secret = [7; 32];
         secret[31] ^= 1;
-        let guess = Redemption { secret_sha256: secret, ..redemption(1) };
-        let wrong = Redemption { subject: router("edge-8"), ..guess.clone() };
+        let guess = Redemption {
+            secret_sha256: secret,
+            ..redemption(1)
+        };
+        let wrong = Redemption {
+            subject: router("edge-8"),
+            ..guess.clone()
+        };
         for (time, guess) in [(MINUTE, guess.clone()), (MINUTE, wrong), (99 * MINUTE, guess)] {
             let refusal = redeem(&mut state, time, guess).unwrap_err();
             assert_eq!(refusal, TokenRefusal::WrongSecret);
@@ -195,11 +229,21 @@ mod tests {
     fn token_is_valid_only_for_its_router() {
         let mut state = ClusterState::default();
         create(&mut state, MINUTE, token(1)).unwrap();
-        let other = Redemption { subject: router("edge-8"), ..redemption(1) };
+        let other = Redemption {
+            subject: router("edge-8"),
+            ..redemption(1)
+        };
         assert_eq!(redeem(&mut state, MINUTE, other), Err(TokenRefusal::WrongSubject));
-        assert_eq!(redeem(&mut state, MINUTE, redemption(1)), Ok(Redeemed::First), "a rejected attempt is free");
+        assert_eq!(
+            redeem(&mut state, MINUTE, redemption(1)),
+            Ok(Redeemed::First),
+            "a rejected attempt is free"
+        );
         for role in [RoleKind::Controller, RoleKind::Admin] {
-            assert_eq!(create(&mut state, MINUTE, Token { role, ..token(2) }), Err(TokenRefusal::WrongRole));
+            assert_eq!(
+                create(&mut state, MINUTE, Token { role, ..token(2) }),
+                Err(TokenRefusal::WrongRole)
+            );
             // A token of a future build for another role is rejected as well.
             state.tokens.get_mut(&token(1).id).unwrap().role = role;
             assert_eq!(redeem(&mut state, MINUTE, redemption(1)), Err(TokenRefusal::WrongRole));
@@ -216,10 +260,28 @@ mod tests {
             (TOKEN_TTL_MS_MAX + 1, Err(TokenRefusal::Lifetime)),
             (u64::MAX, Err(TokenRefusal::Lifetime)),
         ] {
-            assert_eq!(create(&mut state, MINUTE, Token { ttl_ms, ..token(ttl_ms.into()) }), outcome, "{ttl_ms}");
+            assert_eq!(
+                create(
+                    &mut state,
+                    MINUTE,
+                    Token {
+                        ttl_ms,
+                        ..token(ttl_ms.into())
+                    }
+                ),
+                outcome,
+                "{ttl_ms}"
+            );
         }
         assert_eq!(
-            create(&mut state, MINUTE, Token { ttl_ms: TOKEN_TTL_MS_MIN, ..token(u128::from(TOKEN_TTL_MS_MIN)) }),
+            create(
+                &mut state,
+                MINUTE,
+                Token {
+                    ttl_ms: TOKEN_TTL_MS_MIN,
+                    ..token(u128::from(TOKEN_TTL_MS_MIN))
+                }
+            ),
             Err(TokenRefusal::Exists)
         );
     }
@@ -233,7 +295,10 @@ mod tests {
             .tokens
             .extend((3..=TOKENS_MAX as u128).map(|n| (TokenId::from_u128(n), record.clone())));
         create(&mut state, MINUTE, token(2)).unwrap();
-        assert_eq!(create(&mut state, 6 * MINUTE - 1, token(99_999)), Err(TokenRefusal::Full));
+        assert_eq!(
+            create(&mut state, 6 * MINUTE - 1, token(99_999)),
+            Err(TokenRefusal::Full)
+        );
         create(&mut state, 6 * MINUTE, token(99_999)).unwrap();
         assert_eq!(state.tokens.len(), 1);
     }
@@ -242,7 +307,15 @@ mod tests {
     fn banned_router_loses_its_tokens_and_gets_no_new_ones() {
         let mut state = ClusterState::default();
         create(&mut state, MINUTE, token(1)).unwrap();
-        create(&mut state, MINUTE, Token { subject: router("edge-8"), ..token(2) }).unwrap();
+        create(
+            &mut state,
+            MINUTE,
+            Token {
+                subject: router("edge-8"),
+                ..token(2)
+            },
+        )
+        .unwrap();
         apply(&mut state, MINUTE, Change::Ban(router("edge-7")));
         assert_eq!(create(&mut state, MINUTE, token(3)), Err(TokenRefusal::Banned));
         apply(&mut state, MINUTE, Change::Allow(router("edge-7")));
@@ -259,8 +332,19 @@ mod tests {
         use crate::negotiation::ProtocolRange;
         let mut state = ClusterState::default();
         let cluster = ClusterId::from_u128(1);
-        let identity = ClusterIdentity { cluster, epoch: Epoch::FIRST, recovery: None };
-        apply(&mut state, 0, Change::Found { identity, level: FeatureLevel::ONE });
+        let identity = ClusterIdentity {
+            cluster,
+            epoch: Epoch::FIRST,
+            recovery: None,
+        };
+        apply(
+            &mut state,
+            0,
+            Change::Found {
+                identity,
+                level: FeatureLevel::ONE,
+            },
+        );
         let announced = |n, level_max| Announcement {
             controller: ControllerId::new(n).unwrap(),
             incarnation: Incarnation::from_u128(n.into()),
@@ -271,7 +355,9 @@ mod tests {
             start: None,
         };
         for (n, level) in [(1, FeatureLevel::TWO), (2, FeatureLevel::ONE)] {
-            state.announcements.insert(ControllerId::new(n).unwrap(), announced(n, level));
+            state
+                .announcements
+                .insert(ControllerId::new(n).unwrap(), announced(n, level));
         }
         assert_eq!(create(&mut state, MINUTE, token(1)), Err(TokenRefusal::NotAllUpgraded));
         let refused = Outcome::Refused(crate::command::CommandRefusal::NotAllUpgraded);
@@ -280,17 +366,32 @@ mod tests {
 
         let two = ControllerId::new(2).unwrap();
         state.announcements.insert(two, announced(2, FeatureLevel::TWO));
-        assert_eq!(apply(&mut state, MINUTE, Change::Ban(router("edge-1"))), Outcome::Banned { existed: false });
+        assert_eq!(
+            apply(&mut state, MINUTE, Change::Ban(router("edge-1"))),
+            Outcome::Banned { existed: false }
+        );
         assert_eq!(state.level, Some(FeatureLevel::TWO));
         create(&mut state, MINUTE, token(1)).unwrap();
     }
 
     fn shared(n: u128, uses: usize) -> Token {
-        Token { subject: router("edge-"), uses: (uses as u32).try_into().ok(), ..token(n) }
+        Token {
+            subject: router("edge-"),
+            uses: (uses as u32).try_into().ok(),
+            ..token(n)
+        }
     }
 
     fn share(state: &mut ClusterState, id: &str, key: u8) -> Result<Redeemed, TokenRefusal> {
-        redeem(state, 1, Redemption { subject: router(id), key_sha256: [key; 32], ..redemption(1) })
+        redeem(
+            state,
+            1,
+            Redemption {
+                subject: router(id),
+                key_sha256: [key; 32],
+                ..redemption(1)
+            },
+        )
     }
 
     #[test]
@@ -311,21 +412,49 @@ mod tests {
         let state = &mut ClusterState::default();
         create(state, 1, shared(1, 9)).unwrap();
         create(state, 1, token(2)).unwrap();
-        assert_eq!(share(state, "edge-7", 1), Err(TokenRefusal::IdTaken), "it has a token of its own");
+        assert_eq!(
+            share(state, "edge-7", 1),
+            Err(TokenRefusal::IdTaken),
+            "it has a token of its own"
+        );
         share(state, "edge-1", 1).unwrap();
         apply(state, 1, Change::Ban(router("edge-1")));
         assert_eq!(share(state, "edge-1", 1), Err(TokenRefusal::Banned));
         state.level = Some(FeatureLevel::SIX);
-        create(state, 1, Token { subject: router("edge-1"), ..token(3) }).unwrap();
-        redeem(state, 1, Redemption { subject: router("edge-1"), key_sha256: [9; 32], ..redemption(3) }).unwrap();
-        assert_eq!(share(state, "edge-1", 1), Err(TokenRefusal::IdTaken), "the stolen key stays out");
+        create(
+            state,
+            1,
+            Token {
+                subject: router("edge-1"),
+                ..token(3)
+            },
+        )
+        .unwrap();
+        redeem(
+            state,
+            1,
+            Redemption {
+                subject: router("edge-1"),
+                key_sha256: [9; 32],
+                ..redemption(3)
+            },
+        )
+        .unwrap();
+        assert_eq!(
+            share(state, "edge-1", 1),
+            Err(TokenRefusal::IdTaken),
+            "the stolen key stays out"
+        );
     }
 
     #[test]
     fn rejects_a_secret_whose_differences_cancel_out() {
         let state = &mut ClusterState::default();
         create(state, 1, token(1)).unwrap();
-        let guess = Redemption { secret_sha256: [6; 32], ..redemption(1) };
+        let guess = Redemption {
+            secret_sha256: [6; 32],
+            ..redemption(1)
+        };
         assert_eq!(redeem(state, 1, guess), Err(TokenRefusal::WrongSecret));
     }
 }

@@ -25,14 +25,24 @@ fn codes_do_not_change_with_the_names_of_variants() {
         ("token", TokenRefusal::VARIANTS),
         ("upgrade", Blocker::VARIANTS),
     ];
-    assert_eq!(types.map(|(name, codes)| format!("{name}: {}\n", codes.join(" "))).concat(), CODES);
+    assert_eq!(
+        types
+            .map(|(name, codes)| format!("{name}: {}\n", codes.join(" ")))
+            .concat(),
+        CODES
+    );
 }
 
 fn check_codes(codes: &[&str]) {
     let distinct: BTreeSet<_> = codes.iter().collect();
     assert_eq!(distinct.len(), codes.len(), "two refusals share a code: {codes:?}");
     for code in codes {
-        assert!(!code.is_empty() && code.bytes().all(|b| b.is_ascii_lowercase() || b == b'_' || b.is_ascii_digit()));
+        assert!(
+            !code.is_empty()
+                && code
+                    .bytes()
+                    .all(|b| b.is_ascii_lowercase() || b == b'_' || b.is_ascii_digit())
+        );
     }
 }
 
@@ -43,7 +53,11 @@ fn unseen(codes: &[&str], transcript: &str) -> Vec<String> {
         let answers = [format!("refuse ({code}): "), format!("refused ({code}): ")];
         answers.iter().any(|answer| transcript.contains(answer))
     };
-    codes.iter().filter(|code| !seen(code)).map(ToString::to_string).collect()
+    codes
+        .iter()
+        .filter(|code| !seen(code))
+        .map(ToString::to_string)
+        .collect()
 }
 
 /// Whether the hint is a sentence instead of a single word.
@@ -61,7 +75,11 @@ fn every_offer_refusal_has_a_code_a_hint_and_an_example() {
             .iter()
             .all(|refusal| is_actionable(&refusal.hint()) && !refusal.to_string().is_empty())
     );
-    assert_eq!(unseen(&codes, OFFERS), ["too_often"], "this one needs a clock, so the keeper's tests cover it");
+    assert_eq!(
+        unseen(&codes, OFFERS),
+        ["too_often"],
+        "this one needs a clock, so the keeper's tests cover it"
+    );
 }
 
 #[test]

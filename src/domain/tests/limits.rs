@@ -28,14 +28,19 @@ fn a_list_has_at_most_64_controllers() {
     let all: Vec<u64> = (1..=CONTROLLERS_MAX as u64 + 1).collect();
     let (most, too_many) = (Draft::new(&[&all[..CONTROLLERS_MAX]], &[]), Draft::new(&[&all], &[]));
     assert!(code(offered(&most.list())).starts_with("adopt"));
-    assert!(matches!(too_many.derive(), Err(Defect::TooManyControllers { count: 65 })));
+    assert!(matches!(
+        too_many.derive(),
+        Err(Defect::TooManyControllers { count: 65 })
+    ));
 }
 
 #[test]
 fn a_controller_has_at_most_8_endpoints() {
     let with = |count: u16| {
         let mut crowded = member(1);
-        crowded.router = (1..=count).map(|port| format!("http://10.0.1.1:{port}").parse().unwrap()).collect();
+        crowded.router = (1..=count)
+            .map(|port| format!("http://10.0.1.1:{port}").parse().unwrap())
+            .collect();
         let mut draft = Draft::new(&[&[1]], &[]);
         draft.membership = Membership::new(draft.membership.voter_sets().to_vec(), [crowded]);
         draft.derive()
@@ -49,7 +54,10 @@ fn a_controller_has_at_most_8_endpoints() {
 fn an_encoded_list_has_at_most_192_kib() {
     let list = Draft::new(&[&[1]], &[]).list();
     let of = |encoded_bytes| {
-        let offer = crate::acceptance::Offer { encoded_bytes, ..offer(offered(&list), Offerer::Unidentified) };
+        let offer = crate::acceptance::Offer {
+            encoded_bytes,
+            ..offer(offered(&list), Offerer::Unidentified)
+        };
         decide(&Held::default(), &offer)
     };
     assert!(matches!(of(192 * 1024), Verdict::Adopt(_)));
@@ -84,15 +92,29 @@ fn state_rejects_only_banned_routers_and_removed_controllers() {
     state.apply_membership(position, crate::fixtures::membership(&[&[1, 2, 3]], &[]));
     state.apply_membership(position, crate::fixtures::membership(&[&[1, 3]], &[]));
     let edge = RouterId::new("edge-1").unwrap();
-    state.apply(position, &Command { time_ms: 0, change: Change::Ban(edge.clone()) });
+    state.apply(
+        position,
+        &Command {
+            time_ms: 0,
+            change: Change::Ban(edge.clone()),
+        },
+    );
     let status = |role: Role| {
         let status = state.identity_status(&role, None);
         (status.retired, status.banned)
     };
     assert_eq!(status(Role::Controller(crate::fixtures::id(1))), (false, false));
     assert_eq!(status(Role::Controller(crate::fixtures::id(2))), (true, false));
-    assert_eq!(status(Role::Controller(crate::fixtures::id(9))), (false, false), "an unknown controller may be new");
-    let joining = |n| state.identity_status(&Role::Controller(crate::fixtures::id(n)), None).joining;
+    assert_eq!(
+        status(Role::Controller(crate::fixtures::id(9))),
+        (false, false),
+        "an unknown controller may be new"
+    );
+    let joining = |n| {
+        state
+            .identity_status(&Role::Controller(crate::fixtures::id(n)), None)
+            .joining
+    };
     assert_eq!([1, 2, 9].map(joining), [false, false, true]);
     assert_eq!(status(Role::Router(edge)), (false, true));
     assert_eq!(status(Role::Router(RouterId::new("edge-2").unwrap())), (false, false));
@@ -110,18 +132,31 @@ fn banned_router_returns_only_with_a_new_certificate() {
         ttl_ms: TOKEN_TTL_MS_MIN,
         uses: None,
     };
-    let redemption = Redemption { id, secret_sha256, subject: router.clone(), key_sha256: [1; 32] };
+    let redemption = Redemption {
+        id,
+        secret_sha256,
+        subject: router.clone(),
+        key_sha256: [1; 32],
+    };
     let role = Role::Router(router.clone());
     let after = |level| {
-        let mut state = ClusterState { level: Some(level), ..ClusterState::default() };
-        for change in
-            [Change::Ban(router.clone()), Change::CreateToken(token.clone()), Change::RedeemToken(redemption.clone())]
-        {
+        let mut state = ClusterState {
+            level: Some(level),
+            ..ClusterState::default()
+        };
+        for change in [
+            Change::Ban(router.clone()),
+            Change::CreateToken(token.clone()),
+            Change::RedeemToken(redemption.clone()),
+        ] {
             state.apply(position, &Command { time_ms: 9_500, change });
         }
         state
     };
-    assert!(after(FeatureLevel::FOUR).identity_status(&role, Some(9)).banned, "older builds would not lift the ban");
+    assert!(
+        after(FeatureLevel::FOUR).identity_status(&role, Some(9)).banned,
+        "older builds would not lift the ban"
+    );
     let state = after(FeatureLevel::FIVE);
     let judged = [Some(8), Some(9), None].map(|made_s| state.identity_status(&role, made_s));
     let good = IdentityStatus::default();
@@ -132,28 +167,52 @@ fn banned_router_returns_only_with_a_new_certificate() {
     for begins_ms in begins_ms {
         assert_eq!(state.identity_status(&role, Some(begins_ms / 1_000)), good);
     }
-    assert_eq!(state.certificate_start_ms(&RouterId::new("edge-2").unwrap(), 3_000), 3_000);
+    assert_eq!(
+        state.certificate_start_ms(&RouterId::new("edge-2").unwrap(), 3_000),
+        3_000
+    );
 }
 
 #[test]
 fn admins_can_be_banned_and_unbanned_from_level_5_on() {
     let (admin, position) = (AdminId::new("alice").unwrap(), LogPosition { term: 1, index: 1 });
     let decide = |state: &mut ClusterState, lift| {
-        let change = Change::BanAdmin { admin: admin.clone(), lift };
+        let change = Change::BanAdmin {
+            admin: admin.clone(),
+            lift,
+        };
         let outcome = state.apply(position, &Command { time_ms: 0, change });
         (outcome, state.identity_status(&Role::Admin(admin.clone()), None).banned)
     };
-    let mut state = ClusterState { level: Some(FeatureLevel::FOUR), ..ClusterState::default() };
+    let mut state = ClusterState {
+        level: Some(FeatureLevel::FOUR),
+        ..ClusterState::default()
+    };
     let needs = FeatureLevel::FIVE;
-    assert_eq!(decide(&mut state, false), (Outcome::Refused(CommandRefusal::BelowLevel { needs }), false));
+    assert_eq!(
+        decide(&mut state, false),
+        (Outcome::Refused(CommandRefusal::BelowLevel { needs }), false)
+    );
     state.level = Some(needs);
-    assert_eq!(decide(&mut state, false), (Outcome::AdminBanned { changed: true }, true));
-    assert_eq!(decide(&mut state, false), (Outcome::AdminBanned { changed: false }, true));
-    assert_eq!(decide(&mut state, true), (Outcome::AdminBanned { changed: true }, false));
+    assert_eq!(
+        decide(&mut state, false),
+        (Outcome::AdminBanned { changed: true }, true)
+    );
+    assert_eq!(
+        decide(&mut state, false),
+        (Outcome::AdminBanned { changed: false }, true)
+    );
+    assert_eq!(
+        decide(&mut state, true),
+        (Outcome::AdminBanned { changed: true }, false)
+    );
     state
         .banned_admins
         .extend((0..BANNED_ADMINS_MAX).map(|number| AdminId::new(number.to_string()).unwrap()));
-    assert_eq!(decide(&mut state, false), (Outcome::Refused(CommandRefusal::BansFull), false));
+    assert_eq!(
+        decide(&mut state, false),
+        (Outcome::Refused(CommandRefusal::BansFull), false)
+    );
 }
 
 #[test]
@@ -167,10 +226,16 @@ fn a_router_has_at_most_64_labels_from_level_4_on() {
         labels: (0..labels).map(|label| (label.to_string(), String::new())).collect(),
         keys: Vec::new(),
     };
-    let state = |level| ClusterState { level: Some(level), ..ClusterState::default() };
+    let state = |level| ClusterState {
+        level: Some(level),
+        ..ClusterState::default()
+    };
     assert!(state(FeatureLevel::FOUR).judge(&registration(LABELS_MAX)).is_ok());
     let refused = state(FeatureLevel::FOUR).judge(&registration(LABELS_MAX + 1));
-    assert!(matches!(refused, Err(RegistrationRefusal::OverLimit { limit: LABELS_MAX, .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(RegistrationRefusal::OverLimit { limit: LABELS_MAX, .. })),
+        "{refused:?}"
+    );
     assert!(
         state(FeatureLevel::THREE).judge(&registration(LABELS_MAX + 1)).is_ok(),
         "older builds do not know the limit"

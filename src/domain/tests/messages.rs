@@ -16,9 +16,27 @@ fn values_are_readable_in_a_log() {
     let table: [(&dyn Display, &str); 6] = [
         (&Caller::Local(7), "uid 7"),
         (&Role::Learner, "learner"),
-        (&Denied::WrongRole(Access::Viewer), "this RPC is for admin or viewer certificates"),
-        (&Command { time_ms: 1, change: Change::Drain { controller: id(2), lift: true } }, "undrain controller 2"),
-        (&Digest { scheme: DigestScheme::SHA256, bytes: [10; 32] }, "0a0a0a0a0a0a0a0a"),
+        (
+            &Denied::WrongRole(Access::Viewer),
+            "this RPC is for admin or viewer certificates",
+        ),
+        (
+            &Command {
+                time_ms: 1,
+                change: Change::Drain {
+                    controller: id(2),
+                    lift: true,
+                },
+            },
+            "undrain controller 2",
+        ),
+        (
+            &Digest {
+                scheme: DigestScheme::SHA256,
+                bytes: [10; 32],
+            },
+            "0a0a0a0a0a0a0a0a",
+        ),
         (&Blocker::Down { controller: id(2) }, "controller 2 does not answer"),
     ];
     for (value, text) in table {

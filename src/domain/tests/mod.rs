@@ -21,5 +21,9 @@ use proptest::test_runner::{Config as ProptestConfig, FileFailurePersistence};
 /// first.
 pub(crate) fn cases(cases: u32) -> ProptestConfig {
     let seeds = FileFailurePersistence::Direct(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/seeds.txt"));
-    ProptestConfig { cases, failure_persistence: Some(Box::new(seeds)), ..ProptestConfig::default() }
+    ProptestConfig {
+        cases,
+        failure_persistence: Some(Box::new(seeds)),
+        ..ProptestConfig::default()
+    }
 }

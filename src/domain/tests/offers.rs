@@ -30,7 +30,10 @@ impl Router {
             }
             "offer" => self.judge(&structured(question)),
             "flat" => {
-                let counted = question.numbers("hosts").into_iter().map(|host| format!("http://h{host:03}:1"));
+                let counted = question
+                    .numbers("hosts")
+                    .into_iter()
+                    .map(|host| format!("http://h{host:03}:1"));
                 let addresses = question.plain().map(ToOwned::to_owned).chain(counted).collect();
                 self.judge(&Offer {
                     from: from(question),
@@ -40,8 +43,15 @@ impl Router {
                 })
             }
             "garbage" => {
-                let content = Content::Undecodable { detail: "invalid wire type".into() };
-                self.judge(&Offer { from: from(question), encoded_bytes: 64, content, signers: Default::default() })
+                let content = Content::Undecodable {
+                    detail: "invalid wire type".into(),
+                };
+                self.judge(&Offer {
+                    from: from(question),
+                    encoded_bytes: 64,
+                    content,
+                    signers: Default::default(),
+                })
             }
             "members" => {
                 self.held.member_answers = question.nth(0) == "answer";
@@ -62,7 +72,10 @@ impl Router {
         match &verdict {
             Verdict::Adopt(adopted) => {
                 self.previous = self.held.list.take();
-                self.held = Held { member_answers: self.held.member_answers, ..Held::of(adopted.clone()) };
+                self.held = Held {
+                    member_answers: self.held.member_answers,
+                    ..Held::of(adopted.clone())
+                };
             }
             Verdict::Merge(hints) => self.held.hints.clone_from(hints),
             Verdict::Unchanged | Verdict::Refuse(_) => {}
@@ -114,8 +127,15 @@ impl Router {
 
 fn structured(question: &Question) -> Offer {
     let (epoch, index) = question.get("version").unwrap_or("1.5").split_once('.').unwrap();
-    let (voters, next, learners) = (question.numbers("voters"), question.numbers("next"), question.numbers("learners"));
-    let sets: Vec<&[u64]> = [voters.as_slice(), &next].into_iter().filter(|set| !set.is_empty()).collect();
+    let (voters, next, learners) = (
+        question.numbers("voters"),
+        question.numbers("next"),
+        question.numbers("learners"),
+    );
+    let sets: Vec<&[u64]> = [voters.as_slice(), &next]
+        .into_iter()
+        .filter(|set| !set.is_empty())
+        .collect();
     let mut draft = Draft::new(if sets.is_empty() { &[&[1, 2, 3]] } else { &sets }, &learners)
         .version(epoch.parse().unwrap(), index.parse().unwrap())
         .retired(&question.numbers("retired"));
@@ -130,12 +150,22 @@ fn structured(question: &Question) -> Offer {
     let stated = match question.get("digest") {
         None => Some(computed),
         Some("none") => None,
-        Some("wrong") => Some(Digest { bytes: [0; 32], ..computed }),
-        Some("foreign-scheme") => Some(Digest { scheme: DigestScheme(9), bytes: [0; 32] }),
+        Some("wrong") => Some(Digest {
+            bytes: [0; 32],
+            ..computed
+        }),
+        Some("foreign-scheme") => Some(Digest {
+            scheme: DigestScheme(9),
+            bytes: [0; 32],
+        }),
         Some(other) => panic!("digest={other}?"),
     };
     let bytes = question.number("bytes", 1024);
-    let content = Content::Structured { list: Box::new(list), computed, stated };
+    let content = Content::Structured {
+        list: Box::new(list),
+        computed,
+        stated,
+    };
     Offer {
         from: from(question),
         encoded_bytes: usize::try_from(bytes).unwrap(),
@@ -164,7 +194,10 @@ fn spoil(list: &mut OfferedList, line: &str) {
         ["after", version] => {
             let (epoch, index) = version.split_once('.').unwrap();
             let epoch = Epoch::new(epoch.parse().unwrap()).unwrap();
-            list.predecessor = Some(ListVersion { epoch, index: index.parse().unwrap() });
+            list.predecessor = Some(ListVersion {
+                epoch,
+                index: index.parse().unwrap(),
+            });
         }
         ["voter", id] => list.voter_sets[0].push(id.parse().unwrap()),
         ["retired", id] => list.retired.push(id.parse().unwrap()),
@@ -205,7 +238,10 @@ fn spoil_controller(controller: &mut OfferedController, words: &[&str]) {
 
 fn controller<'a>(list: &'a mut OfferedList, id: &str) -> &'a mut OfferedController {
     let id: u64 = id.parse().unwrap();
-    list.controllers.iter_mut().find(|controller| controller.id == id).unwrap()
+    list.controllers
+        .iter_mut()
+        .find(|controller| controller.id == id)
+        .unwrap()
 }
 
 fn from(question: &Question) -> Offerer {

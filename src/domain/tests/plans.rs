@@ -41,7 +41,9 @@ impl Cluster {
             "cluster" => self.set(question),
             "found" => {
                 self.set(question);
-                match found(&identity(), self.membership.members().cloned().collect(), &|_| self.judge()) {
+                match found(&identity(), self.membership.members().cloned().collect(), &|_| {
+                    self.judge()
+                }) {
                     Ok(membership) => format!("{}\n", show(&membership)),
                     Err(why) => format!("refused ({}): {why}\n", why.reason.code()),
                 }
@@ -56,11 +58,19 @@ impl Cluster {
 
     fn set(&mut self, question: &Question) -> String {
         let (voters, next) = (question.numbers("voters"), question.numbers("next"));
-        let sets: Vec<&[u64]> = [voters.as_slice(), &next].into_iter().filter(|set| !set.is_empty()).collect();
+        let sets: Vec<&[u64]> = [voters.as_slice(), &next]
+            .into_iter()
+            .filter(|set| !set.is_empty())
+            .collect();
         self.membership = membership(&sets, &question.numbers("learners"));
         for line in &question.lines {
             let words: Vec<_> = line.split_whitespace().collect();
-            let members = self.membership.members().cloned().map(|member| amend(member, &words)).collect::<Vec<_>>();
+            let members = self
+                .membership
+                .members()
+                .cloned()
+                .map(|member| amend(member, &words))
+                .collect::<Vec<_>>();
             self.membership = Membership::new(self.membership.voter_sets().to_vec(), members);
         }
         let everyone: BTreeSet<_> = self.membership.members().map(|member| member.id).collect();
@@ -68,12 +78,19 @@ impl Cluster {
         self.leader = question.number("leader", 1);
         let dead = ids(&question.numbers("dead"));
         self.live = everyone.difference(&dead).copied().collect();
-        self.lag = self.live.iter().filter(|live| live.get() != self.leader).map(|live| (*live, 0)).collect();
+        self.lag = self
+            .live
+            .iter()
+            .filter(|live| live.get() != self.leader)
+            .map(|live| (*live, 0))
+            .collect();
         for behind in question.get("lag").into_iter().flat_map(|lag| lag.split(',')) {
             let (who, entries) = behind.split_once(':').unwrap();
             self.lag.insert(who.parse().unwrap(), entries.parse().unwrap());
         }
-        ids(&question.numbers("unknown-lag")).iter().for_each(|id| _ = self.lag.remove(id));
+        ids(&question.numbers("unknown-lag"))
+            .iter()
+            .for_each(|id| _ = self.lag.remove(id));
         self.routers_refuse = question.get("routers") == Some("refuse");
         let tolerance = self.membership.failure_tolerance(&self.live);
         format!("{}, tolerates {tolerance} failures\n", show(&self.membership))
@@ -122,8 +139,11 @@ fn request(question: &Question) -> Request {
 
 fn newcomer(number: u64, question: &Question) -> Member {
     let mut newcomer = member(number);
-    for (held, kind) in [(&mut newcomer.peer, "peer"), (&mut newcomer.router, "router"), (&mut newcomer.admin, "admin")]
-    {
+    for (held, kind) in [
+        (&mut newcomer.peer, "peer"),
+        (&mut newcomer.router, "router"),
+        (&mut newcomer.admin, "admin"),
+    ] {
         if let Some(given) = question.get(kind) {
             *held = endpoints(given);
         }
@@ -161,9 +181,19 @@ fn print(plan: &Plan) -> String {
             Step::SetVoters(voters) => writeln!(text, "set voters {}", commas(voters)),
             Step::AwaitApplied(id) => writeln!(text, "wait until {id} has applied it"),
             Step::ReplaceMember(member) => writeln!(text, "replace the record of {}", record(member)),
-            Step::ConfirmAddresses { id, incarnation, peer, services } => {
+            Step::ConfirmAddresses {
+                id,
+                incarnation,
+                peer,
+                services,
+            } => {
                 assert_eq!(*incarnation, member(id.get()).incarnation);
-                writeln!(text, "confirm {id} at: peer {}, services {}", spaces(peer), spaces(services))
+                writeln!(
+                    text,
+                    "confirm {id} at: peer {}, services {}",
+                    spaces(peer),
+                    spaces(services)
+                )
             }
             Step::RemoveLearner(id) => writeln!(text, "remove learner {id}"),
             Step::NotifyRemoved(member) => writeln!(text, "notify {} that it was removed", member.id),
@@ -179,19 +209,38 @@ fn print(plan: &Plan) -> String {
 }
 
 fn record(member: &Member) -> String {
-    let Member { id, peer, router, admin, .. } = member;
-    format!("{id}: peer {}, router {}, admin {}", spaces(peer), spaces(router), spaces(admin))
+    let Member {
+        id,
+        peer,
+        router,
+        admin,
+        ..
+    } = member;
+    format!(
+        "{id}: peer {}, router {}, admin {}",
+        spaces(peer),
+        spaces(router),
+        spaces(admin)
+    )
 }
 
 fn spaces(endpoints: &[Endpoint]) -> String {
     let texts: Vec<_> = endpoints.iter().map(ToString::to_string).collect();
-    if texts.is_empty() { "none".to_owned() } else { texts.join(" ") }
+    if texts.is_empty() {
+        "none".to_owned()
+    } else {
+        texts.join(" ")
+    }
 }
 
 fn show(membership: &Membership) -> String {
     let sets: Vec<_> = membership.voter_sets().iter().map(commas).collect();
     let voters = membership.voters();
-    let learners: Vec<_> = membership.members().map(|member| member.id).filter(|id| !voters.contains(id)).collect();
+    let learners: Vec<_> = membership
+        .members()
+        .map(|member| member.id)
+        .filter(|id| !voters.contains(id))
+        .collect();
     let learners = if learners.is_empty() {
         String::new()
     } else {
@@ -206,7 +255,10 @@ fn commas<'a>(ids: impl IntoIterator<Item = &'a ControllerId>) -> String {
 
 fn derive(question: &Question) -> String {
     let (voters, next) = (question.numbers("voters"), question.numbers("next"));
-    let sets: Vec<&[u64]> = [voters.as_slice(), &next].into_iter().filter(|set| !set.is_empty()).collect();
+    let sets: Vec<&[u64]> = [voters.as_slice(), &next]
+        .into_iter()
+        .filter(|set| !set.is_empty())
+        .collect();
     let mut draft = Draft::new(&sets, &question.numbers("learners"));
     for line in &question.lines {
         let words: Vec<_> = line.split_whitespace().collect();
@@ -218,7 +270,12 @@ fn derive(question: &Question) -> String {
             .collect::<Vec<_>>();
         draft.membership = Membership::new(draft.membership.voter_sets().to_vec(), members);
     }
-    let used_ids = draft.membership.members().map(|m| m.id).chain(ids(&question.numbers("used"))).collect();
+    let used_ids = draft
+        .membership
+        .members()
+        .map(|m| m.id)
+        .chain(ids(&question.numbers("used")))
+        .collect();
     let applied = Applied {
         identity: Some(&draft.identity).filter(|_| question.get("identity") != Some("none")),
         term: question.number("term", 1),
@@ -247,12 +304,26 @@ fn amend(mut member: Member, words: &[&str]) -> Member {
 }
 
 fn print_list(list: &ControllerList) -> String {
-    let mut text = format!("version {}, on the wire of protocol 1 {}", list.version(), list.version().flat_index());
-    let before = list.predecessor().map_or_else(String::new, |version| format!(", after {version}"));
+    let mut text = format!(
+        "version {}, on the wire of protocol 1 {}",
+        list.version(),
+        list.version().flat_index()
+    );
+    let before = list
+        .predecessor()
+        .map_or_else(String::new, |version| format!(", after {version}"));
     writeln!(text, "{before}, term {}", list.term()).unwrap();
     for controller in list.controllers() {
         let endpoints: Vec<_> = controller.endpoints.iter().map(ToString::to_string).collect();
-        writeln!(text, "{} {} {} {}", controller.id, controller.name, controller.role, endpoints.join(" ")).unwrap();
+        writeln!(
+            text,
+            "{} {} {} {}",
+            controller.id,
+            controller.name,
+            controller.role,
+            endpoints.join(" ")
+        )
+        .unwrap();
     }
     let sets: Vec<_> = list.voter_sets().iter().map(commas).collect();
     writeln!(text, "voters {}", sets.join(" and ")).unwrap();

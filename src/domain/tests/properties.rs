@@ -45,10 +45,17 @@ fn any_offer() -> impl Strategy<Value = Offer> {
 type Numbers = BTreeSet<u64>;
 
 fn draft((voters, next, learners, retired): (Numbers, Option<Numbers>, Numbers, Numbers)) -> Draft {
-    let sets: Vec<Vec<u64>> = [Some(voters), next].into_iter().flatten().map(|set| set.into_iter().collect()).collect();
+    let sets: Vec<Vec<u64>> = [Some(voters), next]
+        .into_iter()
+        .flatten()
+        .map(|set| set.into_iter().collect())
+        .collect();
     let voters: Numbers = sets.iter().flatten().copied().collect();
     let learners: Vec<_> = learners.difference(&voters).copied().collect();
-    let retired: Vec<_> = retired.into_iter().filter(|id| !voters.contains(id) && !learners.contains(id)).collect();
+    let retired: Vec<_> = retired
+        .into_iter()
+        .filter(|id| !voters.contains(id) && !learners.contains(id))
+        .collect();
     Draft::new(&sets.iter().map(Vec::as_slice).collect::<Vec<_>>(), &learners).retired(&retired)
 }
 
@@ -64,9 +71,15 @@ fn offerer(number: u64) -> Offerer {
 fn restated(mut offer: Offer, how: u8) -> Offer {
     if let Content::Structured { stated, computed, .. } = &mut offer.content {
         *stated = match how {
-            0 => Some(Digest { bytes: [0; 32], ..*computed }),
+            0 => Some(Digest {
+                bytes: [0; 32],
+                ..*computed
+            }),
             1 => None,
-            2 => Some(Digest { scheme: DigestScheme(9), bytes: [0; 32] }),
+            2 => Some(Digest {
+                scheme: DigestScheme(9),
+                bytes: [0; 32],
+            }),
             _ => Some(*computed),
         };
     }
@@ -189,7 +202,10 @@ fn scenes() -> impl Strategy<Value = Scene> {
         .prop_map(|(voters, learners, used, dead, lags, asked)| {
             let leader = *voters.iter().next().unwrap();
             let voters: Vec<_> = voters.into_iter().collect();
-            let learners: Vec<_> = learners.into_iter().filter(|learner| !voters.contains(learner)).collect();
+            let learners: Vec<_> = learners
+                .into_iter()
+                .filter(|learner| !voters.contains(learner))
+                .collect();
             let membership = membership(&[&voters], &learners);
             let everyone: BTreeSet<_> = membership.members().map(|member| member.id).collect();
             let used = everyone.iter().copied().chain(used.into_iter().map(id)).collect();
@@ -198,14 +214,27 @@ fn scenes() -> impl Strategy<Value = Scene> {
                 .copied()
                 .filter(|one| one.get() == leader || !dead.contains(&one.get()))
                 .collect();
-            let lag = (1..).zip(lags).filter_map(|(number, lag)| Some((id(number), lag?))).collect();
-            Scene { membership, used, live, lag, leader: id(leader), request: request(asked) }
+            let lag = (1..)
+                .zip(lags)
+                .filter_map(|(number, lag)| Some((id(number), lag?)))
+                .collect();
+            Scene {
+                membership,
+                used,
+                live,
+                lag,
+                leader: id(leader),
+                request: request(asked),
+            }
         })
 }
 
 fn request((kind, about, directory): (u8, u64, u64)) -> Request {
     match kind {
-        0 => Request::Add(Member { incarnation: member(directory).incarnation, ..member(about) }),
+        0 => Request::Add(Member {
+            incarnation: member(directory).incarnation,
+            ..member(about)
+        }),
         1 => Request::Promote(id(about)),
         2 => Request::Demote(id(about)),
         3 => Request::Remove(id(about)),
@@ -225,7 +254,9 @@ fn holds(current: &Current<'_>, request: &Request, made: &Plan) -> Result<(), Te
     if let Request::Add(newcomer) = request {
         prop_assert!(!current.used_ids.contains(&newcomer.id), "an id is never used again");
         prop_assert!(
-            before.members().all(|member| member.incarnation != newcomer.incarnation),
+            before
+                .members()
+                .all(|member| member.incarnation != newcomer.incarnation),
             "no member is listed twice"
         );
     }
@@ -240,10 +271,17 @@ fn holds(current: &Current<'_>, request: &Request, made: &Plan) -> Result<(), Te
         for set in membership.voter_sets() {
             let is_new = !before.voter_sets().contains(set);
             let counts = |id: &&ControllerId| current.live.contains(id) && (!is_new || is_caught_up(current, **id));
-            prop_assert!(2 * set.iter().filter(counts).count() > set.len(), "step {place} loses quorum");
+            prop_assert!(
+                2 * set.iter().filter(counts).count() > set.len(),
+                "step {place} loses quorum"
+            );
         }
         for member in before.members().filter(|member| Some(member.id) != leaving) {
-            prop_assert!(membership.member(member.id).is_some(), "controller {} is missing at step {place}", member.id);
+            prop_assert!(
+                membership.member(member.id).is_some(),
+                "controller {} is missing at step {place}",
+                member.id
+            );
         }
         let used_ids = current
             .used_ids
@@ -259,7 +297,11 @@ fn holds(current: &Current<'_>, request: &Request, made: &Plan) -> Result<(), Te
             previous_log_index: None,
         };
         let derived = ControllerList::derive(membership, applied);
-        prop_assert!(matches!(derived, Ok(ListState::Known(_))), "step {place} has no list: {:?}", derived);
+        prop_assert!(
+            matches!(derived, Ok(ListState::Known(_))),
+            "step {place} has no list: {:?}",
+            derived
+        );
     }
     Ok(())
 }
@@ -269,28 +311,57 @@ fn is_caught_up(current: &Current<'_>, id: ControllerId) -> bool {
 }
 
 fn confirmed_before_dropped(steps: &[Step]) -> Result<(), TestCaseError> {
-    let [.., Step::ConfirmAddresses { peer, services, .. }, Step::ReplaceMember(last)] = steps else {
-        return Err(TestCaseError::fail("an address is dropped without having been confirmed"));
+    let [
+        ..,
+        Step::ConfirmAddresses { peer, services, .. },
+        Step::ReplaceMember(last),
+    ] = steps
+    else {
+        return Err(TestCaseError::fail(
+            "an address is dropped without having been confirmed",
+        ));
     };
     prop_assert!(last.router.iter().all(|at| services.contains(at)));
     prop_assert!(peer.is_empty() || *peer == last.peer);
-    prop_assert!(!peer.is_empty() || last.peer == member(last.id.get()).peer, "peers change only when confirmed");
+    prop_assert!(
+        !peer.is_empty() || last.peer == member(last.id.get()).peer,
+        "peers change only when confirmed"
+    );
     Ok(())
 }
 
 fn may_be_adopted(before: &Held, offer: &Offer, adopted: &HeldList) -> Result<(), TestCaseError> {
     let (list, identity) = (&adopted.list, adopted.list.identity());
     prop_assert!(!list.controllers().is_empty());
-    prop_assert!(list.controllers().iter().all(|controller| !controller.endpoints.is_empty()));
-    prop_assert!(list.controllers().iter().all(|controller| !list.retired().contains(&controller.id)));
-    if let Content::Structured { computed, stated: Some(stated), .. } = &offer.content {
-        prop_assert!(stated.scheme != computed.scheme || stated.bytes == computed.bytes, "never under a wrong digest");
+    prop_assert!(
+        list.controllers()
+            .iter()
+            .all(|controller| !controller.endpoints.is_empty())
+    );
+    prop_assert!(
+        list.controllers()
+            .iter()
+            .all(|controller| !list.retired().contains(&controller.id))
+    );
+    if let Content::Structured {
+        computed,
+        stated: Some(stated),
+        ..
+    } = &offer.content
+    {
+        prop_assert!(
+            stated.scheme != computed.scheme || stated.bytes == computed.bytes,
+            "never under a wrong digest"
+        );
     }
     let own = before.list.as_ref().map(HeldList::floor);
     for floor in before.floor.into_iter().chain(own) {
         prop_assert!(list.version() >= floor.version, "never older");
         let same_epoch = list.version().epoch == floor.version.epoch;
-        prop_assert!(!same_epoch || identity.recovery == floor.recovery, "never of another recovery");
+        prop_assert!(
+            !same_epoch || identity.recovery == floor.recovery,
+            "never of another recovery"
+        );
     }
     if let Some(cluster) = before.cluster {
         prop_assert_eq!(identity.cluster, cluster, "never foreign");
@@ -300,7 +371,10 @@ fn may_be_adopted(before: &Held, offer: &Offer, adopted: &HeldList) -> Result<()
         // If the newest list is lost, an older one is used again. It may list a controller as removed that was restored
         // later.
         let removed = before.retired.contains(&from);
-        prop_assert!(!removed || restored, "never from a removed controller, except after a restore");
+        prop_assert!(
+            !removed || restored,
+            "never from a removed controller, except after a restore"
+        );
         prop_assert!(!list.retired().contains(&from), "never a list that removes its sender");
     }
     Ok(())

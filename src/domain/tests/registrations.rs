@@ -35,7 +35,10 @@ impl Log {
             }
             _ => {}
         }
-        let position = LogPosition { term: 1, index: self.index };
+        let position = LogPosition {
+            term: 1,
+            index: self.index,
+        };
         self.index += 1;
         let change = match question.name.as_str() {
             "blank" => {
@@ -44,10 +47,14 @@ impl Log {
             }
             "membership" => {
                 let set = question.numbers("voters");
-                self.state.apply_membership(position, membership(&[&set], &question.numbers("learners")));
+                self.state
+                    .apply_membership(position, membership(&[&set], &question.numbers("learners")));
                 return self.summary();
             }
-            "found" => Change::Found { identity: identity(), level: FeatureLevel::ONE },
+            "found" => Change::Found {
+                identity: identity(),
+                level: FeatureLevel::ONE,
+            },
             "register" => Change::Register(vec![registration(question).into()]),
             "forget" => Change::Forget(RouterId::new(question.nth(0)).unwrap()),
             "announce" => Change::Announce(announcement(question)),
@@ -55,7 +62,10 @@ impl Log {
             "allow" => Change::Allow(RouterId::new(question.nth(0)).unwrap()),
             other => panic!("{other}?"),
         };
-        let command = Command { time_ms: question.number("at", 0), change };
+        let command = Command {
+            time_ms: question.number("at", 0),
+            change,
+        };
         match self.state.apply(position, &command) {
             Outcome::Registered(outcomes) => outcomes
                 .into_iter()
@@ -102,7 +112,11 @@ impl Log {
                 .applied
                 .map_or_else(|| "nothing".to_owned(), |position| position.index.to_string()),
             self.state.time_ms,
-            if used.is_empty() { "none".to_owned() } else { used.join(",") },
+            if used.is_empty() {
+                "none".to_owned()
+            } else {
+                used.join(",")
+            },
             if announced.is_empty() {
                 "none".to_owned()
             } else {
@@ -116,7 +130,9 @@ impl Log {
 fn registration(question: &Question) -> Registration {
     let bytes = |key, default| usize::try_from(question.number(key, default)).unwrap();
     let labels = question.get("label").map(|value| ("site".to_owned(), value.to_owned()));
-    let long = question.get("label-bytes").map(|_| (String::new(), "x".repeat(bytes("label-bytes", 0))));
+    let long = question
+        .get("label-bytes")
+        .map(|_| (String::new(), "x".repeat(bytes("label-bytes", 0))));
     Registration {
         router: RouterId::new(question.nth(0)).unwrap(),
         boot: BootId::from_u128(question.number("boot", 1).into()),

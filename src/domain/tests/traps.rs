@@ -21,10 +21,19 @@ fn refused_as(held: &Held, offer: &crate::acceptance::Offer) -> &'static str {
 #[test]
 fn router_without_its_list_rejects_versions_below_its_floor() {
     let list = Draft::new(&[&[1, 2, 3]], &[]).version(1, 9).list();
-    let after_the_loss = Held { list: None, ..Held::of(held(&list)) };
+    let after_the_loss = Held {
+        list: None,
+        ..Held::of(held(&list))
+    };
     let older = Draft::new(&[&[1, 2, 3]], &[]).version(1, 8).list();
-    assert_eq!(refused_as(&after_the_loss, &offer(offered(&older), Offerer::Controller(id(1)))), "stale");
-    assert!(matches!(decide(&after_the_loss, &offer(offered(&list), Offerer::Controller(id(1)))), Verdict::Adopt(_)));
+    assert_eq!(
+        refused_as(&after_the_loss, &offer(offered(&older), Offerer::Controller(id(1)))),
+        "stale"
+    );
+    assert!(matches!(
+        decide(&after_the_loss, &offer(offered(&list), Offerer::Controller(id(1)))),
+        Verdict::Adopt(_)
+    ));
 }
 
 /// 2. "A follower may only add controllers" became a no-op. Here the sender does not matter, only whether the list is
@@ -33,8 +42,15 @@ fn router_without_its_list_rejects_versions_below_its_floor() {
 fn verdict_on_a_committed_list_does_not_depend_on_its_sender() {
     let before = Held::of(held(&Draft::new(&[&[1, 2, 3]], &[]).version(1, 5).list()));
     let smaller = offered(&Draft::new(&[&[1, 2]], &[]).version(1, 6).retired(&[3]).list());
-    for sender in [Offerer::Controller(id(1)), Offerer::Controller(id(2)), Offerer::Unidentified] {
-        assert!(matches!(decide(&before, &offer(smaller.clone(), sender)), Verdict::Adopt(_)), "{sender}");
+    for sender in [
+        Offerer::Controller(id(1)),
+        Offerer::Controller(id(2)),
+        Offerer::Unidentified,
+    ] {
+        assert!(
+            matches!(decide(&before, &offer(smaller.clone(), sender)), Verdict::Adopt(_)),
+            "{sender}"
+        );
     }
 }
 
@@ -42,8 +58,14 @@ fn verdict_on_a_committed_list_does_not_depend_on_its_sender() {
 #[test]
 fn rejects_list_whose_controllers_have_no_endpoints() {
     let mut unreachable = offered(&Draft::new(&[&[1, 2, 3]], &[]).list());
-    unreachable.controllers.iter_mut().for_each(|controller| controller.endpoints.clear());
-    assert_eq!(refused_as(&Held::default(), &offer(unreachable, Offerer::Unidentified)), "no_endpoints");
+    unreachable
+        .controllers
+        .iter_mut()
+        .for_each(|controller| controller.endpoints.clear());
+    assert_eq!(
+        refused_as(&Held::default(), &offer(unreachable, Offerer::Unidentified)),
+        "no_endpoints"
+    );
 }
 
 /// 7. The list came from Raft's latest configuration, which may not be committed. Here it comes from applied entries
@@ -76,7 +98,10 @@ fn version_with_a_zero_part_is_invalid() {
     assert_eq!(ListVersion::from_wire(0, 1), None);
     let mut unversioned = offered(&Draft::new(&[&[1]], &[]).list());
     unversioned.version = None;
-    assert_eq!(refused_as(&Held::default(), &offer(unversioned, Offerer::Unidentified)), "no_version");
+    assert_eq!(
+        refused_as(&Held::default(), &offer(unversioned, Offerer::Unidentified)),
+        "no_version"
+    );
 }
 
 /// 10. The messages of two controllers interleaved, and the older one won. Here the newer one wins in any order.
@@ -91,7 +116,11 @@ fn newer_list_wins_in_any_order() {
                 router = Held::of(adopted);
             }
         }
-        assert_eq!(router.list.map(|held| held.list.version()), Some(lists[1].version()), "{order:?}");
+        assert_eq!(
+            router.list.map(|held| held.list.version()),
+            Some(lists[1].version()),
+            "{order:?}"
+        );
     }
 }
 
@@ -113,7 +142,11 @@ fn list_contains_the_learner_during_its_promotion() {
     };
     let made = plan(&current, &Request::Promote(id(4)), &|_| Ok(())).unwrap();
     assert!(!made.memberships.is_empty());
-    assert!(made.memberships.iter().all(|membership| membership.member(id(4)) == Some(&member(4))));
+    assert!(
+        made.memberships
+            .iter()
+            .all(|membership| membership.member(id(4)) == Some(&member(4)))
+    );
 }
 
 /// 12. After a restore of an older state, routers rejected the lower index. Here a restore begins a new epoch.
@@ -121,8 +154,14 @@ fn list_contains_the_learner_during_its_promotion() {
 fn lower_index_in_a_later_epoch_is_newer() {
     let before = Held::of(held(&Draft::new(&[&[1, 2, 3]], &[]).version(1, 900).list()));
     let restored = Draft::new(&[&[1, 2, 3]], &[]).version(2, 7).recovery(1).list();
-    assert!(matches!(decide(&before, &offer(offered(&restored), Offerer::Controller(id(1)))), Verdict::Adopt(_)));
+    assert!(matches!(
+        decide(&before, &offer(offered(&restored), Offerer::Controller(id(1)))),
+        Verdict::Adopt(_)
+    ));
     let older = Draft::new(&[&[1, 2, 3]], &[]).version(1, 901).list();
     let after = Held::of(held(&restored));
-    assert_eq!(refused_as(&after, &offer(offered(&older), Offerer::Controller(id(1)))), "stale");
+    assert_eq!(
+        refused_as(&after, &offer(offered(&older), Offerer::Controller(id(1)))),
+        "stale"
+    );
 }

@@ -25,7 +25,10 @@ fn verified_caller_has_the_role_and_date_of_its_certificate() {
 fn endpoint_keeps_its_host_and_port_in_plain_text() {
     let plain = endpoint("https://ctl.test:7002").plain();
     assert_eq!((plain.port(), plain.authority()), (7002, "ctl.test:7002".into()));
-    assert!(plain <= endpoint("http://ctl.test.:7002"), "the trailing dot does not count");
+    assert!(
+        plain <= endpoint("http://ctl.test.:7002"),
+        "the trailing dot does not count"
+    );
     assert_eq!(String::from(plain), "http://ctl.test:7002");
 }
 
@@ -45,13 +48,20 @@ fn flat_index_has_the_epoch_in_its_upper_half() {
 #[test]
 fn lists_have_versions_from_protocol_2_on() {
     let versions = ProtocolRange::from_wire(1, 3).unwrap().versions();
-    let versioned: Vec<_> = versions.map(|version| (version.get(), version.has_versioned_lists())).collect();
+    let versioned: Vec<_> = versions
+        .map(|version| (version.get(), version.has_versioned_lists()))
+        .collect();
     assert_eq!(versioned, [(1, false), (2, true), (3, true)]);
 }
 
 #[test]
 fn list_survives_being_offered() {
-    let list = Draft { term: 7, previous_log_index: Some(2), ..Draft::new(&[&[1]], &[2]) }.list();
+    let list = Draft {
+        term: 7,
+        previous_log_index: Some(2),
+        ..Draft::new(&[&[1]], &[2])
+    }
+    .list();
     assert_eq!(ControllerList::try_from(offered(&list)), Ok(list));
 }
 
@@ -69,12 +79,18 @@ fn offered_list_is_checked_at_its_exact_limits() {
         ControllerList::try_from(list).err().as_ref().map(Defect::code)
     };
     let keys = |(count, bytes)| defect(&|list| list.controllers[0].keys = vec![key(bytes); count]);
-    assert_eq!([(4, 1_024), (5, 1), (1, 1_025)].map(keys), [None, Some("too_many_keys"), Some("too_many_keys")]);
+    assert_eq!(
+        [(4, 1_024), (5, 1), (1, 1_025)].map(keys),
+        [None, Some("too_many_keys"), Some("too_many_keys")]
+    );
     // Port 0 is malformed, but the endpoints are counted before they are parsed.
     let from =
         |port| defect(&|list| list.controllers[0].endpoints = (port..9).map(|n| format!("http://a:{n}")).collect());
     assert_eq!([1, 0].map(from), [None, Some("too_many_endpoints")]);
-    assert_eq!(defect(&|list| list.version.as_mut().unwrap().index = 0), Some("no_version"));
+    assert_eq!(
+        defect(&|list| list.version.as_mut().unwrap().index = 0),
+        Some("no_version")
+    );
     assert_eq!(defect(&|list| list.voter_sets.push(Vec::new())), Some("no_voters"));
 }
 
@@ -92,7 +108,10 @@ fn draining_must_leave_a_quorum() {
 
 #[test]
 fn milliseconds_round_down_and_saturate() {
-    assert_eq!([Duration::from_micros(2_003_999), Duration::MAX].map(millis), [2_003, u64::MAX]);
+    assert_eq!(
+        [Duration::from_micros(2_003_999), Duration::MAX].map(millis),
+        [2_003, u64::MAX]
+    );
 }
 
 #[test]

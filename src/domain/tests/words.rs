@@ -19,21 +19,31 @@ fn answer(question: &Question) -> String {
     let long = question
         .get("long")
         .map(|_| "x".repeat(usize::try_from(question.number("long", 0)).unwrap()));
-    let text = long.clone().or(question.lines.first().map(|line| line.trim_matches('"').to_owned()));
+    let text = long
+        .clone()
+        .or(question.lines.first().map(|line| line.trim_matches('"').to_owned()));
     let text = text.unwrap_or_else(|| question.plain().next().unwrap_or_default().to_owned());
     match question.name.as_str() {
         "router" => say(RouterId::new(text)),
         "controller" => say(ControllerName::new(text)),
         "controller-id" => say(text.parse::<ControllerId>()),
         "cluster" => say(text.parse::<ClusterId>()),
-        "endpoint" => say((if long.is_some() { format!("http://{text}:1") } else { text }).parse::<Endpoint>()),
+        "endpoint" => say((if long.is_some() {
+            format!("http://{text}:1")
+        } else {
+            text
+        })
+        .parse::<Endpoint>()),
         "protocols" => range(question.number("min", 0), question.number("max", 0))
             .map_or_else(|| "no range\n".to_owned(), |range| format!("{range}\n")),
         "negotiate" => {
             let support = |side: &str| {
                 let (min, max) = question.get(side).unwrap().split_once('-').unwrap();
                 let names = |key: &str| {
-                    let names = question.get(&format!("{side}-{key}")).into_iter().flat_map(|names| names.split(','));
+                    let names = question
+                        .get(&format!("{side}-{key}"))
+                        .into_iter()
+                        .flat_map(|names| names.split(','));
                     names.map(ToOwned::to_owned).collect::<BTreeSet<_>>()
                 };
                 ProtocolSupport {
@@ -45,7 +55,11 @@ fn answer(question: &Question) -> String {
             match negotiate(&support("cluster"), &support("router")) {
                 Ok(agreed) => format!("protocol {}, capabilities {:?}\n", agreed.protocol, agreed.capabilities),
                 Err(incompatible) => {
-                    format!("refused ({}): {incompatible}; {}\n", incompatible.code(), incompatible.hint())
+                    format!(
+                        "refused ({}): {incompatible}; {}\n",
+                        incompatible.code(),
+                        incompatible.hint()
+                    )
                 }
             }
         }

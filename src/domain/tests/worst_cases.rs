@@ -16,9 +16,16 @@ fn a_cluster_bans_at_most_100_000_routers() {
     assert_eq!(apply(Change::Ban(router(0))), Outcome::Banned { existed: false });
     let full = Outcome::Refused(CommandRefusal::BansFull);
     assert_eq!(apply(Change::Ban(router(BANNED_ROUTERS_MAX))), full);
-    assert_eq!(apply(Change::Ban(router(7))), Outcome::Banned { existed: false }, "it is banned already");
+    assert_eq!(
+        apply(Change::Ban(router(7))),
+        Outcome::Banned { existed: false },
+        "it is banned already"
+    );
     assert_eq!(apply(Change::Allow(router(7))), Outcome::Allowed { existed: true });
-    assert_eq!(apply(Change::Ban(router(BANNED_ROUTERS_MAX))), Outcome::Banned { existed: false });
+    assert_eq!(
+        apply(Change::Ban(router(BANNED_ROUTERS_MAX))),
+        Outcome::Banned { existed: false }
+    );
 }
 
 #[test]
@@ -31,7 +38,18 @@ fn tokens_lift_the_bans_of_at_most_100_000_routers() {
         ..ClusterState::default()
     };
     let (id, role, ttl_ms) = (TokenId::from_u128(1), RoleKind::Router, TOKEN_TTL_MS_MIN);
-    let judge =
-        |subject| state.judge_token(&Token { id, secret_sha256: [7; 32], role, subject, ttl_ms, uses: None }, 0);
+    let judge = |subject| {
+        state.judge_token(
+            &Token {
+                id,
+                secret_sha256: [7; 32],
+                role,
+                subject,
+                ttl_ms,
+                uses: None,
+            },
+            0,
+        )
+    };
     assert_eq!([0, 1].map(router).map(judge), [Err(TokenRefusal::Banned), Ok(())]);
 }

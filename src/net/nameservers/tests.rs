@@ -75,16 +75,24 @@ fn host(folder: &TempDir, hosts: &str, resolv_conf: &str, port: u16) -> Resolver
         std::fs::write(&path, text).unwrap();
         path
     };
-    let lookup = HostLookup { hosts: path("hosts", hosts), resolv_conf: path("resolv.conf", resolv_conf), port };
+    let lookup = HostLookup {
+        hosts: path("hosts", hosts),
+        resolv_conf: path("resolv.conf", resolv_conf),
+        port,
+    };
     Resolver::new(Arc::new(lookup), WITHIN)
 }
 
 /// Connects to a name on which the test listens, and returns the address that answered.
 async fn dial(resolver: &Resolver, name: &str) -> Result<IpAddr, String> {
     let listener = tokio::net::TcpListener::bind((LIVE, 0)).await.unwrap();
-    let to: Endpoint = format!("http://{name}:{}", listener.local_addr().unwrap().port()).parse().unwrap();
+    let to: Endpoint = format!("http://{name}:{}", listener.local_addr().unwrap().port())
+        .parse()
+        .unwrap();
     let peer: Handshake<IpAddr> = Arc::new(|stream| Box::pin(async move { Ok(stream.peer_addr().unwrap().ip()) }));
-    connect(resolver, &to, WITHIN, peer).await.map_err(|error| error.to_string())
+    connect(resolver, &to, WITHIN, peer)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 #[tokio::test]
@@ -98,7 +106,11 @@ async fn queries_the_next_nameserver_if_the_first_is_silent_or_refuses() {
         assert_eq!(dial(&resolver, "ctl.test").await, Ok(LIVE), "{first:?}");
         assert!(!queries.lock().is_empty(), "the first one was not queried");
         // A resolver that waits for one nameserver after the other takes 5 s.
-        assert!(began.elapsed() < Duration::from_secs(3), "{first:?}: {:?}", began.elapsed());
+        assert!(
+            began.elapsed() < Duration::from_secs(3),
+            "{first:?}: {:?}",
+            began.elapsed()
+        );
     }
 }
 
@@ -109,7 +121,10 @@ async fn tries_search_domains_even_if_ipv6_queries_are_ignored() {
     let resolv_conf = "nameserver 127.0.0.2\nsearch default.svc.cluster.local svc.cluster.local\noptions ndots:5\n";
     let resolver = host(&folder, "", resolv_conf, port);
     assert_eq!(dial(&resolver, "ctl.test").await, Ok(LIVE));
-    assert!(queries.lock().contains(&"ctl.test.svc.cluster.local.".to_owned()), "{queries:?}");
+    assert!(
+        queries.lock().contains(&"ctl.test.svc.cluster.local.".to_owned()),
+        "{queries:?}"
+    );
     queries.lock().clear();
     assert_eq!(dial(&resolver, "ctl.test.").await, Ok(LIVE));
     assert!(queries.lock().iter().all(|name| name == "ctl.test."), "{queries:?}");
@@ -119,18 +134,28 @@ async fn tries_search_domains_even_if_ipv6_queries_are_ignored() {
 async fn a_name_in_the_hosts_file_needs_no_nameserver() {
     let folder = TempDir::new().unwrap();
     // No route leads to the first address.
-    let resolver = host(&folder, "2001:db8::dead ctl.test\n127.0.0.1 ctl.test\n", "nameserver 127.0.0.2\n", 9);
+    let resolver = host(
+        &folder,
+        "2001:db8::dead ctl.test\n127.0.0.1 ctl.test\n",
+        "nameserver 127.0.0.2\n",
+        9,
+    );
     assert_eq!(dial(&resolver, "ctl.test").await, Ok(LIVE));
 }
 
 #[tokio::test]
 async fn distinguishes_an_unknown_name_from_a_refusal() {
     let folder = TempDir::new().unwrap();
-    for (behaviour, reason) in [(Behaviour::Knowing, "know no address"), (Behaviour::Refusing, "nameserver 127.0.0.2")]
-    {
+    for (behaviour, reason) in [
+        (Behaviour::Knowing, "know no address"),
+        (Behaviour::Refusing, "nameserver 127.0.0.2"),
+    ] {
         let (port, _) = serve([127, 0, 0, 2], 0, behaviour).await;
         let resolver = host(&folder, "", "nameserver 127.0.0.2\n", port);
         let error = dial(&resolver, "other.test").await.unwrap_err();
-        assert!(error.starts_with("cannot resolve other.test: ") && error.contains(reason), "{error}");
+        assert!(
+            error.starts_with("cannot resolve other.test: ") && error.contains(reason),
+            "{error}"
+        );
     }
 }

@@ -27,7 +27,9 @@ pub struct Reporter {
 
 impl fmt::Debug for Reporter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reporter").field("instance", &self.instance).finish_non_exhaustive()
+        f.debug_struct("Reporter")
+            .field("instance", &self.instance)
+            .finish_non_exhaustive()
     }
 }
 
@@ -57,7 +59,11 @@ pub(super) fn alert(record: &EventRecord, reporter: &Reporter, config: &AlertsCo
         ]
         .map(|(name, value)| (name.to_owned(), value)),
     );
-    let facts = record.facts.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>();
+    let facts = record
+        .facts
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect::<Vec<_>>();
     let mut annotations: BTreeMap<String, String> = [
         ("summary", format!("{}: {}", record.source, record.message)),
         ("description", record.message.clone()),
@@ -67,16 +73,20 @@ pub(super) fn alert(record: &EventRecord, reporter: &Reporter, config: &AlertsCo
     .map(|(name, value)| (name.to_owned(), excerpt(&value, TEXT_CHARS_MAX)))
     .into();
     annotations.retain(|_, value| !value.is_empty());
-    Some(Alert { labels, annotations, starts_at: record.at })
+    Some(Alert {
+        labels,
+        annotations,
+        starts_at: record.at,
+    })
 }
 
 /// Converts `offer_refused` to `OfferRefused`, the usual form of alert names. Routers can send any code.
 fn camel_case(code: &str) -> String {
     let capital = |word: &str| {
         let mut letters = word.chars().filter(char::is_ascii_alphanumeric);
-        letters
-            .next()
-            .map_or_else(String::new, |first| first.to_ascii_uppercase().to_string() + &String::from_iter(letters))
+        letters.next().map_or_else(String::new, |first| {
+            first.to_ascii_uppercase().to_string() + &String::from_iter(letters)
+        })
     };
     let name: String = code.split('_').map(capital).collect();
     if name.is_empty() { "Event".to_owned() } else { name }
@@ -88,17 +98,32 @@ mod tests {
     use crate::events::{Event, NumberedEvent, Phase, Severity, Subject};
 
     fn of(event: Event) -> Option<Alert> {
-        let reporter = Reporter { instance: "router edge-7".into(), cluster: Arc::new(|| Some("c".into())) };
+        let reporter = Reporter {
+            instance: "router edge-7".into(),
+            cluster: Arc::new(|| Some("c".into())),
+        };
         let mut config = AlertsConfig::to("http://127.0.0.1:9093".parse().unwrap());
         config.labels = [("team".to_owned(), "edge".to_owned())].into();
-        let recorded = NumberedEvent { number: 1, at: Duration::from_secs(9), phase: Phase::Occurred, event };
+        let recorded = NumberedEvent {
+            number: 1,
+            at: Duration::from_secs(9),
+            phase: Phase::Occurred,
+            event,
+        };
         alert(&EventRecord::of(&recorded, 7, &reporter.instance), &reporter, &config)
     }
 
     #[test]
     fn an_alert_names_the_process_the_event_and_the_remedy() {
-        let alert = of(Event::NotSaved { message: "the disk\nis full".into() }).unwrap();
-        let labels: Vec<_> = alert.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let alert = of(Event::NotSaved {
+            message: "the disk\nis full".into(),
+        })
+        .unwrap();
+        let labels: Vec<_> = alert
+            .labels
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
         assert_eq!(
             labels,
             [
@@ -110,7 +135,10 @@ mod tests {
                 "team=edge"
             ]
         );
-        assert_eq!(alert.annotations["summary"], "router edge-7: lists are held in memory only: the disk is full");
+        assert_eq!(
+            alert.annotations["summary"],
+            "router edge-7: lists are held in memory only: the disk is full"
+        );
         assert!(alert.annotations["hint"].starts_with("free space"));
         assert_eq!(alert.starts_at, Duration::from_secs(9));
     }
@@ -129,8 +157,14 @@ mod tests {
         };
         assert!(of(refused(true)).is_none());
         let alert = of(refused(false)).unwrap();
-        assert_eq!((&*alert.labels["subject"], &*alert.labels["severity"]), ("controller 2", "warning"));
-        assert_eq!(alert.annotations["facts"], "from=controller 2 at=http://10.0.0.2:7002 reason=stale late=false");
+        assert_eq!(
+            (&*alert.labels["subject"], &*alert.labels["severity"]),
+            ("controller 2", "warning")
+        );
+        assert_eq!(
+            alert.annotations["facts"],
+            "from=controller 2 at=http://10.0.0.2:7002 reason=stale late=false"
+        );
     }
 
     #[test]
@@ -141,7 +175,15 @@ mod tests {
 
     #[test]
     fn annotations_have_a_limited_length() {
-        let alert = of(Event::NotSaved { message: "é".repeat(100_000) }).unwrap();
-        assert!(alert.annotations.values().all(|value| value.chars().count() <= TEXT_CHARS_MAX));
+        let alert = of(Event::NotSaved {
+            message: "é".repeat(100_000),
+        })
+        .unwrap();
+        assert!(
+            alert
+                .annotations
+                .values()
+                .all(|value| value.chars().count() <= TEXT_CHARS_MAX)
+        );
     }
 }

@@ -35,7 +35,10 @@ fn router(record: &EventRecord) -> &str {
 
 /// One record that stands for `routers` routers, of which `records` are the first.
 pub(super) fn group<'r>(records: impl Iterator<Item = &'r EventRecord> + Clone, routers: usize) -> Option<EventRecord> {
-    let (first, severity) = (records.clone().next()?, records.clone().map(|record| record.severity).max()?);
+    let (first, severity) = (
+        records.clone().next()?,
+        records.clone().map(|record| record.severity).max()?,
+    );
     let mut examples: Vec<&str> = records.map(router).collect();
     examples.dedup();
     examples.truncate(EXAMPLES);
@@ -44,7 +47,11 @@ pub(super) fn group<'r>(records: impl Iterator<Item = &'r EventRecord> + Clone, 
         source: MANY.to_owned(),
         subject: MANY.to_owned(),
         severity,
-        message: format!("{routers} routers, among them {}: {}", examples.join(", "), first.message),
+        message: format!(
+            "{routers} routers, among them {}: {}",
+            examples.join(", "),
+            first.message
+        ),
         facts: vec![("routers".to_owned(), routers.to_string())],
         ..first.clone()
     })
@@ -67,7 +74,10 @@ impl Bursts {
     /// The record to send an alert for: the event itself, or its group once there are too many of its kind.
     pub(super) fn fold(&mut self, record: EventRecord, now_ms: u64) -> EventRecord {
         self.0.retain(|_, burst| burst.until_ms > now_ms);
-        let new = || Burst { until_ms: now_ms + millis(EVENT_FIRES_FOR), ..Burst::default() };
+        let new = || Burst {
+            until_ms: now_ms + millis(EVENT_FIRES_FOR),
+            ..Burst::default()
+        };
         let burst = self.0.entry(kind_of(&record)).or_insert_with(new);
         if burst.first.iter().any(|known| router(known) == router(&record)) {
             return record;
@@ -91,14 +101,26 @@ mod tests {
 
     #[test]
     fn an_event_of_a_whole_fleet_causes_few_alerts() {
-        let event = NumberedEvent { number: 1, at: Duration::ZERO, phase: Phase::Occurred, event: Event::Removed };
+        let event = NumberedEvent {
+            number: 1,
+            at: Duration::ZERO,
+            phase: Phase::Occurred,
+            event: Event::Removed,
+        };
         let of = |router: usize| EventRecord::of(&event, 7, &format!("router {router}"));
         let mut bursts = Bursts::default();
         for subject in (0..99).map(|number| format!("subject {number}")) {
-            assert_eq!(bursts.fold(EventRecord { subject, ..of(0) }, 0).source, "router 0", "one router is not many");
+            assert_eq!(
+                bursts.fold(EventRecord { subject, ..of(0) }, 0).source,
+                "router 0",
+                "one router is not many"
+            );
         }
         let folded: Vec<_> = (0..10_000).map(|router| bursts.fold(of(router), 0)).collect();
-        assert_eq!(BTreeSet::from_iter(folded.iter().map(|record| &record.source)).len(), GROUP_ABOVE + 1);
+        assert_eq!(
+            BTreeSet::from_iter(folded.iter().map(|record| &record.source)).len(),
+            GROUP_ABOVE + 1
+        );
         assert!(
             folded[9_999]
                 .message

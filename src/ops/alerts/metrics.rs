@@ -27,8 +27,16 @@ impl AlertMetrics {
         let metrics = Self::default();
         let registry = registry.sub_registry_with_prefix("pilothouse_alerts");
         registry.register("posted", "Alerts that the webhook accepted", metrics.posted.clone());
-        registry.register("posts_failed", "Requests that failed, by reason", metrics.failed.clone());
-        registry.register("dropped", "Events that were dropped before they could be posted", metrics.dropped.clone());
+        registry.register(
+            "posts_failed",
+            "Requests that failed, by reason",
+            metrics.failed.clone(),
+        );
+        registry.register(
+            "dropped",
+            "Events that were dropped before they could be posted",
+            metrics.dropped.clone(),
+        );
         registry.register("waiting", "Alerts that wait or are active", metrics.waiting.clone());
         metrics
     }

@@ -49,7 +49,10 @@ use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_domain::timing::millis;
 
 /// Delay between attempts while the webhook fails. It may be down for hours.
-const RETRY: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(60) };
+const RETRY: Backoff = Backoff {
+    base: Duration::from_secs(1),
+    cap: Duration::from_secs(60),
+};
 
 pub struct AlertSender {
     pub config: AlertsConfig,
@@ -87,7 +90,8 @@ impl AlertSender {
             let now_ms = elapsed_ms();
             newest.mark_unchanged();
             self.collect(&mut outbox, &mut bursts, &mut seen, now_ms);
-            self.metrics.waiting(std::mem::replace(&mut waiting, outbox.waiting()), outbox.waiting());
+            self.metrics
+                .waiting(std::mem::replace(&mut waiting, outbox.waiting()), outbox.waiting());
             if Instant::now() >= not_before {
                 let batch = outbox.batch(now_ms, since_1970());
                 if !batch.is_empty() {
@@ -107,7 +111,9 @@ impl AlertSender {
                     continue;
                 }
             }
-            let next = outbox.next_ms().map(|ms| (began + Duration::from_millis(ms)).max(not_before));
+            let next = outbox
+                .next_ms()
+                .map(|ms| (began + Duration::from_millis(ms)).max(not_before));
             tokio::select! {
                 changed = newest.changed() => if changed.is_err() { return },
                 event = next_remote(&mut self.remote) => if let Some(record) = event {
@@ -124,7 +130,12 @@ impl AlertSender {
         let page = self.events.after(*seen);
         self.metrics.dropped(page.dropped);
         let own = |recorded: &NumberedEvent| EventRecord::of(recorded, self.events.instance(), &self.reporter.instance);
-        for record in page.events.iter().filter(|recorded| recorded.phase == Phase::Occurred).map(own) {
+        for record in page
+            .events
+            .iter()
+            .filter(|recorded| recorded.phase == Phase::Occurred)
+            .map(own)
+        {
             self.push_event(outbox, bursts, record, now_ms);
         }
         *seen = page.events.last().map_or(*seen + page.dropped, |last| last.number);
@@ -134,7 +145,11 @@ impl AlertSender {
         }
         // The conditions of this process come first, so that those of routers cannot displace them.
         let lasting = self.events.active_conditions();
-        let lasting = lasting.iter().map(own).chain(theirs).filter_map(|record| self.alert(&record));
+        let lasting = lasting
+            .iter()
+            .map(own)
+            .chain(theirs)
+            .filter_map(|record| self.alert(&record));
         outbox.set_active(lasting.collect(), now_ms, since_1970());
     }
 

@@ -51,9 +51,21 @@ pub struct RemoteAlerts {
 #[must_use]
 pub fn remote_alerts(metrics: AlertMetrics, least: Severity) -> (AlertSource, RemoteAlerts) {
     let (to, events) = mpsc::channel(ALERTS_WAITING_MAX);
-    let shared = Shared { conditions: Mutex::default(), changed: Notify::new(), began: Instant::now() };
+    let shared = Shared {
+        conditions: Mutex::default(),
+        changed: Notify::new(),
+        began: Instant::now(),
+    };
     let shared = Arc::new(shared);
-    (AlertSource { events: to, shared: shared.clone(), metrics, least }, RemoteAlerts { events, shared })
+    (
+        AlertSource {
+            events: to,
+            shared: shared.clone(),
+            metrics,
+            least,
+        },
+        RemoteAlerts { events, shared },
+    )
 }
 
 impl AlertSource {

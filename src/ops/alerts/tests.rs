@@ -30,7 +30,10 @@ struct Webhook {
 
 impl Webhook {
     fn with(behaviour: Behaviour) -> Arc<Self> {
-        Arc::new(Self { behaviour: Mutex::new(behaviour), received: Mutex::default() })
+        Arc::new(Self {
+            behaviour: Mutex::new(behaviour),
+            received: Mutex::default(),
+        })
     }
 
     fn becomes(&self, behaviour: Behaviour) {
@@ -60,8 +63,13 @@ impl Webhook {
             let length = stream.read(&mut chunk).await.unwrap();
             read.extend_from_slice(&chunk[..length]);
             let text = String::from_utf8(read.clone()).unwrap();
-            let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
-            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+            let Some((head, body)) = text.split_once("\r\n\r\n") else {
+                continue;
+            };
+            let length = head
+                .lines()
+                .find_map(|line| line.strip_prefix("content-length: "))
+                .unwrap();
             if body.len() == length.parse::<usize>().unwrap() {
                 break (head.to_owned(), body.to_owned());
             }
@@ -80,9 +88,15 @@ impl Webhook {
     async fn receives(&self, what: &str, is: impl Fn(&Value) -> bool) -> Value {
         let found = wait_for(|| {
             let received = self.received.lock();
-            received.iter().flat_map(|(_, alerts)| alerts).find(|alert| is(alert)).cloned()
+            received
+                .iter()
+                .flat_map(|(_, alerts)| alerts)
+                .find(|alert| is(alert))
+                .cloned()
         });
-        found.await.unwrap_or_else(|| panic!("{what} did not come: {:?}", self.received.lock()))
+        found
+            .await
+            .unwrap_or_else(|| panic!("{what} did not come: {:?}", self.received.lock()))
     }
 }
 
@@ -120,7 +134,10 @@ impl RunningSender {
         let (source, remote) = remote_alerts(metrics.clone(), config.severity);
         let alerts = AlertSender {
             config,
-            reporter: Reporter { instance: "router edge-7".into(), cluster: Arc::new(|| None) },
+            reporter: Reporter {
+                instance: "router edge-7".into(),
+                cluster: Arc::new(|| None),
+            },
             events: events.clone(),
             remote: Some(remote),
             dial: webhook.dial(),
@@ -128,18 +145,28 @@ impl RunningSender {
             random: Arc::new(|| 0),
             within: Duration::from_millis(100),
         };
-        Self { events, source, registry, task: tokio::spawn(alerts.run()) }
+        Self {
+            events,
+            source,
+            registry,
+            task: tokio::spawn(alerts.run()),
+        }
     }
 
     fn metric(&self, name: &str) -> Option<u64> {
         let mut text = String::new();
         encode(&mut text, &self.registry).unwrap();
-        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        text.lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 }
 
 fn set_aside(path: &str) -> Event {
-    Event::FileSetAside { path: path.into(), kept_as: "elsewhere".into(), message: "it is empty".into() }
+    Event::FileSetAside {
+        path: path.into(),
+        kept_as: "elsewhere".into(),
+        message: "it is empty".into(),
+    }
 }
 
 fn is(name: &'static str) -> impl Fn(&Value) -> bool {
@@ -153,16 +180,24 @@ async fn posts_events_and_conditions() {
     sender.events.raise(set_aside("/a"));
     sender.events.raise(Event::Removed);
     let once = webhook.receives("what happened", is("FileSetAside")).await;
-    assert_eq!((&once["labels"]["subject"], &once["labels"]["severity"]), (&"/a".into(), &"warning".into()));
+    assert_eq!(
+        (&once["labels"]["subject"], &once["labels"]["severity"]),
+        (&"/a".into(), &"warning".into())
+    );
     assert!(once["endsAt"].as_str() > once["startsAt"].as_str(), "{once}");
 
     sender.events.raise(Event::NotSaved { message: "full".into() });
     let lasts = webhook.receives("what lasts", is("NotSaved")).await;
     assert!(lasts["endsAt"].as_str() > lasts["startsAt"].as_str(), "{lasts}");
     let received = webhook.received.lock();
-    assert!(received.iter().all(|(_, alerts)| !alerts.iter().any(is("Removed"))), "the severity of Removed is too low");
     assert!(
-        received[0].0.starts_with("POST /api/v2/alerts HTTP/1.1\r\nhost: am.example:9093\r\n"),
+        received.iter().all(|(_, alerts)| !alerts.iter().any(is("Removed"))),
+        "the severity of Removed is too low"
+    );
+    assert!(
+        received[0]
+            .0
+            .starts_with("POST /api/v2/alerts HTTP/1.1\r\nhost: am.example:9093\r\n"),
         "{}",
         received[0].0
     );
@@ -185,7 +220,11 @@ async fn a_webhook_that_hangs_blocks_no_events_and_gets_them_later() {
     webhook.receives("a later event", is("FileSetAside")).await;
     let received = webhook.received.lock();
     assert!(received.iter().all(|(_, alerts)| alerts.len() <= ALERTS_PER_POST_MAX));
-    assert!(sender.metric("pilothouse_alerts_dropped_total").is_some_and(|dropped| dropped > 0));
+    assert!(
+        sender
+            .metric("pilothouse_alerts_dropped_total")
+            .is_some_and(|dropped| dropped > 0)
+    );
 }
 
 #[tokio::test]
@@ -205,9 +244,15 @@ async fn retries_unless_the_webhook_rejects_the_alert() {
     wait_for(|| failed("rejected")).await.expect("it rejects");
     webhook.becomes(Behaviour::Accepts);
     sender.events.raise(set_aside("/b"));
-    webhook.receives("the next one", |alert| alert["labels"]["subject"] == "/b").await;
+    webhook
+        .receives("the next one", |alert| alert["labels"]["subject"] == "/b")
+        .await;
     let last = webhook.received.lock().last().unwrap().1.len();
-    assert_eq!((last, sender.metric("pilothouse_alerts_posted_total")), (1, Some(1)), "what was rejected stays so");
+    assert_eq!(
+        (last, sender.metric("pilothouse_alerts_posted_total")),
+        (1, Some(1)),
+        "what was rejected stays so"
+    );
 }
 
 #[tokio::test]
@@ -225,46 +270,78 @@ async fn uses_the_path_prefix_and_rereads_the_credentials() {
     std::fs::write(&file, "Bearer secret\n").unwrap();
     webhook.receives("it", is("FileSetAside")).await;
     let head = webhook.received.lock()[0].0.clone();
-    assert!(head.starts_with("POST /am/api/v2/alerts ") && head.contains("authorization: Bearer secret"), "{head}");
+    assert!(
+        head.starts_with("POST /am/api/v2/alerts ") && head.contains("authorization: Bearer secret"),
+        "{head}"
+    );
 }
 
 /// A condition as a controller receives it from a router.
 fn record(router: &str, phase: Phase, code: &str) -> EventRecord {
     let event = Event::NotSaved { message: "full".into() };
-    let record = EventRecord::of(&NumberedEvent { number: 1, at: since_1970(), phase, event }, 7, router);
-    EventRecord { code: code.into(), ..record }
+    let record = EventRecord::of(
+        &NumberedEvent {
+            number: 1,
+            at: since_1970(),
+            phase,
+            event,
+        },
+        7,
+        router,
+    );
+    EventRecord {
+        code: code.into(),
+        ..record
+    }
 }
 
 #[tokio::test]
 async fn posts_conditions_of_routers_without_displacing_its_own() {
     let webhook = Webhook::with(Behaviour::Accepts);
     let sender = RunningSender::at(&webhook, |_| ());
-    let minor = EventRecord { severity: Severity::Info, ..record("router a", Phase::Started, "removed") };
+    let minor = EventRecord {
+        severity: Severity::Info,
+        ..record("router a", Phase::Started, "removed")
+    };
     sender.source.report(minor.clone());
     sender.source.set_conditions("router a", vec![minor]);
-    assert!(sender.source.sources().is_empty(), "a condition of low severity takes no space");
+    assert!(
+        sender.source.sources().is_empty(),
+        "a condition of low severity takes no space"
+    );
     sender
         .source
         .set_conditions("router a", vec![record("router a", Phase::Started, "not_saved")]);
-    webhook.receives("it", |alert| alert["labels"]["instance"] == "router a").await;
+    webhook
+        .receives("it", |alert| alert["labels"]["instance"] == "router a")
+        .await;
     // Nothing else would wake the sender for a minute.
     sender
         .source
         .set_conditions("router b", vec![record("router b", Phase::Started, "not_saved")]);
-    webhook.receives("it", |alert| alert["labels"]["instance"] == "router b").await;
+    webhook
+        .receives("it", |alert| alert["labels"]["instance"] == "router b")
+        .await;
 
     webhook.becomes(Behaviour::Hangs);
     for router in 0..2 * ALERTS_WAITING_MAX {
         let source = format!("router {router}");
-        sender.source.set_conditions(&source, vec![record(&source, Phase::Started, "not_saved")]);
+        sender
+            .source
+            .set_conditions(&source, vec![record(&source, Phase::Started, "not_saved")]);
     }
-    let (sources, dropped) = (sender.source.sources().len(), sender.metric("pilothouse_alerts_dropped_total"));
+    let (sources, dropped) = (
+        sender.source.sources().len(),
+        sender.metric("pilothouse_alerts_dropped_total"),
+    );
     assert_eq!(dropped.unwrap() as usize, 2 * ALERTS_WAITING_MAX + 2 - sources);
     sender.events.raise(Event::NotSaved { message: "full".into() });
     sender.events.raise(set_aside("/a"));
     webhook.becomes(Behaviour::Accepts);
     webhook
-        .receives("the condition of this process", |alert| alert["labels"]["instance"] == "router edge-7")
+        .receives("the condition of this process", |alert| {
+            alert["labels"]["instance"] == "router edge-7"
+        })
         .await;
     webhook.receives("the event of this process", is("FileSetAside")).await;
 }
@@ -275,7 +352,9 @@ async fn resolves_a_condition_of_a_router_after_the_shortest_time() {
     let sender = RunningSender::at(&webhook, |_| ());
     // A router sends both events when it reconnects after an outage.
     for phase in [Phase::Started, Phase::Resolved] {
-        sender.source.report(record("router a", phase, "no_controller_reachable"));
+        sender
+            .source
+            .report(record("router a", phase, "no_controller_reachable"));
     }
     // Alerts contain real times.
     let soon = rfc3339(since_1970() + FIRING_MIN);
@@ -284,6 +363,10 @@ async fn resolves_a_condition_of_a_router_after_the_shortest_time() {
     assert_eq!(webhook.received.lock().len(), 1, "its end is not posted yet");
     tokio::time::advance(FIRING_MIN).await;
     webhook.receives("its end", |alert| !fires(alert)).await;
-    let none_waits = || sender.metric("pilothouse_alerts_waiting").filter(|waiting| *waiting == 0);
+    let none_waits = || {
+        sender
+            .metric("pilothouse_alerts_waiting")
+            .filter(|waiting| *waiting == 0)
+    };
     wait_for(none_waits).await.expect("the end is posted once");
 }

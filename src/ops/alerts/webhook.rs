@@ -125,18 +125,30 @@ impl Webhook {
         if let Some(path) = &self.authorization_file {
             request = request.header(AUTHORIZATION, authorization(path.clone()).await?);
         }
-        Ok(request.body(Full::new(content.into())).expect("the configuration was checked"))
+        Ok(request
+            .body(Full::new(content.into()))
+            .expect("the configuration was checked"))
     }
 }
 
 /// Reads the header value each time, because the file may be replaced.
 async fn authorization(path: PathBuf) -> Result<HeaderValue, PostError> {
-    let failed = |why: String| PostError::Authorization { path: path.clone(), why };
-    let length = tokio::fs::metadata(&path).await.map_err(|why| failed(why.to_string()))?.len();
+    let failed = |why: String| PostError::Authorization {
+        path: path.clone(),
+        why,
+    };
+    let length = tokio::fs::metadata(&path)
+        .await
+        .map_err(|why| failed(why.to_string()))?
+        .len();
     if length > AUTHORIZATION_BYTES_MAX {
-        return Err(failed(format!("it has {length} bytes, the limit is {AUTHORIZATION_BYTES_MAX}")));
+        return Err(failed(format!(
+            "it has {length} bytes, the limit is {AUTHORIZATION_BYTES_MAX}"
+        )));
     }
-    let text = tokio::fs::read_to_string(&path).await.map_err(|why| failed(why.to_string()))?;
+    let text = tokio::fs::read_to_string(&path)
+        .await
+        .map_err(|why| failed(why.to_string()))?;
     let mut value =
         HeaderValue::from_str(text.trim()).map_err(|_| failed("it is not a valid header value".to_owned()))?;
     value.set_sensitive(true);

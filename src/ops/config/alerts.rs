@@ -54,7 +54,14 @@ impl AlertsConfig {
     #[must_use]
     pub fn to(to: Endpoint) -> Self {
         let (prefix, severity, labels) = (String::new(), Severity::Warning, BTreeMap::new());
-        Self { to, prefix, ca: None, authorization_file: None, severity, labels }
+        Self {
+            to,
+            prefix,
+            ca: None,
+            authorization_file: None,
+            severity,
+            labels,
+        }
     }
 
     /// The URL to which alerts are posted.
@@ -80,12 +87,20 @@ impl AlertsFile {
                 || !self.labels.is_empty()
                 || !self.more_urls.is_empty()
             {
-                problems.add("alerts.url", "is missing", "name an Alertmanager, as in url = \"http://127.0.0.1:9093\"");
+                problems.add(
+                    "alerts.url",
+                    "is missing",
+                    "name an Alertmanager, as in url = \"http://127.0.0.1:9093\"",
+                );
             }
             return Vec::new();
         };
         if self.more_urls.len() >= URLS_MAX {
-            problems.add("alerts.more_urls", format!("makes more than {URLS_MAX} Alertmanagers"), "use fewer");
+            problems.add(
+                "alerts.more_urls",
+                format!("makes more than {URLS_MAX} Alertmanagers"),
+                "use fewer",
+            );
         }
         [url]
             .into_iter()
@@ -110,29 +125,53 @@ impl AlertsFile {
                 "write https:// in alerts.url",
             );
         }
-        let Self { ca, authorization_file, labels, .. } = self.clone();
-        Some(AlertsConfig { to, prefix, ca, authorization_file, severity, labels })
+        let Self {
+            ca,
+            authorization_file,
+            labels,
+            ..
+        } = self.clone();
+        Some(AlertsConfig {
+            to,
+            prefix,
+            ca,
+            authorization_file,
+            severity,
+            labels,
+        })
     }
 }
 
 fn severity(written: Option<&str>, problems: &mut Problems) -> Severity {
     let written = written.unwrap_or(Severity::Warning.as_str());
     Severity::from_name(written).unwrap_or_else(|| {
-        problems.add("alerts.severity", format!("is {written:?}"), "choose \"info\", \"warning\" or \"error\"");
+        problems.add(
+            "alerts.severity",
+            format!("is {written:?}"),
+            "choose \"info\", \"warning\" or \"error\"",
+        );
         Severity::Warning
     })
 }
 
 fn labels(written: &BTreeMap<String, String>, problems: &mut Problems) {
     if written.len() > LABELS_MAX {
-        problems.add("alerts.labels", format!("has {}, the limit is {LABELS_MAX}", written.len()), "use fewer");
+        problems.add(
+            "alerts.labels",
+            format!("has {}, the limit is {LABELS_MAX}", written.len()),
+            "use fewer",
+        );
     }
     for name in written.keys() {
         let key = format!("alerts.labels.{name}");
         if OWN_LABELS.contains(&name.as_str()) {
             problems.add(key, "is a label that every alert already has", "choose another name");
         } else if !is_label(name) {
-            problems.add(key, "is not a valid label name", "use letters, digits and underscores, and no digit first");
+            problems.add(
+                key,
+                "is not a valid label name",
+                "use letters, digits and underscores, and no digit first",
+            );
         }
     }
 }
@@ -149,13 +188,21 @@ fn target(url: &str, problems: &mut Problems) -> Option<(Endpoint, String)> {
     let prefix = url[end..].trim_end_matches('/');
     let plain = |c: char| c.is_ascii_alphanumeric() || "/-._~".contains(c);
     if let Some(odd) = prefix.chars().find(|c| !plain(*c)) {
-        problems.add("alerts.url", format!("has {odd:?} in its path"), "write it as https://HOST:PORT/PREFIX");
+        problems.add(
+            "alerts.url",
+            format!("has {odd:?} in its path"),
+            "write it as https://HOST:PORT/PREFIX",
+        );
         return None;
     }
     match url[..end].parse() {
         Ok(to) => Some((to, prefix.to_owned())),
         Err(why) => {
-            problems.add("alerts.url", format!("{url:?} {why}"), "as in url = \"http://127.0.0.1:9093\"");
+            problems.add(
+                "alerts.url",
+                format!("{url:?} {why}"),
+                "as in url = \"http://127.0.0.1:9093\"",
+            );
             None
         }
     }
@@ -171,7 +218,10 @@ mod tests {
     use super::*;
 
     fn resolved(change: impl FnOnce(&mut AlertsFile)) -> Result<Option<AlertsConfig>, String> {
-        let mut file = AlertsFile { url: Some("http://127.0.0.1:9093".into()), ..AlertsFile::default() };
+        let mut file = AlertsFile {
+            url: Some("http://127.0.0.1:9093".into()),
+            ..AlertsFile::default()
+        };
         change(&mut file);
         let mut problems = Problems::default();
         let config = file.resolve(&mut problems).pop();
@@ -191,7 +241,15 @@ mod tests {
     fn alerts_are_off_without_a_url() {
         assert_eq!(resolved(|file| *file = AlertsFile::default()), Ok(None));
         assert_eq!(resolved(|file| file.url = Some(String::new())), Ok(None));
-        refused(|file| *file = AlertsFile { ca: Some("ca.pem".into()), ..AlertsFile::default() }, "alerts.url");
+        refused(
+            |file| {
+                *file = AlertsFile {
+                    ca: Some("ca.pem".into()),
+                    ..AlertsFile::default()
+                }
+            },
+            "alerts.url",
+        );
     }
 
     #[test]
@@ -199,7 +257,10 @@ mod tests {
         let url = |url: &str| resolved(|file| file.url = Some(url.into())).unwrap().unwrap().url();
         assert_eq!(url("http://127.0.0.1:9093"), "http://127.0.0.1:9093/api/v2/alerts");
         assert_eq!(url("http://127.0.0.1:9093/"), "http://127.0.0.1:9093/api/v2/alerts");
-        assert_eq!(url("http://am.example:80/a/b/"), "http://am.example:80/a/b/api/v2/alerts");
+        assert_eq!(
+            url("http://am.example:80/a/b/"),
+            "http://am.example:80/a/b/api/v2/alerts"
+        );
         refused(|file| file.url = Some("am.example:80".into()), "https://");
         refused(|file| file.url = Some("http://am.example".into()), "port");
         refused(|file| file.url = Some("http://am.example:80/a?b".into()), "'?'");
@@ -222,7 +283,13 @@ mod tests {
 
     #[test]
     fn severities_and_labels_are_checked() {
-        assert_eq!(resolved(|file| file.severity = Some("error".into())).unwrap().unwrap().severity, Severity::Error);
+        assert_eq!(
+            resolved(|file| file.severity = Some("error".into()))
+                .unwrap()
+                .unwrap()
+                .severity,
+            Severity::Error
+        );
         refused(|file| file.severity = Some("bad".into()), "alerts.severity");
         let label = |name: &str| {
             let name = name.to_owned();
@@ -232,14 +299,22 @@ mod tests {
         refused(label("severity"), "already has");
         refused(label("2team"), "not a valid label name");
         refused(label("te-am"), "not a valid label name");
-        let many = (0..=LABELS_MAX).map(|number| (format!("label_{number}"), "x".to_owned())).collect();
+        let many = (0..=LABELS_MAX)
+            .map(|number| (format!("label_{number}"), "x".to_owned()))
+            .collect();
         refused(|file| file.labels = many, "the limit is 16");
         assert!(serde_json::from_str::<AlertsFile>(r#"{"uri": "x"}"#).is_err());
     }
 
     #[test]
     fn further_alertmanagers_are_checked_and_limited() {
-        refused(|file| file.more_urls = vec!["https://am.example:9093".into()], "alerts.ca");
-        refused(|file| file.more_urls = vec!["http://am.example:9093".into(); URLS_MAX], "more than 8");
+        refused(
+            |file| file.more_urls = vec!["https://am.example:9093".into()],
+            "alerts.ca",
+        );
+        refused(
+            |file| file.more_urls = vec!["http://am.example:9093".into(); URLS_MAX],
+            "more than 8",
+        );
     }
 }

@@ -50,7 +50,11 @@ impl Archive {
         let oldest = self.oldest_to_go(section, &record);
         oldest.map(|at| self.kept.remove(at));
         self.newest += 1;
-        self.kept.push_back(Entry { arrival: self.newest, section, record });
+        self.kept.push_back(Entry {
+            arrival: self.newest,
+            section,
+            record,
+        });
         true
     }
 
@@ -62,17 +66,23 @@ impl Archive {
 
     /// All events of a section, oldest first.
     pub fn of(&self, section: Section) -> impl DoubleEndedIterator<Item = &EventRecord> {
-        self.kept.iter().filter(move |kept| kept.section == section).map(|kept| &kept.record)
+        self.kept
+            .iter()
+            .filter(move |kept| kept.section == section)
+            .map(|kept| &kept.record)
     }
 
     /// The position of the entry that must go before `new` can be added, if the section is full.
     fn oldest_to_go(&self, section: Section, new: &EventRecord) -> Option<usize> {
         let place = |goes: &dyn Fn(&EventRecord) -> bool| {
-            self.kept.iter().position(|kept| kept.section == section && goes(&kept.record))
+            self.kept
+                .iter()
+                .position(|kept| kept.section == section && goes(&kept.record))
         };
         let of_the_most_frequent = |kind: fn(&EventRecord) -> &str| {
             let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-            self.of(section).for_each(|kept| *counts.entry(kind(kept)).or_default() += 1);
+            self.of(section)
+                .for_each(|kept| *counts.entry(kind(kept)).or_default() += 1);
             let most = counts.values().max();
             place(&|kept| counts.get(kind(kept)) == most)
         };
@@ -104,7 +114,16 @@ mod tests {
 
     fn record(source: &str, instance: u64, number: u64) -> EventRecord {
         let at = Duration::from_secs(1);
-        EventRecord::of(&NumberedEvent { number, at, phase: Phase::Occurred, event: Event::Removed }, instance, source)
+        EventRecord::of(
+            &NumberedEvent {
+                number,
+                at,
+                phase: Phase::Occurred,
+                event: Event::Removed,
+            },
+            instance,
+            source,
+        )
     }
 
     fn numbers(archive: &Archive) -> Vec<u64> {
@@ -120,7 +139,11 @@ mod tests {
         assert_eq!(numbers(&archive), [1, 2, 3]);
         archive.add(Section::Reported, record("router a", 8, 1));
         archive.add(Section::Reported, record("router b", 7, 1));
-        assert_eq!(numbers(&archive), [1, 2, 3, 1, 1], "another start of the router, and another router");
+        assert_eq!(
+            numbers(&archive),
+            [1, 2, 3, 1, 1],
+            "another start of the router, and another router"
+        );
         assert_eq!(archive.after(3, 1).map(|(arrival, _)| arrival).collect::<Vec<_>>(), [4]);
     }
 
@@ -137,7 +160,10 @@ mod tests {
         for router in 0..REPORTED_KEPT_MAX {
             archive.add(Section::Reported, record(&format!("router {router}"), 1, 1));
         }
-        assert_eq!([Section::Reported, Section::Earlier].map(|of| archive.of(of).count()), [REPORTED_KEPT_MAX, 1]);
+        assert_eq!(
+            [Section::Reported, Section::Earlier].map(|of| archive.of(of).count()),
+            [REPORTED_KEPT_MAX, 1]
+        );
     }
 
     #[test]
@@ -151,7 +177,10 @@ mod tests {
         for number in 2..2 * AUDIT_KEPT_MAX as u64 {
             archive.add(Section::Audit, entry(number, "renew_certificate"));
         }
-        assert_eq!((archive.of(Section::Audit).count(), numbers(&archive)[0]), (AUDIT_KEPT_MAX, 1));
+        assert_eq!(
+            (archive.of(Section::Audit).count(), numbers(&archive)[0]),
+            (AUDIT_KEPT_MAX, 1)
+        );
         assert_eq!(numbers(&archive).last(), Some(&(2 * AUDIT_KEPT_MAX as u64 - 1)));
     }
 
@@ -162,7 +191,10 @@ mod tests {
         for number in 2..2 * EVENTS_KEPT_MAX as u64 {
             archive.add(
                 Section::Earlier,
-                EventRecord { code: "enrolment_refused".into(), ..record("controller 1", 1, number) },
+                EventRecord {
+                    code: "enrolment_refused".into(),
+                    ..record("controller 1", 1, number)
+                },
             );
         }
         assert_eq!((numbers(&archive).len(), numbers(&archive)[0]), (EVENTS_KEPT_MAX, 1));

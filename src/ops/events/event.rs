@@ -1,4 +1,5 @@
-//! The events of routers and controllers, with their messages and hints. `properties` has the rest.
+//! The events of routers and controllers, with their messages and hints. `properties` has the rest, and the hints that
+//! several events share.
 
 use std::time::Duration;
 
@@ -48,7 +49,11 @@ pub enum Event {
     /// A router could not use a file and renamed it.
     #[error("set {path} aside as {kept_as}: {message}")]
     #[strum(message = "nothing is lost: the router uses the next best source; check the disk")]
-    FileSetAside { path: String, kept_as: String, message: String },
+    FileSetAside {
+        path: String,
+        kept_as: String,
+        message: String,
+    },
     /// A router adopted a list of a later epoch from a removed controller. This means that the cluster was restored to
     /// a state from before the removal.
     #[error(
@@ -61,15 +66,21 @@ pub enum Event {
     ControllerReturned { controller: ControllerId, version: String },
     /// A router adopted the first list of a later epoch: the cluster was recovered or restored, and the router follows it.
     #[error("follows the recovered cluster: adopted list {version} after {before}")]
-    #[strum(message = "no action needed if you recovered or restored the cluster; otherwise find out who did: \
-                       `pilothouse cluster status`")]
+    #[strum(
+        message = "no action needed if you recovered or restored the cluster; otherwise find out who did: \
+                       `pilothouse cluster status`"
+    )]
     Recovered { before: String, version: String },
     /// An operator had the router forget what it held, and it took a list that it would have refused.
     #[error("forgot list {before} and adopted {version}, as an operator asked through {from}")]
     #[strum(
         message = "no action needed if an operator ran `pilothouse routers trust-reset`; otherwise stop that controller"
     )]
-    TrustReset { before: String, version: String, from: Subject },
+    TrustReset {
+        before: String,
+        version: String,
+        from: Subject,
+    },
     /// A task of a router panicked and was restarted.
     #[error("the task {task:?} of this router panicked and was restarted: {message}")]
     #[strum(message = "the task was restarted; this is a bug in this build: report it")]
@@ -104,28 +115,52 @@ pub enum Event {
     Removed,
     /// A controller became leader.
     #[error("controller {leader} leads since term {term}{}", led_before(*.before))]
-    #[strum(message = "no action needed; if it repeats, look at the log of the former leader, at its disk and at the \
-                       network to it")]
-    LeaderChanged { leader: ControllerId, before: Option<ControllerId>, term: u64 },
+    #[strum(
+        message = "no action needed; if it repeats, look at the log of the former leader, at its disk and at the \
+                       network to it"
+    )]
+    LeaderChanged {
+        leader: ControllerId,
+        before: Option<ControllerId>,
+        term: u64,
+    },
     /// A controller joined the cluster as a learner.
     #[error("controller {controller} ({name}) was added, without a vote")]
     #[strum(message = "let it vote with `pilothouse cluster promote` once it has caught up")]
-    ControllerAdded { controller: ControllerId, name: ControllerName, index: u64 },
+    ControllerAdded {
+        controller: ControllerId,
+        name: ControllerName,
+        index: u64,
+    },
     /// A controller became a voter.
     #[error("controller {controller} ({name}) was promoted: it votes")]
-    #[strum(message = "no action needed: controllers and routers learn of it automatically")]
-    ControllerPromoted { controller: ControllerId, name: ControllerName, index: u64 },
+    ControllerPromoted {
+        controller: ControllerId,
+        name: ControllerName,
+        index: u64,
+    },
     /// A controller became a learner.
     #[error("controller {controller} ({name}) was demoted: it no longer votes")]
-    #[strum(message = "no action needed: controllers and routers learn of it automatically")]
-    ControllerDemoted { controller: ControllerId, name: ControllerName, index: u64 },
+    ControllerDemoted {
+        controller: ControllerId,
+        name: ControllerName,
+        index: u64,
+    },
     #[error("controller {controller} ({name}) was removed")]
     #[strum(message = "stop its process; its data directory is no longer needed")]
-    ControllerRemoved { controller: ControllerId, name: ControllerName, index: u64 },
+    ControllerRemoved {
+        controller: ControllerId,
+        name: ControllerName,
+        index: u64,
+    },
     /// The addresses of a controller changed.
     #[error("controller {controller} ({name}) has new addresses: {at}")]
-    #[strum(message = "no action needed: controllers and routers learn of it automatically")]
-    ControllerReaddressed { controller: ControllerId, name: ControllerName, index: u64, at: String },
+    ControllerReaddressed {
+        controller: ControllerId,
+        name: ControllerName,
+        index: u64,
+        at: String,
+    },
     /// The feature level was raised.
     #[error("the feature level was raised to {level}")]
     #[strum(message = "no action needed; controllers of builds that cannot read this level no longer start")]
@@ -144,9 +179,6 @@ pub enum Event {
     // All below are conditions: see `Kind::is_condition`.
     /// A router uses an older source for its list than it should.
     #[error("fell back to {to}: {message}")]
-    #[strum(
-        message = "no action needed if a controller answers soon; otherwise see why the better source cannot be used"
-    )]
     FellBack {
         /// The source: `previous`, `reserve` or `hints`.
         to: &'static str,
@@ -154,9 +186,6 @@ pub enum Event {
     },
     /// A router knows or reaches only the controllers in its configuration.
     #[error("{} seeds: {message}", if *.first { "running on" } else { "fell back to" })]
-    #[strum(
-        message = "no action needed if a controller answers soon; otherwise see why the better source cannot be used"
-    )]
     RunningOnSeeds {
         /// Whether the router never had a list, as every new router.
         first: bool,
@@ -206,7 +235,11 @@ pub enum Event {
     StateDiffers { controller: ControllerId, index: u64 },
     /// An upgrade cannot be finalized.
     #[error("the upgrade to feature level {level} is blocked: {message}")]
-    UpgradeBlocked { level: FeatureLevel, message: String, hint: &'static str },
+    UpgradeBlocked {
+        level: FeatureLevel,
+        message: String,
+        hint: &'static str,
+    },
     /// The certificate files on disk cannot be used.
     #[error("the certificates on disk cannot be used: {message}")]
     #[strum(message = "repair the file; it is read again as soon as it changes")]
@@ -231,8 +264,10 @@ pub enum Event {
     NotListening { at: String, message: String },
     /// A router cannot renew its certificate.
     #[error("the certificate cannot be renewed and stays in use until it expires: {message}")]
-    #[strum(message = "check that controllers are reachable, have the routers' issuer and its key, and trust it \
-                       (`tls.ca_routers`); before the certificate ends, enrol this router again: `pilothouse router enroll`")]
+    #[strum(
+        message = "check that controllers are reachable, have the routers' issuer and its key, and trust it \
+                       (`tls.ca_routers`); before the certificate ends, enrol this router again: `pilothouse router enroll`"
+    )]
     NotRenewed {
         /// Whether the certificate expires soon.
         urgent: bool,
@@ -251,8 +286,10 @@ pub enum Event {
     },
     /// A controller cannot save a snapshot, or its `after_save` command fails.
     #[error("no backup was made: {message}")]
-    #[strum(message = "older backups are kept, and the controller retries: check `backup.dir` and its disk, and run \
-                       `backup.after_save` by hand")]
+    #[strum(
+        message = "older backups are kept, and the controller retries: check `backup.dir` and its disk, and run \
+                       `backup.after_save` by hand"
+    )]
     BackupFailed { message: String },
     /// This controller's log is longer than what the leader has committed.
     #[error("leader {leader} has committed less than this controller holds: the cluster runs on older copies")]
@@ -261,12 +298,18 @@ pub enum Event {
     /// A member uses other heartbeat and election timeouts.
     #[error("controller {controller} runs with {theirs}, this one with {own}")]
     #[strum(message = "give every controller the same [raft] settings")]
-    TimingDiffers { controller: ControllerId, theirs: String, own: String },
+    TimingDiffers {
+        controller: ControllerId,
+        theirs: String,
+        own: String,
+    },
 
     /// Registered routers have had no session with any controller for a while.
     #[error("registered routers without a session: {routers}, among them {examples}")]
-    #[strum(message = "`pilothouse routers list --state disconnected` shows them: run `pilothouse status` on their \
-        hosts, or delete those that are gone with `pilothouse routers forget`")]
+    #[strum(
+        message = "`pilothouse routers list --state disconnected` shows them: run `pilothouse status` on their \
+        hosts, or delete those that are gone with `pilothouse routers forget`"
+    )]
     RoutersLost { routers: usize, examples: String },
 
     // All below have values that every check measures again: see `Kind::is_measured`.
@@ -294,7 +337,11 @@ pub enum Event {
         message = "free space on that disk: registrations are then accepted again automatically; controller lists are \
                        served meanwhile"
     )]
-    DiskFull { controller: ControllerId, free_mib: u64, needed_mib: u64 },
+    DiskFull {
+        controller: ControllerId,
+        free_mib: u64,
+        needed_mib: u64,
+    },
     /// A member runs on an older copy of its data directory.
     #[error("controller {controller} runs on an older copy of its data directory and is kept out")]
     #[strum(
@@ -309,7 +356,11 @@ pub enum Event {
     /// The round trip to a member is too long for the configured profile.
     #[error("controller {controller} answers in {round_trip_ms} ms, the configured profile allows {allowed_ms} ms")]
     #[strum(message = "set raft.profile = \"far\" on every controller, and restart one after the other")]
-    LinkSlow { controller: ControllerId, round_trip_ms: u64, allowed_ms: u64 },
+    LinkSlow {
+        controller: ControllerId,
+        round_trip_ms: u64,
+        allowed_ms: u64,
+    },
     /// The clock of a member differs from those of the others.
     #[error(
         "the clock of controller {controller} is {} s {} the others",
@@ -346,20 +397,24 @@ pub enum Event {
     /// The membership has outdated addresses of this controller.
     #[error("the membership lists controller {controller} at {listed}, but it listens at {own}: run `{command}`")]
     #[strum(message = "run that command, or configure the previous addresses again")]
-    AddressDiffers { controller: ControllerId, listed: String, own: String, command: String },
+    AddressDiffers {
+        controller: ControllerId,
+        listed: String,
+        own: String,
+        command: String,
+    },
     /// This controller cannot reach itself at addresses that it advertises.
     #[error("controller {controller} does not reach itself at {addresses}, which it advertises")]
     #[strum(
         message = "no action needed if others reach it there; otherwise correct `advertise` in its configuration, or \
                        the network"
     )]
-    AddressSilent { controller: ControllerId, addresses: String },
+    AddressSilent {
+        controller: ControllerId,
+        addresses: String,
+    },
     /// This controller knows no leader.
     #[error("controller {by} knows no leader{}", unanswered(.silent))]
-    #[strum(
-        message = "start the controllers that are down, or repair the network between them: nothing can be registered or \
-                       changed until a majority of the voters answers; routers keep their lists meanwhile"
-    )]
     NoLeader {
         /// This controller.
         by: ControllerId,
@@ -368,10 +423,6 @@ pub enum Event {
     },
     /// This controller leads, but a majority of the voters does not answer.
     #[error("a majority of the voters does not answer this leader{}", unanswered(.silent))]
-    #[strum(
-        message = "start the controllers that are down, or repair the network between them: nothing can be registered or \
-                       changed until a majority of the voters answers; routers keep their lists meanwhile"
-    )]
     QuorumLost { silent: Vec<ControllerId> },
     /// A member does not answer.
     #[error(
@@ -410,7 +461,12 @@ pub enum Event {
     BackupOld { age_s: u64, every_s: u64 },
     /// A number has reached 80 % of its limit.
     #[error("{what}: {used} of at most {limit}")]
-    LimitNear { what: &'static str, used: u64, limit: u64, hint: &'static str },
+    LimitNear {
+        what: &'static str,
+        used: u64,
+        limit: u64,
+        hint: &'static str,
+    },
     /// The loss of one controller would leave routers without a session.
     #[error("with one controller fewer, the others could hold only {capacity} of {sessions} sessions")]
     #[strum(message = "add a learner with `pilothouse cluster add`, or raise the limit of open files")]
@@ -432,22 +488,4 @@ pub enum Event {
         theirs: Option<u32>,
         own: u32,
     },
-}
-
-impl Kind {
-    /// The stable name.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        self.into()
-    }
-
-    /// Whether it is a condition, which lasts until the process that raised it resolves it.
-    pub(super) fn is_condition(self) -> bool {
-        self >= Self::FellBack
-    }
-
-    /// Whether its values change with every check, so that only another severity is news.
-    pub(super) fn is_measured(self) -> bool {
-        self >= Self::DiskSlow
-    }
 }

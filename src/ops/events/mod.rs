@@ -87,7 +87,11 @@ impl Events {
             drop(events.lasting.get_or_create(&kind));
         }
         registry.register("pilothouse_events", "Events by kind", events.counted.clone());
-        registry.register("pilothouse_events_lasting", "Conditions that last now, by kind", events.lasting.clone());
+        registry.register(
+            "pilothouse_events_lasting",
+            "Conditions that last now, by kind",
+            events.lasting.clone(),
+        );
         events
     }
 
@@ -103,7 +107,9 @@ impl Events {
                 .set(ring.count_active(kind));
             number
         };
-        let Some(number) = number else { return tracing::debug!(kind = kind.as_str(), "still so: {event}") };
+        let Some(number) = number else {
+            return tracing::debug!(kind = kind.as_str(), "still so: {event}");
+        };
         self.log(&event);
         self.announce(number);
     }
@@ -185,7 +191,9 @@ impl Events {
 /// The time since 1970 that this host's clock shows, or zero if it shows an earlier one.
 #[must_use]
 pub fn since_1970() -> Duration {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+    SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -13,7 +13,9 @@ pub(super) fn named(sender: &Subject) -> String {
 }
 
 pub(super) fn led_before(controller: Option<ControllerId>) -> String {
-    controller.map(|id| format!("; controller {id} led before")).unwrap_or_default()
+    controller
+        .map(|id| format!("; controller {id} led before"))
+        .unwrap_or_default()
 }
 
 pub(super) fn acknowledged(routers: u64, behind: u64) -> String {
@@ -21,7 +23,10 @@ pub(super) fn acknowledged(routers: u64, behind: u64) -> String {
         (0, _) => "; no router is connected".to_owned(),
         (1, 0) => ", and acknowledged by the one connected router".to_owned(),
         (_, 0) => format!(", and acknowledged by all {routers} connected routers"),
-        _ => format!("; it is not acknowledged by {behind} of {}", counted(routers, "connected router")),
+        _ => format!(
+            "; it is not acknowledged by {behind} of {}",
+            counted(routers, "connected router")
+        ),
     }
 }
 
@@ -53,5 +58,9 @@ pub(super) fn unanswered(silent: &[ControllerId]) -> String {
 
 pub(super) fn listed(controllers: &[ControllerId]) -> String {
     let ids: Vec<_> = controllers.iter().map(ToString::to_string).collect();
-    if ids.is_empty() { "none".to_owned() } else { ids.join(", ") }
+    if ids.is_empty() {
+        "none".to_owned()
+    } else {
+        ids.join(", ")
+    }
 }

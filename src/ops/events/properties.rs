@@ -40,9 +40,37 @@ impl Severity {
     }
 }
 
+impl Kind {
+    /// The stable name.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
+
+    /// Whether it is a condition, which lasts until the process that raised it resolves it.
+    pub(super) fn is_condition(self) -> bool {
+        self >= Self::FellBack
+    }
+
+    /// Whether its values change with every check, so that only another severity is news.
+    pub(super) fn is_measured(self) -> bool {
+        self >= Self::DiskSlow
+    }
+}
+
 /// Facts with the names of the variables that hold them.
 macro_rules! facts {
     ($($name:ident),+) => { vec![$((stringify!($name), $name.to_string())),+] };
+}
+
+/// An exhaustive `match` on an event: first the variants whose facts are the listed fields, then ordinary arms.
+macro_rules! match_facts {
+    ($event:expr; $($variant:ident { $($field:ident),+ }),+; $($pattern:pat => $facts:expr,)+) => {
+        match $event {
+            $(Event::$variant { $($field,)+ .. } => facts![$($field),+],)+
+            $($pattern => $facts,)+
+        }
+    };
 }
 
 impl Event {
@@ -112,7 +140,9 @@ impl Event {
             Self::CertificateExpires { certificate, .. } => Subject::Certificate((*certificate).to_owned()),
             Self::NotListening { at, .. } => Subject::Address(at.clone()),
             // The router name of a request with an unknown token is worth nothing.
-            Self::EnrolmentRefused { reason: UNKNOWN_TOKEN, .. } => Subject::Itself,
+            Self::EnrolmentRefused {
+                reason: UNKNOWN_TOKEN, ..
+            } => Subject::Itself,
             _ => match self.facts().into_iter().next() {
                 Some(("controller", id)) => Subject::Controller(id),
                 Some(("router", id)) => Subject::Router(id),
@@ -142,7 +172,10 @@ impl Event {
     #[must_use]
     pub const fn is_cluster_wide(&self) -> bool {
         self.occasion().is_some()
-            || matches!(self, Self::NoLeader { .. } | Self::MemberDown { .. } | Self::MemberBehind { .. })
+            || matches!(
+                self,
+                Self::NoLeader { .. } | Self::MemberDown { .. } | Self::MemberBehind { .. }
+            )
             || matches!(self, Self::RoutersLost { .. } | Self::CapacityShort { .. })
     }
 
@@ -169,6 +202,16 @@ impl Event {
             Self::MemberBehind { receives: true, .. } => {
                 "no action needed: it catches up; `pilothouse cluster status` shows its progress"
             }
+            Self::ControllerPromoted { .. } | Self::ControllerDemoted { .. } | Self::ControllerReaddressed { .. } => {
+                "no action needed: controllers and routers learn of it automatically"
+            }
+            Self::FellBack { .. } | Self::RunningOnSeeds { .. } => {
+                "no action needed if a controller answers soon; otherwise see why the better source cannot be used"
+            }
+            Self::NoLeader { .. } | Self::QuorumLost { .. } => {
+                "start the controllers that are down, or repair the network between them: nothing can be registered or \
+                 changed until a majority of the voters answers; routers keep their lists meanwhile"
+            }
             _ => self.get_message().unwrap_or_default(),
         }
     }
@@ -176,71 +219,71 @@ impl Event {
     /// The facts as names and values in a fixed order, at most [`FACTS_MAX`]. They are for programs.
     #[must_use]
     pub fn facts(&self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::OfferRefused { from, at, reason, late, .. } => facts![from, at, reason, late],
-            Self::RouterRefused { router, reason, late, .. } => facts![router, reason, late],
-            Self::FileSetAside { path, kept_as, .. } => facts![path, kept_as],
-            Self::ControllerReturned { controller, version } => facts![controller, version],
-            Self::Recovered { before, version } => facts![before, version],
-            Self::TrustReset { before, version, from } => facts![before, version, from],
-            Self::TaskPanicked { task, .. } => facts![task],
-            Self::CertificateReplaced { principal } => facts![principal],
-            Self::SessionSuperseded { router } => facts![router],
-            Self::EnrolmentRefused { router, reason, .. } => facts![router, reason],
+        match_facts! {
+            self;
+            OfferRefused { from, at, reason, late },
+            RouterRefused { router, reason, late },
+            FileSetAside { path, kept_as },
+            ControllerReturned { controller, version },
+            Recovered { before, version },
+            TrustReset { before, version, from },
+            TaskPanicked { task },
+            CertificateReplaced { principal },
+            SessionSuperseded { router },
+            EnrolmentRefused { router, reason },
+            ControllerAdded { controller, name, index },
+            ControllerPromoted { controller, name, index },
+            ControllerDemoted { controller, name, index },
+            ControllerRemoved { controller, name, index },
+            ControllerReaddressed { controller, name, index },
+            LevelRaised { level, index },
+            ListPublished { version, routers, behind },
+            FellBack { to },
+            RunningOnSeeds { first },
+            PublicationWithheld { reason },
+            StateDiffers { controller, index },
+            UpgradeBlocked { level },
+            CertificateExpires { certificate, within, over },
+            NotListening { at },
+            NotRenewed { urgent },
+            OutputStale { output },
+            ClusterWentBack { leader },
+            TimingDiffers { controller, theirs, own },
+            DiskSlow { sync_ms, allowed_ms },
+            DiskFull { controller, free_mib, needed_mib },
+            MemberWentBack { controller },
+            MemberTwice { controller },
+            LinkSlow { controller, round_trip_ms, allowed_ms },
+            ClockOff { controller, by_s },
+            TimeAhead { by_s },
+            DescriptorsShort { open, limit },
+            RoutersAhead { routers, highest, committed },
+            AddressDiffers { controller, listed, own, command },
+            AddressSilent { controller, addresses },
+            MemberDown { controller, urgent },
+            DiskLow { controller, free_mib },
+            RouterRegistered { router, others },
+            RoutersLost { routers, examples },
+            BackupOld { age_s, every_s },
+            LimitNear { what, used, limit },
+            CapacityShort { sessions, capacity },
+            BacklogShort { limit };
+
             Self::LeaderChanged { leader: controller, term, before: None } => facts![controller, term],
             Self::LeaderChanged { leader: controller, term, before: Some(before) } => facts![controller, term, before],
-            Self::ControllerAdded { controller, name, index }
-            | Self::ControllerPromoted { controller, name, index }
-            | Self::ControllerDemoted { controller, name, index }
-            | Self::ControllerRemoved { controller, name, index }
-            | Self::ControllerReaddressed { controller, name, index, .. } => facts![controller, name, index],
-            Self::LevelRaised { level, index } => facts![level, index],
-            Self::ListPublished { version, routers, behind } => facts![version, routers, behind],
-            Self::FellBack { to, .. } => facts![to],
-            Self::RunningOnSeeds { first, .. } => facts![first],
             Self::NoControllerReachable { after, known, held } => {
                 let (after_s, held) = (after.as_secs(), held.as_deref().unwrap_or("none"));
                 facts![after_s, known, held]
-            }
-            Self::PublicationWithheld { reason, .. } => facts![reason],
-            Self::StateDiffers { controller, index } => facts![controller, index],
-            Self::UpgradeBlocked { level, .. } => facts![level],
-            Self::CertificateExpires { certificate, within, over } => facts![certificate, within, over],
-            Self::NotListening { at, .. } => facts![at],
-            Self::NotRenewed { urgent, .. } => facts![urgent],
-            Self::OutputStale { output, .. } => facts![output],
-            Self::ClusterWentBack { leader } => facts![leader],
-            Self::TimingDiffers { controller, theirs, own } => facts![controller, theirs, own],
-            Self::DiskSlow { sync_ms, allowed_ms } => facts![sync_ms, allowed_ms],
-            Self::DiskFull { controller, free_mib, needed_mib } => facts![controller, free_mib, needed_mib],
-            Self::MemberWentBack { controller } | Self::MemberTwice { controller } => facts![controller],
-            Self::LinkSlow { controller, round_trip_ms, allowed_ms } => facts![controller, round_trip_ms, allowed_ms],
-            Self::ClockOff { controller, by_s } => facts![controller, by_s],
-            Self::TimeAhead { by_s } => facts![by_s],
-            Self::DescriptorsShort { open, limit } => facts![open, limit],
-            Self::RoutersAhead { routers, highest, committed } => facts![routers, highest, committed],
-            Self::AddressDiffers { controller, listed, own, command } => facts![controller, listed, own, command],
-            Self::AddressSilent { controller, addresses } => facts![controller, addresses],
+            },
             Self::NoLeader { by, silent } => vec![("by", by.to_string()), ("silent", listed(silent))],
             Self::QuorumLost { silent } => vec![("silent", listed(silent))],
-            Self::MemberDown { controller, urgent } => facts![controller, urgent],
             Self::MemberBehind { controller, receives: receives_snapshot } => facts![controller, receives_snapshot],
-            Self::DiskLow { controller, free_mib } => facts![controller, free_mib],
-            Self::RouterRegistered { router, others } => facts![router, others],
-            Self::RoutersLost { routers, examples } => facts![routers, examples],
-            Self::BackupOld { age_s, every_s } => facts![age_s, every_s],
-            Self::LimitNear { what, used, limit, .. } => facts![what, used, limit],
-            Self::CapacityShort { sessions, capacity } => facts![sessions, capacity],
-            Self::BacklogShort { limit } => facts![limit],
             Self::EpochsDiffer { controller, at, theirs, own } => {
                 let theirs = theirs.map_or_else(|| "unknown".to_owned(), |epoch| epoch.to_string());
                 facts![controller, at, theirs, own]
-            }
-            Self::Removed
-            | Self::NotSaved { .. }
-            | Self::CertificateUnusable { .. }
-            | Self::BackupFailed { .. }
-            | Self::DiskHangs => Vec::new(),
+            },
+            Self::Removed | Self::DiskHangs => Vec::new(),
+            Self::NotSaved { .. } | Self::CertificateUnusable { .. } | Self::BackupFailed { .. } => Vec::new(),
         }
     }
 }
@@ -252,11 +295,32 @@ impl From<StateChange> for Event {
             Changed::Member { controller, name, how } => (controller, name, how),
         };
         match how {
-            MemberChange::Added => Self::ControllerAdded { controller, name, index },
-            MemberChange::Promoted => Self::ControllerPromoted { controller, name, index },
-            MemberChange::Demoted => Self::ControllerDemoted { controller, name, index },
-            MemberChange::Removed => Self::ControllerRemoved { controller, name, index },
-            MemberChange::Readdressed { at } => Self::ControllerReaddressed { controller, name, index, at },
+            MemberChange::Added => Self::ControllerAdded {
+                controller,
+                name,
+                index,
+            },
+            MemberChange::Promoted => Self::ControllerPromoted {
+                controller,
+                name,
+                index,
+            },
+            MemberChange::Demoted => Self::ControllerDemoted {
+                controller,
+                name,
+                index,
+            },
+            MemberChange::Removed => Self::ControllerRemoved {
+                controller,
+                name,
+                index,
+            },
+            MemberChange::Readdressed { at } => Self::ControllerReaddressed {
+                controller,
+                name,
+                index,
+                at,
+            },
         }
     }
 }

@@ -49,9 +49,16 @@ impl EventRecord {
             Subject::Itself => source.to_owned(),
             other => other.to_string(),
         };
-        let facts = event.facts().into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let facts = event
+            .facts()
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect();
         let (instance, number) = match event.occasion() {
-            Some(occasion) => (crc32c::crc32c(format!("{} {subject}", event.code()).as_bytes()).into(), occasion),
+            Some(occasion) => (
+                crc32c::crc32c(format!("{} {subject}", event.code()).as_bytes()).into(),
+                occasion,
+            ),
             None => (instance, recorded.number),
         };
         let record = Self {

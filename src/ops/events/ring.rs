@@ -81,7 +81,10 @@ impl EventRing {
         let kept = self.keep(Phase::Started, event, at);
         let number = kept.number;
         if room {
-            let lasting = NumberedEvent { at: began, ..kept.clone() };
+            let lasting = NumberedEvent {
+                at: began,
+                ..kept.clone()
+            };
             self.lasting.insert(name, lasting);
         }
         Some(number)
@@ -97,7 +100,10 @@ impl EventRing {
         let after = |kept: &&NumberedEvent| kept.number > number;
         let events: Vec<_> = self.kept.iter().filter(after).cloned().collect();
         let came = self.newest.saturating_sub(number);
-        Page { dropped: came.saturating_sub(events.len() as u64), events }
+        Page {
+            dropped: came.saturating_sub(events.len() as u64),
+            events,
+        }
     }
 
     pub(super) fn active_conditions(&self) -> Vec<NumberedEvent> {
@@ -114,7 +120,12 @@ impl EventRing {
             self.make_room();
         }
         self.newest += 1;
-        self.kept.push_back(NumberedEvent { number: self.newest, at, phase, event });
+        self.kept.push_back(NumberedEvent {
+            number: self.newest,
+            at,
+            phase,
+            event,
+        });
         self.kept.back().expect("one was just put there")
     }
 
@@ -126,7 +137,10 @@ impl EventRing {
             *counts.entry(kept.event.kind()).or_default() += 1;
         }
         let most = counts.values().max().copied();
-        let oldest = self.kept.iter().position(|kept| counts.get(&kept.event.kind()).copied() == most);
+        let oldest = self
+            .kept
+            .iter()
+            .position(|kept| counts.get(&kept.event.kind()).copied() == most);
         if let Some(oldest) = oldest {
             self.kept.remove(oldest);
         }

@@ -39,7 +39,11 @@ pub(crate) async fn send(stream: impl ByteStream, request: Request<Full<Bytes>>)
     let mut driving = JoinSet::new();
     driving.spawn(async move { drop(connection.await) });
     let (head, body) = sender.send_request(request).await?.into_parts();
-    Ok(Answer { status: head.status, body, _connection: driving })
+    Ok(Answer {
+        status: head.status,
+        body,
+        _connection: driving,
+    })
 }
 
 /// Returns the status and body of `GET path`.
@@ -47,7 +51,10 @@ pub(crate) async fn send(stream: impl ByteStream, request: Request<Full<Bytes>>)
 /// # Errors
 /// If the connection breaks, or the response is too large or not HTTP.
 pub async fn get(stream: impl ByteStream, host: &str, path: &str) -> io::Result<(u16, String)> {
-    let request = Request::get(path).header(HOST, host).body(Full::default()).map_err(io::Error::other)?;
+    let request = Request::get(path)
+        .header(HOST, host)
+        .body(Full::default())
+        .map_err(io::Error::other)?;
     let answer = send(stream, request).await.map_err(|error| {
         let broken = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
         broken.map_or_else(
@@ -56,7 +63,10 @@ pub async fn get(stream: impl ByteStream, host: &str, path: &str) -> io::Result<
         )
     })?;
     let status = answer.status.as_u16();
-    Ok((status, String::from_utf8_lossy(&answer.body(GET_BYTES_MAX).await?).into_owned()))
+    Ok((
+        status,
+        String::from_utf8_lossy(&answer.body(GET_BYTES_MAX).await?).into_owned(),
+    ))
 }
 
 /// Posts JSON, and returns the status of the response.
@@ -96,7 +106,11 @@ mod tests {
         let unready = answered("HTTP/1.1 503 Service Unavailable\r\n\r\nno").await.unwrap();
         assert_eq!(unready, (503, "no".to_owned()));
         for wrong in ["", "garbage", "SSH-2.0 200\r\n\r\n", "HTTP/1.1 ok\r\n\r\n"] {
-            assert_eq!(answered(wrong).await.unwrap_err().to_string(), "the response is not HTTP", "{wrong:?}");
+            assert_eq!(
+                answered(wrong).await.unwrap_err().to_string(),
+                "the response is not HTTP",
+                "{wrong:?}"
+            );
         }
     }
 }

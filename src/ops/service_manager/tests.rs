@@ -30,16 +30,32 @@ impl Manager {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
-        let service_manager =
-            ServiceManager { intervals: INTERVALS, ..ServiceManager::at(Some(&path), Some(WATCHDOG)) };
-        (Self { _folder: folder, socket }, service_manager)
+        let service_manager = ServiceManager {
+            intervals: INTERVALS,
+            ..ServiceManager::at(Some(&path), Some(WATCHDOG))
+        };
+        (
+            Self {
+                _folder: folder,
+                socket,
+            },
+            service_manager,
+        )
     }
 
     /// The lines of the next notification; `None` after a silence.
     async fn next(&self, silence: Duration) -> Option<Vec<String>> {
         let mut message = [0; 4096];
-        let bytes = tokio::time::timeout(silence, self.socket.recv(&mut message)).await.ok()?.unwrap();
-        Some(String::from_utf8_lossy(&message[..bytes]).lines().map(str::to_owned).collect())
+        let bytes = tokio::time::timeout(silence, self.socket.recv(&mut message))
+            .await
+            .ok()?
+            .unwrap();
+        Some(
+            String::from_utf8_lossy(&message[..bytes])
+                .lines()
+                .map(str::to_owned)
+                .collect(),
+        )
     }
 
     /// All lines until `line` has come `times` times.
@@ -63,7 +79,10 @@ impl Manager {
                 received.extend(more);
             }
         };
-        assert!(tokio::time::timeout(SOON, listening).await.is_ok(), "the notifications do not end");
+        assert!(
+            tokio::time::timeout(SOON, listening).await.is_ok(),
+            "the notifications do not end"
+        );
         received
     }
 }
@@ -111,7 +130,10 @@ async fn a_starting_daemon_asks_for_more_time_up_to_a_limit() {
     let (manager, service_manager) = Manager::new();
     let (ready, notifier) = service_manager.notify_in_background(CancellationToken::new());
     let received = manager.receive_until("EXTEND_TIMEOUT_USEC=30000000", 3).await;
-    assert!(!received.iter().any(|line| line == "READY=1" || line == "WATCHDOG=1"), "{received:?}");
+    assert!(
+        !received.iter().any(|line| line == "READY=1" || line == "WATCHDOG=1"),
+        "{received:?}"
+    );
     // The start now counts as stuck, so the requests end.
     manager.receive_rest().await;
     ready.notify(FakeDaemon::new().status());
@@ -137,7 +159,11 @@ async fn sends_watchdog_notifications_only_while_the_daemon_is_alive() {
     daemon.alive.store(false, Ordering::Relaxed);
     manager.receive_rest().await;
     daemon.set_status("still here");
-    assert_eq!(manager.receive_rest().await, ["STATUS=still here"], "a new status is not a sign of life");
+    assert_eq!(
+        manager.receive_rest().await,
+        ["STATUS=still here"],
+        "a new status is not a sign of life"
+    );
     daemon.alive.store(true, Ordering::Relaxed);
     manager.receive_until("WATCHDOG=1", 2).await;
 }
@@ -149,7 +175,11 @@ async fn sends_changed_statuses_at_a_limited_rate() {
     let daemon = FakeDaemon::new();
     ready.notify(daemon.status());
     let received = manager.receive_until("WATCHDOG=1", 5).await;
-    assert_eq!(received.iter().filter(|line| line.starts_with("STATUS=")).count(), 1, "nothing changed: {received:?}");
+    assert_eq!(
+        received.iter().filter(|line| line.starts_with("STATUS=")).count(),
+        1,
+        "nothing changed: {received:?}"
+    );
     let (began, mut reported, mut turn) = (Instant::now(), 0, 0);
     while reported < 5 {
         turn += 1;
@@ -159,7 +189,11 @@ async fn sends_changed_statuses_at_a_limited_rate() {
         assert!(began.elapsed() < SOON, "only {reported} statuses were sent");
     }
     // The first status may come immediately, and one may be late.
-    assert!(began.elapsed() >= INTERVALS.status_interval * 3, "five within {:?}", began.elapsed());
+    assert!(
+        began.elapsed() >= INTERVALS.status_interval * 3,
+        "five within {:?}",
+        began.elapsed()
+    );
     daemon.set_status("leader");
     manager.receive_until("STATUS=leader", 1).await;
 }

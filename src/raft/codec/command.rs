@@ -17,7 +17,10 @@ use pilothouse_proto::store;
 impl From<Command> for EncodedCommand {
     fn from(command: Command) -> Self {
         let bytes = encode(&command).encode_to_vec().into();
-        Self { command: command.into(), bytes }
+        Self {
+            command: command.into(),
+            bytes,
+        }
     }
 }
 
@@ -30,32 +33,50 @@ pub(super) fn decode_kept(bytes: Bytes) -> Result<EncodedCommand, CodecError> {
 fn encode(command: &Command) -> store::Command {
     use store::command::Change as Wire;
     let change = match &command.change {
-        Change::Found { identity, level } => {
-            Wire::Found(store::Found { identity: Some(encode_identity(identity)), level: level.get() })
-        }
+        Change::Found { identity, level } => Wire::Found(store::Found {
+            identity: Some(encode_identity(identity)),
+            level: level.get(),
+        }),
         Change::Register(registrations) => Wire::Register(store::Register {
             registrations: registrations.iter().map(|one| encode_registration(one)).collect(),
         }),
-        Change::Forget(router) => Wire::Forget(store::Forget { router_id: router.to_string() }),
+        Change::Forget(router) => Wire::Forget(store::Forget {
+            router_id: router.to_string(),
+        }),
         Change::Announce(announcement) => Wire::Announce(encode_announcement(announcement)),
-        Change::Ban(router) => Wire::Ban(store::Ban { router_id: router.to_string() }),
-        Change::Allow(router) => Wire::Allow(store::Allow { router_id: router.to_string() }),
+        Change::Ban(router) => Wire::Ban(store::Ban {
+            router_id: router.to_string(),
+        }),
+        Change::Allow(router) => Wire::Allow(store::Allow {
+            router_id: router.to_string(),
+        }),
         Change::CreateToken(token) => Wire::CreateToken(token::encode(token)),
         Change::RedeemToken(redemption) => Wire::RedeemToken(token::encode_redemption(redemption)),
         Change::Raise(level) => Wire::Raise(store::RaiseFeatureLevel { level: level.get() }),
         Change::ResetTime { time_ms } => Wire::ResetTime(store::ResetTime { time_ms: *time_ms }),
-        Change::BanAdmin { admin, lift } => Wire::BanAdmin(store::BanAdmin { admin: admin.to_string(), lift: *lift }),
-        Change::Drain { controller, lift } => {
-            Wire::Drain(store::Drain { controller_id: controller.get(), lift: *lift })
-        }
-        Change::RevokeToken(id) => Wire::RevokeToken(store::RevokeToken { id: id.to_bytes().into() }),
+        Change::BanAdmin { admin, lift } => Wire::BanAdmin(store::BanAdmin {
+            admin: admin.to_string(),
+            lift: *lift,
+        }),
+        Change::Drain { controller, lift } => Wire::Drain(store::Drain {
+            controller_id: controller.get(),
+            lift: *lift,
+        }),
+        Change::RevokeToken(id) => Wire::RevokeToken(store::RevokeToken {
+            id: id.to_bytes().into(),
+        }),
     };
-    store::Command { time_ms: command.time_ms, change: Some(change) }
+    store::Command {
+        time_ms: command.time_ms,
+        change: Some(change),
+    }
 }
 
 fn decode(command: store::Command) -> Result<Command, CodecError> {
     use store::command::Change as Wire;
-    let change = match command.change.ok_or(CodecError::Absent { what: "the command's change" })? {
+    let change = match command.change.ok_or(CodecError::Absent {
+        what: "the command's change",
+    })? {
         Wire::Found(found) => {
             check_level(found.level)?;
             Change::Found {
@@ -64,7 +85,10 @@ fn decode(command: store::Command) -> Result<Command, CodecError> {
             }
         }
         Wire::Register(batch) => {
-            let registrations = batch.registrations.into_iter().map(|one| Ok(decode_registration(one)?.into()));
+            let registrations = batch
+                .registrations
+                .into_iter()
+                .map(|one| Ok(decode_registration(one)?.into()));
             Change::Register(registrations.collect::<Result<_, CodecError>>()?)
         }
         Wire::Forget(forget) => Change::Forget(decode_router_id(forget.router_id)?),
@@ -78,11 +102,20 @@ fn decode(command: store::Command) -> Result<Command, CodecError> {
             Change::Raise(decode_level(raise.level)?)
         }
         Wire::ResetTime(store::ResetTime { time_ms }) => Change::ResetTime { time_ms },
-        Wire::BanAdmin(store::BanAdmin { admin, lift }) => Change::BanAdmin { admin: decode_admin_id(admin)?, lift },
-        Wire::Drain(drain) => Change::Drain { controller: decode_id(drain.controller_id)?, lift: drain.lift },
+        Wire::BanAdmin(store::BanAdmin { admin, lift }) => Change::BanAdmin {
+            admin: decode_admin_id(admin)?,
+            lift,
+        },
+        Wire::Drain(drain) => Change::Drain {
+            controller: decode_id(drain.controller_id)?,
+            lift: drain.lift,
+        },
         Wire::RevokeToken(revoke) => Change::RevokeToken(token::decode_id(&revoke.id)?),
     };
-    Ok(Command { time_ms: command.time_ms, change })
+    Ok(Command {
+        time_ms: command.time_ms,
+        change,
+    })
 }
 
 pub(super) fn encode_identity(identity: &ClusterIdentity) -> store::Identity {
@@ -108,7 +141,9 @@ pub(super) fn decode_identity(identity: Option<&store::Identity>) -> Result<Clus
 }
 
 pub(super) fn decode_level(level: u32) -> Result<FeatureLevel, CodecError> {
-    FeatureLevel::new(level).ok_or(CodecError::Absent { what: "a feature level" })
+    FeatureLevel::new(level).ok_or(CodecError::Absent {
+        what: "a feature level",
+    })
 }
 
 pub(super) fn encode_registration(registration: &Registration) -> store::Registration {
@@ -146,14 +181,19 @@ pub(super) fn encode_announcement(announcement: &Announcement) -> store::Announc
         protocol_min: announcement.protocols.min().get(),
         protocol_max: announcement.protocols.max().get(),
         start: announcement.start.map_or(0, |start| start.number),
-        boot: announcement.start.map_or_else(Vec::new, |start| start.boot.to_bytes().into()),
+        boot: announcement
+            .start
+            .map_or_else(Vec::new, |start| start.boot.to_bytes().into()),
     }
 }
 
 pub(super) fn decode_announcement(announcement: store::Announcement) -> Result<Announcement, CodecError> {
     let start = match announcement.start {
         0 => None,
-        number => Some(Start { number, boot: decode_boot(&announcement.boot)? }),
+        number => Some(Start {
+            number,
+            boot: decode_boot(&announcement.boot)?,
+        }),
     };
     Ok(Announcement {
         controller: decode_id(announcement.controller_id)?,

@@ -47,13 +47,23 @@ pub(super) fn encode(membership: &Membership) -> store::Membership {
 }
 
 pub(super) fn decode(membership: store::Membership) -> Result<Membership, CodecError> {
-    let voter_sets = membership.voter_sets.iter().map(decode_voter_set).collect::<Result<_, _>>()?;
-    let members = membership.members.into_iter().map(decode_member).collect::<Result<Vec<_>, _>>()?;
+    let voter_sets = membership
+        .voter_sets
+        .iter()
+        .map(decode_voter_set)
+        .collect::<Result<_, _>>()?;
+    let members = membership
+        .members
+        .into_iter()
+        .map(decode_member)
+        .collect::<Result<Vec<_>, _>>()?;
     Ok(Membership::new(voter_sets, members))
 }
 
 fn encode_voter_set(set: &BTreeSet<ControllerId>) -> store::VoterSet {
-    store::VoterSet { ids: set.iter().map(|id| id.get()).collect() }
+    store::VoterSet {
+        ids: set.iter().map(|id| id.get()).collect(),
+    }
 }
 
 fn decode_voter_set(set: &store::VoterSet) -> Result<BTreeSet<ControllerId>, CodecError> {
@@ -88,7 +98,9 @@ fn decode_member(member: store::Member) -> Result<Member, CodecError> {
 }
 
 pub(super) fn decode_id(id: u64) -> Result<ControllerId, CodecError> {
-    ControllerId::new(id).ok_or(CodecError::Absent { what: "a controller id" })
+    ControllerId::new(id).ok_or(CodecError::Absent {
+        what: "a controller id",
+    })
 }
 
 pub(super) fn decode_incarnation(bytes: &[u8]) -> Result<Incarnation, CodecError> {
@@ -104,10 +116,18 @@ fn decode_endpoints(texts: &[String]) -> Result<Vec<Endpoint>, CodecError> {
 
 pub(super) fn encode_keys(keys: &[PublicKey]) -> Vec<store::PublicKey> {
     keys.iter()
-        .map(|key| store::PublicKey { scheme: key.scheme, value: key.bytes.clone() })
+        .map(|key| store::PublicKey {
+            scheme: key.scheme,
+            value: key.bytes.clone(),
+        })
         .collect()
 }
 
 pub(super) fn decode_keys(keys: Vec<store::PublicKey>) -> Vec<PublicKey> {
-    keys.into_iter().map(|key| PublicKey { scheme: key.scheme, bytes: key.value }).collect()
+    keys.into_iter()
+        .map(|key| PublicKey {
+            scheme: key.scheme,
+            bytes: key.value,
+        })
+        .collect()
 }

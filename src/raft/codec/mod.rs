@@ -51,7 +51,10 @@ pub enum CodecError {
 
 impl CodecError {
     fn invalid(what: &'static str) -> impl Fn(&dyn std::fmt::Display) -> Self {
-        move |reason| Self::Invalid { what, reason: reason.to_string() }
+        move |reason| Self::Invalid {
+            what,
+            reason: reason.to_string(),
+        }
     }
 }
 
@@ -78,8 +81,15 @@ pub fn encode_entry(entry: &Entry) -> Bytes {
 /// Size of the command's log entry at the largest possible position.
 #[must_use]
 pub fn entry_bytes_max(command: &EncodedCommand) -> usize {
-    let log_id = log_id_at(LogPosition { term: u64::MAX, index: u64::MAX });
-    stored_entry(&Entry { log_id, payload: EntryPayload::Normal(command.clone()) }).encoded_len()
+    let log_id = log_id_at(LogPosition {
+        term: u64::MAX,
+        index: u64::MAX,
+    });
+    stored_entry(&Entry {
+        log_id,
+        payload: EntryPayload::Normal(command.clone()),
+    })
+    .encoded_len()
 }
 
 fn stored_entry(entry: &Entry) -> StoredEntry {
@@ -91,7 +101,11 @@ fn stored_entry(entry: &Entry) -> StoredEntry {
         EntryPayload::Blank | EntryPayload::Membership(_) => FeatureLevel::ONE,
     };
     let log_id = Some(encode_log_id(&entry.log_id()));
-    let mut stored = StoredEntry { log_id, level: level.get(), ..StoredEntry::default() };
+    let mut stored = StoredEntry {
+        log_id,
+        level: level.get(),
+        ..StoredEntry::default()
+    };
     match &entry.payload {
         EntryPayload::Blank => stored.blank = Some(store::Blank {}),
         EntryPayload::Membership(membership) => {
@@ -108,7 +122,11 @@ pub fn decode_entry(bytes: Bytes) -> Result<Entry, CodecError> {
         (Some(command), ..) => EntryPayload::Normal(command::decode_kept(command)?),
         (None, Some(membership), _) => EntryPayload::Membership(membership_to_raft(&membership::decode(membership)?)?),
         (None, None, Some(_)) => EntryPayload::Blank,
-        (None, None, None) => return Err(CodecError::Absent { what: "the entry's payload" }),
+        (None, None, None) => {
+            return Err(CodecError::Absent {
+                what: "the entry's payload",
+            });
+        }
     };
     Ok(Entry { log_id, payload })
 }
@@ -122,7 +140,12 @@ fn decode_frame(bytes: Bytes) -> Result<(LogId, StoredEntry), CodecError> {
     elements::check::<store::Entry>(&bytes)?;
     let entry = StoredEntry::decode(bytes)?;
     check_level(entry.level)?;
-    Ok((decode_log_id(&entry.log_id.ok_or(CodecError::Absent { what: "the entry's log id" })?), entry))
+    Ok((
+        decode_log_id(&entry.log_id.ok_or(CodecError::Absent {
+            what: "the entry's log id",
+        })?),
+        entry,
+    ))
 }
 
 #[must_use]
@@ -133,7 +156,10 @@ pub fn encode_log_id(log_id: &LogId) -> store::LogId {
 
 #[must_use]
 pub fn decode_log_id(log_id: &store::LogId) -> LogId {
-    log_id_at(LogPosition { term: log_id.term, index: log_id.index })
+    log_id_at(LogPosition {
+        term: log_id.term,
+        index: log_id.index,
+    })
 }
 
 #[must_use]
@@ -147,12 +173,18 @@ pub fn encode_vote(vote: &Vote) -> store::Vote {
 
 #[must_use]
 pub fn decode_vote(vote: &store::Vote) -> Vote {
-    Vote { leader_id: LeaderId::new(vote.term, vote.voted_for), committed: vote.committed }
+    Vote {
+        leader_id: LeaderId::new(vote.term, vote.voted_for),
+        committed: vote.committed,
+    }
 }
 
 #[must_use]
 pub fn position(log_id: &LogId) -> LogPosition {
-    LogPosition { term: log_id.committed_leader_id().term, index: log_id.index() }
+    LogPosition {
+        term: log_id.committed_leader_id().term,
+        index: log_id.index(),
+    }
 }
 
 #[must_use]
@@ -166,7 +198,9 @@ fn decode_router_id(text: String) -> Result<RouterId, CodecError> {
 
 fn check_level(level: u32) -> Result<(), CodecError> {
     match FeatureLevel::new(level) {
-        None => Err(CodecError::Absent { what: "the feature level" }),
+        None => Err(CodecError::Absent {
+            what: "the feature level",
+        }),
         Some(level) if level > FeatureLevel::SUPPORTED => Err(CodecError::NewerLevel { needs: level.get() }),
         Some(_) => Ok(()),
     }

@@ -27,7 +27,10 @@ pub fn encode_snapshot(state: &ClusterState) -> impl Iterator<Item = Vec<u8>> {
         .values()
         .map(|record| encode_router(record).encode_length_delimited_to_vec());
     let banned = state.banned.iter().map(|router| encode_banned(router, 0));
-    let certified = state.certified_since_s.iter().map(|(router, since_s)| encode_banned(router, *since_s));
+    let certified = state
+        .certified_since_s
+        .iter()
+        .map(|(router, since_s)| encode_banned(router, *since_s));
     let tokens = state
         .tokens
         .iter()
@@ -59,7 +62,11 @@ impl Announced {
     fn present(state: &ClusterState) -> Self {
         let [routers, banned, tokens] =
             [state.routers.len(), banned(state), state.tokens.len()].map(|count| count as u64);
-        Self { routers, banned, tokens }
+        Self {
+            routers,
+            banned,
+            tokens,
+        }
     }
 }
 
@@ -72,8 +79,11 @@ impl SnapshotDecoder {
                 None => {
                     elements::check::<store::SnapshotHeader>(record)?;
                     let header = store::SnapshotHeader::decode(record)?;
-                    self.announced =
-                        Announced { routers: header.routers, banned: header.banned, tokens: header.tokens };
+                    self.announced = Announced {
+                        routers: header.routers,
+                        banned: header.banned,
+                        tokens: header.tokens,
+                    };
                     self.state = Some(decode_header(header)?);
                 }
                 Some(state) => decode_record(state, self.announced, record)?,
@@ -92,9 +102,13 @@ impl SnapshotDecoder {
 
     /// Returns the state after the last piece. Fails if the snapshot is incomplete.
     pub fn finish(self) -> Result<ClusterState, CodecError> {
-        let state = self.state.ok_or(CodecError::Absent { what: "the snapshot's header" })?;
+        let state = self.state.ok_or(CodecError::Absent {
+            what: "the snapshot's header",
+        })?;
         if !self.pending.is_empty() || Announced::present(&state) != self.announced {
-            return Err(CodecError::Absent { what: "the end of the snapshot" });
+            return Err(CodecError::Absent {
+                what: "the end of the snapshot",
+            });
         }
         Ok(state)
     }
@@ -108,7 +122,10 @@ fn decode_record(state: &mut ClusterState, announced: Announced, record: &[u8]) 
         let record = decode_router(store::RouterRecord::decode(record)?)?;
         state.routers.insert(record.registration.router.clone(), record);
     } else if present.banned < announced.banned {
-        let store::BannedRouter { router_id, certified_since_s } = store::BannedRouter::decode(record)?;
+        let store::BannedRouter {
+            router_id,
+            certified_since_s,
+        } = store::BannedRouter::decode(record)?;
         match (decode_router_id(router_id)?, certified_since_s) {
             (router, 0) => _ = state.banned.insert(router),
             (router, since_s) => _ = state.certified_since_s.insert(router, since_s),
@@ -117,7 +134,9 @@ fn decode_record(state: &mut ClusterState, announced: Announced, record: &[u8]) 
         let (id, record) = token::decode_record(store::TokenRecord::decode(record)?)?;
         state.tokens.insert(id, record);
     } else {
-        return Err(CodecError::invalid("the snapshot")(&"it has more records than its header announces"));
+        return Err(CodecError::invalid("the snapshot")(
+            &"it has more records than its header announces",
+        ));
     }
     Ok(())
 }
@@ -146,7 +165,11 @@ fn banned(state: &ClusterState) -> usize {
 }
 
 fn encode_banned(router: &RouterId, certified_since_s: u64) -> Vec<u8> {
-    store::BannedRouter { router_id: router.to_string(), certified_since_s }.encode_length_delimited_to_vec()
+    store::BannedRouter {
+        router_id: router.to_string(),
+        certified_since_s,
+    }
+    .encode_length_delimited_to_vec()
 }
 
 fn encode_header(state: &ClusterState) -> store::SnapshotHeader {
@@ -176,16 +199,30 @@ fn decode_header(header: store::SnapshotHeader) -> Result<ClusterState, CodecErr
     check_level(header.level)?;
     // The next snapshot of this state needs the level of the cluster, and this build must be able to read it.
     check_level(header.level.max(header.cluster_level))?;
-    let announcements = header.announcements.into_iter().map(decode_announcement).collect::<Result<Vec<_>, _>>()?;
+    let announcements = header
+        .announcements
+        .into_iter()
+        .map(decode_announcement)
+        .collect::<Result<Vec<_>, _>>()?;
     Ok(ClusterState {
         applied: header.applied.map(decode_position),
         time_ms: header.time_ms,
-        identity: header.identity.as_ref().map(|identity| decode_identity(Some(identity))).transpose()?,
-        level: (header.cluster_level != 0).then(|| decode_level(header.cluster_level)).transpose()?,
+        identity: header
+            .identity
+            .as_ref()
+            .map(|identity| decode_identity(Some(identity)))
+            .transpose()?,
+        level: (header.cluster_level != 0)
+            .then(|| decode_level(header.cluster_level))
+            .transpose()?,
         membership: header.membership.map(decode_applied_membership).transpose()?,
         used_ids: header.used_ids.into_iter().map(decode_id).collect::<Result<_, _>>()?,
         announcements: announcements.into_iter().map(|a| (a.controller, a)).collect(),
-        banned_admins: header.banned_admins.into_iter().map(decode_admin_id).collect::<Result<_, _>>()?,
+        banned_admins: header
+            .banned_admins
+            .into_iter()
+            .map(decode_admin_id)
+            .collect::<Result<_, _>>()?,
         drained: header.drained.into_iter().map(decode_id).collect::<Result<_, _>>()?,
         ..ClusterState::default()
     })
@@ -194,18 +231,27 @@ fn decode_header(header: store::SnapshotHeader) -> Result<ClusterState, CodecErr
 fn decode_applied_membership(applied: store::AppliedMembership) -> Result<AppliedMembership, CodecError> {
     let absent = |what| move || CodecError::Absent { what };
     Ok(AppliedMembership {
-        position: applied.position.map(decode_position).ok_or_else(absent("the membership's position"))?,
+        position: applied
+            .position
+            .map(decode_position)
+            .ok_or_else(absent("the membership's position"))?,
         previous_log_index: applied.previous_log_index,
         membership: membership::decode(applied.membership.ok_or_else(absent("the membership"))?)?,
     })
 }
 
 fn encode_position(position: LogPosition) -> store::LogId {
-    store::LogId { term: position.term, index: position.index }
+    store::LogId {
+        term: position.term,
+        index: position.index,
+    }
 }
 
 fn decode_position(log_id: store::LogId) -> LogPosition {
-    LogPosition { term: log_id.term, index: log_id.index }
+    LogPosition {
+        term: log_id.term,
+        index: log_id.index,
+    }
 }
 
 fn encode_router(record: &RouterRecord) -> store::RouterRecord {
@@ -213,16 +259,26 @@ fn encode_router(record: &RouterRecord) -> store::RouterRecord {
         registration: Some(encode_registration(&record.registration)),
         registered_ms: record.registered_ms,
         updated_ms: record.updated_ms,
-        superseded_boots: record.superseded_boots.iter().map(|boot| boot.to_bytes().into()).collect(),
+        superseded_boots: record
+            .superseded_boots
+            .iter()
+            .map(|boot| boot.to_bytes().into())
+            .collect(),
     }
 }
 
 fn decode_router(record: store::RouterRecord) -> Result<RouterRecord, CodecError> {
-    let registration = record.registration.ok_or(CodecError::Absent { what: "a router's registration" })?;
+    let registration = record.registration.ok_or(CodecError::Absent {
+        what: "a router's registration",
+    })?;
     Ok(RouterRecord {
         registration: decode_registration(registration)?.into(),
         registered_ms: record.registered_ms,
         updated_ms: record.updated_ms,
-        superseded_boots: record.superseded_boots.iter().map(|b| decode_boot(b)).collect::<Result<_, _>>()?,
+        superseded_boots: record
+            .superseded_boots
+            .iter()
+            .map(|b| decode_boot(b))
+            .collect::<Result<_, _>>()?,
     })
 }

@@ -27,7 +27,10 @@ fn member(n: u64) -> Member {
             format!("https://r{n}.example:443").parse().unwrap(),
         ],
         admin: vec![format!("http://10.0.0.{n}:7003").parse().unwrap()],
-        keys: vec![PublicKey { scheme: 1, bytes: vec![n as u8; 4] }],
+        keys: vec![PublicKey {
+            scheme: 1,
+            bytes: vec![n as u8; 4],
+        }],
         zone: None,
     }
 }
@@ -51,9 +54,12 @@ fn registration() -> Registration {
         sequence: 3,
         software_version: "0.1.0".into(),
         protocols: ProtocolRange::SUPPORTED,
-        labels: [("site".to_owned(), "ams".to_owned()), ("rack".to_owned(), "4".to_owned())]
-            .into_iter()
-            .collect(),
+        labels: [
+            ("site".to_owned(), "ams".to_owned()),
+            ("rack".to_owned(), "4".to_owned()),
+        ]
+        .into_iter()
+        .collect(),
         keys: vec![],
     }
 }
@@ -71,7 +77,10 @@ fn announcement() -> Announcement {
 }
 
 fn start() -> Start {
-    Start { number: 17, boot: BootId::from_u128(0x57a7) }
+    Start {
+        number: 17,
+        boot: BootId::from_u128(0x57a7),
+    }
 }
 
 fn token() -> Token {
@@ -86,15 +95,34 @@ fn token() -> Token {
 }
 
 fn redemption() -> Redemption {
-    let Token { id, secret_sha256, subject, .. } = token();
-    Redemption { id, secret_sha256, subject, key_sha256: [4; 32] }
+    let Token {
+        id,
+        secret_sha256,
+        subject,
+        ..
+    } = token();
+    Redemption {
+        id,
+        secret_sha256,
+        subject,
+        key_sha256: [4; 32],
+    }
 }
 
 fn entries() -> Vec<(&'static str, Entry)> {
     let payloads = [
         ("blank", EntryPayload::Blank),
-        ("membership", EntryPayload::Membership(membership_to_raft(&joint()).unwrap())),
-        ("found", command(Change::Found { identity: identity(), level: FeatureLevel::ONE })),
+        (
+            "membership",
+            EntryPayload::Membership(membership_to_raft(&joint()).unwrap()),
+        ),
+        (
+            "found",
+            command(Change::Found {
+                identity: identity(),
+                level: FeatureLevel::ONE,
+            }),
+        ),
         ("register", command(Change::Register(vec![registration().into()]))),
         ("forget", command(Change::Forget(RouterId::new("edge-7").unwrap()))),
         ("announce", command(Change::Announce(announcement()))),
@@ -103,21 +131,61 @@ fn entries() -> Vec<(&'static str, Entry)> {
         ("create-token", command(Change::CreateToken(token()))),
         ("redeem-token", command(Change::RedeemToken(redemption()))),
         ("raise", command(Change::Raise(FeatureLevel::THREE))),
-        ("reset-time", command(Change::ResetTime { time_ms: 1_763_000_000_000 })),
-        ("announce-start", command(Change::Announce(Announcement { start: Some(start()), ..announcement() }))),
-        ("ban-admin", command(Change::BanAdmin { admin: AdminId::new("alice").unwrap(), lift: true })),
-        ("drain", command(Change::Drain { controller: member(2).id, lift: true })),
+        (
+            "reset-time",
+            command(Change::ResetTime {
+                time_ms: 1_763_000_000_000,
+            }),
+        ),
+        (
+            "announce-start",
+            command(Change::Announce(Announcement {
+                start: Some(start()),
+                ..announcement()
+            })),
+        ),
+        (
+            "ban-admin",
+            command(Change::BanAdmin {
+                admin: AdminId::new("alice").unwrap(),
+                lift: true,
+            }),
+        ),
+        (
+            "drain",
+            command(Change::Drain {
+                controller: member(2).id,
+                lift: true,
+            }),
+        ),
         ("revoke-token", command(Change::RevokeToken(TokenId::from_u128(9)))),
         ("shared-token", command(Change::CreateToken(shared_token()))),
-        ("zone", EntryPayload::Membership(membership_to_raft(&with_zone()).unwrap())),
+        (
+            "zone",
+            EntryPayload::Membership(membership_to_raft(&with_zone()).unwrap()),
+        ),
     ];
     payloads
-        .map(|(name, payload)| (name, Entry { log_id: log_id_at(LogPosition { term: 5, index: 42 }), payload }))
+        .map(|(name, payload)| {
+            (
+                name,
+                Entry {
+                    log_id: log_id_at(LogPosition { term: 5, index: 42 }),
+                    payload,
+                },
+            )
+        })
         .into()
 }
 
 fn command(change: Change) -> EntryPayload<EncodedCommand, u64, Member> {
-    EntryPayload::Normal(Command { time_ms: 1_764_000_000_000, change }.into())
+    EntryPayload::Normal(
+        Command {
+            time_ms: 1_764_000_000_000,
+            change,
+        }
+        .into(),
+    )
 }
 
 #[test]
@@ -147,14 +215,20 @@ fn encoding_of_entries_is_frozen() {
 fn encoding_of_a_snapshot_is_frozen() {
     let golden = include_str!("../../../tests/data/store/snapshot.hex");
     let written = hex(&encode_snapshot(&state()).flatten().collect::<Vec<_>>());
-    assert_eq!(Some(written.as_str()), golden.lines().find(|line| !line.starts_with('#')));
+    assert_eq!(
+        Some(written.as_str()),
+        golden.lines().find(|line| !line.starts_with('#'))
+    );
 }
 
 #[test]
 fn encoding_of_a_snapshot_with_bans_and_tokens_is_frozen() {
     let golden = include_str!("../../../tests/data/store/snapshot-2.hex");
     let written = hex(&encode_snapshot(&later_state()).flatten().collect::<Vec<_>>());
-    assert_eq!(Some(written.as_str()), golden.lines().find(|line| !line.starts_with('#')));
+    assert_eq!(
+        Some(written.as_str()),
+        golden.lines().find(|line| !line.starts_with('#'))
+    );
 }
 
 /// Controllers with different builds compare these hashes. Other bytes need another scheme.
@@ -180,25 +254,43 @@ fn an_entry_of_a_newer_level_is_an_error_that_names_the_level() {
     let mut entry = store::Entry::decode(encode_entry(&entries()[0].1)).unwrap();
     entry.level = FeatureLevel::SUPPORTED.get() + 1;
     let error = decode_entry(entry.encode_to_vec().into()).unwrap_err();
-    assert!(matches!(error, CodecError::NewerLevel { needs } if needs == entry.level), "{error}");
+    assert!(
+        matches!(error, CodecError::NewerLevel { needs } if needs == entry.level),
+        "{error}"
+    );
 }
 
 #[test]
 fn an_entry_without_level_log_id_or_payload_is_an_error() {
     let entry = store::Entry::decode(encode_entry(&entries()[0].1)).unwrap();
     for broken in [
-        store::Entry { level: 0, ..entry.clone() },
-        store::Entry { log_id: None, ..entry.clone() },
+        store::Entry {
+            level: 0,
+            ..entry.clone()
+        },
+        store::Entry {
+            log_id: None,
+            ..entry.clone()
+        },
         store::Entry { payload: None, ..entry },
     ] {
-        assert!(matches!(decode_entry(broken.encode_to_vec().into()), Err(CodecError::Absent { .. })), "{broken:?}");
+        assert!(
+            matches!(
+                decode_entry(broken.encode_to_vec().into()),
+                Err(CodecError::Absent { .. })
+            ),
+            "{broken:?}"
+        );
     }
 }
 
 #[test]
 fn a_vote_survives_a_round_trip() {
     for committed in [false, true] {
-        let vote = Vote { leader_id: LeaderId::new(7, 3), committed };
+        let vote = Vote {
+            leader_id: LeaderId::new(7, 3),
+            committed,
+        };
         assert_eq!(decode_vote(&encode_vote(&vote)), vote);
     }
 }
@@ -217,7 +309,11 @@ fn state() -> ClusterState {
     for n in 0..20 {
         let router = RouterId::new(format!("edge-{n}")).unwrap();
         let record = RouterRecord {
-            registration: Registration { router: router.clone(), ..registration() }.into(),
+            registration: Registration {
+                router: router.clone(),
+                ..registration()
+            }
+            .into(),
             registered_ms: 5,
             updated_ms: 6 + n,
             superseded_boots: [BootId::from_u128(1), BootId::from_u128(2)].into(),
@@ -231,7 +327,12 @@ fn state() -> ClusterState {
 fn later_state() -> ClusterState {
     let banned = ["edge-77", "edge-78"].map(|id| RouterId::new(id).unwrap());
     let record = |used_by| {
-        let Token { secret_sha256, role, subject, .. } = token();
+        let Token {
+            secret_sha256,
+            role,
+            subject,
+            ..
+        } = token();
         TokenRecord {
             secret_sha256,
             role,
@@ -241,7 +342,10 @@ fn later_state() -> ClusterState {
             shared: None,
         }
     };
-    let tokens = [(TokenId::from_u128(1), record(None)), (TokenId::from_u128(2), record(Some([4; 32])))];
+    let tokens = [
+        (TokenId::from_u128(1), record(None)),
+        (TokenId::from_u128(2), record(Some([4; 32]))),
+    ];
     ClusterState {
         level: Some(FeatureLevel::TWO),
         banned: banned.into(),
@@ -255,7 +359,9 @@ fn latest_state() -> ClusterState {
     let certified = [("edge-77", 1_764_000_000), ("edge-79", 1_764_000_001)];
     ClusterState {
         level: Some(FeatureLevel::FIVE),
-        certified_since_s: certified.map(|(id, since_s)| (RouterId::new(id).unwrap(), since_s)).into(),
+        certified_since_s: certified
+            .map(|(id, since_s)| (RouterId::new(id).unwrap(), since_s))
+            .into(),
         banned_admins: [AdminId::new("alice").unwrap()].into(),
         ..later_state()
     }
@@ -279,7 +385,16 @@ fn more_records_than_the_header_announces_are_an_error() {
     records.push(records.last().unwrap().clone());
     let mut decoder = SnapshotDecoder::default();
     let error = decoder.push(&records.concat()).unwrap_err();
-    assert!(matches!(error, CodecError::Invalid { what: "the snapshot", .. }), "{error}");
+    assert!(
+        matches!(
+            error,
+            CodecError::Invalid {
+                what: "the snapshot",
+                ..
+            }
+        ),
+        "{error}"
+    );
 }
 
 #[test]
@@ -289,14 +404,26 @@ fn an_incomplete_snapshot_is_an_error() {
     for end in [0, header, bytes.len() - 1] {
         let mut decoder = SnapshotDecoder::default();
         decoder.push(&bytes[..end]).unwrap();
-        assert!(matches!(decoder.finish(), Err(CodecError::Absent { .. })), "cut at {end}");
+        assert!(
+            matches!(decoder.finish(), Err(CodecError::Absent { .. })),
+            "cut at {end}"
+        );
     }
 }
 
 #[test]
 fn a_record_longer_than_the_limit_is_an_error() {
     let error = SnapshotDecoder::default().push(&[0xff, 0xff, 0xff, 0x7f]).unwrap_err();
-    assert!(matches!(error, CodecError::Invalid { what: "the length of a record", .. }), "{error}");
+    assert!(
+        matches!(
+            error,
+            CodecError::Invalid {
+                what: "the length of a record",
+                ..
+            }
+        ),
+        "{error}"
+    );
 }
 
 fn shared_token() -> Token {
@@ -311,7 +438,13 @@ fn shared_token() -> Token {
 }
 
 fn with_zone() -> Membership {
-    Membership::new(vec![[member(1).id].into()], [Member { zone: "north".parse().ok(), ..member(1) }])
+    Membership::new(
+        vec![[member(1).id].into()],
+        [Member {
+            zone: "north".parse().ok(),
+            ..member(1)
+        }],
+    )
 }
 
 #[test]
@@ -325,13 +458,22 @@ fn a_snapshot_keeps_zones_maintenance_and_shared_tokens() {
         key_sha256: [1; 32],
     };
     for change in [
-        Change::Drain { controller: member(1).id, lift: false },
+        Change::Drain {
+            controller: member(1).id,
+            lift: false,
+        },
         Change::CreateToken(shared_token()),
         Change::RedeemToken(redemption),
     ] {
         state.apply(position, &Command { time_ms: 1, change });
     }
-    assert_eq!((state.drained.len(), state.tokens.values().flat_map(TokenRecord::users).count()), (1, 1_usize));
+    assert_eq!(
+        (
+            state.drained.len(),
+            state.tokens.values().flat_map(TokenRecord::users).count()
+        ),
+        (1, 1_usize)
+    );
     let mut decoder = SnapshotDecoder::default();
     encode_snapshot(&state).for_each(|record| decoder.push(&record).unwrap());
     assert_eq!(decoder.finish().unwrap(), state);

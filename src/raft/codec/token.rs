@@ -88,7 +88,9 @@ pub(super) fn decode_id(bytes: &[u8]) -> Result<TokenId, CodecError> {
 }
 
 fn decode_hash(bytes: &[u8]) -> Result<Sha256, CodecError> {
-    bytes.try_into().map_err(|_| CodecError::Absent { what: "a hash of 32 bytes" })
+    bytes.try_into().map_err(|_| CodecError::Absent {
+        what: "a hash of 32 bytes",
+    })
 }
 
 fn decode_role(text: &str) -> Result<RoleKind, CodecError> {

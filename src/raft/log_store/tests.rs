@@ -22,7 +22,10 @@ fn store(log: &Arc<MemoryLog>) -> LogStore {
 }
 
 fn entry(index: u64) -> Entry {
-    Entry { log_id: log_id_at(LogPosition { term: 1, index }), payload: EntryPayload::Blank }
+    Entry {
+        log_id: log_id_at(LogPosition { term: 1, index }),
+        payload: EntryPayload::Blank,
+    }
 }
 
 #[tokio::test]
@@ -31,13 +34,22 @@ async fn an_append_is_readable_at_once_and_acknowledged_when_synced() {
     let mut store = store(&log);
     let (signal, mut flushed) = TypeConfig::oneshot();
     log.set_disk(MemoryDisk::Hung);
-    store.append([entry(0), entry(1)], IOFlushed::signal(signal)).await.unwrap();
+    store
+        .append([entry(0), entry(1)], IOFlushed::signal(signal))
+        .await
+        .unwrap();
     assert_eq!(log.last_index(), Some(1), "it is readable");
     assert!(flushed.try_recv().is_err(), "acknowledged before it was synced");
-    assert_eq!((log.after_crash().last_index(), store.durable().borrow().below), (None, 0));
+    assert_eq!(
+        (log.after_crash().last_index(), store.durable().borrow().below),
+        (None, 0)
+    );
     log.set_disk(MemoryDisk::Ready);
     tokio::time::timeout(SOON, flushed).await.unwrap().unwrap().unwrap();
-    assert_eq!((log.after_crash().last_index(), store.durable().borrow().below), (Some(1), 2));
+    assert_eq!(
+        (log.after_crash().last_index(), store.durable().borrow().below),
+        (Some(1), 2)
+    );
 }
 
 #[tokio::test]
@@ -48,12 +60,18 @@ async fn a_vote_is_acknowledged_after_all_earlier_appends_are_synced() {
     store.append([entry(0)], IOFlushed::noop()).await.unwrap();
     let vote = Vote::new(2, 1);
     let mut saving = Box::pin(store.save_vote(&vote));
-    assert!(futures::poll!(&mut saving).is_pending(), "acknowledged before it was synced");
+    assert!(
+        futures::poll!(&mut saving).is_pending(),
+        "acknowledged before it was synced"
+    );
     assert_eq!(log.after_crash().load(MetaKey::Vote).unwrap(), None);
     log.set_disk(MemoryDisk::Ready);
     tokio::time::timeout(SOON, saving).await.unwrap().unwrap();
     let left = log.after_crash();
-    assert_eq!(left.load(MetaKey::Vote).unwrap(), Some(codec::encode_vote(&vote).encode_to_vec()));
+    assert_eq!(
+        left.load(MetaKey::Vote).unwrap(),
+        Some(codec::encode_vote(&vote).encode_to_vec())
+    );
     assert_eq!(left.last_index(), Some(0));
 }
 
@@ -61,14 +79,24 @@ async fn a_vote_is_acknowledged_after_all_earlier_appends_are_synced() {
 async fn a_truncation_returns_once_it_is_synced() {
     let log = Arc::new(MemoryLog::new());
     let mut store = store(&log);
-    store.append([entry(0), entry(1), entry(2)], IOFlushed::noop()).await.unwrap();
+    store
+        .append([entry(0), entry(1), entry(2)], IOFlushed::noop())
+        .await
+        .unwrap();
     log.set_disk(MemoryDisk::Hung);
     let mut truncating = Box::pin(store.truncate_after(Some(entry(0).log_id)));
-    assert!(futures::poll!(&mut truncating).is_pending(), "done before it was synced");
+    assert!(
+        futures::poll!(&mut truncating).is_pending(),
+        "done before it was synced"
+    );
     log.set_disk(MemoryDisk::Ready);
     tokio::time::timeout(SOON, truncating).await.unwrap().unwrap();
     assert_eq!(log.after_crash().last_index(), Some(0));
-    assert_eq!(store.durable().borrow().below, 1, "later entries are durable only once they are written again");
+    assert_eq!(
+        store.durable().borrow().below,
+        1,
+        "later entries are durable only once they are written again"
+    );
 }
 
 #[tokio::test]
@@ -83,7 +111,12 @@ async fn a_flusher_that_waits_for_the_disk_does_not_respond() {
     // A ping that arrives together with the append is answered before the sync; the next one must wait.
     let _ = tokio::time::timeout(Duration::from_millis(100), flusher.responds()).await;
     let mut ping = Box::pin(flusher.responds());
-    assert!(tokio::time::timeout(Duration::from_millis(100), &mut ping).await.is_err(), "it responded during a sync");
+    assert!(
+        tokio::time::timeout(Duration::from_millis(100), &mut ping)
+            .await
+            .is_err(),
+        "it responded during a sync"
+    );
     log.set_disk(MemoryDisk::Ready);
     assert!(tokio::time::timeout(SOON, ping).await.unwrap());
     assert_eq!(flusher.counts().syncs(), syncs + 1, "a ping causes no sync");
@@ -110,10 +143,19 @@ async fn an_entry_that_needs_a_newer_build_stops_the_start() {
     let newer = pilothouse_proto::store::Entry {
         log_id: Some(pilothouse_proto::store::LogId { term: 1, index: 0 }),
         level: u32::MAX,
-        payload: Some(pilothouse_proto::store::entry::Payload::Blank(pilothouse_proto::store::Blank {})),
+        payload: Some(pilothouse_proto::store::entry::Payload::Blank(
+            pilothouse_proto::store::Blank {},
+        )),
     };
-    log.append(&[Record { index: 0, bytes: newer.encode_to_vec().into() }]).unwrap();
+    log.append(&[Record {
+        index: 0,
+        bytes: newer.encode_to_vec().into(),
+    }])
+    .unwrap();
     let flusher = Flusher::start(Arc::clone(&log) as _, IoMode::Threads, OnFatal::call(|_| {})).unwrap();
     let rejected = LogStore::on(flusher).unwrap_err();
-    assert!(matches!(&rejected, LogError::Unreadable { what, .. } if what == "log entry 0"), "{rejected}");
+    assert!(
+        matches!(&rejected, LogError::Unreadable { what, .. } if what == "log entry 0"),
+        "{rejected}"
+    );
 }

@@ -102,7 +102,13 @@ impl PendingRequest {
         let transfer = Duration::from_secs(in_flight_bytes / WINDOW_BYTES_MIN);
         let deadline = sent + Duration::from_millis(APPEND_RESPONSE_MS_MAX) + transfer;
         let is_probe = is_open && message.entries.is_empty() && earlier.is_empty();
-        Self { sent, deadline, bytes, in_flight_bytes, is_probe }
+        Self {
+            sent,
+            deadline,
+            bytes,
+            in_flight_bytes,
+            is_probe,
+        }
     }
 }
 
@@ -156,7 +162,9 @@ where
             unsent: VecDeque::new(),
             inherited,
         };
-        Box::pin(futures::stream::unfold(Some(session), |session| async { session?.step().await }))
+        Box::pin(futures::stream::unfold(Some(session), |session| async {
+            session?.step().await
+        }))
     }
 
     /// Returns the next result for openraft, and the session unless it has ended.
@@ -170,7 +178,8 @@ where
                     let window = self.stream.as_ref().map_or(Window::FIRST, |stream| stream.window);
                     let bytes_max = usize::try_from(window.bytes()).unwrap_or(usize::MAX);
                     let (header, time_ms) = (self.channel.brief_header(), self.pool.time_ms());
-                    self.unsent.extend(convert::append(&request, &header, time_ms, bytes_max));
+                    self.unsent
+                        .extend(convert::append(&request, &header, time_ms, bytes_max));
                 }
                 Event::Request(None) => self.input_ended = true,
                 Event::Sent => {}
@@ -204,8 +213,23 @@ where
     }
 
     async fn next(&mut self) -> Event {
-        let Self { channel, stream, input, input_ended, unsent, inherited, .. } = self;
-        let Some(AppendStream { requests, responses, pending, window, introduced }) = stream.as_mut() else {
+        let Self {
+            channel,
+            stream,
+            input,
+            input_ended,
+            unsent,
+            inherited,
+            ..
+        } = self;
+        let Some(AppendStream {
+            requests,
+            responses,
+            pending,
+            window,
+            introduced,
+        }) = stream.as_mut()
+        else {
             return if unsent.is_empty() {
                 Event::Request(input.next().await)
             } else {
@@ -243,7 +267,9 @@ where
     /// It therefore gets only the last of such responses, which can cost overlapping proposals one more round trip.
     fn next_has_no_entries(&self) -> bool {
         let sent = self.stream.as_ref().and_then(|stream| stream.pending.front());
-        sent.map(|request| request.bytes).or(self.unsent.front().map(entry_bytes)) == Some(0)
+        sent.map(|request| request.bytes)
+            .or(self.unsent.front().map(entry_bytes))
+            == Some(0)
     }
 
     fn pending(&self) -> usize {
@@ -271,7 +297,9 @@ where
     /// Updates the measurements of the link and of the member's clock.
     fn measure(&mut self, response: &AppendResponse) {
         let Some(stream) = self.stream.as_mut() else { return };
-        let Some(request) = stream.pending.pop_front() else { return };
+        let Some(request) = stream.pending.pop_front() else {
+            return;
+        };
         let took = request.sent.elapsed();
         self.pool
             .context

@@ -35,7 +35,10 @@ impl BaseTerm {
         self.term = self.term.max(own.saturating_sub(TERMS_AHEAD_MAX));
         let next = self.term.saturating_add(TERMS_AHEAD_MAX);
         if claimed > next && self.raised.is_none_or(|raised| now >= raised + TERM_STEP_INTERVAL) {
-            *self = Self { term: next, raised: Some(now) };
+            *self = Self {
+                term: next,
+                raised: Some(now),
+            };
         }
         self.term
     }
@@ -66,7 +69,10 @@ pub(crate) enum OutOfBounds {
          another history of this cluster; compare the data directories before any is wiped",
         snapshot.index, snapshot.term, committed.index, committed.term
     )]
-    DivergentLog { snapshot: LogPosition, committed: LogPosition },
+    DivergentLog {
+        snapshot: LogPosition,
+        committed: LogPosition,
+    },
 }
 
 impl Bounds {
@@ -75,8 +81,14 @@ impl Bounds {
     pub(crate) fn new(base_term: u64, last_index: Option<u64>) -> Self {
         let ahead = |own: u64, by| own.saturating_add(by).min(VALUE_MAX);
         match last_index {
-            Some(last) => Self { term: ahead(base_term, TERMS_AHEAD_MAX), index: ahead(last, ENTRIES_AHEAD_MAX) },
-            None => Self { term: VALUE_MAX, index: VALUE_MAX },
+            Some(last) => Self {
+                term: ahead(base_term, TERMS_AHEAD_MAX),
+                index: ahead(last, ENTRIES_AHEAD_MAX),
+            },
+            None => Self {
+                term: VALUE_MAX,
+                index: VALUE_MAX,
+            },
         }
     }
 
@@ -147,7 +159,10 @@ mod tests {
             assert!(bounds.check_position(at(7, index)).is_err(), "{index}");
         }
         let error = bounds.check_term(u64::MAX).unwrap_err().to_string();
-        assert!(error.contains("18446744073709551615") && error.contains("67108871"), "{error}");
+        assert!(
+            error.contains("18446744073709551615") && error.contains("67108871"),
+            "{error}"
+        );
     }
 
     #[test]

@@ -108,7 +108,12 @@ impl Client {
     }
 
     fn timeout(&self, action: RPCTypes, timeout: Duration) -> Timeout<TypeConfig> {
-        Timeout { action, id: self.pool.own_id(), target: self.node.id.get(), timeout }
+        Timeout {
+            action,
+            id: self.pool.own_id(),
+            target: self.node.id.get(),
+            timeout,
+        }
     }
 }
 
@@ -141,7 +146,13 @@ impl RaftNetworkV2<TypeConfig> for Client {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            let Self { pool, node, traffic, channel, stream } = self;
+            let Self {
+                pool,
+                node,
+                traffic,
+                channel,
+                stream,
+            } = self;
             let channel = channel.get_or_insert_with(|| pool.channel(node, *traffic));
             let input = Box::pin(commit_delay::delayed(input, pool.log().appended()));
             Ok(AppendSession::start(pool, channel, stream, input))

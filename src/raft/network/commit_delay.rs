@@ -22,18 +22,21 @@ pub(super) fn delayed(
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
     appended: watch::Receiver<Option<LogId>>,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> {
-    stream::unfold((requests, appended, None), async |(mut requests, mut appended, pause_at)| {
-        if let Some(sent) = pause_at {
-            let _ = tokio::time::timeout(COMMIT_DELAY, appended.wait_for(|last| *last != Some(sent))).await;
-        }
-        let request = requests.next().await?;
-        let pause_at = request
-            .entries
-            .last()
-            .map(|last| last.log_id)
-            .filter(|_| request.entries.iter().all(registers));
-        Some((request, (requests, appended, pause_at)))
-    })
+    stream::unfold(
+        (requests, appended, None),
+        async |(mut requests, mut appended, pause_at)| {
+            if let Some(sent) = pause_at {
+                let _ = tokio::time::timeout(COMMIT_DELAY, appended.wait_for(|last| *last != Some(sent))).await;
+            }
+            let request = requests.next().await?;
+            let pause_at = request
+                .entries
+                .last()
+                .map(|last| last.log_id)
+                .filter(|_| request.entries.iter().all(registers));
+            Some((request, (requests, appended, pause_at)))
+        },
+    )
 }
 
 fn registers(entry: &Entry) -> bool {
@@ -57,12 +60,18 @@ mod tests {
             vote: Vote::new(1, 1),
             prev_log_id: None,
             leader_commit: None,
-            entries: vec![Entry { log_id, payload: EntryPayload::Normal(Command { time_ms: 0, change }.into()) }],
+            entries: vec![Entry {
+                log_id,
+                payload: EntryPayload::Normal(Command { time_ms: 0, change }.into()),
+            }],
         };
         let changes = stream::iter([Change::ResetTime { time_ms: 0 }]).chain(stream::repeat(Change::Register(vec![])));
         let log = watch::Sender::new(Some(log_id));
         let mut requests = pin!(delayed(changes.map(request), log.subscribe()));
-        assert_eq!([(); 3].map(|()| requests.next().now_or_never().is_some()), [true, true, false]);
+        assert_eq!(
+            [(); 3].map(|()| requests.next().now_or_never().is_some()),
+            [true, true, false]
+        );
         assert!(requests.next().await.is_some(), "the pause ends by itself");
         log.send_replace(Some(LogId::new_term_index(1, 2)));
         assert!(requests.next().now_or_never().is_some());

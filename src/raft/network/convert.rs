@@ -114,12 +114,21 @@ pub(super) fn parse_append(
     let mut entries = Vec::with_capacity(message.entries.len());
     for (nth, (expected, bytes)) in (first..).zip(&message.entries).enumerate() {
         if bytes.len() > ENTRY_BYTES_MAX {
-            return Err(Malformed::TooLarge { nth, bytes: bytes.len() });
+            return Err(Malformed::TooLarge {
+                nth,
+                bytes: bytes.len(),
+            });
         }
         // A copy, because the message shares its memory with others, which the entry would keep.
         let entry: Entry = codec::decode_entry(Bytes::copy_from_slice(bytes)).map_err(|error| match error {
-            CodecError::NewerLevel { .. } => Malformed::NewerLevel { index: expected, reason: error.to_string() },
-            other => Malformed::Entry { nth, reason: other.to_string() },
+            CodecError::NewerLevel { .. } => Malformed::NewerLevel {
+                index: expected,
+                reason: error.to_string(),
+            },
+            other => Malformed::Entry {
+                nth,
+                reason: other.to_string(),
+            },
         })?;
         let found = entry.log_id.index();
         if found != expected {
@@ -127,13 +136,22 @@ pub(super) fn parse_append(
         }
         let at = position(&entry.log_id);
         if at.term < before {
-            return Err(Malformed::OlderTerm { nth, found: at.term, before });
+            return Err(Malformed::OlderTerm {
+                nth,
+                found: at.term,
+                before,
+            });
         }
         bounds::check_against_vote(at, vote.leader_id.term)?;
         before = at.term;
         entries.push(entry);
     }
-    Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
+    Ok(AppendEntriesRequest {
+        vote,
+        prev_log_id,
+        entries,
+        leader_commit,
+    })
 }
 
 /// `from` is set only in the first response of a stream.
@@ -144,7 +162,11 @@ pub(super) fn append_result(result: &StreamAppendResult<TypeConfig>, from: Optio
         Err(StreamAppendError::Conflict(at)) => Kind::Conflict(encode_log_id(at)),
         Err(StreamAppendError::HigherVote(higher)) => Kind::HigherVote(vote(higher)),
     };
-    peer::AppendResponse { kind: Some(kind), from, ..peer::AppendResponse::default() }
+    peer::AppendResponse {
+        kind: Some(kind),
+        from,
+        ..peer::AppendResponse::default()
+    }
 }
 
 pub(super) fn parse_append_result(
@@ -192,12 +214,19 @@ pub(super) fn parse_vote_response(
     bounds: &Bounds,
 ) -> Result<VoteResponse<TypeConfig>, Malformed> {
     let vote = parse_vote(message.vote.as_ref(), bounds)?;
-    let last = message.last_log_id.as_ref().map(|last| parse_log_id(last, bounds)).transpose()?;
+    let last = message
+        .last_log_id
+        .as_ref()
+        .map(|last| parse_log_id(last, bounds))
+        .transpose()?;
     Ok(VoteResponse::new(vote, last, message.granted))
 }
 
 pub(super) fn snapshot_response(response: &SnapshotResponse<TypeConfig>, from: Party) -> peer::SnapshotResponse {
-    peer::SnapshotResponse { vote: Some(vote(&response.vote)), from: Some(from) }
+    peer::SnapshotResponse {
+        vote: Some(vote(&response.vote)),
+        from: Some(from),
+    }
 }
 
 pub(super) fn parse_snapshot_response(
@@ -231,11 +260,23 @@ pub(super) fn transfer_response(
 ) -> peer::TransferLeaderResponse {
     let from = Some(from);
     let (current_vote, flushed) = match response {
-        Ok(()) => return peer::TransferLeaderResponse { accepted: true, vote: None, flushed: None, from },
+        Ok(()) => {
+            return peer::TransferLeaderResponse {
+                accepted: true,
+                vote: None,
+                flushed: None,
+                from,
+            };
+        }
         Err(TransferLeaderError::VoteChanged { actual, .. }) => (Some(vote(actual)), None),
         Err(TransferLeaderError::LogNotFlushed { actual, .. }) => (None, actual.as_ref().map(encode_log_id)),
     };
-    peer::TransferLeaderResponse { accepted: false, vote: current_vote, flushed, from }
+    peer::TransferLeaderResponse {
+        accepted: false,
+        vote: current_vote,
+        flushed,
+        from,
+    }
 }
 
 pub(super) fn parse_transfer_response(
@@ -249,11 +290,18 @@ pub(super) fn parse_transfer_response(
     Ok(Err(match &message.vote {
         Some(actual) => {
             let actual = parse_vote(Some(actual), bounds)?;
-            TransferLeaderError::VoteChanged { expected: *request.from_leader(), actual }
+            TransferLeaderError::VoteChanged {
+                expected: *request.from_leader(),
+                actual,
+            }
         }
         None => TransferLeaderError::LogNotFlushed {
             expected: request.last_log_id().copied(),
-            actual: message.flushed.as_ref().map(|flushed| parse_log_id(flushed, bounds)).transpose()?,
+            actual: message
+                .flushed
+                .as_ref()
+                .map(|flushed| parse_log_id(flushed, bounds))
+                .transpose()?,
         },
     }))
 }

@@ -66,7 +66,11 @@ pub type Addresses = Arc<dyn Fn() -> Vec<Endpoint> + Send + Sync>;
 
 /// A channel that connects on first use, and again whenever the connection is lost, to the first address that responds.
 pub fn channel(dialer: Arc<dyn Dial>, expected: Option<ControllerId>, addresses: Addresses) -> Channel {
-    endpoint().connect_with_connector_lazy(Connector { dialer, expected, addresses })
+    endpoint().connect_with_connector_lazy(Connector {
+        dialer,
+        expected,
+        addresses,
+    })
 }
 
 fn endpoint() -> tonic::transport::Endpoint {
@@ -95,7 +99,11 @@ impl tower::Service<Uri> for Connector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let Self { dialer, expected, addresses } = self.clone();
+        let Self {
+            dialer,
+            expected,
+            addresses,
+        } = self.clone();
         Box::pin(async move { connect_to_any(&*dialer, expected, addresses()).await.map(TokioIo::new) })
     }
 }

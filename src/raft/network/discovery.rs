@@ -34,7 +34,10 @@ pub(crate) async fn identify_any(
     expected: ControllerId,
     addresses: &[Endpoint],
 ) -> Result<PeerRecord, PeerError> {
-    let mut last = PeerError::Unreachable { at: "the controller".to_owned(), reason: "it has no address".to_owned() };
+    let mut last = PeerError::Unreachable {
+        at: "the controller".to_owned(),
+        reason: "it has no address".to_owned(),
+    };
     for at in addresses {
         match identify(dialer, Some(expected), at).await {
             Ok(record) => return Ok(record),
@@ -62,8 +65,10 @@ async fn connected(
     expected: Option<ControllerId>,
     at: &Endpoint,
 ) -> Result<Channel, PeerError> {
-    let unreachable =
-        |reason: std::io::Error| PeerError::Unreachable { at: at.to_string(), reason: reason.to_string() };
+    let unreachable = |reason: std::io::Error| PeerError::Unreachable {
+        at: at.to_string(),
+        reason: reason.to_string(),
+    };
     dial::connected(dialer, expected, at).await.map_err(unreachable)
 }
 
@@ -76,11 +81,20 @@ async fn within<T>(
     match tokio::time::timeout(Duration::from_millis(ms_max), question).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(status)) if matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied) => {
-            Err(PeerError::Refused { at, reason: super::reason(&status) })
+            Err(PeerError::Refused {
+                at,
+                reason: super::reason(&status),
+            })
         }
         // The other ports of a controller do not serve this protocol.
         Ok(Err(status)) if status.code() == Code::Unimplemented => Err(PeerError::OtherPort { at }),
-        Ok(Err(status)) => Err(PeerError::Unreachable { at, reason: super::reason(&status) }),
-        Err(_) => Err(PeerError::Unreachable { at, reason: format!("no answer within {ms_max} ms") }),
+        Ok(Err(status)) => Err(PeerError::Unreachable {
+            at,
+            reason: super::reason(&status),
+        }),
+        Err(_) => Err(PeerError::Unreachable {
+            at,
+            reason: format!("no answer within {ms_max} ms"),
+        }),
     }
 }

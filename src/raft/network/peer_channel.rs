@@ -101,7 +101,10 @@ impl ChannelPool {
     pub(crate) fn channel(&self, record: &Member, traffic: Traffic) -> Arc<PeerChannel> {
         let key = (record.id, traffic);
         let mut channels = self.channels.lock();
-        if let Some(channel) = channels.get(&key).filter(|channel| channel.incarnation == record.incarnation) {
+        if let Some(channel) = channels
+            .get(&key)
+            .filter(|channel| channel.incarnation == record.incarnation)
+        {
             channel.update_record(record);
             return Arc::clone(channel);
         }
@@ -164,11 +167,16 @@ impl PeerChannel {
         let transport = Mutex::new(open());
         // Without TLS, nothing else reveals that a remembered IP address now belongs to another member.
         let connect = move || {
-            addresses().iter().for_each(|address| Resolver::system().forget(address.host()));
+            addresses()
+                .iter()
+                .for_each(|address| Resolver::system().forget(address.host()));
             open()
         };
         let timing = Some(timing_to_wire(pool.context.timing));
-        let header = Header { timing, ..pool.me.header_to(pool.local.peers.own(), member) };
+        let header = Header {
+            timing,
+            ..pool.me.header_to(pool.local.peers.own(), member)
+        };
         let mut brief_header = header.clone();
         if let Some(sender) = &mut brief_header.sender {
             sender.earlier_boots.clear();
@@ -204,7 +212,9 @@ impl PeerChannel {
         }
         let announced = self.local.applied.read(|state| state.started(self.id));
         let start = identity::start_of(Some(from))?;
-        self.local.peers.check_answer(self.id, start.as_ref(), announced, Instant::now())?;
+        self.local
+            .peers
+            .check_answer(self.id, start.as_ref(), announced, Instant::now())?;
         Ok(())
     }
 
@@ -229,7 +239,9 @@ impl PeerChannel {
         match &mut result {
             Ok(Some(matched)) => self.local.peers.acknowledged(self.id, term, matched.index, committed),
             Err(StreamAppendError::Conflict(at)) => {
-                self.local.peers.check_missing(self.id, term, at.index, Instant::now())?
+                self.local
+                    .peers
+                    .check_missing(self.id, term, at.index, Instant::now())?
             }
             Err(StreamAppendError::HigherVote(vote)) => *vote = self.deposing(*vote),
             Ok(None) => {}
@@ -243,7 +255,11 @@ impl PeerChannel {
     /// stood. In both cases openraft would keep leading, and the member would never follow. The next term settles that.
     pub(super) fn deposing(&self, vote: Vote) -> Vote {
         let (own_term, _) = self.local.log.progress();
-        let names_me = self.header.sender.as_ref().is_some_and(|me| me.id == vote.leader_id.voted_for);
+        let names_me = self
+            .header
+            .sender
+            .as_ref()
+            .is_some_and(|me| me.id == vote.leader_id.voted_for);
         if names_me || vote.leader_id.term == own_term {
             Vote::new(vote.leader_id.term + 1, self.id.get())
         } else {
@@ -311,7 +327,12 @@ struct Failures {
 
 impl BackoffGate {
     fn new(to: ControllerId, random: Arc<dyn Fn() -> u32 + Send + Sync>) -> Self {
-        Self { to, random, state: Mutex::default(), opened: Notify::new() }
+        Self {
+            to,
+            random,
+            state: Mutex::default(),
+            opened: Notify::new(),
+        }
     }
 
     /// Waits until the next attempt may start.
@@ -319,7 +340,10 @@ impl BackoffGate {
         loop {
             let opened = self.opened.notified();
             let Some(retry_at) = self.lock().retry_at.filter(|retry_at| *retry_at > Instant::now()) else {
-                return Attempt { gate: self, decided: false };
+                return Attempt {
+                    gate: self,
+                    decided: false,
+                };
             };
             tokio::select! {
                 biased;

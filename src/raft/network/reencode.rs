@@ -24,21 +24,33 @@ pub fn append(message: peer::AppendRequest) -> Result<peer::AppendRequest, Statu
 }
 
 pub fn append_response(message: peer::AppendResponse) -> Result<peer::AppendResponse, Status> {
-    Ok(convert::append_result(&convert::parse_append_result(&message, &bounds())?, None))
+    Ok(convert::append_result(
+        &convert::parse_append_result(&message, &bounds())?,
+        None,
+    ))
 }
 
 pub fn vote(message: peer::VoteRequest) -> Result<peer::VoteRequest, Status> {
     let header = header(message.header.as_ref())?;
-    Ok(convert::vote_request(&convert::parse_vote_request(&message, &bounds())?, header))
+    Ok(convert::vote_request(
+        &convert::parse_vote_request(&message, &bounds())?,
+        header,
+    ))
 }
 
 pub fn vote_response(message: peer::VoteResponse) -> Result<peer::VoteResponse, Status> {
-    Ok(convert::vote_response(&convert::parse_vote_response(&message, &bounds())?, Party::default()))
+    Ok(convert::vote_response(
+        &convert::parse_vote_response(&message, &bounds())?,
+        Party::default(),
+    ))
 }
 
 pub fn transfer(message: peer::TransferLeaderRequest) -> Result<peer::TransferLeaderRequest, Status> {
     let header = header(message.header.as_ref())?;
-    Ok(convert::transfer(&convert::parse_transfer(&message, &bounds())?, header))
+    Ok(convert::transfer(
+        &convert::parse_transfer(&message, &bounds())?,
+        header,
+    ))
 }
 
 pub fn transfer_response(message: peer::TransferLeaderResponse) -> Result<peer::TransferLeaderResponse, Status> {
@@ -48,11 +60,16 @@ pub fn transfer_response(message: peer::TransferLeaderResponse) -> Result<peer::
 }
 
 pub fn snapshot_response(message: peer::SnapshotResponse) -> Result<peer::SnapshotResponse, Status> {
-    Ok(convert::snapshot_response(&convert::parse_snapshot_response(&message, &bounds())?, Party::default()))
+    Ok(convert::snapshot_response(
+        &convert::parse_snapshot_response(&message, &bounds())?,
+        Party::default(),
+    ))
 }
 
 pub fn identify_response(message: peer::IdentifyResponse) -> Result<peer::IdentifyResponse, Status> {
-    Ok(PeerRecord::from_wire(message).map_err(Status::invalid_argument)?.to_wire())
+    Ok(PeerRecord::from_wire(message)
+        .map_err(Status::invalid_argument)?
+        .to_wire())
 }
 
 fn header(header: Option<&Header>) -> Result<Header, Status> {

@@ -53,7 +53,8 @@ impl Node {
         let prepare =
             |stream: io::Result<TcpStream>| stream.and_then(|s| s.set_nodelay(true).map(|()| (s, Caller::Plain)));
         let incoming = TcpListenerStream::new(listener).map(prepare);
-        self.serve_peers_on(incoming, Routes::new(self.peer_service()), stop).await
+        self.serve_peers_on(incoming, Routes::new(self.peer_service()), stop)
+            .await
     }
 
     /// Serves `routes`, which must include [`Node::peer_service`], on connections that the caller accepted. Otherwise
@@ -85,7 +86,10 @@ async fn serve<S: Io>(
         std::future::ready(match (stream, permit) {
             (Ok((stream, caller)), Ok(permit)) => Some(Ok::<_, io::Error>(Connection::new(stream, caller, permit))),
             (Ok(_), Err(_)) => {
-                tracing::warn!(limit = CONNECTIONS_MAX, "closed a connection: too many connections to the peer port");
+                tracing::warn!(
+                    limit = CONNECTIONS_MAX,
+                    "closed a connection: too many connections to the peer port"
+                );
                 None
             }
             (Err(error), _) => {
@@ -119,7 +123,12 @@ struct Connection<S> {
 impl<S> Connection<S> {
     fn new(stream: S, caller: Caller, permit: OwnedSemaphorePermit) -> Self {
         let timeout = tokio::time::sleep(Duration::from_millis(FIRST_BYTE_TIMEOUT_MS));
-        Self { stream, caller, first_byte_timeout: Some(Box::pin(timeout)), _permit: permit }
+        Self {
+            stream,
+            caller,
+            first_byte_timeout: Some(Box::pin(timeout)),
+            _permit: permit,
+        }
     }
 }
 

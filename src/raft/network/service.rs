@@ -41,8 +41,15 @@ pub struct PeerService {
 impl PeerService {
     pub(super) fn new(node: Node) -> Self {
         let incoming = IncomingSnapshot::default();
-        node.spawn("partial snapshots", snapshot_pieces::remove_abandoned(Arc::clone(&incoming)));
-        Self { node, incoming, newest_stream: watch::Sender::new(0) }
+        node.spawn(
+            "partial snapshots",
+            snapshot_pieces::remove_abandoned(Arc::clone(&incoming)),
+        );
+        Self {
+            node,
+            incoming,
+            newest_stream: watch::Sender::new(0),
+        }
     }
 
     /// Checks the sender of a request and its vote. Returns openraft's handle, the vote, and the limits for the rest of
@@ -69,14 +76,20 @@ impl PeerService {
     #[allow(clippy::result_large_err, reason = "tonic's error type")]
     fn running(&self) -> Result<RaftHandle, Status> {
         let incarnation = self.node.me().incarnation;
-        self.node.running().map_err(|_| PeerRejected::Blank { incarnation }.into())
+        self.node
+            .running()
+            .map_err(|_| PeerRejected::Blank { incarnation }.into())
     }
 }
 
 /// Splits a request into the caller that the transport verified, and the message.
 fn split<T>(request: Request<T>) -> (Caller, T) {
     // The accept loop always sets a caller. If it did not, the request would count as unauthenticated.
-    let caller = request.extensions().get::<Caller>().cloned().unwrap_or(Caller::Anonymous);
+    let caller = request
+        .extensions()
+        .get::<Caller>()
+        .cloned()
+        .unwrap_or(Caller::Anonymous);
     (caller, request.into_inner())
 }
 
@@ -87,7 +100,9 @@ fn own_vote(sender: u64, vote: &Vote) -> Result<(), Status> {
         return Ok(());
     }
     let candidate = vote.leader_id.voted_for;
-    Err(Status::permission_denied(format!("controller {sender} sent the vote of controller {candidate}")))
+    Err(Status::permission_denied(format!(
+        "controller {sender} sent the vote of controller {candidate}"
+    )))
 }
 
 #[tonic::async_trait]
@@ -124,7 +139,10 @@ impl RaftPeer for PeerService {
                     node.inner.contact.heard();
                 }
                 let time_ms = node.clocks().shown_ms();
-                Ok(AppendResponse { time_ms, ..convert::append_result(&result, from.take()) })
+                Ok(AppendResponse {
+                    time_ms,
+                    ..convert::append_result(&result, from.take())
+                })
             }
             Err(fatal) => Err(Status::unavailable(fatal.to_string())),
         });
@@ -162,7 +180,9 @@ impl RaftPeer for PeerService {
     ) -> Result<Response<SnapshotPieceResponse>, Status> {
         let (caller, piece) = split(request);
         let (raft, vote, _) = self.admitted(&caller, piece.header.as_ref(), piece.vote.as_ref())?;
-        Ok(Response::new(snapshot_pieces::receive(&self.node, &raft, &self.incoming, vote, piece).await?))
+        Ok(Response::new(
+            snapshot_pieces::receive(&self.node, &raft, &self.incoming, vote, piece).await?,
+        ))
     }
 
     async fn transfer_leader(
@@ -239,6 +259,8 @@ async fn answered<T, E: std::fmt::Display>(response: impl Future<Output = Result
     match tokio::time::timeout(Duration::from_millis(RESPONSE_MS_MAX), response).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(error)) => Err(Status::unavailable(error.to_string())),
-        Err(_) => Err(Status::deadline_exceeded(format!("Raft did not answer within {RESPONSE_MS_MAX} ms"))),
+        Err(_) => Err(Status::deadline_exceeded(format!(
+            "Raft did not answer within {RESPONSE_MS_MAX} ms"
+        ))),
     }
 }

@@ -52,7 +52,10 @@ pub(super) async fn send(
         let (sent, bytes) = (Instant::now(), piece.data.len() as u64);
         match request(channel, piece).await {
             Ok(SnapshotPieceResponse { vote: Some(vote), .. }) => {
-                return Ok(SnapshotResponse::new(convert::parse_vote(Some(&vote), &channel.bounds())?));
+                return Ok(SnapshotResponse::new(convert::parse_vote(
+                    Some(&vote),
+                    &channel.bounds(),
+                )?));
             }
             Ok(SnapshotPieceResponse { received: has, .. }) => {
                 channel.backoff.succeeded();
@@ -79,12 +82,18 @@ pub(super) async fn send(
             Err(status) => return Err(status),
         }
     }
-    Err(Status::deadline_exceeded(format!("the snapshot made no progress for {} s", STALL_TIMEOUT.as_secs())))
+    Err(Status::deadline_exceeded(format!(
+        "the snapshot made no progress for {} s",
+        STALL_TIMEOUT.as_secs()
+    )))
 }
 
 /// Whether the link failed, as opposed to a rejection by the member.
 fn is_transient(status: &Status) -> bool {
-    matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
+    matches!(
+        status.code(),
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown
+    )
 }
 
 async fn request(channel: &PeerChannel, piece: SnapshotPieceRequest) -> Result<SnapshotPieceResponse, Status> {
@@ -119,7 +128,10 @@ async fn piece(
         header: Some(channel.header()),
         vote: Some(convert::vote(vote)),
         sha256: file.sha256().to_vec(),
-        last: Some(LogId { term: position.term, index: position.index }),
+        last: Some(LogId {
+            term: position.term,
+            index: position.index,
+        }),
         total,
         offset,
         crc32c: crc32c::crc32c(&data),
@@ -162,7 +174,10 @@ pub(super) async fn receive(
         // Either the response to the installation was lost, or the log arrived first.
         // Not from the metrics, which may lack a vote that was just granted: this response confirms the leader.
         let own = node.inner.log.vote().unwrap_or(vote);
-        return Ok(SnapshotPieceResponse { received: total, vote: Some(convert::vote(&own)) });
+        return Ok(SnapshotPieceResponse {
+            received: total,
+            vote: Some(convert::vote(&own)),
+        });
     }
     let mut incoming = Arc::clone(incoming).lock_owned().await;
     let (files, term) = (node.inner.directory.snapshots(), vote.leader_id.term);
@@ -180,7 +195,10 @@ pub(super) async fn receive(
                 install.await
             });
             let response = installing.await.map_err(internal)??;
-            Ok(SnapshotPieceResponse { received: total, vote: Some(convert::vote(&response.vote)) })
+            Ok(SnapshotPieceResponse {
+                received: total,
+                vote: Some(convert::vote(&response.vote)),
+            })
         }
     }
 }
@@ -204,8 +222,12 @@ fn append(
     if piece.install && received == piece.total {
         return Ok(Progress::Complete(receiver));
     }
-    let partial =
-        incoming.insert(PartialSnapshot { sha256: piece.sha256.clone(), term, last_piece: Instant::now(), receiver });
+    let partial = incoming.insert(PartialSnapshot {
+        sha256: piece.sha256.clone(),
+        term,
+        last_piece: Instant::now(),
+        receiver,
+    });
     if piece.data.is_empty() || piece.offset != received {
         return Ok(Progress::Partial(received));
     }
@@ -220,13 +242,20 @@ fn append(
 #[allow(clippy::result_large_err, reason = "tonic's error type")]
 fn check(piece: &SnapshotPieceRequest) -> Result<(), Status> {
     if piece.data.len() > CHUNK_BYTES_MAX {
-        return Err(Status::resource_exhausted(format!("a piece has more than {CHUNK_BYTES_MAX} bytes")));
+        return Err(Status::resource_exhausted(format!(
+            "a piece has more than {CHUNK_BYTES_MAX} bytes"
+        )));
     }
     if piece.offset.saturating_add(piece.data.len() as u64) > piece.total {
-        return Err(Status::invalid_argument("a piece reaches beyond the end of its snapshot"));
+        return Err(Status::invalid_argument(
+            "a piece reaches beyond the end of its snapshot",
+        ));
     }
     if crc32c::crc32c(&piece.data) != piece.crc32c {
-        return Err(Status::data_loss(format!("the checksum of the piece at {} does not match", piece.offset)));
+        return Err(Status::data_loss(format!(
+            "the checksum of the piece at {} does not match",
+            piece.offset
+        )));
     }
     Ok(())
 }
@@ -236,7 +265,10 @@ pub(super) async fn remove_abandoned(incoming: IncomingSnapshot) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let mut incoming = incoming.lock().await;
-        if incoming.as_ref().is_some_and(|partial| partial.last_piece.elapsed() >= PARTIAL_KEPT_FOR) {
+        if incoming
+            .as_ref()
+            .is_some_and(|partial| partial.last_piece.elapsed() >= PARTIAL_KEPT_FOR)
+        {
             *incoming = None;
         }
     }
@@ -272,16 +304,39 @@ mod tests {
         let mut append = |term, piece| append(&mut incoming, &files, term, &piece);
         assert_eq!(partial(append(2, piece(1, 0, b"abc"))), 3);
         assert_eq!(partial(append(2, piece(1, 0, b""))), 3, "a question");
-        assert_eq!(partial(append(2, piece(1, 0, b"abc"))), 3, "repeated because its response was lost");
+        assert_eq!(
+            partial(append(2, piece(1, 0, b"abc"))),
+            3,
+            "repeated because its response was lost"
+        );
         assert_eq!(partial(append(2, piece(1, 5, b"f"))), 3, "a gap");
-        assert_eq!(partial(append(3, piece(1, 3, b"def"))), 6, "the next leader has the same snapshot");
-        assert_eq!(append(2, piece(2, 0, b"abc")).unwrap_err().code(), Code::Aborted, "a deposed leader");
-        let install = SnapshotPieceRequest { install: true, ..piece(1, 6, b"") };
+        assert_eq!(
+            partial(append(3, piece(1, 3, b"def"))),
+            6,
+            "the next leader has the same snapshot"
+        );
+        assert_eq!(
+            append(2, piece(2, 0, b"abc")).unwrap_err().code(),
+            Code::Aborted,
+            "a deposed leader"
+        );
+        let install = SnapshotPieceRequest {
+            install: true,
+            ..piece(1, 6, b"")
+        };
         assert!(matches!(append(3, install.clone()), Ok(Progress::Complete(_))));
         assert_eq!(partial(append(3, install)), 0, "it is installed once");
         assert_eq!(partial(append(3, piece(2, 0, b"ab"))), 2);
-        assert_eq!(partial(append(3, piece(3, 0, b""))), 0, "another snapshot replaces a partial one");
-        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "only the newest partial file is kept");
+        assert_eq!(
+            partial(append(3, piece(3, 0, b""))),
+            0,
+            "another snapshot replaces a partial one"
+        );
+        assert_eq!(
+            std::fs::read_dir(directory.path()).unwrap().count(),
+            1,
+            "only the newest partial file is kept"
+        );
     }
 
     #[test]
@@ -291,9 +346,21 @@ mod tests {
         let mut incoming = None;
         let large = vec![0; CHUNK_BYTES_MAX + 1];
         for (piece, code) in [
-            (SnapshotPieceRequest { crc32c: 1, ..piece(1, 0, b"abc") }, Code::DataLoss),
+            (
+                SnapshotPieceRequest {
+                    crc32c: 1,
+                    ..piece(1, 0, b"abc")
+                },
+                Code::DataLoss,
+            ),
             (piece(1, 0, b"abcdefg"), Code::InvalidArgument),
-            (SnapshotPieceRequest { total: u64::MAX, ..piece(1, 0, &large) }, Code::ResourceExhausted),
+            (
+                SnapshotPieceRequest {
+                    total: u64::MAX,
+                    ..piece(1, 0, &large)
+                },
+                Code::ResourceExhausted,
+            ),
         ] {
             assert_eq!(append(&mut incoming, &files, 1, &piece).unwrap_err().code(), code);
             assert_eq!(incoming.as_ref().unwrap().receiver.received_bytes(), 0);

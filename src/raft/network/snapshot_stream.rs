@@ -74,13 +74,19 @@ async fn feed(
             crc32c: crc32c::crc32c(&data),
             data: data.into(),
             last,
-            sha256: if last { sha256.clone().finalize().to_vec() } else { Vec::new() },
+            sha256: if last {
+                sha256.clone().finalize().to_vec()
+            } else {
+                Vec::new()
+            },
         };
         match chunks.send_timeout(chunk, Duration::from_millis(CHUNK_MS_MAX)).await {
             Ok(()) if last => return Ok(()),
             Ok(()) => offset += length,
             Err(mpsc::error::SendTimeoutError::Timeout(_)) => {
-                return Err(Status::deadline_exceeded(format!("a chunk was not accepted within {CHUNK_MS_MAX} ms")));
+                return Err(Status::deadline_exceeded(format!(
+                    "a chunk was not accepted within {CHUNK_MS_MAX} ms"
+                )));
             }
             // The call has ended, and returns the reason.
             Err(mpsc::error::SendTimeoutError::Closed(_)) => return std::future::pending().await,
@@ -156,7 +162,9 @@ pub(super) async fn install(
     })?;
     let position = snapshot.snapshot.position();
     if position.term > vote.leader_id.term {
-        return Err(Status::invalid_argument("the snapshot is newer than the term of its leader"));
+        return Err(Status::invalid_argument(
+            "the snapshot is newer than the term of its leader",
+        ));
     }
     check_snapshot(&node, &raft, position).await?;
     tracing::info!(index = position.index, "received a snapshot");
@@ -167,7 +175,9 @@ pub(super) async fn install(
 
 /// Rejects a snapshot with which openraft would end the process.
 async fn check_snapshot(node: &Node, raft: &RaftHandle, snapshot: LogPosition) -> Result<(), Status> {
-    let committed = raft.with_raft_state(|state| state.local_committed().map(codec::position)).await;
+    let committed = raft
+        .with_raft_state(|state| state.local_committed().map(codec::position))
+        .await;
     let committed = committed.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
     let judged = node
         .inner
@@ -191,7 +201,10 @@ struct PartialSnapshot {
 
 impl PartialSnapshot {
     fn new(receiver: SnapshotReceiver) -> Self {
-        Self { receiver, sha256: Sha256::new() }
+        Self {
+            receiver,
+            sha256: Sha256::new(),
+        }
     }
 
     async fn append(mut self, chunk: SnapshotChunk) -> Result<Self, Status> {
@@ -207,14 +220,20 @@ impl PartialSnapshot {
 #[allow(clippy::result_large_err, reason = "tonic's error type")]
 fn check(chunk: &SnapshotChunk, expected: u64) -> Result<(), Status> {
     if chunk.data.len() > CHUNK_BYTES_MAX {
-        return Err(Status::resource_exhausted(format!("a chunk has more than {CHUNK_BYTES_MAX} bytes")));
+        return Err(Status::resource_exhausted(format!(
+            "a chunk has more than {CHUNK_BYTES_MAX} bytes"
+        )));
     }
     if chunk.offset != expected {
         let found = chunk.offset;
-        return Err(Status::data_loss(format!("a chunk begins at {found}, expected {expected}")));
+        return Err(Status::data_loss(format!(
+            "a chunk begins at {found}, expected {expected}"
+        )));
     }
     if crc32c::crc32c(&chunk.data) != chunk.crc32c {
-        return Err(Status::data_loss(format!("the checksum of the chunk at {expected} does not match")));
+        return Err(Status::data_loss(format!(
+            "the checksum of the chunk at {expected} does not match"
+        )));
     }
     Ok(())
 }

@@ -77,14 +77,31 @@ pub async fn make_directory(
     let (Some(identity), Some(applied)) = (state.identity, state.applied) else {
         return Err(snapshot::Error::NothingApplied.into());
     };
-    let directory = Directory::open_with(path, Settings { new_incarnation: incarnation, ..Settings::default() })?;
-    directory.assign(Assignment { cluster: identity.cluster, epoch: identity.epoch, id })?;
+    let directory = Directory::open_with(
+        path,
+        Settings {
+            new_incarnation: incarnation,
+            ..Settings::default()
+        },
+    )?;
+    directory.assign(Assignment {
+        cluster: identity.cluster,
+        epoch: identity.epoch,
+        id,
+    })?;
     snapshot::write(&directory.snapshots(), state)?;
     // The log begins behind the snapshot, and the next election is of a later term than everything in it.
     directory.log().purge_to(applied)?;
-    let vote = store::Vote { term: applied.term, voted_for: 0, committed: false };
+    let vote = store::Vote {
+        term: applied.term,
+        voted_for: 0,
+        committed: false,
+    };
     let mut log = LogStore::open(&directory)?;
-    let write = |source| Error::Write { path: path.to_path_buf(), source };
+    let write = |source| Error::Write {
+        path: path.to_path_buf(),
+        source,
+    };
     log.save_vote(&codec::decode_vote(&vote)).await.map_err(write)?;
     directory.close()?;
     Ok(())
@@ -93,7 +110,10 @@ pub async fn make_directory(
 /// Saves the members from before a recovery in the new data directory, because they may come back.
 pub fn save_former(path: &Path, members: &Membership) -> Result<(), Error> {
     let file = SideFile::former(path);
-    let failed = |source| Error::Write { path: file.path().to_path_buf(), source };
+    let failed = |source| Error::Write {
+        path: file.path().to_path_buf(),
+        source,
+    };
     file.save(&codec::membership_to_bytes(members)).map_err(failed)
 }
 

@@ -26,14 +26,29 @@ impl Saving {
     /// Creates the file that will replace `target`.
     pub fn begin(target: &Path) -> Result<Self, Error> {
         let part = replacement::beside(target, UNFINISHED);
-        let file = OpenOptions::new().create(true).truncate(true).write(true).mode(MODE).open(&part);
-        let file = file.map_err(|source| Error::Write { path: part.clone(), source })?;
-        Ok(Self { target: target.to_path_buf(), part, file })
+        let file = OpenOptions::new()
+            .create(true)
+            .truncate(true)
+            .write(true)
+            .mode(MODE)
+            .open(&part);
+        let file = file.map_err(|source| Error::Write {
+            path: part.clone(),
+            source,
+        })?;
+        Ok(Self {
+            target: target.to_path_buf(),
+            part,
+            file,
+        })
     }
 
     /// Checks the whole file, then replaces `target` with it. After an error `target` is unchanged.
     pub fn complete(self) -> Result<(SnapshotFile, ClusterState), Error> {
-        let failed = |source| Error::Write { path: self.target.clone(), source };
+        let failed = |source| Error::Write {
+            path: self.target.clone(),
+            source,
+        };
         self.file.sync_all().map_err(failed)?;
         let read = state_in(&self.part)?;
         fs::rename(&self.part, &self.target).map_err(failed)?;
@@ -66,9 +81,10 @@ impl Copy {
         let mut written = 0;
         while written < self.length_bytes() {
             let piece = self.0.read_chunk(written).map_err(|why| Error::Snapshot(why.into()))?;
-            saving
-                .write_all(&piece)
-                .map_err(|source| Error::Write { path: target.to_path_buf(), source })?;
+            saving.write_all(&piece).map_err(|source| Error::Write {
+                path: target.to_path_buf(),
+                source,
+            })?;
             written += piece.len() as u64;
         }
         saving.complete().map(drop)

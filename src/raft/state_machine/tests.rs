@@ -38,13 +38,29 @@ fn membership(index: u64) -> Entry {
 
 pub(crate) fn membership_of(index: u64, voters: &[u64]) -> Entry {
     let membership = membership_to_raft(&fixtures::membership(&[voters], &[])).unwrap();
-    Entry { log_id: log_id_at(at(index)), payload: EntryPayload::Membership(membership) }
+    Entry {
+        log_id: log_id_at(at(index)),
+        payload: EntryPayload::Membership(membership),
+    }
 }
 
 pub(crate) fn identity(index: u64) -> Entry {
-    let identity = ClusterIdentity { cluster: ClusterId::from_u128(7), epoch: Epoch::FIRST, recovery: None };
-    let command = Command { time_ms: 1, change: Change::Found { identity, level: FeatureLevel::ONE } };
-    Entry { log_id: log_id_at(at(index)), payload: EntryPayload::Normal(command.into()) }
+    let identity = ClusterIdentity {
+        cluster: ClusterId::from_u128(7),
+        epoch: Epoch::FIRST,
+        recovery: None,
+    };
+    let command = Command {
+        time_ms: 1,
+        change: Change::Found {
+            identity,
+            level: FeatureLevel::ONE,
+        },
+    };
+    Entry {
+        log_id: log_id_at(at(index)),
+        payload: EntryPayload::Normal(command.into()),
+    }
 }
 
 #[tokio::test]
@@ -56,7 +72,10 @@ async fn a_list_is_published_only_once_its_entry_is_on_this_disk() {
     let lists = machine.applied().lists.subscribe();
     let entries = [membership(0), identity(1)].map(|entry| Ok((entry, None)));
     let mut applying = Box::pin(machine.apply(futures::stream::iter(entries)));
-    assert!(futures::poll!(&mut applying).is_pending(), "the entry that gives the list is not on this disk");
+    assert!(
+        futures::poll!(&mut applying).is_pending(),
+        "the entry that gives the list is not on this disk"
+    );
     assert!(
         matches!(&**lists.borrow(), ListState::Unknown),
         "a majority of other disks may have the entry, but this controller could still forget it"
@@ -72,7 +91,10 @@ async fn an_entry_that_removes_several_controllers_gives_no_list() {
     let snapshots = SnapshotFiles::open(folder.path()).unwrap();
     let (_disk, durable) = watch::channel(Durable { below: 9 });
     let mut machine = StateMachine::restore(snapshots, durable, IoMode::Inline, OnFatal::call(|_| {})).unwrap();
-    let (lists, defects) = (machine.applied().lists.subscribe(), machine.applied().defects.subscribe());
+    let (lists, defects) = (
+        machine.applied().lists.subscribe(),
+        machine.applied().defects.subscribe(),
+    );
     let mut published = async |entry| {
         machine.apply(futures::stream::iter([Ok((entry, None))])).await.unwrap();
         match &**lists.borrow() {
@@ -91,12 +113,24 @@ async fn an_entry_that_removes_several_controllers_gives_no_list() {
 #[test]
 fn rejects_a_log_that_begins_behind_the_newest_snapshot() {
     let folder = tempfile::tempdir().unwrap();
-    let settings = Settings { on_fatal: OnFatal::call(|_| {}), ..Settings::default() };
+    let settings = Settings {
+        on_fatal: OnFatal::call(|_| {}),
+        ..Settings::default()
+    };
     let directory = Directory::open_with(folder.path(), settings).unwrap();
     directory.log().purge_to(at(9)).unwrap();
     let log = LogStore::open(&directory).unwrap();
     let rejected = StateMachine::open(&directory, &log).unwrap_err();
-    assert!(matches!(rejected, RestoreError::Gap { covered: None, purged: 9 }), "{rejected}");
+    assert!(
+        matches!(
+            rejected,
+            RestoreError::Gap {
+                covered: None,
+                purged: 9
+            }
+        ),
+        "{rejected}"
+    );
     assert!(rejected.to_string().contains("restore the snapshot"), "{rejected}");
 }
 
@@ -108,7 +142,9 @@ async fn machine_on(folder: &Path, free_space: FreeSpace) -> (StateMachine, watc
     let mut machine = StateMachine::restore(snapshots, durable, IoMode::Inline, on_fatal).unwrap();
     machine.disk_full_retry_interval = Duration::from_millis(10);
     machine
-        .apply(futures::stream::iter([membership(0), identity(1)].map(|entry| Ok((entry, None)))))
+        .apply(futures::stream::iter(
+            [membership(0), identity(1)].map(|entry| Ok((entry, None))),
+        ))
         .await
         .unwrap();
     (machine, log)
@@ -135,11 +171,18 @@ async fn a_snapshot_waits_while_the_disk_is_full() {
     assert!(applied.skipped_snapshots.load(Ordering::Relaxed) >= 2);
     assert!(machine.get_current_snapshot().await.unwrap().is_none());
 
-    let entry = Entry { log_id: log_id_at(at(2)), payload: EntryPayload::Blank };
+    let entry = Entry {
+        log_id: log_id_at(at(2)),
+        payload: EntryPayload::Blank,
+    };
     machine.apply(futures::stream::iter([Ok((entry, None))])).await.unwrap();
     free.store(u64::MAX, Ordering::Relaxed);
     let made = tokio::time::timeout(SOON, building).await.unwrap().unwrap();
-    assert_eq!(made.meta.last_log_id, Some(log_id_at(at(2))), "it covers the entries applied meanwhile");
+    assert_eq!(
+        made.meta.last_log_id,
+        Some(log_id_at(at(2))),
+        "it covers the entries applied meanwhile"
+    );
     assert_eq!(machine.get_current_snapshot().await.unwrap().unwrap().meta, made.meta);
 }
 
@@ -159,7 +202,10 @@ async fn an_interrupted_snapshot_leaves_no_file_on_a_full_disk() {
     let (mut machine, _log) = machine_on(folder.path(), free_space).await;
     let applied = machine.applied();
     let mut builder = machine.try_create_snapshot_builder(false).await.unwrap();
-    tokio::time::timeout(SOON, builder.build_snapshot()).await.unwrap().unwrap();
+    tokio::time::timeout(SOON, builder.build_snapshot())
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(applied.skipped_snapshots.load(Ordering::Relaxed), 2);
     assert_eq!(left.lock().1[..4], [0, 1, 0, 0], "number of files at each measurement");
 }
@@ -170,7 +216,11 @@ async fn a_forced_snapshot_fails_at_once_on_a_full_disk() {
     let (mut machine, _log) = machine_on(folder.path(), FreeSpace::from_fn(|_| Ok(0))).await;
     machine.disk_full_retry_interval = 10 * SOON;
     let mut forced = machine.try_create_snapshot_builder(true).await.unwrap();
-    let failed = tokio::time::timeout(SOON, forced.build_snapshot()).await.unwrap().map(drop).unwrap_err();
+    let failed = tokio::time::timeout(SOON, forced.build_snapshot())
+        .await
+        .unwrap()
+        .map(drop)
+        .unwrap_err();
     assert_eq!(failed.kind(), ErrorKind::StorageFull, "{failed}");
 }
 
@@ -183,6 +233,10 @@ async fn a_waiting_snapshot_ends_when_the_log_is_closed() {
     let mut building = Box::pin(builder.build_snapshot());
     assert!(futures::poll!(&mut building).is_pending());
     drop(log);
-    let ended = tokio::time::timeout(SOON, building).await.unwrap().map(drop).unwrap_err();
+    let ended = tokio::time::timeout(SOON, building)
+        .await
+        .unwrap()
+        .map(drop)
+        .unwrap_err();
     assert_eq!(ended.kind(), ErrorKind::BrokenPipe, "{ended}");
 }

@@ -8,7 +8,10 @@ fn known() -> KnownControllers {
     KnownControllers {
         cluster: Some(pilothouse_domain::ids::ClusterId::from_u128(CLUSTER)),
         list: Some(Arc::new(list_of(CLUSTER, 9, &[2, 4]))),
-        reserve: vec![ReserveController { id: id(1), endpoints: vec![endpoint("http://10.0.0.1:7002")] }],
+        reserve: vec![ReserveController {
+            id: id(1),
+            endpoints: vec![endpoint("http://10.0.0.1:7002")],
+        }],
         previous: Some(Arc::new(list_of(CLUSTER, 5, &[1, 2, 3]))),
         hints: [endpoint("http://192.0.2.9:7002")].into(),
         seeds: vec![endpoint("http://192.0.2.1:7002"), endpoint("http://10.0.0.2:7002")],
@@ -48,7 +51,12 @@ fn tries_seeds_always_and_retired_controllers_never() {
     known.retired = [id(1), id(3)].into();
     known.seeds.push(endpoint("http://10.0.0.1:7002"));
     let tried = order(&known, &Circumstances::default());
-    assert!(!tried.iter().any(|tried| tried.starts_with("reserve") || tried.starts_with("previous")), "{tried:?}");
+    assert!(
+        !tried
+            .iter()
+            .any(|tried| tried.starts_with("reserve") || tried.starts_with("previous")),
+        "{tried:?}"
+    );
     assert!(tried.contains(&"seeds http://10.0.0.1:7002".to_owned()), "{tried:?}");
 }
 
@@ -60,7 +68,12 @@ fn leaves_out_all_endpoints_of_a_controller_in_use() {
         ..Circumstances::default()
     };
     let tried = order(&known(), &now);
-    assert!(!tried.iter().any(|tried| tried.contains("10.0.0.2") || tried.contains("192.0.2.1")), "{tried:?}");
+    assert!(
+        !tried
+            .iter()
+            .any(|tried| tried.contains("10.0.0.2") || tried.contains("192.0.2.1")),
+        "{tried:?}"
+    );
     assert!(tried.contains(&"held http://10.0.0.4:7002".to_owned()));
 }
 
@@ -76,6 +89,9 @@ fn failed_endpoints_move_to_the_end_of_their_tier() {
 
 #[test]
 fn without_any_list_the_seeds_are_tried() {
-    let known = KnownControllers { seeds: known().seeds, ..KnownControllers::default() };
+    let known = KnownControllers {
+        seeds: known().seeds,
+        ..KnownControllers::default()
+    };
     assert_eq!(known.candidates(&Circumstances::default(), || 0).len(), 2);
 }

@@ -94,7 +94,11 @@ fn seeds(written: &[String], tls: Option<&TlsConfig>, problems: &mut Problems) -
         );
     }
     if written.len() > SEEDS_MAX {
-        problems.add("seeds", format!("names {}, the limit is {SEEDS_MAX}", written.len()), "name fewer");
+        problems.add(
+            "seeds",
+            format!("names {}, the limit is {SEEDS_MAX}", written.len()),
+            "name fewer",
+        );
     }
     let mut seeds: Vec<Endpoint> = Vec::new();
     for (place, text) in written.iter().enumerate() {
@@ -134,7 +138,11 @@ fn sessions(written: Option<usize>, problems: &mut Problems) -> usize {
 fn no_controller_after(written: Option<u64>, problems: &mut Problems) -> Duration {
     let after = written.map_or(NO_CONTROLLER_AFTER, Duration::from_millis);
     if let Some(ms) = written.filter(|ms| !NO_CONTROLLER_AFTER_MS.contains(ms)) {
-        problems.add("no_controller_after_ms", format!("is {ms}"), "choose 1000 to 3600000; the default is 30000");
+        problems.add(
+            "no_controller_after_ms",
+            format!("is {ms}"),
+            "choose 1000 to 3600000; the default is 30000",
+        );
     }
     after
 }
@@ -154,7 +162,11 @@ fn renew_certificate(written: Option<bool>, tls: Option<&TlsConfig>, problems: &
 fn labels(labels: &BTreeMap<String, String>, problems: &mut Problems) {
     let bytes: usize = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
     if bytes > LABEL_BYTES_MAX {
-        problems.add("labels", format!("has {bytes} bytes, the limit is {LABEL_BYTES_MAX}"), "shorten it");
+        problems.add(
+            "labels",
+            format!("has {bytes} bytes, the limit is {LABEL_BYTES_MAX}"),
+            "shorten it",
+        );
     }
 }
 
@@ -230,14 +242,20 @@ mod tests {
     #[test]
     fn minimal_configuration_uses_defaults() {
         let config = file().validate().unwrap();
-        assert_eq!((config.id.as_str(), config.sessions, config.seeds.len()), ("edge-7", 2, 2));
+        assert_eq!(
+            (config.id.as_str(), config.sessions, config.seeds.len()),
+            ("edge-7", 2, 2)
+        );
         assert_eq!((config.output, config.http), (Output::default(), None));
     }
 
     #[test]
     fn an_id_is_required_and_has_no_default() {
         let message = problem(|file| file.id = None);
-        assert!(message.contains("id: is missing, and there is no default; give this router an id"), "{message}");
+        assert!(
+            message.contains("id: is missing, and there is no default; give this router an id"),
+            "{message}"
+        );
         assert!(problem(|file| file.id = Some(String::new())).contains("empty"));
         assert!(problem(|file| file.id = Some("x".repeat(10 * 1024))).contains("10240 bytes"));
         assert!(problem(|file| file.id = Some("edge 7".into())).contains("' '"));
@@ -286,14 +304,20 @@ mod tests {
     #[test]
     fn refuses_an_http_address_without_the_feature() {
         let message = problem(|file| file.http = Some("127.0.0.1:7080".into()));
-        assert!(message.starts_with("http: needs the cargo feature \"http\""), "{message}");
+        assert!(
+            message.starts_with("http: needs the cargo feature \"http\""),
+            "{message}"
+        );
     }
 
     #[cfg(not(feature = "alerts"))]
     #[test]
     fn refuses_a_webhook_without_the_feature() {
         let message = problem(|file| file.alerts.url = Some("http://127.0.0.1:9093".into()));
-        assert!(message.starts_with("alerts.url: needs the cargo feature \"alerts\""), "{message}");
+        assert!(
+            message.starts_with("alerts.url: needs the cargo feature \"alerts\""),
+            "{message}"
+        );
     }
 
     #[test]

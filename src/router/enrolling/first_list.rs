@@ -29,7 +29,12 @@ pub enum FirstListError {
 /// # Errors
 /// [`FirstListError`] if the agent cannot start or the time runs out.
 pub async fn first_list(config: RouterConfig, within: Duration) -> Result<HeldStatus, FirstListError> {
-    let quiet = RouterConfig { http: None, output: Default::default(), alerts: Vec::new(), ..config };
+    let quiet = RouterConfig {
+        http: None,
+        output: Default::default(),
+        alerts: Vec::new(),
+        ..config
+    };
     let agent = Agent::start(quiet, Parts::default()).await?;
     let mut status = agent.status();
     let settling = status.wait_for(|status| settled(status).is_some());
@@ -37,10 +42,17 @@ pub async fn first_list(config: RouterConfig, within: Duration) -> Result<HeldSt
         Ok(Ok(status)) => settled(&status).cloned(),
         Ok(Err(_)) | Err(_) => None,
     };
-    let refused: Vec<_> = agent.events().kept().iter().filter_map(|kept| refusal(&kept.event)).collect();
+    let refused: Vec<_> = agent
+        .events()
+        .kept()
+        .iter()
+        .filter_map(|kept| refusal(&kept.event))
+        .collect();
     agent.stop().await;
     held.ok_or_else(|| {
-        let why = refused.last().map_or_else(String::new, |refusal| format!(": {refusal}"));
+        let why = refused
+            .last()
+            .map_or_else(String::new, |refusal| format!(": {refusal}"));
         FirstListError::Late { within, why }
     })
 }
@@ -48,7 +60,10 @@ pub async fn first_list(config: RouterConfig, within: Duration) -> Result<HeldSt
 /// The list in use, if it is saved and a controller of its cluster serves this router.
 fn settled(status: &AgentStatus) -> Option<&HeldStatus> {
     let serves = |session: &SessionStatus| !session.foreign && session.state != SessionState::Connecting;
-    status.held.as_ref().filter(|_| status.saved && status.sessions.iter().any(serves))
+    status
+        .held
+        .as_ref()
+        .filter(|_| status.saved && status.sessions.iter().any(serves))
 }
 
 fn refusal(event: &Event) -> Option<String> {

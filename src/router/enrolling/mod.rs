@@ -107,7 +107,11 @@ enum AttemptError {
     /// Another controller may succeed.
     Retryable(String),
     /// All controllers would respond in the same way.
-    Final { reason: String, message: String, hint: String },
+    Final {
+        reason: String,
+        message: String,
+        hint: String,
+    },
 }
 
 /// The identity that a token is for.
@@ -116,9 +120,10 @@ enum AttemptError {
 /// [`EnrollError::Role`] if it is not for a router.
 pub fn principal(token: &JoinToken) -> Result<Principal, EnrollError> {
     match token.role {
-        RoleKind::Router => {
-            Ok(Principal { domain: token.trust_domain.clone(), role: Role::Router(token.router.clone()) })
-        }
+        RoleKind::Router => Ok(Principal {
+            domain: token.trust_domain.clone(),
+            role: Role::Router(token.router.clone()),
+        }),
         other => Err(EnrollError::Role(other)),
     }
 }
@@ -134,11 +139,19 @@ pub async fn enroll(
     within: Duration,
     random: impl Fn() -> u32,
 ) -> Result<IssuedCredentials, EnrollError> {
-    let enroller = Enroller { principal: &principal(token)?, token, request_der };
+    let enroller = Enroller {
+        principal: &principal(token)?,
+        token,
+        request_der,
+    };
     if token.ca_sha256.is_empty() {
         return Err(EnrollError::NoFingerprint);
     }
-    let mut controllers: Vec<_> = token.controllers.iter().map(|controller| (random(), controller)).collect();
+    let mut controllers: Vec<_> = token
+        .controllers
+        .iter()
+        .map(|controller| (random(), controller))
+        .collect();
     controllers.sort_by_key(|(drawn, _)| *drawn);
     let deadline = Instant::now() + within;
     let mut attempts = Vec::new();
@@ -148,7 +161,12 @@ pub async fn enroll(
         match asked.unwrap_or_else(|_| Err(over())) {
             Ok(granted) => return Ok(granted),
             Err(AttemptError::Final { reason, message, hint }) => {
-                return Err(EnrollError::Refused { at: at.clone(), reason, message, hint });
+                return Err(EnrollError::Refused {
+                    at: at.clone(),
+                    reason,
+                    message,
+                    hint,
+                });
             }
             Err(AttemptError::Retryable(why)) => attempts.push(Attempt { at: at.clone(), why }),
         }
@@ -166,7 +184,12 @@ impl Enroller<'_> {
     async fn request_from(&self, at: &Endpoint) -> Result<IssuedCredentials, AttemptError> {
         let unverified = BootstrapClient::accept_any_server_certificate().map_err(retryable)?;
         let mut client = client(Security::Bootstrap(unverified), at).await?;
-        let trust = in_time("send its certificate authorities", TRUST_WITHIN, client.trust(TrustRequest {})).await?;
+        let trust = in_time(
+            "send its certificate authorities",
+            TRUST_WITHIN,
+            client.trust(TrustRequest {}),
+        )
+        .await?;
         let (domain, fingerprints) = (self.token.trust_domain.clone(), &self.token.ca_sha256);
         let (pinned, _) =
             BootstrapClient::with_pinned_issuers(domain, &trust.ca_controllers, fingerprints).map_err(retryable)?;
@@ -180,8 +203,12 @@ impl Enroller<'_> {
         };
         let answer = in_time("issue a certificate", ENROLL_WITHIN, client.enroll(request)).await?;
         let leaf = check_issued(&answer.certificate, self.principal, self.request_der).map_err(retryable)?;
-        check_clock(leaf.not_before.unix_timestamp(), leaf.not_after.unix_timestamp(), unix_now())
-            .map_err(retryable)?;
+        check_clock(
+            leaf.not_before.unix_timestamp(),
+            leaf.not_after.unix_timestamp(),
+            unix_now(),
+        )
+        .map_err(retryable)?;
         // The response comes from a verified controller. So certificate authorities that are newer than the token can
         // be trusted as well.
         let ca_controllers = merge_bundles(&[&answer.ca_controllers]).map_err(retryable)?;
@@ -194,7 +221,12 @@ impl Enroller<'_> {
         }
         // Skip addresses that this build cannot parse; the certificate is usable without them.
         let controllers = answer.controllers.iter().filter_map(|text| text.parse().ok()).collect();
-        Ok(IssuedCredentials { certificate: answer.certificate, ca_controllers, controllers, from: at.clone() })
+        Ok(IssuedCredentials {
+            certificate: answer.certificate,
+            ca_controllers,
+            controllers,
+            from: at.clone(),
+        })
     }
 }
 
@@ -207,11 +239,16 @@ fn check_clock(not_before: i64, not_after: i64, now: i64) -> Result<(), String> 
     } else {
         return Ok(());
     };
-    Err(format!("the clock of this host is {off} of the issued certificate: correct it, or that of the controller"))
+    Err(format!(
+        "the clock of this host is {off} of the issued certificate: correct it, or that of the controller"
+    ))
 }
 
 async fn client(security: Security, at: &Endpoint) -> Result<EnrolmentClient<Channel>, AttemptError> {
-    let connected = TcpConnector(security).connect(at.clone(), CONNECT_WITHIN).await.map_err(retryable)?;
+    let connected = TcpConnector(security)
+        .connect(at.clone(), CONNECT_WITHIN)
+        .await
+        .map_err(retryable)?;
     Ok(EnrolmentClient::new(connected.channel).max_decoding_message_size(MESSAGE_BYTES_MAX))
 }
 
@@ -223,7 +260,10 @@ async fn in_time<T>(
     match tokio::time::timeout(within, call).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         Ok(Err(status)) => Err(classify(&status)),
-        Err(_) => Err(AttemptError::Retryable(format!("it did not {what} within {} s", within.as_secs()))),
+        Err(_) => Err(AttemptError::Retryable(format!(
+            "it did not {what} within {} s",
+            within.as_secs()
+        ))),
     }
 }
 
@@ -270,9 +310,17 @@ mod tests {
             AttemptError::Final { reason, hint, .. } => Some((reason, hint)),
             AttemptError::Retryable(_) => None,
         };
-        for refusal in [TokenRefusal::Unknown, TokenRefusal::Used, TokenRefusal::Expired, TokenRefusal::Banned] {
+        for refusal in [
+            TokenRefusal::Unknown,
+            TokenRefusal::Used,
+            TokenRefusal::Expired,
+            TokenRefusal::Banned,
+        ] {
             let (reason, hint) = is_final(EnrolmentError::Refused(refusal)).expect("it stops");
-            assert_eq!((reason.as_str(), hint.as_str()), (refusal.public_code(), refusal.hint()));
+            assert_eq!(
+                (reason.as_str(), hint.as_str()),
+                (refusal.public_code(), refusal.hint())
+            );
         }
         for passing in [
             EnrolmentError::NoIssuer,
@@ -280,13 +328,22 @@ mod tests {
             EnrolmentError::NotServing(NotServing::NotReady),
             EnrolmentError::NoLeader { waited_s: 10 },
             EnrolmentError::NotSigned { reason: "full".into() },
-            EnrolmentError::TooOften { what: "too often", retry_after_ms: 5 },
+            EnrolmentError::TooOften {
+                what: "too often",
+                retry_after_ms: 5,
+            },
         ] {
             assert!(is_final(passing.clone()).is_none(), "{passing}");
         }
-        let unusable = EnrolmentError::Invalid { what: "the certificate request", reason: "it is garbage".into() };
+        let unusable = EnrolmentError::Invalid {
+            what: "the certificate request",
+            reason: "it is garbage".into(),
+        };
         assert!(is_final(unusable).is_some_and(|(reason, hint)| reason == "invalid" && !hint.is_empty()));
-        for passing in [Status::unavailable("gone"), Status::permission_denied("a proxy says no")] {
+        for passing in [
+            Status::unavailable("gone"),
+            Status::permission_denied("a proxy says no"),
+        ] {
             assert!(matches!(classify(&passing), AttemptError::Retryable(_)), "{passing}");
         }
     }
@@ -294,7 +351,9 @@ mod tests {
     #[test]
     fn words_of_an_unverified_server_are_short_and_cannot_control_a_terminal() {
         let hostile = Status::unavailable(format!("\x1b[2J{}", "x".repeat(10_000)));
-        let AttemptError::Retryable(why) = classify(&hostile) else { panic!("others may answer") };
+        let AttemptError::Retryable(why) = classify(&hostile) else {
+            panic!("others may answer")
+        };
         assert!(why.len() < 300 && !why.contains(char::is_control), "{why}");
     }
 

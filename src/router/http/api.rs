@@ -47,7 +47,10 @@ pub(super) fn reject_other_names(routes: Router) -> Router {
 }
 
 async fn check_host(request: Request, next: Next) -> Response {
-    let is_allowed = request.headers().get(HOST).is_none_or(|host| host.to_str().is_ok_and(is_local));
+    let is_allowed = request
+        .headers()
+        .get(HOST)
+        .is_none_or(|host| host.to_str().is_ok_and(is_local));
     if is_allowed {
         next.run(request).await
     } else {
@@ -77,8 +80,14 @@ fn holds_list(status: &AgentStatus) -> Result<(), String> {
     if status.held.is_some() {
         return Ok(());
     }
-    let failures: String = status.failures.iter().map(|(at, why)| format!("; {at}: {why}")).collect();
-    Err(format!("no list was ever received: check the seeds and the network{failures}"))
+    let failures: String = status
+        .failures
+        .iter()
+        .map(|(at, why)| format!("; {at}: {why}"))
+        .collect();
+    Err(format!(
+        "no list was ever received: check the seeds and the network{failures}"
+    ))
 }
 
 fn is_saved(status: &AgentStatus) -> Result<(), String> {
@@ -113,8 +122,15 @@ mod tests {
             ("localhost", StatusCode::OK),
             ("rebound.example:7080", StatusCode::FORBIDDEN),
         ] {
-            let request = axum::http::Request::get("/").header(HOST, host).body(Body::empty()).unwrap();
-            assert_eq!(routes.clone().oneshot(request).await.unwrap().status(), status, "{host}");
+            let request = axum::http::Request::get("/")
+                .header(HOST, host)
+                .body(Body::empty())
+                .unwrap();
+            assert_eq!(
+                routes.clone().oneshot(request).await.unwrap().status(),
+                status,
+                "{host}"
+            );
         }
     }
 }

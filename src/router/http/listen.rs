@@ -17,7 +17,10 @@ use pilothouse_ops::files::listen_on_socket;
 const SOCKET_MODE: u32 = 0o660;
 
 /// Delay between two attempts to listen. A port that another process releases is taken within half a minute.
-const LISTEN_AGAIN: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(30) };
+const LISTEN_AGAIN: Backoff = Backoff {
+    base: Duration::from_secs(1),
+    cap: Duration::from_secs(30),
+};
 
 /// The listener of the HTTP API. The router also runs without it.
 pub(super) struct ApiListener {
@@ -35,7 +38,10 @@ impl ApiListener {
                 Some(incoming)
             }
             Err(error) => {
-                self.events.raise(Event::NotListening { at, message: error.to_string() });
+                self.events.raise(Event::NotListening {
+                    at,
+                    message: error.to_string(),
+                });
                 None
             }
         }
@@ -120,11 +126,21 @@ mod tests {
         let socket = folder.path().join("router.sock");
         let (events, stop) = (Events::default(), CancellationToken::new());
         let (metrics, random) = (Metrics::default(), Arc::new(|| 0));
-        let tasks = SideTasks { events: events.clone(), metrics, random, stop: stop.clone() };
+        let tasks = SideTasks {
+            events: events.clone(),
+            metrics,
+            random,
+            stop: stop.clone(),
+        };
         let faulty = stream::poll_fn(|_| -> Poll<Option<io::Result<Box<dyn ByteStream>>>> { panic!("planted fault") });
-        let listening = ApiListener { at: HttpListen::Unix(socket.clone()), events: events.clone() };
+        let listening = ApiListener {
+            at: HttpListen::Unix(socket.clone()),
+            events: events.clone(),
+        };
         let connected = async {
-            tokio::time::timeout(SOON, wait_for(&socket)).await.expect("it listens again");
+            tokio::time::timeout(SOON, wait_for(&socket))
+                .await
+                .expect("it listens again");
             stop.cancel();
         };
         tokio::join!(

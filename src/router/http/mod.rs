@@ -37,17 +37,31 @@ impl Agent {
 /// alive without doing anything.
 pub async fn run(config: RouterConfig, ready: ReadySignal, stop: CancellationToken) -> Result<(), AgentError> {
     let http = config.http.clone();
-    let Some(started) = stop.run_until_cancelled(Agent::start(config, Parts::default())).await else { return Ok(()) };
+    let Some(started) = stop.run_until_cancelled(Agent::start(config, Parts::default())).await else {
+        return Ok(());
+    };
     let mut agent = started?;
-    let listening = http.map(|at| ApiListener { at, events: agent.events().clone() });
+    let listening = http.map(|at| ApiListener {
+        at,
+        events: agent.events().clone(),
+    });
     let first = match &listening {
         Some(listening) => listening.attempt().await,
         None => None,
     };
     ready.notify(agent.service_status());
     // At a stop, requests in progress are answered before the agent ends.
-    let (mut service, tasks) = (agent.http_service(), SideTasks { stop: stop.clone(), ..agent.side_tasks.clone() });
-    if let Some(ApiListener { at: HttpListen::Tcp(_), .. }) = &listening {
+    let (mut service, tasks) = (
+        agent.http_service(),
+        SideTasks {
+            stop: stop.clone(),
+            ..agent.side_tasks.clone()
+        },
+    );
+    if let Some(ApiListener {
+        at: HttpListen::Tcp(_), ..
+    }) = &listening
+    {
         service.routes = api::reject_other_names(service.routes);
     }
     let serving = async {

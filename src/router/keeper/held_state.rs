@@ -53,7 +53,16 @@ impl HeldState {
         };
         let previous = previous.map(|previous| previous.held);
         let (trust, reserve) = (loaded.trust, loaded.reserve);
-        Self { held, current, previous, trust, reserve, source, seeds, last_resort: false }
+        Self {
+            held,
+            current,
+            previous,
+            trust,
+            reserve,
+            source,
+            seeds,
+            last_resort: false,
+        }
     }
 
     /// Continues from the state of an earlier keeper in this process if that is newer, because it may not have been
@@ -86,10 +95,13 @@ impl HeldState {
         for controller in replaced.iter().flat_map(|replaced| replaced.list.controllers()) {
             self.reserve
                 .retain(|reserved| reserved.id != controller.id || reserved.endpoints != controller.endpoints);
-            self.reserve
-                .push(ReserveController { id: controller.id, endpoints: controller.endpoints.clone() });
+            self.reserve.push(ReserveController {
+                id: controller.id,
+                endpoints: controller.endpoints.clone(),
+            });
         }
-        self.reserve.retain(|reserved| !self.trust.retired.contains(&reserved.id));
+        self.reserve
+            .retain(|reserved| !self.trust.retired.contains(&reserved.id));
         let excess = self.reserve.len().saturating_sub(RESERVE_MAX);
         self.reserve.drain(..excess);
         self.held.cluster = self.trust.cluster;
@@ -102,7 +114,10 @@ impl HeldState {
 
     /// Removes the floor, so that any list of the cluster can be adopted. The held list stays in use.
     pub(super) fn forget_floor(&mut self) {
-        self.trust = Trust { cluster: self.trust.cluster, ..Trust::default() };
+        self.trust = Trust {
+            cluster: self.trust.cluster,
+            ..Trust::default()
+        };
         (self.held.floor, self.held.retired) = (None, BTreeSet::new());
     }
 
@@ -110,10 +125,15 @@ impl HeldState {
     /// list: the reserve is cleared, and the controllers that the list retires are avoided from now on. An unsigned
     /// list must be confirmed by another controller than the one that delivered it. Returns whether anything changed.
     pub fn contact(&mut self, from: &SessionPeer) -> bool {
-        let Some(current) = self.current.as_ref().filter(|_| self.source == Source::Newest) else { return false };
+        let Some(current) = self.current.as_ref().filter(|_| self.source == Source::Newest) else {
+            return false;
+        };
         let member = from.id.filter(|id| self.is_member(from.cluster, *id));
         let list = current.held.list.clone();
-        let where_listed = |id| list.get(id).is_some_and(|member| member.endpoints.contains(&from.endpoint));
+        let where_listed = |id| {
+            list.get(id)
+                .is_some_and(|member| member.endpoints.contains(&from.endpoint))
+        };
         let vouched = current.held.rank == Rank::Majority || member != current.offered_by;
         if !vouched || !member.is_some_and(where_listed) {
             return false;
@@ -154,8 +174,16 @@ impl HeldState {
 
     /// The acknowledgement for an offer equal to the held list.
     pub(super) fn acknowledged(&self) -> Answer {
-        let held = self.held.list.as_ref().expect("only called when a structured list is held");
-        Answer::Ack { version: Some(held.list.version()), digest: held.digest, rank: held.rank }
+        let held = self
+            .held
+            .list
+            .as_ref()
+            .expect("only called when a structured list is held");
+        Answer::Ack {
+            version: Some(held.list.version()),
+            digest: held.digest,
+            rank: held.rank,
+        }
     }
 
     /// The held version for log lines.
@@ -180,9 +208,16 @@ mod tests {
         trust.raise(&unsigned);
         let loaded = |trust: &Trust| {
             let (previous, trust) = (Some(unsigned.clone()), trust.clone());
-            SavedState { previous, trust, ..SavedState::default() }
+            SavedState {
+                previous,
+                trust,
+                ..SavedState::default()
+            }
         };
-        assert_eq!(HeldState::from_loaded(loaded(&trust), Vec::new()).source, Source::Previous);
+        assert_eq!(
+            HeldState::from_loaded(loaded(&trust), Vec::new()).source,
+            Source::Previous
+        );
         trust.raise(&signed);
         let state = HeldState::from_loaded(loaded(&trust), Vec::new());
         assert!(state.source == Source::Seeds && state.held.list.is_none());
@@ -191,8 +226,17 @@ mod tests {
 
     #[test]
     fn configured_cluster_survives_a_restart_without_a_list() {
-        let trust = Trust { cluster: Some(ClusterId::from_u128(7)), ..Trust::default() };
-        let earlier = HeldState::from_loaded(SavedState { trust, ..SavedState::default() }, Vec::new());
+        let trust = Trust {
+            cluster: Some(ClusterId::from_u128(7)),
+            ..Trust::default()
+        };
+        let earlier = HeldState::from_loaded(
+            SavedState {
+                trust,
+                ..SavedState::default()
+            },
+            Vec::new(),
+        );
         let (state, _) = HeldState::from_loaded(SavedState::default(), Vec::new()).resumed(Some(&earlier));
         assert_eq!(state.known().cluster, earlier.trust.cluster);
     }

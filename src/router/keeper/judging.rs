@@ -20,7 +20,10 @@ use pilothouse_tls::CredentialStore;
 
 /// Rate of unsigned lists that one controller can have adopted. More than an operator's membership changes need, and
 /// few enough that a malicious controller cannot wear out the disk.
-pub const UNSIGNED_ADOPTIONS: Rate = Rate { burst: 256, every_ms: 5_000 };
+pub const UNSIGNED_ADOPTIONS: Rate = Rate {
+    burst: 256,
+    every_ms: 5_000,
+};
 /// Most senders whose adoptions are counted.
 const SENDERS_MAX: usize = 64;
 /// Removed controllers are tried again after too few members have responded for this long.
@@ -79,8 +82,17 @@ impl Keeper {
     /// Judges a refused offer again, as a router of this cluster without any list would. Returns a verdict only if that
     /// router adopts the offer.
     pub(super) fn decide_without_history(&self, offer: &Offer) -> Option<Verdict> {
-        let Held { cluster, latest_time_s, .. } = self.state.held;
-        let verdict = acceptance::decide(&Held { cluster, latest_time_s, ..Held::default() }, offer);
+        let Held {
+            cluster, latest_time_s, ..
+        } = self.state.held;
+        let verdict = acceptance::decide(
+            &Held {
+                cluster,
+                latest_time_s,
+                ..Held::default()
+            },
+            offer,
+        );
         matches!(verdict, Verdict::Adopt(_)).then_some(verdict)
     }
 
@@ -107,12 +119,17 @@ pub(super) struct AdoptionLimiter {
 
 impl AdoptionLimiter {
     pub(super) fn since(since: Instant) -> Self {
-        Self { since, by_sender: KeyedLimiter::new(UNSIGNED_ADOPTIONS, SENDERS_MAX) }
+        Self {
+            since,
+            by_sender: KeyedLimiter::new(UNSIGNED_ADOPTIONS, SENDERS_MAX),
+        }
     }
 
     /// Counts an adoption; fails if the sender exceeds its limit.
     pub(super) fn take(&mut self, from: &SessionPeer, now: Instant) -> Result<(), RateLimited> {
-        let sender = from.id.map_or_else(|| from.endpoint.host().to_owned(), |id| id.to_string());
+        let sender = from
+            .id
+            .map_or_else(|| from.endpoint.host().to_owned(), |id| id.to_string());
         self.by_sender.take(&sender, millis(now.duration_since(self.since)))
     }
 }
@@ -126,7 +143,10 @@ pub(super) struct MemberContacts {
 
 impl MemberContacts {
     pub(super) const fn since(since: Instant) -> Self {
-        Self { since, heard: BTreeMap::new() }
+        Self {
+            since,
+            heard: BTreeMap::new(),
+        }
     }
 
     pub(super) fn heard(&mut self, member: ControllerId, now: Instant) {
@@ -160,12 +180,21 @@ mod tests {
         let mut contacts = MemberContacts::since(start);
         contacts.heard(id(1), start);
         contacts.heard(id(2), start);
-        assert!(!contacts.is_last_resort(start + LAST_RESORT_AFTER / 2, |_| true), "two members answered");
+        assert!(
+            !contacts.is_last_resort(start + LAST_RESORT_AFTER / 2, |_| true),
+            "two members answered"
+        );
         contacts.heard(id(1), start + LAST_RESORT_AFTER / 2);
         let later = start + LAST_RESORT_AFTER;
         assert!(!contacts.is_last_resort(later, |_| false), "others were not asked");
-        assert!(contacts.is_last_resort(later, |only| only == id(1)), "one answers, the others fail");
-        assert!(contacts.is_last_resort(later + LAST_RESORT_AFTER, |_| false), "no member answers");
+        assert!(
+            contacts.is_last_resort(later, |only| only == id(1)),
+            "one answers, the others fail"
+        );
+        assert!(
+            contacts.is_last_resort(later + LAST_RESORT_AFTER, |_| false),
+            "no member answers"
+        );
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //!
 //! `held_state` is the pure half: what is held and how it changes. This module adds the disk and the channels.
 
+mod handle;
 mod held_state;
 mod judging;
 #[cfg(test)]
@@ -18,26 +19,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
+pub use handle::{Answer, KeeperHandle, LivenessProbe, SessionPeer};
 pub use held_state::HeldState;
 pub use judging::{LAST_RESORT_AFTER, UNSIGNED_ADOPTIONS, Verifier};
 
+use handle::Request;
 use judging::{AdoptionLimiter, MemberContacts};
 use saving::{PendingSave, SAVE_MAX, Saving};
 
 use super::candidates::KnownControllers;
-use super::list_store::{Disk, Generation, ListStore, QuarantinedFile, RegistrationId, SavedState};
+use super::list_store::{Disk, Generation, ListStore, QuarantinedFile, SavedState};
 use super::session_registry::SessionRegistry;
 use super::status::{HeldStatus, Source};
 use super::telemetry::{Telemetry, chain};
 use pilothouse_domain::acceptance::{self, Content, HeldList, LATEST_TIME_S_MIN, Offer, Offerer, Refusal, Verdict};
-use pilothouse_domain::controller_list::{Digest, ListVersion};
+use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::{ClusterId, ControllerId};
-use pilothouse_domain::negotiation::ProtocolVersion;
 use pilothouse_ops::events::{Event, Kind, Subject};
 use pilothouse_proto::router::ListUpdate;
 use pilothouse_rpc::list_codec;
@@ -46,108 +47,6 @@ use pilothouse_rpc::list_codec;
 pub const QUEUE_MAX: usize = 64;
 /// Interval at which the keeper checks whether members of the held list still respond.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Longest wait for a place in the queue. Beyond it the keeper is stuck, and the session starts over.
-const QUEUE_WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// The controller at the other end of a session.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SessionPeer {
-    /// The controller's id; `None` in protocol 1.
-    pub id: Option<ControllerId>,
-    /// The controller's cluster; `None` in protocol 1.
-    pub cluster: Option<ClusterId>,
-    /// The address that the router connected to.
-    pub endpoint: Endpoint,
-    /// Protocol version of the session.
-    pub protocol: ProtocolVersion,
-}
-
-/// The keeper's response to an offer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
-    /// The offered list is held now, or adds nothing new.
-    Ack {
-        /// Version of the held list; `None` in protocol 1.
-        version: Option<ListVersion>,
-        /// Digest of the held list; in protocol 1, of the offer.
-        digest: Digest,
-        /// What the signatures of the held list are worth.
-        rank: Rank,
-    },
-    /// The offer was refused, and the held list stays in use.
-    Nack {
-        /// Why it was refused.
-        refusal: Refusal,
-        /// Whether the offer was only overtaken by a newer one a moment ago, which is harmless.
-        late: bool,
-    },
-}
-
-enum Request {
-    Offer { update: ListUpdate, from: SessionPeer, reply: oneshot::Sender<Answer> },
-    Heard(SessionPeer),
-    Unreadable { from: SessionPeer, detail: String },
-    Registered(RegistrationId),
-    Answer(oneshot::Sender<()>),
-}
-
-/// Sends requests to the keeper. Clones share its queue. The keeper ends when all handles are dropped.
-#[derive(Clone)]
-pub struct KeeperHandle {
-    requests: mpsc::Sender<Request>,
-}
-
-impl KeeperHandle {
-    /// Passes an offer to the keeper. The receiver fails only if the keeper is gone or stuck.
-    pub async fn offer(&self, update: ListUpdate, from: SessionPeer) -> oneshot::Receiver<Answer> {
-        let (reply, answer) = oneshot::channel();
-        // If the queue is closed or stays full, the sender is dropped and the receiver fails.
-        self.send(Request::Offer { update, from, reply }).await;
-        answer
-    }
-
-    async fn send(&self, request: Request) {
-        let _ = self.requests.send_timeout(request, QUEUE_WAIT_MAX).await;
-    }
-
-    /// Reports contact with a controller. Dropped if the queue is full, because the next heartbeat repeats it.
-    pub fn heard(&self, from: SessionPeer) {
-        let _ = self.requests.try_send(Request::Heard(from));
-    }
-
-    /// Saves the boot id and the sequence number of the registration.
-    pub async fn registered(&self, registered: RegistrationId) {
-        self.send(Request::Registered(registered)).await;
-    }
-
-    /// Reports an offer that could not be decoded as a message.
-    pub async fn unreadable(&self, from: SessionPeer, detail: String) {
-        self.send(Request::Unreadable { from, detail }).await;
-    }
-
-    /// Returns a probe that tells whether the keeper responds.
-    #[must_use]
-    pub fn liveness_probe(&self) -> LivenessProbe {
-        LivenessProbe(self.requests.downgrade())
-    }
-}
-
-/// Checks whether the keeper responds, without keeping it alive.
-#[derive(Debug, Clone)]
-pub struct LivenessProbe(mpsc::WeakSender<Request>);
-
-impl LivenessProbe {
-    /// Returns whether the keeper responds. Waits while it is busy.
-    pub async fn responds(&self) -> bool {
-        let (reply, answer) = oneshot::channel();
-        // The upgraded sender is dropped before waiting, because the keeper ends when its last sender is dropped.
-        let asked = match self.0.upgrade() {
-            Some(requests) => requests.send_timeout(Request::Answer(reply), QUEUE_WAIT_MAX).await.is_ok(),
-            None => false,
-        };
-        asked && answer.await.is_ok()
-    }
-}
 
 /// Channels on which the keeper publishes its state. They survive a restart of the keeper.
 #[derive(Debug, Clone, Default)]
@@ -193,7 +92,10 @@ impl Keeper {
         random: Arc<dyn Fn() -> u32 + Send + Sync>,
     ) -> (Self, KeeperHandle) {
         let (sender, requests) = mpsc::channel(QUEUE_MAX);
-        loaded.set_aside.iter().for_each(|file| report_set_aside(&telemetry, file));
+        loaded
+            .set_aside
+            .iter()
+            .for_each(|file| report_set_aside(&telemetry, file));
         let read_only = loaded.read_only.take();
         let lost = loaded.trust.floor.is_some() || !loaded.set_aside.is_empty();
         let state = HeldState::from_loaded(loaded, seeds);
@@ -231,7 +133,10 @@ impl Keeper {
     /// Sets whether operators of the cluster may make this router accept a list that it refuses otherwise.
     #[must_use]
     pub fn allowing_trust_resets(self, allowed: bool) -> Self {
-        Self { trust_resets: allowed, ..self }
+        Self {
+            trust_resets: allowed,
+            ..self
+        }
     }
 
     /// Runs until all handles are dropped.
@@ -285,7 +190,9 @@ impl Keeper {
 
     async fn judge(&mut self, update: ListUpdate, from: SessionPeer) -> Answer {
         let offer = self.read(&update, &from);
-        self.state.held.member_answers = self.registry.member_answers(|cluster, id| self.state.is_member(cluster, id));
+        self.state.held.member_answers = self
+            .registry
+            .member_answers(|cluster, id| self.state.is_member(cluster, id));
         self.state.held.latest_time_s = Some(self.latest_time_s());
         self.state.held.retired.clone_from(&self.state.trust.retired);
         let mut verdict = acceptance::decide(&self.state.held, &offer);
@@ -313,7 +220,11 @@ impl Keeper {
                 self.state.held.hints = hints;
                 self.telemetry.merged();
                 self.publish();
-                Answer::Ack { version: None, digest: list_codec::digest(&update.list), rank: Rank::Unsigned }
+                Answer::Ack {
+                    version: None,
+                    digest: list_codec::digest(&update.list),
+                    rank: Rank::Unsigned,
+                }
             }
             Verdict::Unchanged => {
                 self.telemetry.unchanged();
@@ -324,7 +235,11 @@ impl Keeper {
                         }
                         self.state.acknowledged()
                     }
-                    _ => Answer::Ack { version: None, digest: list_codec::digest(&update.list), rank: Rank::Unsigned },
+                    _ => Answer::Ack {
+                        version: None,
+                        digest: list_codec::digest(&update.list),
+                        rank: Rank::Unsigned,
+                    },
                 }
             }
             Verdict::Refuse(refusal) => {
@@ -353,12 +268,15 @@ impl Keeper {
         let version = self.state.version_text();
         tracing::info!(from = %from.endpoint, %version, "adopted a controller list");
         if let Some(before) = recovered {
-            self.telemetry
-                .events
-                .raise(Event::Recovered { before: before.to_string(), version: version.clone() });
+            self.telemetry.events.raise(Event::Recovered {
+                before: before.to_string(),
+                version: version.clone(),
+            });
         }
         if let Some(controller) = returned {
-            self.telemetry.events.raise(Event::ControllerReturned { controller, version });
+            self.telemetry
+                .events
+                .raise(Event::ControllerReturned { controller, version });
         }
         self.resolve_fallback();
     }
@@ -368,19 +286,30 @@ impl Keeper {
     fn read(&self, update: &ListUpdate, from: &SessionPeer) -> Offer {
         let held = &self.state.held;
         // The ids of another cluster's controllers are meaningless here.
-        let id = from.id.filter(|_| held.cluster.is_none() || from.cluster == held.cluster);
+        let id = from
+            .id
+            .filter(|_| held.cluster.is_none() || from.cluster == held.cluster);
         let offerer = id.map_or(Offerer::Unidentified, Offerer::Controller);
         if update.protocol != from.protocol.get() {
             let (found, agreed) = (update.protocol, from.protocol);
             let detail = format!("the list has encoding {found}, but the session uses protocol {agreed}");
             let (encoded_bytes, content) = (update.list.len(), Content::Undecodable { detail });
-            return Offer { from: offerer, encoded_bytes, content, signers: BTreeSet::new() };
+            return Offer {
+                from: offerer,
+                encoded_bytes,
+                content,
+                signers: BTreeSet::new(),
+            };
         }
         // Every session offers the held list. If a majority signed it, its signatures are not verified again.
         let known = held.list.as_ref().is_some_and(|held| {
             held.rank == Rank::Majority && held.digest.same_content(&list_codec::digest(&update.list)) == Some(true)
         });
-        let signers = if known { BTreeSet::new() } else { self.verifier.signers(update) };
+        let signers = if known {
+            BTreeSet::new()
+        } else {
+            self.verifier.signers(update)
+        };
         list_codec::offer(update, offerer, signers)
     }
 
@@ -391,7 +320,9 @@ impl Keeper {
     }
 
     fn check_members(&mut self) {
-        let Some(list) = self.state.held.list.as_ref().map(|held| held.list.clone()) else { return };
+        let Some(list) = self.state.held.list.as_ref().map(|held| held.list.clone()) else {
+            return;
+        };
         let registry = &self.registry;
         let last_resort = self.contacts.is_last_resort(Instant::now(), |only| {
             let others = list.controllers().iter().filter(|controller| controller.id != only);
@@ -417,11 +348,14 @@ impl Keeper {
 
     /// Reports a refused offer. Returns whether it was only late.
     fn refuse(&self, from: &SessionPeer, refusal: &Refusal) -> bool {
-        let late = self.adopted.is_some_and(|(version, at)| refusal.is_late(version, at.elapsed()));
+        let late = self
+            .adopted
+            .is_some_and(|(version, at)| refusal.is_late(version, at.elapsed()));
         let at = from.endpoint.to_string();
-        let from = from
-            .id
-            .map_or_else(|| Subject::Address(at.clone()), |id| Subject::Controller(id.to_string()));
+        let from = from.id.map_or_else(
+            || Subject::Address(at.clone()),
+            |id| Subject::Controller(id.to_string()),
+        );
         self.telemetry.refused(refusal.code());
         self.telemetry.events.raise(Event::OfferRefused {
             from,

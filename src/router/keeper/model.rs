@@ -47,7 +47,11 @@ impl Offered {
         let update = update(list);
         let signers = signers.iter().copied().map(id).collect();
         let offer = list_codec::offer(&update, Offerer::Controller(id(from)), signers);
-        Self { from, offer, bytes: update.list }
+        Self {
+            from,
+            offer,
+            bytes: update.list,
+        }
     }
 
     pub(crate) fn digest(&self) -> Digest {
@@ -90,8 +94,12 @@ pub(crate) fn publications(history: &[Era]) -> Vec<Vec<Offered>> {
     let mut last: Option<Arc<Publication>> = None;
     let mut all = Vec::new();
     for era in history {
-        let endorsement =
-            |signer: &u64| Endorsement { controller: id(*signer), scheme: 0, signature: Vec::new(), chain: Vec::new() };
+        let endorsement = |signer: &u64| Endorsement {
+            controller: id(*signer),
+            scheme: 0,
+            signature: Vec::new(),
+            chain: Vec::new(),
+        };
         let endorsements: Vec<_> = era.signers.iter().map(endorsement).collect();
         // A recovered controller publishes without knowledge of earlier lists.
         let before = last.as_ref().filter(|_| era.wins);
@@ -114,9 +122,12 @@ pub(crate) fn publications(history: &[Era]) -> Vec<Vec<Offered>> {
 pub(crate) fn made_up() -> Vec<Offered> {
     let mut lies = Vec::new();
     for (epoch, index) in [(1, 6), (2, 1 << 40), (u32::MAX, u64::MAX)] {
-        for (voters, retired) in
-            [(&[LIAR][..], &[1, 2][..]), (&[77], &[1, 2]), (&[77], &[1, 2, LIAR]), (&[1, 2, LIAR, 77], &[])]
-        {
+        for (voters, retired) in [
+            (&[LIAR][..], &[1, 2][..]),
+            (&[77], &[1, 2]),
+            (&[77], &[1, 2, LIAR]),
+            (&[1, 2, LIAR, 77], &[]),
+        ] {
             let lie = list(epoch, index, voters, retired);
             lies.extend([Offered::new(LIAR, &lie, &[]), Offered::new(LIAR, &lie, &[LIAR])]);
         }
@@ -169,9 +180,18 @@ impl Router {
         let from = id(offered.from);
         if let Verdict::Adopt(held) = acceptance::decide(&state.held, &offered.offer) {
             let (protocol, bytes) = (ProtocolVersion::STRUCTURED, offered.bytes.clone());
-            state.adopt(Generation { held, protocol, bytes, adopted_ms: 0, offered_by: Some(from) });
+            state.adopt(Generation {
+                held,
+                protocol,
+                bytes,
+                adopted_ms: 0,
+                offered_by: Some(from),
+            });
         }
-        assert!(state.trust.floor.map(|floor| floor.place()) >= before, "the floor was lowered");
+        assert!(
+            state.trust.floor.map(|floor| floor.place()) >= before,
+            "the floor was lowered"
+        );
         let peer = SessionPeer {
             id: Some(from),
             cluster: Some(ClusterId::from_u128(CLUSTER)),
@@ -189,7 +209,11 @@ impl Router {
             trust = Default::default();
             current.iter().for_each(|current| trust.raise(current));
         }
-        let loaded = SavedState { current, trust, ..SavedState::default() };
+        let loaded = SavedState {
+            current,
+            trust,
+            ..SavedState::default()
+        };
         Self(HeldState::from_loaded(loaded, self.0.seeds.clone()))
     }
 
@@ -227,8 +251,16 @@ fn one_lying_controller_cannot_mislead_or_isolate_a_router() {
         published[now].iter().for_each(|list| led.receives(list, true));
         if history[now].wins {
             let newest = published[now].last().map(Offered::digest);
-            assert_eq!(led.digest(), newest, "era {now}: {newest:?} is refused because of {:?}", router.0.held);
-            assert!(led.finds(member), "era {now}: no honest controller is left to connect to");
+            assert_eq!(
+                led.digest(),
+                newest,
+                "era {now}: {newest:?} is refused because of {:?}",
+                router.0.held
+            );
+            assert!(
+                led.finds(member),
+                "era {now}: no honest controller is left to connect to"
+            );
         }
         assert!(router.finds(1) && router.finds(2), "seeds are always tried");
         let mut next = vec![(led, now), (router.restarts(true), now), (router.restarts(false), now)];
@@ -242,7 +274,10 @@ fn one_lying_controller_cannot_mislead_or_isolate_a_router() {
         if now + 1 < history.len() {
             next.push((router, now + 1));
         }
-        queue.extend(next.into_iter().filter(|(router, now)| !seen.contains(&(router.key(), *now))));
+        queue.extend(
+            next.into_iter()
+                .filter(|(router, now)| !seen.contains(&(router.key(), *now))),
+        );
     }
     println!("{} states", seen.len());
     assert!(seen.len() > 100, "{} states", seen.len());

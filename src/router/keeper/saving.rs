@@ -14,7 +14,10 @@ use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_ops::events::{Event, Kind, Subject};
 
 /// Delay before a failed save is repeated.
-const SAVE_AGAIN: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(60) };
+const SAVE_AGAIN: Backoff = Backoff {
+    base: Duration::from_secs(1),
+    cap: Duration::from_secs(60),
+};
 /// Timeout of a save. Several times what a busy disk needs, and less than sessions wait for a response.
 pub(super) const SAVE_MAX: Duration = Duration::from_secs(5);
 
@@ -39,7 +42,11 @@ pub(super) struct PendingSave {
 impl PendingSave {
     /// Schedules the first attempt.
     pub(super) fn new(random: u32, lags: bool) -> Self {
-        Self { attempts: 0, next: Instant::now() + retry::delay(SAVE_AGAIN, 0, random), lags }
+        Self {
+            attempts: 0,
+            next: Instant::now() + retry::delay(SAVE_AGAIN, 0, random),
+            lags,
+        }
     }
 }
 
@@ -59,7 +66,8 @@ impl Keeper {
             }
             Err(error) => self.failed_to_save(&error),
         }
-        self.telemetry.saved(self.unsaved.as_ref().is_none_or(|unsaved| !unsaved.lags));
+        self.telemetry
+            .saved(self.unsaved.as_ref().is_none_or(|unsaved| !unsaved.lags));
     }
 
     /// Retries to lock a directory that was opened read-only. Its content is then loaded as at a restart: the newer
@@ -68,8 +76,13 @@ impl Keeper {
         if matches!(&self.saving, Saving::Idle(store) if store.is_locked()) {
             return Ok(());
         }
-        let Some(loaded) = self.on_disk(ListStore::lock_again).await? else { return Ok(()) };
-        loaded.set_aside.iter().for_each(|file| report_set_aside(&self.telemetry, file));
+        let Some(loaded) = self.on_disk(ListStore::lock_again).await? else {
+            return Ok(());
+        };
+        loaded
+            .set_aside
+            .iter()
+            .for_each(|file| report_set_aside(&self.telemetry, file));
         let (state, _) = HeldState::from_loaded(loaded, self.state.seeds.clone()).resumed(Some(&self.state));
         self.state = state;
         tracing::info!(version = %self.state.version_text(), "the data directory is writable now");
@@ -78,9 +91,12 @@ impl Keeper {
     }
 
     async fn save_list(&mut self) -> Result<(), SaveError> {
-        let Some(generation) = self.state.current.clone() else { return Ok(()) };
+        let Some(generation) = self.state.current.clone() else {
+            return Ok(());
+        };
         let (trust, reserve) = (self.state.trust.clone(), self.state.reserve.clone());
-        self.on_disk(move |store| store.save(&generation, &trust, &reserve)).await
+        self.on_disk(move |store| store.save(&generation, &trust, &reserve))
+            .await
     }
 
     fn failed_to_save(&mut self, error: &SaveError) {
@@ -89,7 +105,11 @@ impl Keeper {
         if attempts == 0 {
             self.telemetry.events.raise(Event::NotSaved { message: chain(error) });
         } else {
-            tracing::warn!(error = chain(error), attempts, "still cannot save the held list; will retry");
+            tracing::warn!(
+                error = chain(error),
+                attempts,
+                "still cannot save the held list; will retry"
+            );
         }
         let next = Instant::now() + retry::delay(SAVE_AGAIN, attempts, (self.random)());
         self.unsaved = Some(PendingSave { attempts, next, lags });
@@ -148,9 +168,9 @@ impl Keeper {
                 self.saving = Saving::Hung(dir.clone(), writing);
                 Err(hung(dir))
             }
-            Saving::Hung(_, writing) => {
-                writing.await.map_err(|panicked| std::panic::resume_unwind(panicked.into_panic()))
-            }
+            Saving::Hung(_, writing) => writing
+                .await
+                .map_err(|panicked| std::panic::resume_unwind(panicked.into_panic())),
             Saving::Lent => unreachable!("the keeper waits for each write before it starts the next"),
         }
     }

@@ -39,7 +39,10 @@ impl Record for LastGoodAddresses {
             name: name.clone(),
             addresses: addresses.iter().map(ToString::to_string).collect(),
         };
-        AddressesRecord { names: self.iter().map(record).collect() }.encode_to_vec()
+        AddressesRecord {
+            names: self.iter().map(record).collect(),
+        }
+        .encode_to_vec()
     }
 
     fn from_payload(payload: &[u8]) -> Result<Self, FileDefect> {
@@ -105,6 +108,9 @@ mod tests {
         let remembered: LastGoodAddresses = [("ctl.test".to_owned(), vec![IpAddr::from([10, 9, 0, 1])])].into();
         assert_eq!(remembered.payload(), b"\x0a\x14\x0a\x08ctl.test\x12\x0810.9.0.1");
         assert_eq!(LastGoodAddresses::open(&remembered.seal()).unwrap(), remembered);
-        assert!(LastGoodAddresses::from_payload(b"\x0a\x06\x0a\x01c\x12\x01x").is_err(), "x is no address");
+        assert!(
+            LastGoodAddresses::from_payload(b"\x0a\x06\x0a\x01c\x12\x01x").is_err(),
+            "x is no address"
+        );
     }
 }

@@ -26,7 +26,10 @@ pub trait Disk: std::fmt::Debug + Send + Sync + 'static {
         let mut bytes = Vec::new();
         open_regular(path)?.take(bytes_max + 1).read_to_end(&mut bytes)?;
         if bytes.len() as u64 > bytes_max {
-            return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("larger than {bytes_max} bytes")));
+            return Err(io::Error::new(
+                io::ErrorKind::FileTooLarge,
+                format!("larger than {bytes_max} bytes"),
+            ));
         }
         Ok(bytes)
     }

@@ -110,7 +110,10 @@ pub(super) fn open(kind: FileKind, bytes: &[u8]) -> Result<&[u8], FileDefect> {
         return Err(FileDefect::NotOurs);
     }
     let Some((header, payload)) = bytes.split_at_checked(HEADER_BYTES) else {
-        return Err(FileDefect::Length { expected: HEADER_BYTES, found: bytes.len() });
+        return Err(FileDefect::Length {
+            expected: HEADER_BYTES,
+            found: bytes.len(),
+        });
     };
     let word = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
     let long = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
@@ -120,7 +123,10 @@ pub(super) fn open(kind: FileKind, bytes: &[u8]) -> Result<&[u8], FileDefect> {
     }
     let expected = long(12) as usize;
     if payload.len() != expected {
-        return Err(FileDefect::Length { expected: HEADER_BYTES + expected, found: bytes.len() });
+        return Err(FileDefect::Length {
+            expected: HEADER_BYTES + expected,
+            found: bytes.len(),
+        });
     }
     if crc32c::crc32c_append(crc32c::crc32c(&header[..16]), payload) != long(16) {
         return Err(FileDefect::Corrupt);
@@ -140,7 +146,11 @@ mod tests {
         let expected = b"PLTHROUT\x00\x01\x00\x01\x00\x00\x00\x04";
         let sealed = seal(FileKind::List, b"list");
         assert_eq!(&sealed[..16], expected);
-        assert_eq!(&sealed[16..], [0x95, 0x69, 0xb9, 0xdb, b'l', b'i', b's', b't'], "{sealed:02x?}");
+        assert_eq!(
+            &sealed[16..],
+            [0x95, 0x69, 0xb9, 0xdb, b'l', b'i', b's', b't'],
+            "{sealed:02x?}"
+        );
         assert_eq!(open(FileKind::List, &sealed).unwrap(), b"list");
     }
 
@@ -148,7 +158,10 @@ mod tests {
     fn detects_every_truncation_and_every_flipped_bit() {
         let sealed = seal(FileKind::List, b"some list");
         for length in 0..sealed.len() {
-            assert!(open(FileKind::List, &sealed[..length]).is_err(), "cut to {length} bytes");
+            assert!(
+                open(FileKind::List, &sealed[..length]).is_err(),
+                "cut to {length} bytes"
+            );
         }
         for bit in 0..sealed.len() * 8 {
             let mut bytes = sealed.clone();
@@ -162,11 +175,23 @@ mod tests {
     #[test]
     fn distinguishes_all_defects() {
         assert!(matches!(open(FileKind::List, b""), Err(FileDefect::Empty)));
-        assert!(matches!(open(FileKind::List, b"{\"addresses\": []}"), Err(FileDefect::NotOurs)));
-        assert!(matches!(open(FileKind::List, b"PLTHROUT"), Err(FileDefect::Length { .. })));
-        assert!(matches!(open(FileKind::Floor, &seal(FileKind::List, b"x")), Err(FileDefect::WrongKind)));
+        assert!(matches!(
+            open(FileKind::List, b"{\"addresses\": []}"),
+            Err(FileDefect::NotOurs)
+        ));
+        assert!(matches!(
+            open(FileKind::List, b"PLTHROUT"),
+            Err(FileDefect::Length { .. })
+        ));
+        assert!(matches!(
+            open(FileKind::Floor, &seal(FileKind::List, b"x")),
+            Err(FileDefect::WrongKind)
+        ));
         let mut newer = seal(FileKind::List, b"x");
         newer[11] = 2;
-        assert!(matches!(open(FileKind::List, &newer), Err(FileDefect::NewerFormat { found: 2 })));
+        assert!(matches!(
+            open(FileKind::List, &newer),
+            Err(FileDefect::NewerFormat { found: 2 })
+        ));
     }
 }

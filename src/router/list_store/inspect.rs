@@ -88,12 +88,22 @@ impl Inspection {
 /// [`OpenError::Create`] if there is no such directory.
 pub fn inspect(dir: &Path) -> Result<Inspection, OpenError> {
     let disk = HostDisk;
-    let mut names = disk.names(dir).map_err(|source| OpenError::Create { path: dir.into(), source })?;
+    let mut names = disk.names(dir).map_err(|source| OpenError::Create {
+        path: dir.into(),
+        source,
+    })?;
     names.retain(|name| quarantine::is_set_aside(name));
     names.sort_unstable();
     let trust = read_record::<Trust>(&disk, &dir.join(FLOOR));
-    let floor_file = FileView { name: FLOOR, state: state(&trust, |_| ()) };
-    let mut trusted = trust.as_ref().ok().and_then(Option::as_ref).and_then(|trust| trust.cluster);
+    let floor_file = FileView {
+        name: FLOOR,
+        state: state(&trust, |_| ()),
+    };
+    let mut trusted = trust
+        .as_ref()
+        .ok()
+        .and_then(Option::as_ref)
+        .and_then(|trust| trust.cluster);
     let mut list = |file: &str| -> Result<Option<Generation>, FileDefect> {
         let list = read::<Generation>(dir, file)?;
         list.as_ref().map_or(Ok(()), |list| same_cluster(trusted, list))?;
@@ -111,7 +121,10 @@ pub fn inspect(dir: &Path) -> Result<Inspection, OpenError> {
         retired: trust.retired.into_iter().collect(),
         lists: [(CURRENT, current), (PREVIOUS, previous)]
             .into_iter()
-            .map(|(name, list)| FileView { name, state: state(&list, view) })
+            .map(|(name, list)| FileView {
+                name,
+                state: state(&list, view),
+            })
             .collect(),
         floor_file,
         reserve: FileView {
@@ -135,9 +148,17 @@ fn state<R, T>(read: &Result<Option<R>, FileDefect>, view: impl FnOnce(&R) -> T)
 }
 
 fn view(generation: &Generation) -> ListView {
-    let digest = generation.held.digest.bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    let (list, signers) =
-        (ControllerList::clone(&generation.held.list), generation.held.signers.iter().copied().collect());
+    let digest = generation
+        .held
+        .digest
+        .bytes
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    let (list, signers) = (
+        ControllerList::clone(&generation.held.list),
+        generation.held.signers.iter().copied().collect(),
+    );
     ListView {
         list,
         digest,

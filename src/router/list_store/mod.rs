@@ -141,7 +141,11 @@ impl ListStore {
     /// # Errors
     /// [`OpenError`] if it cannot be locked or written. Unusable files are no error.
     pub fn open(dir: &Path, disk: Arc<dyn Disk>) -> Result<(Self, SavedState), OpenError> {
-        let store = Self { dir: dir.into(), disk, lock: Some(lock(dir)?) };
+        let store = Self {
+            dir: dir.into(),
+            disk,
+            lock: Some(lock(dir)?),
+        };
         store.remove_temporaries();
         let loaded = store.load();
         Ok((store, loaded))
@@ -154,8 +158,15 @@ impl ListStore {
     pub fn open_or_read(dir: &Path, disk: Arc<dyn Disk>) -> Result<(Self, SavedState), OpenError> {
         match Self::open(dir, Arc::clone(&disk)) {
             Err(why @ (OpenError::Create { .. } | OpenError::ReadOnly { .. })) => {
-                let store = Self { dir: dir.into(), disk, lock: None };
-                let loaded = SavedState { read_only: Some(why.into()), ..store.load() };
+                let store = Self {
+                    dir: dir.into(),
+                    disk,
+                    lock: None,
+                };
+                let loaded = SavedState {
+                    read_only: Some(why.into()),
+                    ..store.load()
+                };
                 Ok((store, loaded))
             }
             opened => opened,
@@ -202,7 +213,15 @@ impl ListStore {
         let reserve = self.read(RESERVE, &mut set_aside, |_| Ok(())).unwrap_or_default();
         let registration = self.read(REGISTRATION, &mut set_aside, |_| Ok(()));
         let trust = trust_of(trust, current.as_ref(), previous.as_ref());
-        SavedState { current, previous, trust, reserve, registration, set_aside, read_only: None }
+        SavedState {
+            current,
+            previous,
+            trust,
+            reserve,
+            registration,
+            set_aside,
+            read_only: None,
+        }
     }
 
     /// Reads a file. Returns `None` if it does not exist or is unusable; an unusable file is set aside.
@@ -225,7 +244,10 @@ impl ListStore {
 
     fn set_aside(&self, file: &str, why: FileDefect) -> QuarantinedFile {
         let path = self.dir.join(file);
-        let kept_as = self.lock.as_ref().and_then(|_| self.quarantine(file, Quarantine::Rejected).ok());
+        let kept_as = self
+            .lock
+            .as_ref()
+            .and_then(|_| self.quarantine(file, Quarantine::Rejected).ok());
         QuarantinedFile { path, kept_as, why }
     }
 
@@ -314,16 +336,29 @@ impl Trust {
 }
 
 fn lock(dir: &Path) -> Result<File, OpenError> {
-    files::make_private(dir).map_err(|source| OpenError::Create { path: dir.into(), source })?;
+    files::make_private(dir).map_err(|source| OpenError::Create {
+        path: dir.into(),
+        source,
+    })?;
     let path = dir.join(LOCK);
     let mut options = File::options();
     options.read(true).custom_flags(OFlag::O_NONBLOCK.bits());
-    let file = match options.clone().write(true).create(true).truncate(false).mode(0o600).open(&path) {
+    let file = match options
+        .clone()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(&path)
+    {
         Ok(file) => file,
         Err(source) => {
             // Even with a read-only lock file, detect that another process holds the lock.
             options.open(&path).map_or(Ok(()), |file| acquire(&file, dir))?;
-            return Err(OpenError::ReadOnly { path: dir.into(), source });
+            return Err(OpenError::ReadOnly {
+                path: dir.into(),
+                source,
+            });
         }
     };
     acquire(&file, dir)?;
@@ -335,7 +370,10 @@ fn acquire(file: &File, dir: &Path) -> Result<(), OpenError> {
     let path = dir.into();
     files::lock(file).map_err(|error| match error {
         TryLockError::Error(source) => OpenError::ReadOnly { path, source },
-        TryLockError::WouldBlock => OpenError::Locked { path, holder: files::lock_holder(&dir.join(LOCK)) },
+        TryLockError::WouldBlock => OpenError::Locked {
+            path,
+            holder: files::lock_holder(&dir.join(LOCK)),
+        },
     })
 }
 

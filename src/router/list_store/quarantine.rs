@@ -37,10 +37,17 @@ impl Quarantine {
 
     /// The set-aside versions of `file` that exceed the limits and are to be removed.
     pub(super) fn superfluous(self, file: &str, names: &[String]) -> Vec<String> {
-        let mut ours: Vec<_> = names.iter().filter_map(|name| Some((self.time(file, name)?, name))).collect();
+        let mut ours: Vec<_> = names
+            .iter()
+            .filter_map(|name| Some((self.time(file, name)?, name)))
+            .collect();
         ours.sort_unstable();
         let middle = KEPT_FIRST..ours.len().saturating_sub(KEPT_NEWEST).max(KEPT_FIRST);
-        ours.get(middle).unwrap_or_default().iter().map(|(_, name)| (*name).clone()).collect()
+        ours.get(middle)
+            .unwrap_or_default()
+            .iter()
+            .map(|(_, name)| (*name).clone())
+            .collect()
     }
 }
 
@@ -57,7 +64,9 @@ mod tests {
 
     #[test]
     fn keeps_the_three_oldest_and_the_five_newest_files() {
-        let names: Vec<_> = (1..=12).map(|at| format!("list.current.rejected-{:013}", at * 7)).collect();
+        let names: Vec<_> = (1..=12)
+            .map(|at| format!("list.current.rejected-{:013}", at * 7))
+            .collect();
         let superfluous = Quarantine::Rejected.superfluous("list.current", &names);
         assert_eq!(superfluous, names[3..7]);
         assert!(Quarantine::Rejected.superfluous("list.current", &names[..8]).is_empty());
@@ -69,16 +78,28 @@ mod tests {
     #[test]
     fn newest_file_sorts_last_even_if_the_clock_went_back() {
         let names: Vec<_> = (10..=14).map(|at| format!("floor.rejected-{at:013}")).collect();
-        assert_eq!(Quarantine::Rejected.name("floor", 8, &names), "floor.rejected-0000000000015");
-        assert_eq!(Quarantine::Rejected.name("floor", 20, &names), "floor.rejected-0000000000020");
-        assert_eq!(Quarantine::Replaced.name("floor", 8, &names), "floor.replaced-0000000000008");
+        assert_eq!(
+            Quarantine::Rejected.name("floor", 8, &names),
+            "floor.rejected-0000000000015"
+        );
+        assert_eq!(
+            Quarantine::Rejected.name("floor", 20, &names),
+            "floor.rejected-0000000000020"
+        );
+        assert_eq!(
+            Quarantine::Replaced.name("floor", 8, &names),
+            "floor.replaced-0000000000008"
+        );
     }
 
     #[test]
     fn two_at_the_same_time_get_two_names() {
         let first = Quarantine::Rejected.name("floor", 5, &[]);
         assert_eq!(first, "floor.rejected-0000000000005");
-        assert_eq!(Quarantine::Rejected.name("floor", 5, &[first]), "floor.rejected-0000000000006");
+        assert_eq!(
+            Quarantine::Rejected.name("floor", 5, &[first]),
+            "floor.rejected-0000000000006"
+        );
         assert!(is_set_aside("floor.rejected-0000000000005") && !is_set_aside("floor"));
     }
 }

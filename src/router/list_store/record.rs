@@ -144,7 +144,9 @@ pub(super) trait Record: Sized {
 }
 
 pub(super) fn undecodable(detail: impl ToString) -> FileDefect {
-    FileDefect::Undecodable { detail: detail.to_string() }
+    FileDefect::Undecodable {
+        detail: detail.to_string(),
+    }
 }
 
 impl Record for Generation {
@@ -200,7 +202,9 @@ impl Record for Trust {
     const KIND: FileKind = FileKind::Floor;
 
     fn payload(&self) -> Vec<u8> {
-        let cluster_id = self.cluster.map_or_else(Vec::new, |cluster| cluster.to_bytes().to_vec());
+        let cluster_id = self
+            .cluster
+            .map_or_else(Vec::new, |cluster| cluster.to_bytes().to_vec());
         let floor = self.floor.as_ref();
         TrustRecord {
             floor: floor.map(|floor| wire::HeldVersion {
@@ -233,11 +237,21 @@ impl Record for Trust {
                 let held = list_codec::held_from_wire(floor).ok_or_else(|| undecodable("the floor has no version"))?;
                 let digest = held.digest.ok_or_else(|| undecodable("the floor has no digest"))?;
                 let (rank, sole_voter) = (held.rank.unwrap_or_default(), ControllerId::new(record.sole_voter));
-                Some(Floor { rank, version: held.version, sole_voter, recovery, digest })
+                Some(Floor {
+                    rank,
+                    version: held.version,
+                    sole_voter,
+                    recovery,
+                    digest,
+                })
             }
         };
         let retired = record.retired.into_iter().filter_map(ControllerId::new).collect();
-        Ok(Self { cluster: Some(cluster), floor, retired })
+        Ok(Self {
+            cluster: Some(cluster),
+            floor,
+            retired,
+        })
     }
 }
 
@@ -249,13 +263,20 @@ impl Record for Vec<ReserveController> {
             id: reserved.id.get(),
             endpoints: reserved.endpoints.iter().map(ToString::to_string).collect(),
         });
-        ReserveRecord { controllers: controllers.collect() }.encode_to_vec()
+        ReserveRecord {
+            controllers: controllers.collect(),
+        }
+        .encode_to_vec()
     }
 
     fn from_payload(payload: &[u8]) -> Result<Self, FileDefect> {
         let record = ReserveRecord::decode(payload).map_err(undecodable)?;
         let reserved = record.controllers.into_iter().take(RESERVE_MAX).map(|controller| {
-            let endpoints = controller.endpoints.iter().map(|text| text.parse()).collect::<Result<_, _>>();
+            let endpoints = controller
+                .endpoints
+                .iter()
+                .map(|text| text.parse())
+                .collect::<Result<_, _>>();
             Ok(ReserveController {
                 id: ControllerId::new(controller.id).ok_or_else(|| undecodable("a controller has no id"))?,
                 endpoints: endpoints.map_err(undecodable)?,
@@ -269,12 +290,19 @@ impl Record for RegistrationId {
     const KIND: FileKind = FileKind::Registration;
 
     fn payload(&self) -> Vec<u8> {
-        RegistrationRecord { boot_id: self.boot.to_bytes().to_vec(), sequence: self.sequence }.encode_to_vec()
+        RegistrationRecord {
+            boot_id: self.boot.to_bytes().to_vec(),
+            sequence: self.sequence,
+        }
+        .encode_to_vec()
     }
 
     fn from_payload(payload: &[u8]) -> Result<Self, FileDefect> {
         let record = RegistrationRecord::decode(payload).map_err(undecodable)?;
         let boot = BootId::from_slice(&record.boot_id).ok_or_else(|| undecodable("the boot id is malformed"))?;
-        Ok(Self { boot, sequence: record.sequence })
+        Ok(Self {
+            boot,
+            sequence: record.sequence,
+        })
     }
 }

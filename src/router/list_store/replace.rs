@@ -27,19 +27,35 @@ pub struct SaveError {
 impl From<OpenError> for SaveError {
     fn from(why: OpenError) -> Self {
         match why {
-            OpenError::Create { path, source } => Self { step: "create the data directory", path, source },
-            OpenError::ReadOnly { path, source } => Self { step: "write to the data directory", path, source },
+            OpenError::Create { path, source } => Self {
+                step: "create the data directory",
+                path,
+                source,
+            },
+            OpenError::ReadOnly { path, source } => Self {
+                step: "write to the data directory",
+                path,
+                source,
+            },
             OpenError::Locked { path, holder } => {
                 let holder = holder.unwrap_or_else(|| "another process".to_owned());
                 let source = io::Error::new(io::ErrorKind::ResourceBusy, format!("{holder} uses the directory"));
-                Self { step: "lock the data directory", path, source }
+                Self {
+                    step: "lock the data directory",
+                    path,
+                    source,
+                }
             }
         }
     }
 }
 
 fn failed<'a>(step: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> SaveError + 'a {
-    move |source| SaveError { step, path: path.into(), source }
+    move |source| SaveError {
+        step,
+        path: path.into(),
+        source,
+    }
 }
 
 impl ListStore {
@@ -61,7 +77,11 @@ impl ListStore {
     pub fn save_reserve(&self, reserve: &[ReserveController]) -> Result<(), SaveError> {
         let bytes = reserve.to_vec().seal();
         let path = self.dir.join(RESERVE);
-        if self.disk.read(&path, bytes.len() as u64).is_ok_and(|saved| saved == bytes) {
+        if self
+            .disk
+            .read(&path, bytes.len() as u64)
+            .is_ok_and(|saved| saved == bytes)
+        {
             return Ok(());
         }
         self.replace(RESERVE, &bytes)
@@ -100,7 +120,9 @@ impl ListStore {
     fn write_copy(&self, file: &str, bytes: &[u8]) -> Result<PathBuf, SaveError> {
         self.check_locked()?;
         let names = self.disk.names(&self.dir).map_err(failed("read", &self.dir))?;
-        let copy = self.dir.join(Quarantine::Replaced.name(file, self.disk.now_ms(), &names));
+        let copy = self
+            .dir
+            .join(Quarantine::Replaced.name(file, self.disk.now_ms(), &names));
         let written = self.disk.write_synced(&copy, bytes).map_err(failed("write", &copy));
         if written.is_err() {
             let _ = self.disk.remove(&copy);
@@ -110,7 +132,9 @@ impl ListStore {
 
     fn save_list(&self, list: &Generation) -> Result<(), SaveError> {
         // An unreadable list does not become the previous one.
-        let replaced = read_record::<Generation>(&*self.disk, &self.dir.join(CURRENT)).ok().flatten();
+        let replaced = read_record::<Generation>(&*self.disk, &self.dir.join(CURRENT))
+            .ok()
+            .flatten();
         let replaced = match replaced {
             Some(saved) if saved.held == list.held => return Ok(()),
             replaced => replaced,
@@ -156,6 +180,8 @@ impl ListStore {
     fn put_in_place(&self, temporary: &Path, file: &str) -> Result<(), SaveError> {
         let path = self.dir.join(file);
         self.disk.rename(temporary, &path).map_err(failed("replace", &path))?;
-        self.disk.sync_dir(&self.dir).map_err(failed("sync the directory of", &path))
+        self.disk
+            .sync_dir(&self.dir)
+            .map_err(failed("sync the directory of", &path))
     }
 }

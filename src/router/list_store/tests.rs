@@ -40,7 +40,10 @@ fn loads_saved_lists() {
 #[test]
 fn a_usable_list_remains_after_any_failed_step_of_a_save() {
     let next = generation(12, &[3, 4, 5]);
-    let reserve = [ReserveController { id: id(2), endpoints: vec!["http://10.0.0.2:7002".parse().unwrap()] }];
+    let reserve = [ReserveController {
+        id: id(2),
+        endpoints: vec!["http://10.0.0.2:7002".parse().unwrap()],
+    }];
     for steps in 0.. {
         let dir = saved();
         let disk = FailingDisk::after(steps);
@@ -49,8 +52,15 @@ fn a_usable_list_remains_after_any_failed_step_of_a_save() {
         drop(store);
         let loaded = open(dir.path());
         let current = loaded.current.expect("a usable list remains");
-        assert!(current == next || current == generation(9, &[2, 3, 4]), "after {steps} steps: {current:?}");
-        assert!(loaded.set_aside.is_empty(), "after {steps} steps: {:?}", loaded.set_aside);
+        assert!(
+            current == next || current == generation(9, &[2, 3, 4]),
+            "after {steps} steps: {current:?}"
+        );
+        assert!(
+            loaded.set_aside.is_empty(),
+            "after {steps} steps: {:?}",
+            loaded.set_aside
+        );
         assert!(loaded.trust.floor.unwrap().version >= generation(9, &[2, 3, 4]).held.list.version());
         if outcome.is_ok() {
             assert_eq!(current, next, "a successful save is complete");
@@ -118,7 +128,11 @@ fn falls_back_to_the_previous_list_when_the_newest_is_unusable() {
         assert_eq!(aside.len(), 1, "{name}: kept under another name");
         assert!(aside[0].starts_with("list.current.rejected-"), "{aside:?}");
         let floor = loaded.trust.floor.expect("the floor outlives the list").version;
-        assert_eq!(floor, generation(9, &[2, 3, 4]).held.list.version(), "{name}: the floor is not lowered");
+        assert_eq!(
+            floor,
+            generation(9, &[2, 3, 4]).held.list.version(),
+            "{name}: the floor is not lowered"
+        );
     }
 }
 
@@ -127,7 +141,11 @@ fn restores_a_lost_floor_from_the_saved_lists() {
     for (name, damage) in DAMAGES {
         let (loaded, aside) = after(FLOOR, damage);
         assert_eq!(loaded.current, Some(generation(9, &[2, 3, 4])), "{name}");
-        assert_eq!(loaded.trust.floor, Some(generation(9, &[2, 3, 4]).held.floor()), "{name}");
+        assert_eq!(
+            loaded.trust.floor,
+            Some(generation(9, &[2, 3, 4]).held.floor()),
+            "{name}"
+        );
         assert_eq!(aside.len(), 1, "{name}");
     }
 }
@@ -148,7 +166,11 @@ fn falling_back_to_an_older_list_keeps_controllers_retired() {
     let dir = saved();
     fs::write(dir.path().join(CURRENT), b"").unwrap();
     let loaded = open(dir.path());
-    assert_eq!(loaded.previous, Some(generation(5, &[1, 2, 3])), "controller 1 is a member in it");
+    assert_eq!(
+        loaded.previous,
+        Some(generation(5, &[1, 2, 3])),
+        "controller 1 is a member in it"
+    );
     assert_eq!(loaded.trust.retired, [id(1)].into(), "the newest list retired it");
 }
 
@@ -189,18 +211,28 @@ fn reads_but_never_writes_a_directory_that_it_cannot_lock() {
     let dir = saved();
     let lock = block_lock(dir.path());
     fs::write(dir.path().join(PREVIOUS), b"").unwrap();
-    assert!(matches!(ListStore::open(dir.path(), Arc::new(HostDisk)), Err(OpenError::ReadOnly { .. })));
+    assert!(matches!(
+        ListStore::open(dir.path(), Arc::new(HostDisk)),
+        Err(OpenError::ReadOnly { .. })
+    ));
     let (mut store, loaded) = ListStore::open_or_read(dir.path(), Arc::new(HostDisk)).unwrap();
     assert_eq!(loaded.current, Some(generation(9, &[2, 3, 4])));
     assert!(loaded.read_only.is_some());
-    assert!(matches!(&loaded.set_aside[..], [QuarantinedFile { kept_as: None, .. }]), "{:?}", loaded.set_aside);
+    assert!(
+        matches!(&loaded.set_aside[..], [QuarantinedFile { kept_as: None, .. }]),
+        "{:?}",
+        loaded.set_aside
+    );
     let next = generation(12, &[3, 4, 5]);
     assert!(store.save(&next, &trust_in(&next), &[]).is_err());
     assert!(store.lock_again().is_err());
 
     fs::remove_dir(lock).unwrap();
     let loaded = store.lock_again().unwrap().expect("it is locked now");
-    assert_eq!((loaded.current, loaded.set_aside.len()), (Some(generation(9, &[2, 3, 4])), 1));
+    assert_eq!(
+        (loaded.current, loaded.set_aside.len()),
+        (Some(generation(9, &[2, 3, 4])), 1)
+    );
     assert!(store.lock_again().unwrap().is_none(), "it is locked already");
     store.save(&next, &trust_in(&next), &[]).unwrap();
 }
@@ -218,7 +250,9 @@ fn refuses_a_directory_whose_read_only_lock_is_held() {
 fn quarantines_everything_but_regular_files() {
     type Make = fn(&Path);
     let makes: [(&str, Make); 3] = [
-        ("fifo", |path| nix::unistd::mkfifo(path, nix::sys::stat::Mode::S_IRUSR).unwrap()),
+        ("fifo", |path| {
+            nix::unistd::mkfifo(path, nix::sys::stat::Mode::S_IRUSR).unwrap()
+        }),
         ("directory", |path| fs::create_dir(path).unwrap()),
         ("device", |path| std::os::unix::fs::symlink("/dev/zero", path).unwrap()),
     ];
@@ -230,7 +264,11 @@ fn quarantines_everything_but_regular_files() {
         }
         let loaded = open(dir.path());
         assert_eq!(loaded.set_aside.len(), FILES.len(), "{name}");
-        assert!(loaded.set_aside.iter().all(|file| file.kept_as.is_some()), "{name}: {:?}", loaded.set_aside);
+        assert!(
+            loaded.set_aside.iter().all(|file| file.kept_as.is_some()),
+            "{name}: {:?}",
+            loaded.set_aside
+        );
     }
 }
 
@@ -248,12 +286,24 @@ fn trust_switches_the_cluster_and_keeps_the_old_files() {
     let dir = saved();
     let other = pilothouse_domain::ids::ClusterId::from_u128(CLUSTER + 1);
     let trusted = trust(dir.path(), other, FloorPolicy::Kept).unwrap();
-    assert_eq!(trusted.before, Some(pilothouse_domain::ids::ClusterId::from_u128(CLUSTER)));
+    assert_eq!(
+        trusted.before,
+        Some(pilothouse_domain::ids::ClusterId::from_u128(CLUSTER))
+    );
     assert!(trusted.kept.len() >= 3, "{:?}", trusted.kept);
     let loaded = open(dir.path());
-    assert_eq!(loaded.trust, Trust { cluster: Some(other), ..Trust::default() });
+    assert_eq!(
+        loaded.trust,
+        Trust {
+            cluster: Some(other),
+            ..Trust::default()
+        }
+    );
     assert!(loaded.current.is_none() && loaded.previous.is_none() && loaded.set_aside.is_empty());
-    assert!(matches!(trust(dir.path(), other, FloorPolicy::Kept), Err(TrustError::AlreadyTrusted { .. })));
+    assert!(matches!(
+        trust(dir.path(), other, FloorPolicy::Kept),
+        Err(TrustError::AlreadyTrusted { .. })
+    ));
 }
 
 #[test]
@@ -262,7 +312,10 @@ fn inspecting_changes_nothing() {
     fs::write(dir.path().join(CURRENT), b"").unwrap();
     let before = HostDisk.names(dir.path()).unwrap().len();
     let inspection = inspect(dir.path()).unwrap();
-    assert_eq!(inspection.in_use().map(|held| held.list.version()), Some(generation(5, &[1]).held.list.version()));
+    assert_eq!(
+        inspection.in_use().map(|held| held.list.version()),
+        Some(generation(5, &[1]).held.list.version())
+    );
     assert!(matches!(inspection.lists[0].state, FileState::Unusable(_)));
     assert_eq!(HostDisk.names(dir.path()).unwrap().len(), before);
 }
@@ -271,7 +324,13 @@ fn inspecting_changes_nothing() {
 /// them again from the members.
 fn start(dir: &Path) -> (Option<Generation>, Trust) {
     let loaded = open(dir);
-    (loaded.current, Trust { retired: Default::default(), ..loaded.trust })
+    (
+        loaded.current,
+        Trust {
+            retired: Default::default(),
+            ..loaded.trust
+        },
+    )
 }
 
 #[test]
@@ -288,8 +347,15 @@ fn trust_changes_nothing_if_any_step_fails() {
                 assert!(steps > 4, "each of the several steps was made to fail");
                 assert_eq!(after.1.cluster, Some(cluster));
                 assert_eq!((after.0, after.1.floor), (None, None), "after {steps} steps");
-                let kept = trusted.kept.iter().map(|path| path.file_name().unwrap().to_string_lossy().into_owned());
-                assert!(kept.clone().any(|name| name.starts_with("floor.replaced-")), "{:?}", trusted.kept);
+                let kept = trusted
+                    .kept
+                    .iter()
+                    .map(|path| path.file_name().unwrap().to_string_lossy().into_owned());
+                assert!(
+                    kept.clone().any(|name| name.starts_with("floor.replaced-")),
+                    "{:?}",
+                    trusted.kept
+                );
                 break;
             }
             assert_eq!(after, before, "after {steps} steps");
@@ -304,10 +370,19 @@ fn resetting_the_floor_keeps_all_known_controllers_in_the_reserve() {
     let refused = trust(dir.path(), same, FloorPolicy::Kept).unwrap_err();
     assert!(refused.to_string().contains("--reset-floor"), "{refused}");
     let trusted = trust(dir.path(), same, FloorPolicy::Reset).unwrap();
-    assert_eq!(trusted.floor_before, Some(generation(9, &[2, 3, 4]).held.list.version()));
+    assert_eq!(
+        trusted.floor_before,
+        Some(generation(9, &[2, 3, 4]).held.list.version())
+    );
     assert_eq!(trusted.kept.len(), 3, "{:?}", trusted.kept);
     let loaded = open(dir.path());
-    assert_eq!(loaded.trust, Trust { cluster: Some(same), ..Trust::default() });
+    assert_eq!(
+        loaded.trust,
+        Trust {
+            cluster: Some(same),
+            ..Trust::default()
+        }
+    );
     let mut reserved: Vec<_> = loaded.reserve.iter().map(|reserved| reserved.id.get()).collect();
     reserved.sort_unstable();
     assert_eq!(reserved, [1, 2, 3, 4]);
@@ -325,9 +400,15 @@ fn member_of_the_newest_list_is_no_longer_retired() {
     assert!(trust.retired.is_empty(), "{:?}", trust.retired);
     store.save(&restored, &trust, &[]).unwrap();
     drop(store);
-    assert!(open(dir.path()).trust.retired.is_empty(), "loading the previous list does not retire it");
+    assert!(
+        open(dir.path()).trust.retired.is_empty(),
+        "loading the previous list does not retire it"
+    );
     fs::remove_file(dir.path().join(FLOOR)).unwrap();
-    assert!(open(dir.path()).trust.retired.is_empty(), "nor does losing the floor file");
+    assert!(
+        open(dir.path()).trust.retired.is_empty(),
+        "nor does losing the floor file"
+    );
 }
 
 #[test]
@@ -353,5 +434,9 @@ fn reports_a_quarantined_file_even_if_pruning_fails() {
     fs::write(dir.path().join(CURRENT), b"").unwrap();
     // The first five steps try to remove temporary files that do not exist. The rename is the sixth.
     let (_, loaded) = ListStore::open(dir.path(), FailingDisk::after(6)).unwrap();
-    assert!(loaded.set_aside[0].kept_as.as_ref().is_some_and(|kept| kept.exists()), "{:?}", loaded.set_aside);
+    assert!(
+        loaded.set_aside[0].kept_as.as_ref().is_some_and(|kept| kept.exists()),
+        "{:?}",
+        loaded.set_aside
+    );
 }

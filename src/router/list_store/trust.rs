@@ -79,8 +79,14 @@ pub(super) fn trust_on(
         // The lists are about to be set aside, so save their controllers in the reserve. Surplus entries are harmless.
         store.save_reserve(&all_held(&loaded))?;
     }
-    let next = Trust { cluster: Some(cluster), ..Trust::default() };
-    let mut kept: Vec<_> = store.switch_trust(before.map(|_| &loaded.trust), &next)?.into_iter().collect();
+    let next = Trust {
+        cluster: Some(cluster),
+        ..Trust::default()
+    };
+    let mut kept: Vec<_> = store
+        .switch_trust(before.map(|_| &loaded.trust), &next)?
+        .into_iter()
+        .collect();
     // A list of the same cluster acts as a floor, so the floor is reset only once the lists are gone. Lists of another
     // cluster are rejected from now on, even if they cannot be renamed here.
     let files: &[_] = if same {
@@ -92,7 +98,12 @@ pub(super) fn trust_on(
         match store.quarantine(file, Quarantine::Replaced) {
             Ok(path) => kept.push(path),
             Err(source) if same => {
-                return Err(SaveError { step: "rename", path: dir.join(file), source }.into());
+                return Err(SaveError {
+                    step: "rename",
+                    path: dir.join(file),
+                    source,
+                }
+                .into());
             }
             Err(error) => {
                 tracing::warn!(%error, file, "could not rename a file of the former cluster; the next start does it")
@@ -113,7 +124,10 @@ fn all_held(loaded: &SavedState) -> Vec<ReserveController> {
     for generation in loaded.previous.iter().chain(&loaded.current) {
         for controller in generation.held.list.controllers() {
             held.retain(|reserved| reserved.id != controller.id || reserved.endpoints != controller.endpoints);
-            held.push(ReserveController { id: controller.id, endpoints: controller.endpoints.clone() });
+            held.push(ReserveController {
+                id: controller.id,
+                endpoints: controller.endpoints.clone(),
+            });
         }
     }
     let excess = held.len().saturating_sub(RESERVE_MAX);

@@ -23,7 +23,10 @@ use pilothouse_ops::events::{Event, Kind, Subject};
 pub const COMMAND_MAX: Duration = Duration::from_secs(30);
 
 /// Delay before a failed output is retried.
-const AGAIN: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(60) };
+const AGAIN: Backoff = Backoff {
+    base: Duration::from_secs(1),
+    cap: Duration::from_secs(60),
+};
 
 /// A list as the data plane reads it, in the JSON file and from `/api/v1/controllers`. New fields may be added;
 /// existing ones never change.
@@ -124,7 +127,10 @@ async fn bring_up_to_date(output: &Output, held: &HeldList, disk: &Arc<dyn Disk>
 
 fn stale(output: &'static str, error: &dyn std::error::Error, telemetry: &Telemetry) -> bool {
     telemetry.metrics.output_failed(output);
-    telemetry.events.raise(Event::OutputStale { output, message: error.to_string() });
+    telemetry.events.raise(Event::OutputStale {
+        output,
+        message: error.to_string(),
+    });
     false
 }
 

@@ -15,7 +15,10 @@ pub(super) fn message(nonce: u64, answer: &Answer) -> Kind {
             digest: Some(digest_to_wire(*digest)),
             rank: rank.to_wire(),
         }),
-        Answer::Nack { refusal, late } => Kind::Nack(Nack { late: *late, ..nack(nonce, refusal) }),
+        Answer::Nack { refusal, late } => Kind::Nack(Nack {
+            late: *late,
+            ..nack(nonce, refusal)
+        }),
     }
 }
 
@@ -23,5 +26,11 @@ pub(super) fn message(nonce: u64, answer: &Answer) -> Kind {
 #[must_use]
 pub fn nack(nonce: u64, refusal: &Refusal) -> Nack {
     let (reason, message, hint) = (refusal.code().to_owned(), refusal.to_string(), refusal.hint());
-    Nack { nonce, reason, message, hint, late: false }
+    Nack {
+        nonce,
+        reason,
+        message,
+        hint,
+        late: false,
+    }
 }

@@ -43,6 +43,20 @@ pub(super) struct OpenSession {
     pub(super) incoming: Streaming<ControllerMessage>,
 }
 
+impl OpenSession {
+    /// Closes the router's side and waits up to `grace` for the controller to close its own, so that pending messages
+    /// arrive.
+    pub(super) async fn close(self, grace: Duration) {
+        let Self {
+            outgoing, mut incoming, ..
+        } = self;
+        drop(outgoing);
+        let drained = async { while let Ok(Some(_)) = incoming.message().await {} };
+        // The session has ended even if the controller does not close its side in time.
+        let _ = tokio::time::timeout(grace, drained).await;
+    }
+}
+
 /// Why a session was not opened.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DialError {
@@ -93,10 +107,21 @@ async fn handshake(
     mut client: RouterControlClient<Channel>,
 ) -> Result<OpenSession, DialError> {
     let (outgoing, messages) = mpsc::channel(OUTGOING_MESSAGES_MAX);
-    let hello = RouterMessage { kind: Some(FromRouter::Hello(hello(context))) };
+    let hello = RouterMessage {
+        kind: Some(FromRouter::Hello(hello(context))),
+    };
     outgoing.try_send(hello).expect("the queue is empty and has room");
-    let mut incoming = client.session(ReceiverStream::new(messages)).await.map_err(ended)?.into_inner();
-    let welcome = match incoming.message().await.map_err(ended)?.and_then(|message| message.kind) {
+    let mut incoming = client
+        .session(ReceiverStream::new(messages))
+        .await
+        .map_err(ended)?
+        .into_inner();
+    let welcome = match incoming
+        .message()
+        .await
+        .map_err(ended)?
+        .and_then(|message| message.kind)
+    {
         Some(Kind::Welcome(welcome)) => welcome,
         Some(Kind::Refused(refused)) => return Err(DialError::Refused(Box::new(refused))),
         Some(_) => return Err(DialError::Invalid("the first message is neither Welcome nor Refused")),
@@ -111,7 +136,11 @@ async fn handshake(
         known.is_foreign(peer.cluster)
     };
     let takes_events = !foreign && welcome.capabilities.iter().any(|capability| capability == CAPABILITY);
-    reservation.answered(ControllerIdentity { id: peer.id, cluster: peer.cluster, foreign });
+    reservation.answered(ControllerIdentity {
+        id: peer.id,
+        cluster: peer.cluster,
+        foreign,
+    });
     Ok(OpenSession {
         reservation,
         peer,
@@ -134,7 +163,11 @@ fn hello(context: &Context) -> Hello {
         protocol_min: ProtocolRange::SUPPORTED.min().get(),
         protocol_max: ProtocolRange::SUPPORTED.max().get(),
         capabilities: vec![CAPABILITY.to_owned(), PACED.to_owned()],
-        held: context.lists.borrow().as_ref().map(|held| held_to_wire(held.held_version())),
+        held: context
+            .lists
+            .borrow()
+            .as_ref()
+            .map(|held| held_to_wire(held.held_version())),
         trust_floor: None,
         required_capabilities: Vec::new(),
     }
@@ -145,13 +178,20 @@ fn hello(context: &Context) -> Hello {
 fn peer(welcome: &Welcome, principal: Option<&Principal>, reservation: &Reservation) -> Result<SessionPeer, DialError> {
     let protocol = ProtocolVersion::new(welcome.protocol)
         .filter(|protocol| ProtocolRange::SUPPORTED.versions().any(|ours| ours == *protocol))
-        .ok_or(DialError::Invalid("the controller chose a protocol that was not offered"))?;
+        .ok_or(DialError::Invalid(
+            "the controller chose a protocol that was not offered",
+        ))?;
     let id = identify(ControllerId::new(welcome.controller_id), principal)?;
     if id.is_none() && protocol.has_versioned_lists() {
         return Err(DialError::Invalid("the controller id is missing"));
     }
     let cluster = ClusterId::from_slice(&welcome.cluster_id);
-    Ok(SessionPeer { id, cluster, endpoint: reservation.endpoint().clone(), protocol })
+    Ok(SessionPeer {
+        id,
+        cluster,
+        endpoint: reservation.endpoint().clone(),
+        protocol,
+    })
 }
 
 /// Over TLS, the certificate determines the controller's id in every protocol. The controller cannot claim another one.
@@ -159,7 +199,9 @@ fn identify(claimed: Option<ControllerId>, principal: Option<&Principal>) -> Res
     let Some(principal) = principal else { return Ok(claimed) };
     match principal.role {
         Role::Controller(certified) if claimed.is_none_or(|claimed| claimed == certified) => Ok(Some(certified)),
-        _ => Err(DialError::Invalid("the controller id differs from the one in the certificate")),
+        _ => Err(DialError::Invalid(
+            "the controller id differs from the one in the certificate",
+        )),
     }
 }
 
@@ -186,6 +228,10 @@ mod tests {
         for claimed in [one, None] {
             assert!(identify(claimed, Some(&certificate("spiffe://x/router/1"))).is_err());
         }
-        assert_eq!([two, None].map(|claimed| identify(claimed, None).unwrap()), [two, None], "over plain text");
+        assert_eq!(
+            [two, None].map(|claimed| identify(claimed, None).unwrap()),
+            [two, None],
+            "over plain text"
+        );
     }
 }

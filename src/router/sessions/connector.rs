@@ -64,7 +64,10 @@ impl Connector for TcpConnector {
                 move |_| dial(security.clone(), endpoint.clone(), within, Arc::clone(&answered))
             }));
             let channel = channel.await.map_err(failed)?;
-            Ok(Connected { channel, principal: answered.get().cloned().flatten() })
+            Ok(Connected {
+                channel,
+                principal: answered.get().cloned().flatten(),
+            })
         })
     }
 }
@@ -98,7 +101,11 @@ mod tests {
         let to: Endpoint = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
         let answered = Arc::new(OnceLock::new());
         for _ in 0..2 {
-            assert!(dial(Security::default(), to.clone(), WITHIN, Arc::clone(&answered)).await.is_ok());
+            assert!(
+                dial(Security::default(), to.clone(), WITHIN, Arc::clone(&answered))
+                    .await
+                    .is_ok()
+            );
         }
         let before = "spiffe://x/controller/1".parse().unwrap();
         let refused = dial(Security::default(), to, WITHIN, Arc::new(OnceLock::from(Some(before)))).await;

@@ -10,15 +10,33 @@ use pilothouse_rpc::session::DIAGNOSED_CANDIDATES_MAX;
 pub(super) fn diagnosis(context: &Context) -> Diagnosis {
     let status = context.telemetry.status().borrow().clone();
     let failures = context.registry.circumstances().failures;
-    let now = Circumstances { failures, near: context.near(), ..Circumstances::default() };
+    let now = Circumstances {
+        failures,
+        near: context.near(),
+        ..Circumstances::default()
+    };
     let known = context.known.borrow().candidates(&now, || 0);
-    let open = || status.sessions.iter().filter(|session| session.state != SessionState::Connecting);
-    let candidates = known.into_iter().take(DIAGNOSED_CANDIDATES_MAX).map(|candidate| Candidate {
-        endpoint: candidate.endpoint.to_string(),
-        controller: candidate.controller.map_or(0, ControllerId::get),
-        known_from: candidate.tier.to_string(),
-        connected: open().any(|session| session.endpoint == candidate.endpoint),
-        failure: status.failures.get(&candidate.endpoint.to_string()).cloned().unwrap_or_default(),
-    });
-    Diagnosis { candidates: candidates.collect() }
+    let open = || {
+        status
+            .sessions
+            .iter()
+            .filter(|session| session.state != SessionState::Connecting)
+    };
+    let candidates = known
+        .into_iter()
+        .take(DIAGNOSED_CANDIDATES_MAX)
+        .map(|candidate| Candidate {
+            endpoint: candidate.endpoint.to_string(),
+            controller: candidate.controller.map_or(0, ControllerId::get),
+            known_from: candidate.tier.to_string(),
+            connected: open().any(|session| session.endpoint == candidate.endpoint),
+            failure: status
+                .failures
+                .get(&candidate.endpoint.to_string())
+                .cloned()
+                .unwrap_or_default(),
+        });
+    Diagnosis {
+        candidates: candidates.collect(),
+    }
 }

@@ -43,7 +43,10 @@ impl Delivery {
 
     /// Handles an acknowledgement. Ignores one beyond what was sent. Returns whether the whole report was acknowledged.
     fn acknowledged(&mut self, number: u64) -> bool {
-        let Some((last, _)) = self.sent.filter(|(last, _)| number <= *last && number >= self.acknowledged) else {
+        let Some((last, _)) = self
+            .sent
+            .filter(|(last, _)| number <= *last && number >= self.acknowledged)
+        else {
             return false;
         };
         self.acknowledged = number;
@@ -56,7 +59,11 @@ impl EventReporter {
     /// `source` names this router in its reports, as in `router edge-1`.
     #[must_use]
     pub fn new(events: Events, source: String) -> Self {
-        Self { events, source, delivery: Mutex::default() }
+        Self {
+            events,
+            source,
+            delivery: Mutex::default(),
+        }
     }
 
     /// The events that are reported.
@@ -72,7 +79,9 @@ impl EventReporter {
         let now = Instant::now();
         let Some(after) = delivery.after(now) else { return };
         let page = self.events.after(after);
-        let Some(report) = report(&page, self.events.instance(), &self.source) else { return };
+        let Some(report) = report(&page, self.events.instance(), &self.source) else {
+            return;
+        };
         let last = report.events.last().map_or(after + page.dropped, |last| last.number);
         if send(report) {
             delivery.sent = Some((last, now));
@@ -106,7 +115,9 @@ mod tests {
     fn router(events: usize) -> EventReporter {
         let reporter = EventReporter::new(Events::default(), "router edge-1".into());
         for number in 0..events {
-            reporter.events.raise(Event::SessionSuperseded { router: format!("edge-{number}") });
+            reporter.events.raise(Event::SessionSuperseded {
+                router: format!("edge-{number}"),
+            });
         }
         reporter
     }
@@ -128,7 +139,10 @@ mod tests {
         let first = next_report(&reporter).expect("a report that was not sent is not in flight");
         assert_eq!(first.events.len(), EVENTS_PER_REPORT_MAX);
         assert_eq!(next_report(&reporter), None, "an acknowledgement is pending");
-        assert!(!reporter.acknowledged(instance + 1, 16), "instance of an earlier process");
+        assert!(
+            !reporter.acknowledged(instance + 1, 16),
+            "instance of an earlier process"
+        );
         assert!(!reporter.acknowledged(instance, 17), "more than was sent");
         assert!(reporter.acknowledged(instance, 16));
         let second = next_report(&reporter).unwrap();
@@ -153,10 +167,15 @@ mod tests {
         };
         assert_eq!(codes(&mut one), Some(vec![]), "a new session reports even an empty set");
         assert_eq!(codes(&mut one), None);
-        let full = |message: &str| Event::NotSaved { message: message.to_owned() };
+        let full = |message: &str| Event::NotSaved {
+            message: message.to_owned(),
+        };
         reporter.events.raise(full("full"));
         let began = Some(vec!["began lists are held in memory only: full".to_owned()]);
-        assert_eq!((codes(&mut one), codes(&mut one), codes(&mut other)), (began.clone(), None, began));
+        assert_eq!(
+            (codes(&mut one), codes(&mut one), codes(&mut other)),
+            (began.clone(), None, began)
+        );
         reporter.events.raise(full("read only"));
         assert!(codes(&mut one).is_some(), "the message changed");
         reporter.events.resolve(Kind::NotSaved, &Subject::Itself);

@@ -74,7 +74,12 @@ mod tests {
 
     #[test]
     fn moves_only_to_a_better_session() {
-        let standing = |member, foreign, sees_leader| PeerStatus { member, foreign, sees_leader, has_lists: true };
+        let standing = |member, foreign, sees_leader| PeerStatus {
+            member,
+            foreign,
+            sees_leader,
+            has_lists: true,
+        };
         let (follower, cut_off) = (standing(true, false, true), standing(true, false, false));
         let (outsider, foreigner) = (standing(false, false, true), standing(false, true, true));
         for (wanted, accepted) in [

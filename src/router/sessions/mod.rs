@@ -204,7 +204,9 @@ async fn candidates_changed(known: &mut watch::Receiver<Arc<KnownControllers>>, 
 
 fn log_opened(context: &Context, live: &OpenSession) {
     let (endpoint, tier) = (live.reservation.endpoint(), live.reservation.tier());
-    context.telemetry.update(|status| _ = status.failures.remove(&endpoint.to_string()));
+    context
+        .telemetry
+        .update(|status| _ = status.failures.remove(&endpoint.to_string()));
     let controller = live.peer.id.map(tracing::field::display);
     tracing::info!(controller, %endpoint, known_from = %tier, "opened a session");
     let known = context.known.borrow();
@@ -213,7 +215,10 @@ fn log_opened(context: &Context, live: &OpenSession) {
         let message = format!("no controller of the held list responds; connected to {endpoint}");
         context.telemetry.events.raise(match tier {
             Tier::Seeds => Event::RunningOnSeeds { first: false, message },
-            _ => Event::FellBack { to: tier.as_str(), message },
+            _ => Event::FellBack {
+                to: tier.as_str(),
+                message,
+            },
         });
     }
 }
@@ -225,8 +230,13 @@ fn log_failure(context: &Context, endpoint: &pilothouse_domain::endpoint::Endpoi
     match error {
         DialError::Refused(refused) => {
             context.telemetry.metrics.hello_refused(known_reason(&refused.reason));
-            let Some(count) = context.log_throttle.allow(known_reason(&refused.reason)) else { return };
-            let (reason, hint) = (excerpt(&refused.reason, TEXT_CHARS_MAX), excerpt(&refused.hint, TEXT_CHARS_MAX));
+            let Some(count) = context.log_throttle.allow(known_reason(&refused.reason)) else {
+                return;
+            };
+            let (reason, hint) = (
+                excerpt(&refused.reason, TEXT_CHARS_MAX),
+                excerpt(&refused.hint, TEXT_CHARS_MAX),
+            );
             let message = excerpt(&refused.message, TEXT_CHARS_MAX);
             tracing::warn!(%endpoint, %reason, %hint, count, "a controller refused this router: {message}");
         }
@@ -252,13 +262,21 @@ fn log_no_controller(context: &Context, attempt: u32) {
             "no list is held yet"
         };
         let why: Vec<_> = status.failures.iter().map(|(at, why)| format!("{at}: {why}")).collect();
-        tracing::warn!(attempt, count, "no controller responds; {keeps}; retrying: {}", why.join("; "));
+        tracing::warn!(
+            attempt,
+            count,
+            "no controller responds; {keeps}; retrying: {}",
+            why.join("; ")
+        );
     }
 }
 
 /// Maps a controller's reason to a fixed set, so that a controller cannot create any number of metric labels.
 fn known_reason(reason: &str) -> &'static str {
-    let known = Incompatible::VARIANTS.iter().chain(NotServing::VARIANTS).chain(BadHello::VARIANTS);
+    let known = Incompatible::VARIANTS
+        .iter()
+        .chain(NotServing::VARIANTS)
+        .chain(BadHello::VARIANTS);
     known.copied().find(|known| *known == reason).unwrap_or("other")
 }
 

@@ -38,8 +38,16 @@ impl Registrar {
         draw: Arc<dyn Fn() -> u32 + Send + Sync>,
     ) -> Self {
         let sequence = last.map_or(0, |last| last.sequence).saturating_add(1);
-        let current = Mutex::new(RegistrationId { boot: boot(&*draw), sequence });
-        Self { description, current, turn: tokio::sync::Mutex::new(()), draw }
+        let current = Mutex::new(RegistrationId {
+            boot: boot(&*draw),
+            sequence,
+        });
+        Self {
+            description,
+            current,
+            turn: tokio::sync::Mutex::new(()),
+            draw,
+        }
     }
 
     /// The current boot id and sequence number.
@@ -52,14 +60,21 @@ impl Registrar {
     /// registration of an earlier start arrives after that of this start, they consider this start outdated; a new boot
     /// id corrects that.
     fn start_over(&self) -> RegistrationId {
-        let fresh = RegistrationId { boot: boot(&*self.draw), sequence: 1 };
+        let fresh = RegistrationId {
+            boot: boot(&*self.draw),
+            sequence: 1,
+        };
         *self.current.lock() = fresh;
         fresh
     }
 
     fn request(&self) -> RegisterRequest {
         let RegistrationId { boot, sequence } = self.current();
-        RegisterRequest { boot_id: boot.to_bytes().to_vec(), sequence, ..self.description.clone() }
+        RegisterRequest {
+            boot_id: boot.to_bytes().to_vec(),
+            sequence,
+            ..self.description.clone()
+        }
     }
 }
 
@@ -100,7 +115,9 @@ pub(super) async fn register(context: Arc<Context>, mut client: RouterControlCli
                     context.keeper.registered(registrar.start_over()).await;
                 }
                 Ok(Err(status)) => {
-                    requested = retry_after_of(&status).unwrap_or_default().min(context.timing.retry_after_max);
+                    requested = retry_after_of(&status)
+                        .unwrap_or_default()
+                        .min(context.timing.retry_after_max);
                     log_failure(&context, &status);
                 }
                 Err(_) => log_failure(&context, &Status::deadline_exceeded("no response in time")),
@@ -112,10 +129,22 @@ pub(super) async fn register(context: Arc<Context>, mut client: RouterControlCli
 }
 
 fn log_failure(context: &Context, status: &Status) {
-    let Some(count) = context.log_throttle.allow("registration_failed") else { return };
-    let texts = [reason_of(status).unwrap_or("-"), hint_of(status).unwrap_or("-"), status.message()];
+    let Some(count) = context.log_throttle.allow("registration_failed") else {
+        return;
+    };
+    let texts = [
+        reason_of(status).unwrap_or("-"),
+        hint_of(status).unwrap_or("-"),
+        status.message(),
+    ];
     let [reason, hint, error] = texts.map(|text| excerpt(text, TEXT_CHARS_MAX));
-    tracing::warn!(count, reason, hint, error, "registration failed; sessions do not depend on it; will retry");
+    tracing::warn!(
+        count,
+        reason,
+        hint,
+        error,
+        "registration failed; sessions do not depend on it; will retry"
+    );
 }
 
 fn boot(draw: &(dyn Fn() -> u32 + Send + Sync)) -> BootId {

@@ -1,5 +1,6 @@
-//! One search round over all candidates. Connects to a few at a time, so that unreachable controllers do not delay the
-//! round for long, and to a configured seed early on. A member of the held list is preferred to any other controller.
+//! Searches for a session, in rounds over all candidates. A round connects to a few at a time, so that unreachable
+//! controllers do not delay it for long, and to a configured seed early on. A member of the held list is preferred to
+//! any other controller.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +8,9 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use super::connect::{DialError, OpenSession, open_session};
 use super::migration::{PeerStatus, Requirement};
@@ -15,6 +18,7 @@ use super::{Context, log_failure, log_opened};
 use crate::candidates::{Candidate, Circumstances, Tier};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::retry;
 
 /// Delay before the next candidate is tried, unless an attempt fails earlier. Longer than a busy controller needs to
 /// respond, so that a fleet that reconnects at once does not connect to every controller.
@@ -24,6 +28,37 @@ const AT_ONCE: usize = 3;
 /// Number of candidates that are tried before the first seed. It is reached within about a second, however long the
 /// lists are.
 const SEED_PLACE_MAX: usize = 2;
+/// Largest random delay before leaving a draining controller, so that its routers do not all move at once.
+const DRAIN_SPREAD: Duration = Duration::from_millis(250);
+
+/// Searches for a better session, with growing delays. Never gives up, unless the current session is `closed`: then it
+/// makes no further round.
+pub(super) async fn find_better(
+    context: Arc<Context>,
+    wanted: watch::Receiver<Requirement>,
+    suggested: Option<ControllerId>,
+    before: u32,
+    closed: CancellationToken,
+) -> Option<OpenSession> {
+    if *wanted.borrow() == Requirement::Any {
+        tokio::time::sleep(DRAIN_SPREAD.mul_f64(f64::from((context.random)()) / f64::from(u32::MAX))).await;
+        if let Ok(live) = find_from(&context, Requirement::Any, suggested).await {
+            return Some(live);
+        }
+    }
+    for attempt in before.. {
+        tokio::select! {
+            () = closed.cancelled() => return None,
+            // Also before the first round, so that the sessions do not keep moving between equally bad controllers.
+            () = tokio::time::sleep(retry::delay(context.timing.improve, attempt, (context.random)())) => {}
+        }
+        let wanted = *wanted.borrow();
+        if let Ok(live) = find(&context, wanted).await {
+            return Some(live);
+        }
+    }
+    None
+}
 
 /// Tries all candidates once and returns the best acceptable session. Otherwise returns the shortest delay that a
 /// controller asked for.
@@ -32,12 +67,16 @@ pub(super) async fn find(context: &Arc<Context>, wanted: Requirement) -> Result<
 }
 
 /// Like [`find`], beginning with a suggested controller.
-pub(super) async fn find_from(
+async fn find_from(
     context: &Arc<Context>,
     wanted: Requirement,
     suggested: Option<ControllerId>,
 ) -> Result<OpenSession, Duration> {
-    let now = Circumstances { near: context.near(), suggested, ..context.registry.circumstances() };
+    let now = Circumstances {
+        near: context.near(),
+        suggested,
+        ..context.registry.circumstances()
+    };
     let known = context.known.borrow().clone();
     let mut candidates = known.candidates(&now, || (context.random)());
     candidates.retain(|candidate| match wanted {
@@ -62,15 +101,24 @@ pub(super) async fn find_from(
             None => break,
             Some(Ok(live)) => {
                 let accepted = wanted.accepts(PeerStatus::of(&live, &context.known.borrow()));
-                let better = best.as_ref().is_none_or(|best| rank(context, &live) < rank(context, best));
-                let rejected = if accepted && better { best.replace(live) } else { Some(live) };
+                let better = best
+                    .as_ref()
+                    .is_none_or(|best| rank(context, &live) < rank(context, best));
+                let rejected = if accepted && better {
+                    best.replace(live)
+                } else {
+                    Some(live)
+                };
                 if let Some(rejected) = rejected {
                     rejected.close(context.timing.close).await;
                 }
             }
             Some(Err(error)) => pauses.push(error.retry_after().min(context.timing.retry_after_max)),
         }
-        if best.as_ref().is_some_and(|best| !round.may_find_better(rank(context, best))) {
+        if best
+            .as_ref()
+            .is_some_and(|best| !round.may_find_better(rank(context, best)))
+        {
             break;
         }
     }
@@ -85,12 +133,17 @@ pub(super) async fn find_from(
 
 /// Rank of a session; the lowest is best. Members of the held list come first, then the tier of the address decides.
 fn rank(context: &Context, live: &OpenSession) -> (bool, Tier) {
-    (!PeerStatus::of(live, &context.known.borrow()).member, live.reservation.tier())
+    (
+        !PeerStatus::of(live, &context.known.borrow()).member,
+        live.reservation.tier(),
+    )
 }
 
 /// Moves the first seed among the candidates forward, behind [`SEED_PLACE_MAX`] others.
 fn bring_seed_forward(candidates: &mut [Candidate], seeds: &[Endpoint]) {
-    let first = candidates.iter().position(|candidate| seeds.contains(&candidate.endpoint));
+    let first = candidates
+        .iter()
+        .position(|candidate| seeds.contains(&candidate.endpoint));
     if let Some(place) = first.filter(|place| *place > SEED_PLACE_MAX) {
         candidates[SEED_PLACE_MAX..=place].rotate_right(1);
     }
@@ -154,8 +207,9 @@ impl<'c> Round<'c> {
             Some((place, reservation)) => {
                 let (candidate, context) = (self.waiting.remove(place), Arc::clone(self.context));
                 self.tiers.push(candidate.tier);
-                self.running
-                    .push(Box::pin(async move { (candidate, open_session(&context, reservation).await) }));
+                self.running.push(Box::pin(async move {
+                    (candidate, open_session(&context, reservation).await)
+                }));
             }
             // Other sessions use all remaining candidates.
             None if self.running.is_empty() => self.waiting.clear(),

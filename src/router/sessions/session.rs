@@ -17,9 +17,9 @@ use super::diagnosis::diagnosis;
 use super::event_reporter::ReportedConditions;
 use super::migration::{PeerStatus, Requirement};
 use super::registrar::register;
-use super::search::find_from;
+use super::search::find_better;
 use super::timing::patience;
-use super::{Context, TEXT_CHARS_MAX, acks, find};
+use super::{Context, TEXT_CHARS_MAX, acks};
 use crate::candidates::Tier;
 use crate::keeper::Answer;
 use pilothouse_domain::acceptance::Refusal;
@@ -38,8 +38,6 @@ use pilothouse_rpc::list_codec::held_to_wire;
 const OFFERS_IN_FLIGHT_MAX: usize = 4;
 /// Free places in the outgoing queue that are reserved for responses and heartbeats. Events are sent only beyond them.
 const ROOM_FOR_OTHERS: usize = OFFERS_IN_FLIGHT_MAX + 1;
-/// Largest random delay before leaving a draining controller, so that its routers do not all move at once.
-const DRAIN_SPREAD: Duration = Duration::from_millis(250);
 
 /// Why a session ended.
 pub(super) enum End {
@@ -55,7 +53,9 @@ pub(super) enum End {
 }
 
 impl End {
-    const OVER: Self = Self::Over { retry_after: Duration::ZERO };
+    const OVER: Self = Self::Over {
+        retry_after: Duration::ZERO,
+    };
 }
 
 type Verdict = BoxFuture<'static, (u64, Result<Answer, oneshot::error::RecvError>)>;
@@ -177,7 +177,10 @@ impl Session {
             self.leaving = true;
         } else if self.is_on_outsider() {
             self.start_search(Requirement::instead_of_outsider(self.live.sees_leader));
-        } else if matches!(self.searching_for, Some(Requirement::Member | Requirement::Leader { or_member: true })) {
+        } else if matches!(
+            self.searching_for,
+            Some(Requirement::Member | Requirement::Leader { or_member: true })
+        ) {
             self.stop_search();
         }
     }
@@ -233,7 +236,13 @@ impl Session {
         // The keeper is gone only if the whole agent restarts.
         let Ok(answer) = answer else { return Some(End::OVER) };
         // A controller of another cluster is useless and would occupy a session.
-        self.leaving |= matches!(answer, Answer::Nack { refusal: Refusal::ForeignCluster { .. }, .. });
+        self.leaving |= matches!(
+            answer,
+            Answer::Nack {
+                refusal: Refusal::ForeignCluster { .. },
+                ..
+            }
+        );
         if self.leaving {
             self.context.registry.failed(self.live.reservation.endpoint());
         }
@@ -290,7 +299,10 @@ impl Session {
     }
 
     fn missed_update(&self, heartbeat: &ControllerHeartbeat) -> bool {
-        let theirs = heartbeat.digest.as_ref().and_then(|digest| digest_from_wire(digest).ok().flatten());
+        let theirs = heartbeat
+            .digest
+            .as_ref()
+            .and_then(|digest| digest_from_wire(digest).ok().flatten());
         let ours = self.context.lists.borrow().as_ref().map(|held| held.digest);
         let structured = self.live.peer.protocol.has_versioned_lists();
         structured && theirs.is_some_and(|theirs| ours.is_none_or(|ours| ours.same_content(&theirs) == Some(false)))
@@ -315,7 +327,9 @@ impl Session {
                 None
             }
             "no_leader" => {
-                self.start_search(Requirement::Leader { or_member: self.is_on_outsider() });
+                self.start_search(Requirement::Leader {
+                    or_member: self.is_on_outsider(),
+                });
                 None
             }
             // The controller was removed, or gives a reason that this build does not know.
@@ -325,7 +339,10 @@ impl Session {
 
     /// Searches for a better session while this one continues.
     fn start_search(&mut self, wanted: Requirement) {
-        if self.searching_for.is_some_and(|already| already == wanted || already == Requirement::Any) {
+        if self
+            .searching_for
+            .is_some_and(|already| already == wanted || already == Requirement::Any)
+        {
             return;
         }
         self.wanted.send_replace(wanted);
@@ -337,8 +354,13 @@ impl Session {
         // heartbeat.
         if self.searching_for.replace(wanted).is_none() || wanted == Requirement::Any {
             let wanted = self.wanted.subscribe();
-            self.better =
-                Box::pin(search(self.context.clone(), wanted, self.suggested, self.searches, self.closed.clone()));
+            self.better = Box::pin(find_better(
+                self.context.clone(),
+                wanted,
+                self.suggested,
+                self.searches,
+                self.closed.clone(),
+            ));
         }
     }
 
@@ -351,7 +373,10 @@ impl Session {
         self.send_events();
         let source = self.context.telemetry.status().borrow().source.as_str().to_owned();
         let (held, signers) = match &*self.context.lists.borrow() {
-            Some(held) => (Some(held_to_wire(held.held_version())), held.signers.iter().map(|id| id.get()).collect()),
+            Some(held) => (
+                Some(held_to_wire(held.held_version())),
+                held.signers.iter().map(|id| id.get()).collect(),
+            ),
             None => (None, Vec::new()),
         };
         let reached_controllers = self.context.registry.reached().map(|id| id.get()).collect();
@@ -363,7 +388,14 @@ impl Session {
             None
         };
         let diagnosis = diagnose.then(|| diagnosis(&self.context));
-        let heartbeat = RouterHeartbeat { held, reached_controllers, source, conditions, signers, diagnosis };
+        let heartbeat = RouterHeartbeat {
+            held,
+            reached_controllers,
+            source,
+            conditions,
+            signers,
+            diagnosis,
+        };
         self.send(FromRouter::Heartbeat(heartbeat)).await
     }
 
@@ -376,7 +408,9 @@ impl Session {
         self.context.event_reporter.next(|report| {
             self.live
                 .outgoing
-                .try_send(RouterMessage { kind: Some(FromRouter::Events(report)) })
+                .try_send(RouterMessage {
+                    kind: Some(FromRouter::Events(report)),
+                })
                 .is_ok()
         });
     }
@@ -384,7 +418,8 @@ impl Session {
     async fn send(&mut self, kind: FromRouter) -> Option<End> {
         let message = RouterMessage { kind: Some(kind) };
         let sent = self.live.outgoing.send_timeout(message, self.context.timing.send).await;
-        sent.err().and_then(|_| self.handle_loss("it does not read its messages"))
+        sent.err()
+            .and_then(|_| self.handle_loss("it does not read its messages"))
     }
 
     /// Handles a broken stream. If the controller had announced its end, the session's place is kept until the search
@@ -417,48 +452,7 @@ impl Session {
     }
 }
 
-/// Searches for a better session, with growing delays. Never gives up, unless the current session is `closed`: then it
-/// makes no further round.
-async fn search(
-    context: Arc<Context>,
-    wanted: watch::Receiver<Requirement>,
-    suggested: Option<ControllerId>,
-    before: u32,
-    closed: CancellationToken,
-) -> Option<OpenSession> {
-    if *wanted.borrow() == Requirement::Any {
-        tokio::time::sleep(DRAIN_SPREAD.mul_f64(f64::from((context.random)()) / f64::from(u32::MAX))).await;
-        if let Ok(live) = find_from(&context, Requirement::Any, suggested).await {
-            return Some(live);
-        }
-    }
-    for attempt in before.. {
-        tokio::select! {
-            () = closed.cancelled() => return None,
-            // Also before the first round, so that the sessions do not keep moving between equally bad controllers.
-            () = tokio::time::sleep(retry::delay(context.timing.improve, attempt, (context.random)())) => {}
-        }
-        let wanted = *wanted.borrow();
-        if let Ok(live) = find(&context, wanted).await {
-            return Some(live);
-        }
-    }
-    None
-}
-
 /// Whether the status was created by the local decoder and not by the network or the controller.
 fn is_decoding(status: &Status) -> bool {
     status.message().contains("decod") || status.message().contains("compress")
-}
-
-impl OpenSession {
-    /// Closes the router's side and waits up to `grace` for the controller to close its own, so that pending messages
-    /// arrive.
-    pub(super) async fn close(self, grace: Duration) {
-        let Self { outgoing, mut incoming, .. } = self;
-        drop(outgoing);
-        let drained = async { while let Ok(Some(_)) = incoming.message().await {} };
-        // The session has ended even if the controller does not close its side in time.
-        let _ = tokio::time::timeout(grace, drained).await;
-    }
 }

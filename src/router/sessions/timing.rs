@@ -71,15 +71,24 @@ impl Timing {
         retry: Backoff::DIAL,
         stable: Duration::from_secs(10),
         retry_after_max: Duration::from_secs(60),
-        superseded: Backoff { base: Duration::from_secs(60), cap: Duration::from_secs(600) },
+        superseded: Backoff {
+            base: Duration::from_secs(60),
+            cap: Duration::from_secs(600),
+        },
         // Several elections at the longest common election timeout.
         leader_contact_age_max: Duration::from_secs(10),
-        improve: Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(30) },
+        improve: Backoff {
+            base: Duration::from_secs(1),
+            cap: Duration::from_secs(30),
+        },
         second_opinion: Duration::from_secs(300),
         redial_seed: Duration::from_secs(60),
         // Longer than the controllers wait for an election before they respond.
         register: Duration::from_secs(15),
-        register_again: Backoff { base: Duration::from_millis(500), cap: Duration::from_secs(30) },
+        register_again: Backoff {
+            base: Duration::from_millis(500),
+            cap: Duration::from_secs(30),
+        },
     };
 }
 

@@ -51,7 +51,10 @@ impl AdminClient {
             match next {
                 Some((Ok(answer), connection)) => {
                     let last = answer.respondent().is_current();
-                    if best.as_ref().is_none_or(|(held, _)| answer.respondent() > held.respondent()) {
+                    if best
+                        .as_ref()
+                        .is_none_or(|(held, _)| answer.respondent() > held.respondent())
+                    {
                         best = Some((answer, connection));
                     }
                     if !last {
@@ -107,7 +110,9 @@ mod tests {
     #[test]
     fn prefers_an_error_response_to_a_timeout() {
         let at = |name: &str| Target::Socket(name.into());
-        let silent = |name: &str| ClientError::Unreachable { tried: vec![(at(name), "gone".into())] };
+        let silent = |name: &str| ClientError::Unreachable {
+            tried: vec![(at(name), "gone".into())],
+        };
         let refused = |reason: &str| ClientError::Refused {
             at: at("c"),
             reason: reason.into(),
@@ -115,9 +120,16 @@ mod tests {
             hint: None,
             code: Code::PermissionDenied,
         };
-        let ClientError::Unreachable { tried } = most_telling(vec![silent("a"), silent("b")]) else { panic!("named") };
+        let ClientError::Unreachable { tried } = most_telling(vec![silent("a"), silent("b")]) else {
+            panic!("named")
+        };
         assert_eq!(tried.len(), 2);
-        let told = most_telling(vec![silent("a"), refused(NOT_MEMBER), refused("wrong_role"), silent("b")]);
+        let told = most_telling(vec![
+            silent("a"),
+            refused(NOT_MEMBER),
+            refused("wrong_role"),
+            silent("b"),
+        ]);
         assert!(matches!(told, ClientError::Refused { reason, .. } if reason == "wrong_role"));
     }
 }

@@ -51,7 +51,10 @@ impl EventStream {
             Ok(Err(status)) => Err(refused(self.at.clone(), &status)),
             Err(_) => {
                 let message = format!("no response within {EVENTS_TIMEOUT:?}");
-                Err(ClientError::Broken { at: self.at.clone(), message })
+                Err(ClientError::Broken {
+                    at: self.at.clone(),
+                    message,
+                })
             }
         }
     }

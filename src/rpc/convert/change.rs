@@ -24,10 +24,16 @@ pub enum RequestedChange {
 pub fn from_wire(request: wire::ChangeRequest) -> Result<RequestedChange, InvalidRequest> {
     let change = request.change.ok_or(InvalidRequest::Missing { what: "the change" })?;
     Ok(match change {
-        Change::Add(add) => RequestedChange::Add { peer: endpoint(&add.peer)? },
+        Change::Add(add) => RequestedChange::Add {
+            peer: endpoint(&add.peer)?,
+        },
         Change::Promote(id) => RequestedChange::Change(Request::Promote(controller(id)?)),
         Change::PromoteAll(learners) => {
-            let mut ids = learners.ids.into_iter().map(controller).collect::<Result<BTreeSet<_>, _>>()?;
+            let mut ids = learners
+                .ids
+                .into_iter()
+                .map(controller)
+                .collect::<Result<BTreeSet<_>, _>>()?;
             let first = ids.pop_first().ok_or(InvalidRequest::ControllerId)?;
             RequestedChange::Change(Request::PromoteAll(first, ids))
         }
@@ -52,12 +58,18 @@ fn endpoints(texts: &[String]) -> Result<Option<Vec<Endpoint>>, InvalidRequest> 
     if texts.is_empty() {
         return Ok(None);
     }
-    texts.iter().map(|text| endpoint(text)).collect::<Result<_, _>>().map(Some)
+    texts
+        .iter()
+        .map(|text| endpoint(text))
+        .collect::<Result<_, _>>()
+        .map(Some)
 }
 
 fn endpoint(text: &str) -> Result<Endpoint, InvalidRequest> {
-    text.parse()
-        .map_err(|reason| InvalidRequest::Endpoint { text: excerpt(text, TEXT_CHARS_MAX), reason })
+    text.parse().map_err(|reason| InvalidRequest::Endpoint {
+        text: excerpt(text, TEXT_CHARS_MAX),
+        reason,
+    })
 }
 
 #[cfg(test)]
@@ -65,28 +77,55 @@ mod tests {
     use super::*;
 
     fn asked(change: Option<Change>) -> Result<RequestedChange, InvalidRequest> {
-        from_wire(wire::ChangeRequest { change, wait: false, accept_stranded_routers: false })
+        from_wire(wire::ChangeRequest {
+            change,
+            wait: false,
+            accept_stranded_routers: false,
+        })
     }
 
     #[test]
     fn every_change_has_its_request() {
         let three = ControllerId::new(3).unwrap();
-        assert_eq!(asked(Some(Change::Promote(3))), Ok(RequestedChange::Change(Request::Promote(three))));
-        assert_eq!(asked(Some(Change::Demote(3))), Ok(RequestedChange::Change(Request::Demote(three))));
-        assert_eq!(asked(Some(Change::Remove(3))), Ok(RequestedChange::Change(Request::Remove(three))));
+        assert_eq!(
+            asked(Some(Change::Promote(3))),
+            Ok(RequestedChange::Change(Request::Promote(three)))
+        );
+        assert_eq!(
+            asked(Some(Change::Demote(3))),
+            Ok(RequestedChange::Change(Request::Demote(three)))
+        );
+        assert_eq!(
+            asked(Some(Change::Remove(3))),
+            Ok(RequestedChange::Change(Request::Remove(three)))
+        );
         let peer: Endpoint = "http://127.0.0.1:7".parse().unwrap();
         let add = Change::Add(wire::AddMember { peer: peer.to_string() });
         assert_eq!(asked(Some(add)), Ok(RequestedChange::Add { peer: peer.clone() }));
-        let readdress = wire::Readdress { id: 3, peer: vec![peer.to_string()], ..Default::default() };
-        let request = Request::Readdress { id: three, peer: Some(vec![peer]), router: None, admin: None };
-        assert_eq!(asked(Some(Change::Readdress(readdress))), Ok(RequestedChange::Change(request)));
+        let readdress = wire::Readdress {
+            id: 3,
+            peer: vec![peer.to_string()],
+            ..Default::default()
+        };
+        let request = Request::Readdress {
+            id: three,
+            peer: Some(vec![peer]),
+            router: None,
+            admin: None,
+        };
+        assert_eq!(
+            asked(Some(Change::Readdress(readdress))),
+            Ok(RequestedChange::Change(request))
+        );
     }
 
     #[test]
     fn invalid_request_is_rejected_with_a_reason() {
         assert_eq!(asked(None), Err(InvalidRequest::Missing { what: "the change" }));
         assert_eq!(asked(Some(Change::Remove(0))), Err(InvalidRequest::ControllerId));
-        let add = Change::Add(wire::AddMember { peer: "localhost".into() });
+        let add = Change::Add(wire::AddMember {
+            peer: "localhost".into(),
+        });
         assert!(asked(Some(add)).unwrap_err().to_string().contains("https://HOST:PORT"));
     }
 }

@@ -19,9 +19,15 @@ pub const EVENTS_PER_REPORT_MAX: usize = 16;
 #[must_use]
 pub fn report(page: &Page, instance: u64, source: &str) -> Option<wire::EventReport> {
     let first = page.events.iter().take(EVENTS_PER_REPORT_MAX);
-    let events: Vec<_> = first.map(|recorded| to_wire(EventRecord::of(recorded, instance, source))).collect();
+    let events: Vec<_> = first
+        .map(|recorded| to_wire(EventRecord::of(recorded, instance, source)))
+        .collect();
     let told = !events.is_empty() || page.dropped > 0;
-    told.then_some(wire::EventReport { instance, dropped: page.dropped, events })
+    told.then_some(wire::EventReport {
+        instance,
+        dropped: page.dropped,
+        events,
+    })
 }
 
 /// The events in a router's report. Their source is always the router of the session.
@@ -30,7 +36,11 @@ pub fn reported(report: wire::EventReport, source: &str, now: Duration) -> Vec<E
     let instance = report.instance;
     let first = report.events.into_iter().take(EVENTS_PER_REPORT_MAX);
     let told = first.filter_map(|event| from_wire(event, instance, source));
-    told.map(|told| EventRecord { at: within_reason(told.at, now), ..told }).collect()
+    told.map(|told| EventRecord {
+        at: within_reason(told.at, now),
+        ..told
+    })
+    .collect()
 }
 
 /// Creates the list of conditions that are active on a router, for its heartbeat. A router has fewer conditions than
@@ -38,7 +48,9 @@ pub fn reported(report: wire::EventReport, source: &str, now: Duration) -> Vec<E
 #[must_use]
 pub fn conditions(lasting: &[NumberedEvent], instance: u64, source: &str) -> wire::Conditions {
     let first = lasting.iter().take(EVENTS_PER_REPORT_MAX);
-    let events = first.map(|recorded| to_wire(EventRecord::of(recorded, instance, source))).collect();
+    let events = first
+        .map(|recorded| to_wire(EventRecord::of(recorded, instance, source)))
+        .collect();
     wire::Conditions { instance, events }
 }
 
@@ -46,14 +58,27 @@ pub fn conditions(lasting: &[NumberedEvent], instance: u64, source: &str) -> wir
 #[must_use]
 pub fn conditions_from_wire(conditions: wire::Conditions, source: &str, now: Duration) -> Vec<EventRecord> {
     let wire::Conditions { instance, events } = conditions;
-    reported(wire::EventReport { instance, dropped: 0, events }, source, now)
+    reported(
+        wire::EventReport {
+            instance,
+            dropped: 0,
+            events,
+        },
+        source,
+        now,
+    )
 }
 
 /// Creates the message for an operator, with the controller that the event was reported to.
 #[must_use]
 pub fn to_admin(told: EventRecord, reported_by: u64) -> admin::Event {
     let (instance, source) = (told.instance, told.source.clone());
-    admin::Event { instance, source, reported_by, told: Some(to_wire(told)) }
+    admin::Event {
+        instance,
+        source,
+        reported_by,
+        told: Some(to_wire(told)),
+    }
 }
 
 /// Whether an event happened at this time or later, in milliseconds since 1970, and is from or about this router.
@@ -79,7 +104,11 @@ fn to_wire(told: EventRecord) -> wire::ReportedEvent {
         subject: told.subject,
         message: told.message,
         hint: told.hint,
-        facts: told.facts.into_iter().map(|(name, value)| wire::Fact { name, value }).collect(),
+        facts: told
+            .facts
+            .into_iter()
+            .map(|(name, value)| wire::Fact { name, value })
+            .collect(),
     }
 }
 
@@ -117,10 +146,22 @@ mod tests {
     const NOW: Duration = Duration::from_secs(2_000_000_000);
 
     fn page(count: u64, message: &str) -> Page {
-        let event = Event::FileSetAside { path: message.into(), kept_as: message.into(), message: message.into() };
+        let event = Event::FileSetAside {
+            path: message.into(),
+            kept_as: message.into(),
+            message: message.into(),
+        };
         let at = Duration::from_secs(1_800_000_000);
-        let recorded = |number| NumberedEvent { number, at, phase: Phase::Occurred, event: event.clone() };
-        Page { events: (1..=count).map(recorded).collect(), dropped: 0 }
+        let recorded = |number| NumberedEvent {
+            number,
+            at,
+            phase: Phase::Occurred,
+            event: event.clone(),
+        };
+        Page {
+            events: (1..=count).map(recorded).collect(),
+            dropped: 0,
+        }
     }
 
     #[test]
@@ -128,10 +169,26 @@ mod tests {
         let page = page(2, "empty");
         let report = report(&page, 7, "router edge-1").unwrap();
         let told = reported(report, "router edge-1", NOW);
-        assert_eq!(told, page.events.iter().map(|one| EventRecord::of(one, 7, "router edge-1")).collect::<Vec<_>>());
+        assert_eq!(
+            told,
+            page.events
+                .iter()
+                .map(|one| EventRecord::of(one, 7, "router edge-1"))
+                .collect::<Vec<_>>()
+        );
         assert_eq!(kept(to_admin(told[0].clone(), 1)).as_ref(), Some(&told[0]));
         assert_eq!(super::report(&Page::default(), 7, "router edge-1"), None);
-        assert!(super::report(&Page { dropped: 1, ..Page::default() }, 7, "router edge-1").is_some());
+        assert!(
+            super::report(
+                &Page {
+                    dropped: 1,
+                    ..Page::default()
+                },
+                7,
+                "router edge-1"
+            )
+            .is_some()
+        );
     }
 
     #[test]
@@ -143,18 +200,31 @@ mod tests {
 
     #[test]
     fn conditions_keep_their_start_time_and_are_bounded() {
-        let lasting = NumberedEvent { phase: Phase::Started, ..page(1, "full").events[0].clone() };
-        let told =
-            conditions_from_wire(conditions(std::slice::from_ref(&lasting), 7, "router edge-1"), "router edge-1", NOW);
+        let lasting = NumberedEvent {
+            phase: Phase::Started,
+            ..page(1, "full").events[0].clone()
+        };
+        let told = conditions_from_wire(
+            conditions(std::slice::from_ref(&lasting), 7, "router edge-1"),
+            "router edge-1",
+            NOW,
+        );
         assert_eq!(told, [EventRecord::of(&lasting, 7, "router edge-1")]);
         let many = conditions(&page(100, &"é".repeat(100_000)).events, 7, "router edge-1");
         assert_eq!(many.events.len(), EVENTS_PER_REPORT_MAX);
-        assert!(many.encoded_len() < 200 * 1024, "{}: the heartbeat needs some room as well", many.encoded_len());
+        assert!(
+            many.encoded_len() < 200 * 1024,
+            "{}: the heartbeat needs some room as well",
+            many.encoded_len()
+        );
     }
 
     #[test]
     fn reported_events_belong_to_their_router_and_are_bounded() {
-        let fact = wire::Fact { name: "x".repeat(9_999), value: "y".repeat(9_999) };
+        let fact = wire::Fact {
+            name: "x".repeat(9_999),
+            value: "y".repeat(9_999),
+        };
         let event = wire::ReportedEvent {
             number: 1,
             code: "of_a_newer_build".into(),
@@ -165,8 +235,19 @@ mod tests {
         };
         let nothing = wire::ReportedEvent::default();
         let events = vec![event, nothing];
-        let told = reported(wire::EventReport { instance: 7, dropped: 0, events }, "router edge-1", NOW);
-        assert_eq!((told.len(), told[0].source.as_str(), told[0].severity), (1, "router edge-1", Severity::Warning));
+        let told = reported(
+            wire::EventReport {
+                instance: 7,
+                dropped: 0,
+                events,
+            },
+            "router edge-1",
+            NOW,
+        );
+        assert_eq!(
+            (told.len(), told[0].source.as_str(), told[0].severity),
+            (1, "router edge-1", Severity::Warning)
+        );
         assert!(told[0].message.chars().count() == 400 && told[0].facts.len() == 8);
     }
 

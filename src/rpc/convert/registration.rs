@@ -11,7 +11,9 @@ use pilothouse_proto::router::register_response::Effect;
 
 /// Validates a router's registration. Limits of the cluster are checked when the log entry is applied.
 pub fn from_wire(request: wire::RegisterRequest) -> Result<Registration, InvalidRequest> {
-    let boot = BootId::from_slice(&request.boot_id).ok_or(InvalidRequest::BootId { length: request.boot_id.len() })?;
+    let boot = BootId::from_slice(&request.boot_id).ok_or(InvalidRequest::BootId {
+        length: request.boot_id.len(),
+    })?;
     if request.sequence == 0 {
         return Err(InvalidRequest::Sequence);
     }
@@ -47,7 +49,10 @@ pub fn to_wire(registration: &Registration) -> wire::RegisterRequest {
 /// Creates the response to a router.
 #[must_use]
 pub fn answer(registered: Registered, cluster: ClusterId) -> wire::RegisterResponse {
-    wire::RegisterResponse { effect: effect(registered).into(), cluster_id: cluster.to_bytes().to_vec() }
+    wire::RegisterResponse {
+        effect: effect(registered).into(),
+        cluster_id: cluster.to_bytes().to_vec(),
+    }
 }
 
 /// The effect of a registration as a message states it.
@@ -74,7 +79,10 @@ pub const fn effect_from_wire(effect: Effect) -> Option<Registered> {
 /// The effect of a forwarded registration; `None` if the response does not state it.
 #[must_use]
 pub fn answer_from_wire(answer: &wire::RegisterResponse) -> Option<(Registered, ClusterId)> {
-    Some((effect_from_wire(answer.effect())?, ClusterId::from_slice(&answer.cluster_id)?))
+    Some((
+        effect_from_wire(answer.effect())?,
+        ClusterId::from_slice(&answer.cluster_id)?,
+    ))
 }
 
 /// Converts a range of protocol versions. A router that states two zeros is older than these fields.
@@ -98,7 +106,10 @@ mod tests {
             protocol_min: 1,
             protocol_max: 2,
             labels: [("site".to_owned(), "oslo".to_owned())].into(),
-            keys: vec![wire::PublicKey { scheme: 1, value: vec![1, 2, 3] }],
+            keys: vec![wire::PublicKey {
+                scheme: 1,
+                value: vec![1, 2, 3],
+            }],
         }
     }
 
@@ -128,7 +139,12 @@ mod tests {
 
     #[test]
     fn registration_without_versions_uses_protocol_1() {
-        let registration = from_wire(wire::RegisterRequest { protocol_min: 0, protocol_max: 0, ..request() }).unwrap();
+        let registration = from_wire(wire::RegisterRequest {
+            protocol_min: 0,
+            protocol_max: 0,
+            ..request()
+        })
+        .unwrap();
         assert_eq!(registration.protocols, ProtocolRange::UNVERSIONED);
     }
 
@@ -136,7 +152,10 @@ mod tests {
     fn every_effect_of_a_registration_round_trips() {
         let cluster = ClusterId::from_u128(9);
         for registered in [Registered::New, Registered::Updated, Registered::Unchanged] {
-            assert_eq!(answer_from_wire(&answer(registered, cluster)), Some((registered, cluster)));
+            assert_eq!(
+                answer_from_wire(&answer(registered, cluster)),
+                Some((registered, cluster))
+            );
         }
         assert_eq!(answer_from_wire(&wire::RegisterResponse::default()), None);
     }

@@ -45,7 +45,11 @@ pub fn opening(hello: wire::Hello) -> Result<Opening, InvalidRequest> {
         software_version: excerpt(&hello.software_version, TEXT_CHARS_MAX),
         support: ProtocolSupport {
             protocols: registration::protocols(hello.protocol_min, hello.protocol_max)?,
-            capabilities: hello.capabilities.into_iter().take(CAPABILITIES_MAX).collect::<BTreeSet<_>>(),
+            capabilities: hello
+                .capabilities
+                .into_iter()
+                .take(CAPABILITIES_MAX)
+                .collect::<BTreeSet<_>>(),
             needs: needs(hello.required_capabilities)?,
         },
         held: hello.held.as_ref().and_then(held_from_wire),
@@ -78,12 +82,18 @@ pub fn welcome(info: &ServingInfo, agreed: &Agreed, leader: LeaderView, interval
 pub fn incompatible(why: &Incompatible, served: ProtocolRange) -> Kind {
     let refused = refused(why.code(), why.to_string(), why.hint(), Some(served));
     Kind::Refused(match why {
-        Incompatible::Protocol { theirs, .. } => {
-            wire::Refused { offered_min: theirs.min().get(), offered_max: theirs.max().get(), ..refused }
-        }
+        Incompatible::Protocol { theirs, .. } => wire::Refused {
+            offered_min: theirs.min().get(),
+            offered_max: theirs.max().get(),
+            ..refused
+        },
         Incompatible::Capability { missing, ours } => {
             let (missing, ours) = (missing.iter().cloned().collect(), ours.iter().cloned().collect());
-            wire::Refused { missing_capabilities: missing, capabilities: ours, ..refused }
+            wire::Refused {
+                missing_capabilities: missing,
+                capabilities: ours,
+                ..refused
+            }
         }
     })
 }
@@ -98,7 +108,12 @@ pub fn invalid(why: &str, hint: &str) -> Kind {
 #[must_use]
 pub fn hello_missing(waited: Duration) -> Kind {
     let message = format!("no hello arrived within {} s", waited.as_secs());
-    Kind::Refused(refused(BadHello::NoHello.into(), message, "send Hello as the first message of a session", None))
+    Kind::Refused(refused(
+        BadHello::NoHello.into(),
+        message,
+        "send Hello as the first message of a session",
+        None,
+    ))
 }
 
 /// Rejects a session because the controller does not serve the router now.
@@ -128,12 +143,22 @@ fn refused(reason: &str, message: String, hint: &str, ours: Option<ProtocolRange
 #[must_use]
 pub fn goodbye(farewell: Farewell) -> Kind {
     let (reason, hint, retry_after) = match farewell {
-        Farewell::Superseded => {
-            ("superseded", "if this repeats, two routers use one id: give each its own", Duration::ZERO)
-        }
+        Farewell::Superseded => (
+            "superseded",
+            "if this repeats, two routers use one id: give each its own",
+            Duration::ZERO,
+        ),
         Farewell::Draining { .. } => ("draining", "this controller is stopping: use another one", RETRY_AFTER),
-        Farewell::Move { .. } => ("draining", "an operator moves this session: use another controller", RETRY_AFTER),
-        Farewell::NotMember => ("not_member", "this controller was removed: use another one", Duration::ZERO),
+        Farewell::Move { .. } => (
+            "draining",
+            "an operator moves this session: use another controller",
+            RETRY_AFTER,
+        ),
+        Farewell::NotMember => (
+            "not_member",
+            "this controller was removed: use another one",
+            Duration::ZERO,
+        ),
         Farewell::Banned => ("banned", not_serving_hint(NotServing::Banned), BANNED_RETRY_AFTER),
     };
     let move_to = if let Farewell::Move { to: Some(to), .. } = farewell {
@@ -200,7 +225,13 @@ pub fn record_heartbeat(live: &LiveSession, heartbeat: wire::RouterHeartbeat) {
     if let Some(mut diagnosis) = heartbeat.diagnosis {
         diagnosis.candidates.truncate(DIAGNOSED_CANDIDATES_MAX);
         diagnosis.candidates.shrink_to_fit();
-        for wire::Candidate { endpoint, known_from, failure, .. } in &mut diagnosis.candidates {
+        for wire::Candidate {
+            endpoint,
+            known_from,
+            failure,
+            ..
+        } in &mut diagnosis.candidates
+        {
             for text in [endpoint, known_from, failure] {
                 *text = excerpt(text, TEXT_CHARS_MAX);
             }

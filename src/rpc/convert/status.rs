@@ -77,13 +77,17 @@ pub fn member(member: &Member, role: Role, health: MemberHealth) -> admin::Membe
         zone: member.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
         drained: health.drained,
         conditions: health.conditions,
-        transfer: health
-            .transfer
-            .map(|Transfer { received_bytes, total_bytes, bytes_per_second }| admin::Transfer {
+        transfer: health.transfer.map(
+            |Transfer {
+                 received_bytes,
+                 total_bytes,
+                 bytes_per_second,
+             }| admin::Transfer {
                 received_bytes,
                 total_bytes,
                 bytes_per_second,
-            }),
+            },
+        ),
     }
 }
 
@@ -122,9 +126,18 @@ pub fn router(
     current: impl Fn(&HeldVersion) -> bool,
     banned: bool,
 ) -> admin::RouterStatus {
-    let latest = sessions.iter().map(|(_, session)| session).min_by_key(|session| session.last_heard_ms);
-    let held = latest.and_then(|session| session.held.as_ref()).and_then(held_from_wire);
-    let registered_version = || record.map(|record| record.registration.software_version.clone()).unwrap_or_default();
+    let latest = sessions
+        .iter()
+        .map(|(_, session)| session)
+        .min_by_key(|session| session.last_heard_ms);
+    let held = latest
+        .and_then(|session| session.held.as_ref())
+        .and_then(held_from_wire);
+    let registered_version = || {
+        record
+            .map(|record| record.registration.software_version.clone())
+            .unwrap_or_default()
+    };
     let refusal = sessions
         .iter()
         .map(|(_, session)| &session.last_refusal)
@@ -137,15 +150,22 @@ pub fn router(
         current: held.as_ref().is_some_and(current),
         controllers: sessions.iter().map(|(controller, _)| *controller).collect(),
         last_heard_ms: latest.map(|session| session.last_heard_ms),
-        labels: record.map(|record| (&record.registration.labels).into()).unwrap_or_default(),
+        labels: record
+            .map(|record| (&record.registration.labels).into())
+            .unwrap_or_default(),
         registered_ms: record.map_or(0, |record| record.registered_ms),
         updated_ms: record.map_or(0, |record| record.updated_ms),
         source: latest.map(|session| session.source.clone()).unwrap_or_default(),
-        reached_controllers: latest.map(|session| session.reached_controllers.clone()).unwrap_or_default(),
+        reached_controllers: latest
+            .map(|session| session.reached_controllers.clone())
+            .unwrap_or_default(),
         last_refusal: refusal.cloned().unwrap_or_default(),
         registered: record.is_some(),
         banned,
-        rank: held.and_then(|held| held.rank).map(|rank| rank.to_string()).unwrap_or_default(),
+        rank: held
+            .and_then(|held| held.rank)
+            .map(|rank| rank.to_string())
+            .unwrap_or_default(),
         signers: latest.map(|session| session.signers.clone()).unwrap_or_default(),
     }
 }

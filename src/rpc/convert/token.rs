@@ -32,7 +32,9 @@ pub fn to_wire(redemption: &Redemption, header: Option<Header>, hops: u32) -> wi
 #[must_use]
 pub fn answer(judgement: Result<Redeemed, TokenRefusal>) -> wire::RedeemTokenResponse {
     let refusal = judgement.err().map(|refusal| refusal.code().to_owned());
-    wire::RedeemTokenResponse { refusal: refusal.unwrap_or_default() }
+    wire::RedeemTokenResponse {
+        refusal: refusal.unwrap_or_default(),
+    }
 }
 
 /// The leader's decision; `None` if this build does not know the code.
@@ -58,13 +60,24 @@ mod tests {
             key_sha256: [2; 32],
         };
         assert_eq!(from_wire(to_wire(&redemption, None, 1)), Ok(redemption.clone()));
-        let broken = wire::RelayRedeemToken { key_sha256: vec![2; 31], ..to_wire(&redemption, None, 1) };
+        let broken = wire::RelayRedeemToken {
+            key_sha256: vec![2; 31],
+            ..to_wire(&redemption, None, 1)
+        };
         assert_eq!(from_wire(broken), Err(InvalidRequest::Token));
-        assert_eq!(answer_from_wire(&answer(Ok(Redeemed::First))), Some(Ok(Redeemed::Again)));
+        assert_eq!(
+            answer_from_wire(&answer(Ok(Redeemed::First))),
+            Some(Ok(Redeemed::Again))
+        );
         for code in <TokenRefusal as strum::VariantNames>::VARIANTS {
             let refusal = TokenRefusal::from_code(code).unwrap();
             assert_eq!(answer_from_wire(&answer(Err(refusal))), Some(Err(refusal)));
         }
-        assert_eq!(answer_from_wire(&wire::RedeemTokenResponse { refusal: "newer".into() }), None);
+        assert_eq!(
+            answer_from_wire(&wire::RedeemTokenResponse {
+                refusal: "newer".into()
+            }),
+            None
+        );
     }
 }

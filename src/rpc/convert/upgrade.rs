@@ -16,17 +16,25 @@ pub fn checkpoints(kept: &Checkpoints) -> relay::CheckpointsResponse {
         scheme: kept.hash.scheme,
         sha256: kept.hash.sha256.to_vec(),
     };
-    relay::CheckpointsResponse { checkpoints: kept.since(None).map(wire).collect() }
+    relay::CheckpointsResponse {
+        checkpoints: kept.since(None).map(wire).collect(),
+    }
 }
 
 /// The state hashes of another controller. Malformed ones are ignored.
 #[must_use]
 pub fn checkpoints_from_wire(answer: relay::CheckpointsResponse) -> Checkpoints {
     let hashed = |wire: relay::Checkpoint| {
-        let position = LogPosition { term: wire.term, index: wire.index };
+        let position = LogPosition {
+            term: wire.term,
+            index: wire.index,
+        };
         Some(Checkpoint {
             position,
-            hash: StateHash { scheme: wire.scheme, sha256: wire.sha256.try_into().ok()? },
+            hash: StateHash {
+                scheme: wire.scheme,
+                sha256: wire.sha256.try_into().ok()?,
+            },
         })
     };
     answer.checkpoints.into_iter().filter_map(hashed).collect()
@@ -76,7 +84,12 @@ pub fn affected(id: &RouterId, software_version: &str, effect: RouterEffect) -> 
         RouterEffect::Refused => (0, 0),
         RouterEffect::ProtocolChange { from, to } => (from.get(), to.get()),
     };
-    admin::AffectedRouter { id: id.to_string(), software_version: software_version.to_owned(), from, to }
+    admin::AffectedRouter {
+        id: id.to_string(),
+        software_version: software_version.to_owned(),
+        from,
+        to,
+    }
 }
 
 #[cfg(test)]
@@ -87,7 +100,10 @@ mod tests {
     fn hashes_round_trip_and_malformed_ones_are_ignored() {
         let at = |index| Checkpoint {
             position: LogPosition { term: 2, index },
-            hash: StateHash { scheme: 1, sha256: [index as u8; 32] },
+            hash: StateHash {
+                scheme: 1,
+                sha256: [index as u8; 32],
+            },
         };
         let kept: Checkpoints = [at(3), at(9)].into_iter().collect();
         let mut wire = checkpoints(&kept);

@@ -20,7 +20,11 @@ pub fn endorsement_to_wire(endorsement: &Endorsement) -> proto::Endorsement {
         controller_id: endorsement.controller.get(),
         scheme: endorsement.scheme.into(),
         signature: Bytes::copy_from_slice(&endorsement.signature),
-        certificates: endorsement.chain.iter().map(|one| Bytes::copy_from_slice(one)).collect(),
+        certificates: endorsement
+            .chain
+            .iter()
+            .map(|one| Bytes::copy_from_slice(one))
+            .collect(),
     }
 }
 
@@ -39,7 +43,10 @@ pub fn endorsement_from_wire(endorsement: &proto::Endorsement) -> Option<Endorse
 pub(super) fn sent(list: &ControllerList, endorsements: &[Endorsement]) -> Vec<proto::Endorsement> {
     let by_signer: BTreeMap<_, _> = endorsements.iter().map(|one| (one.controller, one)).collect();
     let signers = signers_sent(list, &by_signer.keys().copied().collect());
-    signers.iter().map(|signer| endorsement_to_wire(by_signer[signer])).collect()
+    signers
+        .iter()
+        .map(|signer| endorsement_to_wire(by_signer[signer]))
+        .collect()
 }
 
 pub(super) fn bytes(endorsements: &[proto::Endorsement]) -> usize {

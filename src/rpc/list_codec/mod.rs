@@ -45,7 +45,10 @@ pub fn encode(list: &ControllerList, protocol: ProtocolVersion) -> Bytes {
 /// The digest of a list's canonical bytes, in the scheme that this build uses.
 #[must_use]
 pub fn digest(bytes: &[u8]) -> Digest {
-    Digest { scheme: DigestScheme::SHA256, bytes: Sha256::digest(bytes).into() }
+    Digest {
+        scheme: DigestScheme::SHA256,
+        bytes: Sha256::digest(bytes).into(),
+    }
 }
 
 /// Decodes the bytes of an offer. Malformed bytes become [`Content::Undecodable`].
@@ -54,7 +57,9 @@ pub fn decode(protocol: u32, bytes: &[u8], stated: Option<Digest>) -> Content {
     let decoded = match ProtocolVersion::new(protocol) {
         // `decide` rejects it because of its size, so decoding it would only waste memory.
         _ if bytes.len() > LIST_BYTES_MAX => Err(format!("{} bytes, the limit is {LIST_BYTES_MAX}", bytes.len())),
-        Some(ProtocolVersion::FLAT) => flat::decode(bytes).map(|list| Content::Flat { addresses: list.addresses }),
+        Some(ProtocolVersion::FLAT) => flat::decode(bytes).map(|list| Content::Flat {
+            addresses: list.addresses,
+        }),
         Some(ProtocolVersion::STRUCTURED) => structured::decode(bytes).map(|list| Content::Structured {
             list: Box::new(list),
             computed: digest(bytes),
@@ -73,7 +78,12 @@ pub fn offer(update: &ListUpdate, from: Offerer, signers: BTreeSet<ControllerId>
         Some(Ok(stated)) => decode(update.protocol, &update.list, stated),
         None => decode(update.protocol, &update.list, None),
     };
-    Offer { from, encoded_bytes: update.list.len(), content, signers }
+    Offer {
+        from,
+        encoded_bytes: update.list.len(),
+        content,
+        signers,
+    }
 }
 
 /// Checks whether routers that hold the published list would accept this one after its voters have signed it. Every
@@ -82,7 +92,11 @@ pub fn offer(update: &ListUpdate, from: Offerer, signers: BTreeSet<ControllerId>
 /// # Errors
 /// Returns the reason of a router, or [`Refusal::Undecodable`] if an encoding differs from the list.
 pub fn judge(list: &ControllerList, published: Option<&HeldList>) -> Result<(), Refusal> {
-    let signers = published.into_iter().flat_map(|held| held.list.voters()).chain(list.voters()).collect();
+    let signers = published
+        .into_iter()
+        .flat_map(|held| held.list.voters())
+        .chain(list.voters())
+        .collect();
     Codec::default().examined(list, published, &signers).map(|_| ())
 }
 
@@ -139,7 +153,9 @@ impl Publication {
     /// Adds the lists that routers may need, given the previously published list.
     #[must_use]
     pub fn after(self, last: Option<&Arc<Self>>) -> Self {
-        let Some(last) = last.filter(|_| !self.stands_alone() && self.held.rank == Rank::Majority) else { return self };
+        let Some(last) = last.filter(|_| !self.stands_alone() && self.held.rank == Rank::Majority) else {
+            return self;
+        };
         let mut bridge = last.bridge.clone();
         let same = last.held.list.version() == self.held.list.version();
         if !same && (last.stands_alone() || bridge.len() == 1) {
@@ -156,7 +172,10 @@ impl Publication {
     /// Whether the list and its endorsements are the same.
     #[must_use]
     pub fn says(&self, list: &ControllerList, endorsements: &[Endorsement]) -> bool {
-        let newest = self.encodings.last().expect("the range of supported protocols is never inverted");
+        let newest = self
+            .encodings
+            .last()
+            .expect("the range of supported protocols is never inverted");
         *self.held.list == *list && newest.endorsements == endorsements::sent(list, endorsements)
     }
 
@@ -192,7 +211,9 @@ impl Codec {
     /// Uses another encoder instead of [`encode`].
     #[must_use]
     pub fn with_encoder(encoder: impl Fn(&ControllerList, ProtocolVersion) -> Bytes + Send + Sync + 'static) -> Self {
-        Self { encoder: Arc::new(encoder) }
+        Self {
+            encoder: Arc::new(encoder),
+        }
     }
 
     /// Encodes the list for every supported protocol version, and checks each result like a router that holds the
@@ -208,15 +229,28 @@ impl Codec {
     ) -> Result<Publication, Refusal> {
         let signers: BTreeSet<_> = endorsements.iter().map(|one| one.controller).collect();
         let mut encodings = self.examined(list, published, &signers)?;
-        let newest = encodings.last_mut().expect("the range of supported protocols is never inverted");
+        let newest = encodings
+            .last_mut()
+            .expect("the range of supported protocols is never inverted");
         newest.endorsements = endorsements::sent(list, endorsements);
         let bytes = endorsements::bytes(&newest.endorsements);
         if bytes > ENDORSEMENTS_BYTES_MAX {
-            return Err(Refusal::Oversized { bytes: newest.bytes.len() + bytes });
+            return Err(Refusal::Oversized {
+                bytes: newest.bytes.len() + bytes,
+            });
         }
         let rank = rank(list, published.map(|held| (&*held.list, held.rank)), &signers);
-        let held = HeldList { list: Arc::new(list.clone()), digest: newest.digest, rank, signers };
-        Ok(Publication { held, encodings, bridge: Vec::new() })
+        let held = HeldList {
+            list: Arc::new(list.clone()),
+            digest: newest.digest,
+            rank,
+            signers,
+        };
+        Ok(Publication {
+            held,
+            encodings,
+            bridge: Vec::new(),
+        })
     }
 
     fn examined(
@@ -228,7 +262,12 @@ impl Codec {
         let held = published.cloned().map(Held::of).unwrap_or_default();
         let encode = |protocol| {
             let bytes = (self.encoder)(list, protocol);
-            Encoded { protocol, digest: digest(&bytes), bytes, endorsements: Vec::new() }
+            Encoded {
+                protocol,
+                digest: digest(&bytes),
+                bytes,
+                endorsements: Vec::new(),
+            }
         };
         let encodings: Vec<_> = ProtocolRange::SUPPORTED.versions().map(encode).collect();
         for encoded in &encodings {

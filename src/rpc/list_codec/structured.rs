@@ -27,10 +27,16 @@ pub(super) fn encode(list: &ControllerList) -> Bytes {
         domain_tag: DOMAIN_TAG.to_owned(),
         cluster_id: identity.cluster.to_bytes().to_vec(),
         version: Some(list_version_to_wire(list.version())),
-        recovery_id: identity.recovery.map_or_else(Vec::new, |recovery| recovery.to_bytes().to_vec()),
+        recovery_id: identity
+            .recovery
+            .map_or_else(Vec::new, |recovery| recovery.to_bytes().to_vec()),
         term: list.term(),
         controllers: list.controllers().iter().map(controller_to_wire).collect(),
-        voter_sets: list.voter_sets().iter().map(|set| proto::VoterSet { ids: bare(set) }).collect(),
+        voter_sets: list
+            .voter_sets()
+            .iter()
+            .map(|set| proto::VoterSet { ids: bare(set) })
+            .collect(),
         retired_ids: bare(list.retired()),
         predecessor_version: list.predecessor().map(list_version_to_wire),
         predecessor_digest: None,

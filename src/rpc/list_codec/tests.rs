@@ -14,15 +14,27 @@ fn list(voters: u64) -> ControllerList {
 #[test]
 fn valid_list_is_encoded_for_every_protocol() {
     let publication = Codec::default().prepare(&list(3), None, &[]).unwrap();
-    assert_eq!(publication.encoding(ProtocolVersion::FLAT).protocol, ProtocolVersion::FLAT);
-    assert_eq!(publication.encoding(ProtocolVersion::STRUCTURED).protocol, ProtocolVersion::STRUCTURED);
-    assert_eq!(publication.encoding(ProtocolVersion::new(9).unwrap()).protocol, ProtocolVersion::STRUCTURED);
+    assert_eq!(
+        publication.encoding(ProtocolVersion::FLAT).protocol,
+        ProtocolVersion::FLAT
+    );
+    assert_eq!(
+        publication.encoding(ProtocolVersion::STRUCTURED).protocol,
+        ProtocolVersion::STRUCTURED
+    );
+    assert_eq!(
+        publication.encoding(ProtocolVersion::new(9).unwrap()).protocol,
+        ProtocolVersion::STRUCTURED
+    );
 }
 
 #[test]
 fn detects_an_encoder_that_loses_all_controllers() {
     for wrong in ProtocolRange::SUPPORTED.versions() {
-        assert!(faulty_in(wrong, |_| Bytes::new()).prepare(&list(3), None, &[]).is_err(), "protocol {wrong}");
+        assert!(
+            faulty_in(wrong, |_| Bytes::new()).prepare(&list(3), None, &[]).is_err(),
+            "protocol {wrong}"
+        );
     }
 }
 
@@ -32,7 +44,10 @@ fn detects_an_encoder_that_loses_one_controller() {
         let faulty = faulty_in(wrong, move |_| encode(&list(2), wrong));
         let refused = faulty.prepare(&list(3), None, &[]).unwrap_err();
         assert_eq!(refused.code(), "undecodable");
-        assert!(refused.to_string().contains(&format!("protocol {wrong} differs")), "{refused}");
+        assert!(
+            refused.to_string().contains(&format!("protocol {wrong} differs")),
+            "{refused}"
+        );
     }
 }
 
@@ -41,9 +56,15 @@ fn detects_an_encoder_with_a_wrong_index_for_protocol_1() {
     for index in [0, 1, u64::MAX] {
         let faulty = faulty_in(ProtocolVersion::FLAT, move |bytes| {
             let flat = pilothouse_proto::router::FlatList::decode(bytes).unwrap();
-            pilothouse_proto::router::FlatList { index, ..flat }.encode_to_vec().into()
+            pilothouse_proto::router::FlatList { index, ..flat }
+                .encode_to_vec()
+                .into()
         });
-        assert_eq!(faulty.prepare(&list(3), None, &[]).unwrap_err().code(), "undecodable", "index {index}");
+        assert_eq!(
+            faulty.prepare(&list(3), None, &[]).unwrap_err().code(),
+            "undecodable",
+            "index {index}"
+        );
     }
 }
 
@@ -57,7 +78,10 @@ fn faulty_in(wrong: ProtocolVersion, fault: impl Fn(Bytes) -> Bytes + Send + Syn
 
 /// A list that uses all fields: a joint change, a learner, a removed id, a recovery, and several endpoints.
 fn rich() -> ControllerList {
-    let mut draft = Draft::new(&[&[1, 2, 3], &[1, 2, 4]], &[5]).version(2, 9).recovery(0xbeef).retired(&[6]);
+    let mut draft = Draft::new(&[&[1, 2, 3], &[1, 2, 4]], &[5])
+        .version(2, 9)
+        .recovery(0xbeef)
+        .retired(&[6]);
     draft.term = 3;
     draft.previous_log_index = Some(4);
     let mut members: Vec<_> = draft.membership.members().cloned().collect();
@@ -72,7 +96,10 @@ fn rich() -> ControllerList {
 fn encodings_never_change() {
     let cases = [
         (ProtocolVersion::FLAT, include_str!("../../../tests/data/list-1.hex")),
-        (ProtocolVersion::STRUCTURED, include_str!("../../../tests/data/list-2.hex")),
+        (
+            ProtocolVersion::STRUCTURED,
+            include_str!("../../../tests/data/list-2.hex"),
+        ),
     ];
     for (protocol, golden) in cases {
         let bytes = encode(&rich(), protocol);

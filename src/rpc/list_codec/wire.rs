@@ -9,12 +9,18 @@ use pilothouse_proto::router as proto;
 
 #[must_use]
 pub fn list_version_to_wire(version: ListVersion) -> proto::ListVersion {
-    proto::ListVersion { epoch: version.epoch.get(), index: version.index }
+    proto::ListVersion {
+        epoch: version.epoch.get(),
+        index: version.index,
+    }
 }
 
 #[must_use]
 pub fn digest_to_wire(digest: Digest) -> proto::Digest {
-    proto::Digest { scheme: digest.scheme.0, value: digest.bytes.to_vec() }
+    proto::Digest {
+        scheme: digest.scheme.0,
+        value: digest.bytes.to_vec(),
+    }
 }
 
 #[must_use]
@@ -29,12 +35,18 @@ pub fn held_to_wire(held: HeldVersion) -> proto::HeldVersion {
 
 #[must_use]
 pub fn public_key_to_wire(key: &PublicKey) -> proto::PublicKey {
-    proto::PublicKey { scheme: key.scheme, value: key.bytes.clone() }
+    proto::PublicKey {
+        scheme: key.scheme,
+        value: key.bytes.clone(),
+    }
 }
 
 #[must_use]
 pub fn public_key_from_wire(key: proto::PublicKey) -> PublicKey {
-    PublicKey { scheme: key.scheme, bytes: key.value }
+    PublicKey {
+        scheme: key.scheme,
+        bytes: key.value,
+    }
 }
 
 /// Returns `None` if either part is 0, which means "absent".
@@ -65,7 +77,10 @@ pub fn held_from_wire(held: &proto::HeldVersion) -> Option<HeldVersion> {
     Some(HeldVersion {
         cluster: ClusterId::from_slice(&held.cluster_id)?,
         version: held.version.as_ref().and_then(list_version_from_wire)?,
-        digest: held.digest.as_ref().and_then(|digest| digest_from_wire(digest).ok().flatten()),
+        digest: held
+            .digest
+            .as_ref()
+            .and_then(|digest| digest_from_wire(digest).ok().flatten()),
         rank: Rank::from_wire(held.rank),
     })
 }

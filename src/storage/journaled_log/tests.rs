@@ -29,7 +29,10 @@ struct Failing {
 
 impl Failing {
     fn new(inner: MemoryLog) -> Self {
-        Self { inner, writes_left: u64::MAX.into() }
+        Self {
+            inner,
+            writes_left: u64::MAX.into(),
+        }
     }
 
     fn write(&self, write: impl FnOnce(&MemoryLog) -> Result<(), LogError>) -> Result<(), LogError> {
@@ -103,7 +106,12 @@ impl Content {
     }
 
     fn next(&self) -> u64 {
-        self.entries.keys().last().copied().max(self.purged).map_or(0, |last| last + 1)
+        self.entries
+            .keys()
+            .last()
+            .copied()
+            .max(self.purged)
+            .map_or(0, |last| last + 1)
     }
 }
 
@@ -118,13 +126,20 @@ struct Trial {
 }
 
 fn open(folder: &Path, store: &Arc<Failing>, io_mode: IoMode) -> JournaledLog {
-    let settings = JournalSettings { io_mode, file_bytes_max: FILE_BYTES_MAX, ..JournalSettings::default() };
+    let settings = JournalSettings {
+        io_mode,
+        file_bytes_max: FILE_BYTES_MAX,
+        ..JournalSettings::default()
+    };
     JournaledLog::open(folder, Arc::clone(store) as _, false, settings).unwrap()
 }
 
 fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let paths = ["journal-0", "journal-1"].map(|name| folder.join(name));
-    paths.into_iter().map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+    paths
+        .into_iter()
+        .map(|path| (path.clone(), fs::read(path).unwrap()))
+        .collect()
 }
 
 impl Trial {
@@ -151,7 +166,10 @@ impl Trial {
                 let records: Vec<_> = (next..next + count)
                     .map(|index| {
                         let content = vec![self.random.random::<u8>(); self.random.random_range(0..1500)];
-                        Record { index, bytes: content.into() }
+                        Record {
+                            index,
+                            bytes: content.into(),
+                        }
                     })
                     .collect();
                 self.log.append(&records).unwrap();
@@ -220,7 +238,10 @@ impl Trial {
         }
         let (synced, current) = (self.synced.clone(), self.current.clone());
         let found = self.restart(store, &torn);
-        assert!(found == synced || found == current, "{found:?}\nis neither\n{synced:?}\nnor\n{current:?}");
+        assert!(
+            found == synced || found == current,
+            "{found:?}\nis neither\n{synced:?}\nnor\n{current:?}"
+        );
     }
 
     /// Cuts the power while a memtable is written to the store.
@@ -228,7 +249,10 @@ impl Trial {
         let writes_left = self.random.random_range(0..12);
         self.store.writes_left.store(writes_left, Ordering::Relaxed);
         // Large enough to switch journal files, which starts a write to the store.
-        let record = Record { index: self.current.next(), bytes: vec![7; 16 * 1024].into() };
+        let record = Record {
+            index: self.current.next(),
+            bytes: vec![7; 16 * 1024].into(),
+        };
         self.log.append(std::slice::from_ref(&record)).unwrap();
         self.current.entries.insert(record.index, record.bytes);
         let _ = self.log.sync();
@@ -255,19 +279,28 @@ fn a_power_cut_loses_no_synced_write_and_tears_none() {
             assert_eq!(Content::of(&trial.log), trial.current);
         }
         trial.log.close().unwrap();
-        assert_eq!(Content::of(&trial.store.inner.after_crash()), trial.current, "the store is complete on its own");
+        assert_eq!(
+            Content::of(&trial.store.inner.after_crash()),
+            trial.current,
+            "the store is complete on its own"
+        );
     }
 }
 
 fn record(index: u64, bytes: usize) -> Record {
-    Record { index, bytes: vec![1; bytes].into() }
+    Record {
+        index,
+        bytes: vec![1; bytes].into(),
+    }
 }
 
 /// Runs a task; fails if it takes long.
 fn soon<T: Send + 'static>(what: &str, task: impl FnOnce() -> T + Send + 'static) -> T {
     let (done, result) = mpsc::sync_channel(1);
     thread::spawn(move || done.send(task()));
-    result.recv_timeout(SOON).unwrap_or_else(|_| panic!("it did not end: {what}"))
+    result
+        .recv_timeout(SOON)
+        .unwrap_or_else(|_| panic!("it did not end: {what}"))
 }
 
 #[test]
@@ -283,7 +316,11 @@ fn reads_and_writes_do_not_wait_for_a_sync() {
         used.truncate_after(Some(1)).unwrap();
         used.save(MetaKey::Vote, b"vote").unwrap();
         used.purge_to(LogPosition { term: 1, index: 0 }).unwrap();
-        (used.range(0, 9, usize::MAX).unwrap(), used.last_index(), used.load(MetaKey::Vote).unwrap())
+        (
+            used.range(0, 9, usize::MAX).unwrap(),
+            used.last_index(),
+            used.load(MetaKey::Vote).unwrap(),
+        )
     });
     assert_eq!(read, (vec![record(1, 1)], Some(1), Some(b"vote".to_vec())));
     drop(held);
@@ -302,8 +339,14 @@ fn rejects_a_journal_without_its_start_or_orderly_end() {
         JournaledLog::open(folder.path(), Arc::new(store), orderly, JournalSettings::default())
             .map(|log| log.last_index())
     };
-    assert!(matches!(open(MemoryLog::new(), false), Err(LogError::Damaged { .. })), "another store");
-    assert!(matches!(open(store.inner.after_crash(), true), Err(LogError::Damaged { .. })), "closed without its end");
+    assert!(
+        matches!(open(MemoryLog::new(), false), Err(LogError::Damaged { .. })),
+        "another store"
+    );
+    assert!(
+        matches!(open(store.inner.after_crash(), true), Err(LogError::Damaged { .. })),
+        "closed without its end"
+    );
     assert_eq!(open(store.inner.after_crash(), false).unwrap(), Some(0));
 }
 
@@ -312,7 +355,12 @@ type Damage = fn(&mut Vec<u8>);
 #[test]
 fn a_marked_last_group_must_not_be_missing() {
     let damage = |content: &mut Vec<u8>| content[40] ^= 1;
-    let cases: [(bool, Damage); 4] = [(false, damage), (true, damage), (true, Vec::clear), (true, |all| all.fill(0))];
+    let cases: [(bool, Damage); 4] = [
+        (false, damage),
+        (true, damage),
+        (true, Vec::clear),
+        (true, |all| all.fill(0)),
+    ];
     for (marked, damage) in cases {
         let folder = tempfile::tempdir().unwrap();
         let store = Arc::new(Failing::new(MemoryLog::new()));
@@ -337,7 +385,11 @@ fn a_full_journal_waits_for_disk_space_but_a_vote_does_not() {
     let free = Arc::new(AtomicU64::new(u64::MAX));
     let asked = Arc::clone(&free);
     let free_space = FreeSpace::from_fn(move |_| Ok(asked.load(Ordering::Relaxed)));
-    let settings = JournalSettings { free_space, file_bytes_max: FILE_BYTES_MAX, ..JournalSettings::default() };
+    let settings = JournalSettings {
+        free_space,
+        file_bytes_max: FILE_BYTES_MAX,
+        ..JournalSettings::default()
+    };
     let log = JournaledLog::open(folder.path(), Arc::new(MemoryLog::new()), false, settings).unwrap();
     // Both files grow while there is room.
     for index in 0..4 {
@@ -357,7 +409,10 @@ fn a_full_journal_waits_for_disk_space_but_a_vote_does_not() {
     log.append(&[record(last + 1, 10 * 1024)]).unwrap();
     let deadline = Instant::now() + SOON;
     while let Err(error) = log.sync() {
-        assert!(matches!(error, LogError::DiskFull { .. }) && Instant::now() < deadline, "{error}");
+        assert!(
+            matches!(error, LogError::DiskFull { .. }) && Instant::now() < deadline,
+            "{error}"
+        );
         thread::yield_now();
     }
     log.close().unwrap();

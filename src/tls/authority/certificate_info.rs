@@ -94,8 +94,16 @@ fn one(der: &[u8]) -> Option<CertificateInfo> {
         }
     }
     let uris = uris(&certificate)?;
-    let principal = if let [uri] = uris.as_slice() { uri.parse().ok() } else { None };
-    let issuer = certificate.issuer().iter_common_name().next().and_then(|name| name.as_str().ok());
+    let principal = if let [uri] = uris.as_slice() {
+        uri.parse().ok()
+    } else {
+        None
+    };
+    let issuer = certificate
+        .issuer()
+        .iter_common_name()
+        .next()
+        .and_then(|name| name.as_str().ok());
     Some(CertificateInfo {
         principal,
         is_ca: certificate.is_ca(),

@@ -38,7 +38,11 @@ pub enum FileError {
 }
 
 fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
-    move |why| FileError::Failed { doing, path: path.to_owned(), why }
+    move |why| FileError::Failed {
+        doing,
+        path: path.to_owned(),
+        why,
+    }
 }
 
 pub fn read_certificates(path: &Path) -> Result<String, FileError> {
@@ -47,7 +51,9 @@ pub fn read_certificates(path: &Path) -> Result<String, FileError> {
     // start: this text may be a key, and a growing buffer would leave copies in memory.
     let size = file.metadata().map_or(0, |metadata| metadata.len().min(FILE_BYTES_MAX));
     let mut text = String::with_capacity(usize::try_from(size).unwrap_or(0) + 1);
-    file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(failed("read", path))?;
+    file.take(FILE_BYTES_MAX + 1)
+        .read_to_string(&mut text)
+        .map_err(failed("read", path))?;
     if text.len() as u64 > FILE_BYTES_MAX {
         Err(FileError::TooLarge(path.to_owned()))
     } else {
@@ -108,7 +114,10 @@ struct StagedFile {
 impl StagedFile {
     fn write(path: &Path, mode: u32, text: &str) -> Result<Self, FileError> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let staged = Self { temporary: path.with_file_name(format!(".{name}.new")), path: path.to_owned() };
+        let staged = Self {
+            temporary: path.with_file_name(format!(".{name}.new")),
+            path: path.to_owned(),
+        };
         // A leftover of an earlier attempt may have any mode, so it is not reused.
         match fs::remove_file(&staged.temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -117,7 +126,10 @@ impl StagedFile {
             _ => {}
         }
         let mut file = created(&staged.temporary, mode).map_err(failed("create", &staged.temporary))?;
-        keep_owner(&file, path).map_err(|why| FileError::Owner { path: path.to_owned(), why })?;
+        keep_owner(&file, path).map_err(|why| FileError::Owner {
+            path: path.to_owned(),
+            why,
+        })?;
         // The umask may have removed permissions from a file that everyone may read.
         file.set_permissions(Permissions::from_mode(mode))
             .map_err(failed("set the mode of", &staged.temporary))?;
@@ -146,7 +158,9 @@ fn created(path: &Path, mode: u32) -> io::Result<File> {
 
 /// Gives a new file the owner of the file it replaces, so that a daemon can still read a file that root replaced.
 fn keep_owner(file: &File, replaced: &Path) -> io::Result<()> {
-    let (Ok(old), new) = (fs::metadata(replaced), file.metadata()?) else { return Ok(()) };
+    let (Ok(old), new) = (fs::metadata(replaced), file.metadata()?) else {
+        return Ok(());
+    };
     if (old.uid(), old.gid()) == (new.uid(), new.gid()) {
         return Ok(());
     }
@@ -167,7 +181,10 @@ mod tests {
         let path = dir.path().join("key.pem");
         let file = created(&path, KEY_MODE).unwrap();
         assert_eq!((mode(&path), file.metadata().unwrap().len()), (0o600, 0));
-        assert!(created(&path, KEY_MODE).is_err(), "an existing file is never reused with its mode");
+        assert!(
+            created(&path, KEY_MODE).is_err(),
+            "an existing file is never reused with its mode"
+        );
     }
 
     #[test]

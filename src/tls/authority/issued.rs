@@ -38,7 +38,10 @@ pub fn check_issued(
         let found = described
             .principal
             .map_or_else(|| "an unknown identity".to_owned(), |found| found.to_string());
-        return Err(UnexpectedCertificate::OtherIdentity { found, requested: Box::new(principal.clone()) });
+        return Err(UnexpectedCertificate::OtherIdentity {
+            found,
+            requested: Box::new(principal.clone()),
+        });
     }
     if described.is_ca {
         return Err(UnexpectedCertificate::Issuer);
@@ -70,7 +73,12 @@ mod tests {
         let valid = || ValidityPeriod::starting(SystemTime::now(), Duration::from_secs(3600));
         let issuer = Issuer::create(&router("a").domain, RoleKind::Router, valid()).unwrap();
         let sign = |request_der: &[u8], principal: Principal| {
-            let leaf = LeafSpec { principal, dns: Vec::new(), ips: Vec::new(), valid: valid() };
+            let leaf = LeafSpec {
+                principal,
+                dns: Vec::new(),
+                ips: Vec::new(),
+                valid: valid(),
+            };
             issuer.sign(&Request::from_der(request_der).unwrap(), &leaf).unwrap()
         };
         let request = make_request(&router("a")).unwrap();
@@ -78,16 +86,28 @@ mod tests {
         let described = check_issued(&chain, &router("a"), &request.request_der).unwrap();
         assert_eq!(described.principal, Some(router("a")));
         let again = make_request_with_key(&router("a"), &request.key).unwrap();
-        assert!(check_issued(&chain, &router("a"), &again.request_der).is_ok(), "a second request with the same key");
+        assert!(
+            check_issued(&chain, &router("a"), &again.request_der).is_ok(),
+            "a second request with the same key"
+        );
 
         let rejected = |chain: &str| check_issued(chain, &router("a"), &request.request_der).unwrap_err();
         let other = rejected(&sign(&request.request_der, router("b"))).to_string();
         assert!(other.contains("router/b, but spiffe://example.org/router/a"), "{other}");
         let other_key = make_request(&router("a")).unwrap();
-        assert_eq!(rejected(&sign(&other_key.request_der, router("a"))), UnexpectedCertificate::OtherKey);
-        assert!(matches!(rejected(&issuer.certificate_pem()), UnexpectedCertificate::OtherIdentity { .. }));
+        assert_eq!(
+            rejected(&sign(&other_key.request_der, router("a"))),
+            UnexpectedCertificate::OtherKey
+        );
+        assert!(matches!(
+            rejected(&issuer.certificate_pem()),
+            UnexpectedCertificate::OtherIdentity { .. }
+        ));
         assert_eq!(rejected(""), UnexpectedCertificate::Unreadable(CertificateError::None));
         let garbage = super::super::PrivateKey::from_pem("no key".into());
-        assert_eq!(make_request_with_key(&router("a"), &garbage).unwrap_err(), RequestError::OwnKey);
+        assert_eq!(
+            make_request_with_key(&router("a"), &garbage).unwrap_err(),
+            RequestError::OwnKey
+        );
     }
 }

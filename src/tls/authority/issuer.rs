@@ -70,9 +70,15 @@ pub struct LeafSpec {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SignError {
     #[error("the issuer of {} does not sign for {principal}: use the issuer of {}", plural(*.issuer), plural(.principal.role.kind()))]
-    Role { issuer: RoleKind, principal: Box<Principal> },
+    Role {
+        issuer: RoleKind,
+        principal: Box<Principal>,
+    },
     #[error("the issuer of trust domain {issuer} does not sign for {principal}: use the issuer of that domain")]
-    Domain { issuer: TrustDomain, principal: Box<Principal> },
+    Domain {
+        issuer: TrustDomain,
+        principal: Box<Principal>,
+    },
     #[error("{principal} cannot have host names or addresses, only controllers can: leave them out")]
     Names { principal: Box<Principal> },
     #[error("{name:?} is not a host name: use letters, digits and hyphens with dots between, without wildcards")]
@@ -96,7 +102,10 @@ impl Issuer {
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
             params.serial_number = Some(serial());
             (params.not_before, params.not_after) = (valid.from, valid.until);
-            Ok((certificate_text(params.self_signed(&key)?.der()), PrivateKey::from_pem(key.serialize_pem())))
+            Ok((
+                certificate_text(params.self_signed(&key)?.der()),
+                PrivateKey::from_pem(key.serialize_pem()),
+            ))
         };
         let (certificate, key) =
             create().map_err(|error: rcgen::Error| IssuerError::Creation { why: error.to_string() })?;
@@ -115,7 +124,13 @@ impl Issuer {
             return Err(IssuerError::Mismatch);
         }
         let signing = rcgen::Issuer::from_ca_cert_der(&certificate, key).map_err(|_| IssuerError::Unreadable)?;
-        Ok(Self { signing, certificate, domain, kind, until })
+        Ok(Self {
+            signing,
+            certificate,
+            domain,
+            kind,
+            until,
+        })
     }
 
     /// The certificate, which verifiers install as a trust anchor.
@@ -152,9 +167,13 @@ impl Issuer {
             params.distinguished_name = subject(id, &self.kind.to_string());
             params.subject_alt_names = vec![SanType::URI(Ia5String::try_from(leaf.principal.to_string())?)];
             for name in &leaf.dns {
-                params.subject_alt_names.push(SanType::DnsName(Ia5String::try_from(name.as_str())?));
+                params
+                    .subject_alt_names
+                    .push(SanType::DnsName(Ia5String::try_from(name.as_str())?));
             }
-            params.subject_alt_names.extend(leaf.ips.iter().copied().map(SanType::IpAddress));
+            params
+                .subject_alt_names
+                .extend(leaf.ips.iter().copied().map(SanType::IpAddress));
             params.is_ca = IsCa::ExplicitNoCa;
             params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
             params.extended_key_usages = usages(self.kind);
@@ -171,10 +190,16 @@ impl Issuer {
     fn check(&self, leaf: &LeafSpec) -> Result<(), SignError> {
         let principal = || Box::new(leaf.principal.clone());
         if leaf.principal.role.kind() != self.kind {
-            return Err(SignError::Role { issuer: self.kind, principal: principal() });
+            return Err(SignError::Role {
+                issuer: self.kind,
+                principal: principal(),
+            });
         }
         if leaf.principal.domain != self.domain {
-            return Err(SignError::Domain { issuer: self.domain.clone(), principal: principal() });
+            return Err(SignError::Domain {
+                issuer: self.domain.clone(),
+                principal: principal(),
+            });
         }
         if self.kind != RoleKind::Controller && !(leaf.dns.is_empty() && leaf.ips.is_empty()) {
             return Err(SignError::Names { principal: principal() });
@@ -184,7 +209,10 @@ impl Issuer {
         }
         // `from` is back-dated, so the present is CLOCK_SKEW later.
         if leaf.valid.from + super::CLOCK_SKEW >= self.until {
-            return Err(SignError::Ended { issuer: self.kind, until: self.until });
+            return Err(SignError::Ended {
+                issuer: self.kind,
+                until: self.until,
+            });
         }
         Ok(())
     }
@@ -243,17 +271,28 @@ fn scope(certificate: &X509Certificate<'_>) -> Result<(TrustDomain, RoleKind), &
     if !usage.is_some_and(|usage| usage.value.key_cert_sign()) {
         return Err("its key cannot sign certificates");
     }
-    certificate.verify_signature(None).map_err(|_| "it is not signed with its own key")?;
+    certificate
+        .verify_signature(None)
+        .map_err(|_| "it is not signed with its own key")?;
     let units: Vec<_> = certificate.subject().iter_organizational_unit().collect();
-    let [unit] = units.as_slice() else { return Err("it does not name one role") };
+    let [unit] = units.as_slice() else {
+        return Err("it does not name one role");
+    };
     let kind = RoleKind::VARIANTS
         .iter()
         .copied()
         .find(|kind| unit.as_str().is_ok_and(|unit| unit == plural(*kind)));
     let uris = uris(certificate).unwrap_or_default();
-    let [uri] = uris.as_slice() else { return Err("it does not name one trust domain") };
-    let domain = uri.strip_prefix("spiffe://").and_then(|domain| TrustDomain::new(domain).ok());
-    Ok((domain.ok_or("it names no trust domain")?, kind.ok_or("it names no known role")?))
+    let [uri] = uris.as_slice() else {
+        return Err("it does not name one trust domain");
+    };
+    let domain = uri
+        .strip_prefix("spiffe://")
+        .and_then(|domain| TrustDomain::new(domain).ok());
+    Ok((
+        domain.ok_or("it names no trust domain")?,
+        kind.ok_or("it names no known role")?,
+    ))
 }
 
 fn is_host_name(name: &str) -> bool {

@@ -54,7 +54,10 @@ impl ValidityPeriod {
     pub fn starting(now: SystemTime, lasting: Duration) -> Self {
         let now = OffsetDateTime::from(now);
         let lasting = time::Duration::try_from(lasting).unwrap_or(time::Duration::MAX);
-        Self { from: now - CLOCK_SKEW, until: now.saturating_add(lasting) }
+        Self {
+            from: now - CLOCK_SKEW,
+            until: now.saturating_add(lasting),
+        }
     }
 }
 

@@ -51,8 +51,10 @@ impl Request {
         if text.len() > 2 * REQUEST_BYTES_MAX {
             return Err(RequestError::TooLarge { bytes: text.len() });
         }
-        let der = CertificateSigningRequestDer::from_pem_slice(text.as_bytes())
-            .map_err(|_| RequestError::Unreadable { why: "it has no such section" })?;
+        let der =
+            CertificateSigningRequestDer::from_pem_slice(text.as_bytes()).map_err(|_| RequestError::Unreadable {
+                why: "it has no such section",
+            })?;
         Self::from_der(&der)
     }
 
@@ -60,14 +62,21 @@ impl Request {
         if der.len() > REQUEST_BYTES_MAX {
             return Err(RequestError::TooLarge { bytes: der.len() });
         }
-        let (rest, request) = X509CertificationRequest::from_der(der)
-            .map_err(|_| RequestError::Unreadable { why: "it is not in that encoding" })?;
+        let (rest, request) = X509CertificationRequest::from_der(der).map_err(|_| RequestError::Unreadable {
+            why: "it is not in that encoding",
+        })?;
         if !rest.is_empty() {
-            return Err(RequestError::Unreadable { why: "it has trailing bytes" });
+            return Err(RequestError::Unreadable {
+                why: "it has trailing bytes",
+            });
         }
         let key = SubjectPublicKeyInfo::from_der(request.certification_request_info.subject_pki.raw)
             .map_err(|_| RequestError::Key)?;
-        let supported = [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519];
+        let supported = [
+            &rcgen::PKCS_ECDSA_P256_SHA256,
+            &rcgen::PKCS_ECDSA_P384_SHA384,
+            &rcgen::PKCS_ED25519,
+        ];
         if !supported.contains(&key.algorithm()) {
             return Err(RequestError::Key);
         }
@@ -117,7 +126,10 @@ pub fn make_request(principal: &Principal) -> Result<KeyAndRequest, RequestError
 }
 
 pub fn make_request_with_key(principal: &Principal, key: &PrivateKey) -> Result<KeyAndRequest, RequestError> {
-    request_with(principal, KeyPair::from_pem(key.pem()).map_err(|_| RequestError::OwnKey)?)
+    request_with(
+        principal,
+        KeyPair::from_pem(key.pem()).map_err(|_| RequestError::OwnKey)?,
+    )
 }
 
 fn request_with(principal: &Principal, key: KeyPair) -> Result<KeyAndRequest, RequestError> {

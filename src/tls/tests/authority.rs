@@ -57,7 +57,10 @@ pub(super) struct Issued {
 
 pub(super) fn issue(wanted: &Wanted, by: &Authority) -> Issued {
     let key = KeyPair::generate().unwrap();
-    Issued { pem: issue_for(wanted, &key, by), key: key.serialize_pem() }
+    Issued {
+        pem: issue_for(wanted, &key, by),
+        key: key.serialize_pem(),
+    }
 }
 
 /// Signs a certificate for an existing key.
@@ -68,8 +71,15 @@ pub(super) fn issue_for(wanted: &Wanted, key: &KeyPair, by: &Authority) -> Strin
     } else {
         IsCa::ExplicitNoCa
     };
-    params.subject_alt_names = wanted.uris.iter().map(|uri| SanType::URI(uri.as_str().try_into().unwrap())).collect();
-    let names = wanted.dns.iter().map(|name| SanType::DnsName(name.as_str().try_into().unwrap()));
+    params.subject_alt_names = wanted
+        .uris
+        .iter()
+        .map(|uri| SanType::URI(uri.as_str().try_into().unwrap()))
+        .collect();
+    let names = wanted
+        .dns
+        .iter()
+        .map(|name| SanType::DnsName(name.as_str().try_into().unwrap()));
     params.subject_alt_names.extend(names);
     let now = OffsetDateTime::now_utc();
     params.not_before = now + Duration::days(wanted.from_days);
@@ -89,7 +99,12 @@ pub(super) struct Trust {
 impl Trust {
     pub(super) fn new() -> Self {
         let [controllers, routers, admins] = ["controllers", "routers", "admins"].map(authority);
-        let trust = Self { folder: tempfile::tempdir().unwrap(), controllers, routers, admins };
+        let trust = Self {
+            folder: tempfile::tempdir().unwrap(),
+            controllers,
+            routers,
+            admins,
+        };
         trust.write("ca-controllers.pem", &trust.controllers.pem());
         trust.write("ca-routers.pem", &trust.routers.pem());
         trust.write("ca-admins.pem", &trust.admins.pem());
@@ -130,7 +145,12 @@ fn write_private(path: &Path, text: &str) {
     // Replaces the file atomically, as `pilothouse pki` does: a concurrent reader sees either the old or the new one.
     let made = path.with_extension("new");
     let _ = std::fs::remove_file(&made);
-    let mut file = std::fs::OpenOptions::new().create_new(true).write(true).mode(0o600).open(&made).unwrap();
+    let mut file = std::fs::OpenOptions::new()
+        .create_new(true)
+        .write(true)
+        .mode(0o600)
+        .open(&made)
+        .unwrap();
     file.write_all(text.as_bytes()).unwrap();
     std::fs::rename(made, path).unwrap();
 }

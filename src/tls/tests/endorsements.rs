@@ -68,7 +68,10 @@ fn list() -> Vec<u8> {
 fn credentials(golden: &Golden) -> Credentials {
     let trust = Trust::new();
     trust.write("ca-controllers.pem", &read("issuer.pem"));
-    let own = issue(&wanted(&format!("spiffe://{}/router/edge-7", golden.trust_domain)), &trust.routers);
+    let own = issue(
+        &wanted(&format!("spiffe://{}/router/edge-7", golden.trust_domain)),
+        &trust.routers,
+    );
     Credentials::load(&trust.files("router", RoleKind::Router, &own.pem, &own.key)).unwrap()
 }
 
@@ -90,7 +93,10 @@ fn name_untrusted(why: &VerifyError) -> &'static str {
         VerifyError::InvalidLeaf(_) => return "no identity",
         VerifyError::OtherDomain { .. } => return "other trust domain",
         VerifyError::OtherRole { .. } => return "other role",
-        VerifyError::Chain { reason: Error::InvalidCertificate(reason), .. } => reason,
+        VerifyError::Chain {
+            reason: Error::InvalidCertificate(reason),
+            ..
+        } => reason,
         _ => return "another reason",
     };
     match reason {
@@ -122,6 +128,10 @@ fn rejects_a_valid_endorsement_for_another_list() {
     *list.last_mut().unwrap() ^= 1;
     for case in golden.cases.iter().filter(|case| case.result == "valid") {
         let result = credentials.verify_endorsement(&list, &case.endorsement(), at);
-        assert!(matches!(result, Err(EndorsementError::Signature)), "{}: {result:?}", case.case);
+        assert!(
+            matches!(result, Err(EndorsementError::Signature)),
+            "{}: {result:?}",
+            case.case
+        );
     }
 }

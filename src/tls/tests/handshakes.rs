@@ -1,29 +1,21 @@
 //! Handshakes in both directions.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use rcgen::ExtendedKeyUsagePurpose;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::authority::{Authority, Issued, Trust, Wanted, authority, intermediate, issue, wanted};
-use crate::{
-    BootstrapClient, BootstrapError, CredentialFiles, CredentialStore, Credentials, CredentialsError, ListenerKind,
-    Security, failure_kind, webhook_tls,
-};
+use crate::{BootstrapClient, BootstrapError, CredentialFiles, CredentialStore, ListenerKind, Security, failure_kind};
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::RoleKind;
-use pilothouse_net::connect_to;
 
-const CONTROLLER: &str = "spiffe://example.org/controller/1";
-const ROUTER: &str = "spiffe://example.org/router/edge-7";
-const ADMIN: &str = "spiffe://example.org/admin/alice";
+pub(super) const CONTROLLER: &str = "spiffe://example.org/controller/1";
+pub(super) const ROUTER: &str = "spiffe://example.org/router/edge-7";
+pub(super) const ADMIN: &str = "spiffe://example.org/admin/alice";
 
 /// How each side of a handshake identified the other, or why it rejected it.
 struct Outcome {
@@ -35,7 +27,9 @@ struct Outcome {
 async fn connect(server: &Security, kind: ListenerKind, client: &Security) -> Outcome {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let scheme = client.scheme().as_str();
-    let to: Endpoint = format!("{scheme}://{}", listener.local_addr().unwrap()).parse().unwrap();
+    let to: Endpoint = format!("{scheme}://{}", listener.local_addr().unwrap())
+        .parse()
+        .unwrap();
     let serve = async {
         let (stream, _) = listener.accept().await.unwrap();
         let (mut stream, caller) = server
@@ -50,7 +44,9 @@ async fn connect(server: &Security, kind: ListenerKind, client: &Security) -> Ou
         let mut dialed = client.dial(&to).await.map_err(|error| error.to_string())?;
         dialed.stream.write_all(b"!").await.map_err(|error| error.to_string())?;
         dialed.stream.read_u8().await.map_err(|error| error.to_string())?;
-        Ok(dialed.principal.map_or_else(String::new, |principal| principal.to_string()))
+        Ok(dialed
+            .principal
+            .map_or_else(String::new, |principal| principal.to_string()))
     };
     let both = async { tokio::join!(serve, call) };
     let (caller, answered) = tokio::time::timeout(Duration::from_secs(10), both).await.unwrap();
@@ -61,7 +57,7 @@ fn opened(files: CredentialFiles) -> Security {
     Security::Tls(CredentialStore::open(files).unwrap())
 }
 
-fn side(trust: &Trust, name: &str, wanted: &Wanted, by: &Authority) -> Security {
+pub(super) fn side(trust: &Trust, name: &str, wanted: &Wanted, by: &Authority) -> Security {
     let Issued { pem, key } = issue(wanted, by);
     let kind = wanted.uris[0].split('/').nth(3).unwrap().parse().unwrap();
     opened(trust.files(name, kind, &pem, &key))
@@ -115,10 +111,30 @@ async fn rejects_clients_whose_leaf_is_invalid() {
     refused(&trust, &make(|leaf| leaf.ca = true), "is a CA certificate").await;
     refused(&trust, &make(|leaf| leaf.uris.push(ADMIN.into())), "has 2 URI names").await;
     refused(&trust, &make(|leaf| leaf.uris.clear()), "has 0 URI names").await;
-    refused(&trust, &make(|leaf| leaf.uris = vec!["https://example.org/router/x".into()]), "not of the form").await;
-    refused(&trust, &make(|leaf| (leaf.from_days, leaf.until_days) = (-2, -1)), "expired").await;
-    refused(&trust, &make(|leaf| (leaf.from_days, leaf.until_days) = (1, 2)), "not valid yet").await;
-    refused(&trust, &make(|leaf| (leaf.from_days, leaf.until_days) = (-2, -1)), "[validity]").await;
+    refused(
+        &trust,
+        &make(|leaf| leaf.uris = vec!["https://example.org/router/x".into()]),
+        "not of the form",
+    )
+    .await;
+    refused(
+        &trust,
+        &make(|leaf| (leaf.from_days, leaf.until_days) = (-2, -1)),
+        "expired",
+    )
+    .await;
+    refused(
+        &trust,
+        &make(|leaf| (leaf.from_days, leaf.until_days) = (1, 2)),
+        "not valid yet",
+    )
+    .await;
+    refused(
+        &trust,
+        &make(|leaf| (leaf.from_days, leaf.until_days) = (-2, -1)),
+        "[validity]",
+    )
+    .await;
     refused(&trust, &make(|leaf| leaf.ca = true), "[identity]").await;
     let other = |leaf: &mut Wanted| leaf.uris = vec!["spiffe://example.net/router/edge-7".into()];
     refused(&trust, &make(other), "the trust domain here is example.org").await;
@@ -131,23 +147,36 @@ async fn rejects_clients_whose_leaf_is_invalid() {
 async fn own_certificate_corrects_a_late_clock() {
     let trust = Trust::new();
     let tomorrow = |uri, by| {
-        let Issued { pem, key } = issue(&Wanted { from_days: 1, until_days: 2, ..wanted(uri) }, by);
+        let Issued { pem, key } = issue(
+            &Wanted {
+                from_days: 1,
+                until_days: 2,
+                ..wanted(uri)
+            },
+            by,
+        );
         let Security::Tls(store) = side(&trust, uri.rsplit('/').next().unwrap(), &wanted(uri), by) else {
             unreachable!("both use TLS")
         };
         store.present(&pem, &key);
         Security::Tls(store)
     };
-    let (server, late) = (tomorrow(CONTROLLER, &trust.controllers), tomorrow(ROUTER, &trust.routers));
+    let (server, late) = (
+        tomorrow(CONTROLLER, &trust.controllers),
+        tomorrow(ROUTER, &trust.routers),
+    );
     // The client accepts the server, which then rejects it: a server trusts its own clock.
     let rejected = connect(&server, ListenerKind::Router, &late).await.caller.unwrap_err();
     assert!(rejected.contains("not valid yet"), "{rejected}");
     let today = side(&trust, "today", &wanted(ROUTER), &trust.routers);
-    let rejects = connect(&server, ListenerKind::Router, &today).await.answered.unwrap_err();
+    let rejects = connect(&server, ListenerKind::Router, &today)
+        .await
+        .answered
+        .unwrap_err();
     assert!(rejects.contains("not valid yet"), "{rejects}");
 }
 
-/// A client that presents a chain which [`Credentials::load`] would reject, so that only the server can reject it.
+/// A client that presents a chain which `Credentials::load` would reject, so that only the server can reject it.
 fn forced(trust: &Trust, chain: &str, key: &str) -> Security {
     let good = issue(&wanted(ROUTER), &trust.routers);
     let store = CredentialStore::open(trust.files("forced", RoleKind::Router, &good.pem, &good.key)).unwrap();
@@ -185,14 +214,28 @@ async fn accepts_a_leaf_signed_by_an_intermediate() {
     let trust = Trust::new();
     let middle = intermediate("middle", &trust.routers);
     let leaf = issue(&wanted(ROUTER), &middle);
-    let client = opened(trust.files("client", RoleKind::Router, &format!("{}{}", leaf.pem, middle.pem()), &leaf.key));
-    assert!(connect(&controller(&trust), ListenerKind::Router, &client).await.caller.is_ok());
+    let client = opened(trust.files(
+        "client",
+        RoleKind::Router,
+        &format!("{}{}", leaf.pem, middle.pem()),
+        &leaf.key,
+    ));
+    assert!(
+        connect(&controller(&trust), ListenerKind::Router, &client)
+            .await
+            .caller
+            .is_ok()
+    );
 }
 
 #[tokio::test]
 async fn an_issuer_cannot_sign_for_another_role() {
     let trust = Trust::new();
-    for (uri, issuer) in [(CONTROLLER, &trust.routers), (ADMIN, &trust.routers), (ROUTER, &trust.admins)] {
+    for (uri, issuer) in [
+        (CONTROLLER, &trust.routers),
+        (ADMIN, &trust.routers),
+        (ROUTER, &trust.admins),
+    ] {
         let Issued { pem, key } = issue(&wanted(uri), issuer);
         refused(&trust, &forced(&trust, &pem, &key), "UnknownIssuer").await;
     }
@@ -201,12 +244,17 @@ async fn an_issuer_cannot_sign_for_another_role() {
     let why = CredentialStore::open(trust.files("server", RoleKind::Controller, &pem, &key))
         .unwrap_err()
         .to_string();
-    assert!(why.contains("would be rejected by every other controller") && why.contains("UnknownIssuer"), "{why}");
+    assert!(
+        why.contains("would be rejected by every other controller") && why.contains("UnknownIssuer"),
+        "{why}"
+    );
     let good = issue(&wanted(CONTROLLER), &trust.controllers);
     let store = CredentialStore::open(trust.files("server", RoleKind::Controller, &good.pem, &good.key)).unwrap();
     store.present(&pem, &key);
     let client = side(&trust, "client", &wanted(ROUTER), &trust.routers);
-    let answered = connect(&Security::Tls(store), ListenerKind::Router, &client).await.answered;
+    let answered = connect(&Security::Tls(store), ListenerKind::Router, &client)
+        .await
+        .answered;
     assert!(answered.unwrap_err().contains("UnknownIssuer"));
 }
 
@@ -219,7 +267,10 @@ async fn clients_reject_servers_that_are_not_trusted_controllers() {
         let good = issue(&self::wanted(CONTROLLER), &trust.controllers);
         let store = CredentialStore::open(trust.files("server", RoleKind::Controller, &good.pem, &good.key)).unwrap();
         store.present(&pem, &key);
-        connect(&Security::Tls(store), ListenerKind::Router, &client).await.answered.unwrap_err()
+        connect(&Security::Tls(store), ListenerKind::Router, &client)
+            .await
+            .answered
+            .unwrap_err()
     };
     let words = answered(&wanted(ROUTER), &trust.routers).await;
     assert!(words.contains("the role controller is needed"), "{words}");
@@ -228,11 +279,29 @@ async fn clients_reject_servers_that_are_not_trusted_controllers() {
     let words = answered(&wanted("spiffe://example.net/controller/1"), &trust.controllers).await;
     assert!(words.contains("the trust domain here"), "{words}");
     let words = answered(&wanted(CONTROLLER), &authority("foreign")).await;
-    assert!(words.contains("UnknownIssuer") && words.contains("it names \""), "{words}");
-    let words = answered(&Wanted { from_days: -2, until_days: -1, ..wanted(CONTROLLER) }, &trust.controllers).await;
+    assert!(
+        words.contains("UnknownIssuer") && words.contains("it names \""),
+        "{words}"
+    );
+    let words = answered(
+        &Wanted {
+            from_days: -2,
+            until_days: -1,
+            ..wanted(CONTROLLER)
+        },
+        &trust.controllers,
+    )
+    .await;
     assert!(words.contains("expired"), "{words}");
-    let client_only = Wanted { usages: vec![ExtendedKeyUsagePurpose::ClientAuth], ..wanted(CONTROLLER) };
-    assert!(answered(&client_only, &trust.controllers).await.contains("extended key usage"));
+    let client_only = Wanted {
+        usages: vec![ExtendedKeyUsagePurpose::ClientAuth],
+        ..wanted(CONTROLLER)
+    };
+    assert!(
+        answered(&client_only, &trust.controllers)
+            .await
+            .contains("extended key usage")
+    );
 }
 
 #[tokio::test]
@@ -243,16 +312,26 @@ async fn sessions_are_never_resumed() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let to: Endpoint = format!("https://{}", listener.local_addr().unwrap()).parse().unwrap();
     let serve = async {
-        let (mut stream, _) = server.accept(ListenerKind::Router, listener.accept().await.unwrap().0).await.unwrap();
+        let (mut stream, _) = server
+            .accept(ListenerKind::Router, listener.accept().await.unwrap().0)
+            .await
+            .unwrap();
         stream.write_all(b"!").await.unwrap();
     };
     let (dialed, ()) = tokio::join!(client.dial(&to), serve);
     let mut dialed = dialed.unwrap();
     dialed.stream.read_u8().await.unwrap();
-    let crate::Stream::Tls(stream) = dialed.stream else { panic!("the stream is not encrypted") };
-    let tokio_rustls::TlsStream::Client(stream) = *stream else { panic!("not a client stream") };
+    let crate::Stream::Tls(stream) = dialed.stream else {
+        panic!("the stream is not encrypted")
+    };
+    let tokio_rustls::TlsStream::Client(stream) = *stream else {
+        panic!("not a client stream")
+    };
     assert_eq!(stream.get_ref().1.tls13_tickets_received(), 0);
-    assert_eq!(stream.get_ref().1.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_3));
+    assert_eq!(
+        stream.get_ref().1.protocol_version(),
+        Some(rustls::ProtocolVersion::TLSv1_3)
+    );
 }
 
 #[tokio::test]
@@ -264,7 +343,10 @@ async fn each_listener_accepts_its_own_roles() {
     assert!(outcome.caller.unwrap_err().contains("the role controller is needed"));
 
     let anonymous = bootstrap(&trust, &[fingerprint(&trust.controllers.der()[..])]).unwrap();
-    assert_eq!(connect(&server, ListenerKind::Router, &anonymous).await.caller, Ok(Caller::Anonymous));
+    assert_eq!(
+        connect(&server, ListenerKind::Router, &anonymous).await.caller,
+        Ok(Caller::Anonymous)
+    );
     for listener in [ListenerKind::Peer, ListenerKind::Admin] {
         let outcome = connect(&server, listener, &anonymous).await;
         assert!(
@@ -290,9 +372,15 @@ fn bootstrap(trust: &Trust, fingerprints: &[[u8; 32]]) -> Result<Security, Boots
 async fn bootstrap_trusts_only_issuers_with_a_fingerprint_of_the_token() {
     let trust = Trust::new();
     let server = controller(&trust);
-    assert_eq!(bootstrap(&trust, &[[7; 32]]).unwrap_err(), BootstrapError::NoFingerprint { sent: 2 });
+    assert_eq!(
+        bootstrap(&trust, &[[7; 32]]).unwrap_err(),
+        BootstrapError::NoFingerprint { sent: 2 }
+    );
     let right = bootstrap(&trust, &[fingerprint(&trust.controllers.der()[..])]).unwrap();
-    assert_eq!(connect(&server, ListenerKind::Router, &right).await.answered, Ok(CONTROLLER.to_owned()));
+    assert_eq!(
+        connect(&server, ListenerKind::Router, &right).await.answered,
+        Ok(CONTROLLER.to_owned())
+    );
     // An issuer that an attacker added to the bundle is ignored.
     let other = bootstrap(&trust, &[fingerprint(&trust.routers.der()[..])]).unwrap();
     assert!(
@@ -311,93 +399,6 @@ async fn bootstrap_trusts_only_issuers_with_a_fingerprint_of_the_token() {
     );
 }
 
-/// Connects as a Prometheus scraper does: with a CA and a host name, over HTTP/1.1.
-async fn scrape(server: &Security, trust: &Trust, name: &str, own: Option<&Issued>) -> Result<Caller, String> {
-    let mut roots = RootCertStore::empty();
-    roots.add(trust.controllers.der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap();
-    let config = config.with_root_certificates(roots);
-    let mut config = match own {
-        None => config.with_no_client_auth(),
-        Some(Issued { pem, key }) => {
-            let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().unwrap();
-            config
-                .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap())
-                .unwrap()
-        }
-    };
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let stream = connect_to(listener.local_addr().unwrap()).await.unwrap();
-    let name = ServerName::try_from(name.to_owned()).unwrap();
-    let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
-    let (called, accepted) = tokio::join!(
-        connector.connect(name, stream),
-        server.accept(ListenerKind::Http, listener.accept().await.unwrap().0)
-    );
-    called.map_err(|error| error.to_string())?;
-    accepted.map(|(_, caller)| caller).map_err(|error| error.to_string())
-}
-
-#[tokio::test]
-async fn scrapers_verify_the_host_name_and_need_no_certificate() {
-    let trust = Trust::new();
-    let named = Wanted { dns: vec!["localhost".into()], ..wanted(CONTROLLER) };
-    let server = side(&trust, "controller", &named, &trust.controllers);
-    assert_eq!(scrape(&server, &trust, "localhost", None).await, Ok(Caller::Anonymous));
-    assert!(scrape(&server, &trust, "elsewhere", None).await.is_err());
-    let admin = issue(&wanted(ADMIN), &trust.admins);
-    let known = scrape(&server, &trust, "localhost", Some(&admin)).await;
-    assert_eq!(known.unwrap().to_string(), ADMIN);
-    let router = issue(&wanted(ROUTER), &trust.routers);
-    let refused = scrape(&server, &trust, "localhost", Some(&router)).await.unwrap_err();
-    assert!(refused.contains("the role admin is needed"), "{refused}");
-}
-
-#[tokio::test]
-async fn webhook_tls_verifies_host_name_and_configured_issuer() {
-    let trust = Trust::new();
-    let named = Wanted { dns: vec!["localhost".into()], ..wanted(CONTROLLER) };
-    let server = side(&trust, "controller", &named, &trust.controllers);
-    let folder = tempfile::tempdir().unwrap();
-    let file = |name: &str, pem: &str| {
-        let path = folder.path().join(name);
-        std::fs::write(&path, pem).unwrap();
-        path
-    };
-    let right = file("right.pem", &trust.controllers.pem());
-    let wrong = file("wrong.pem", &trust.routers.pem());
-    let none = file("none.pem", "nothing");
-    let reach = async |host: &str, ca: Option<std::path::PathBuf>| {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let to = format!("https://{host}:{}", listener.local_addr().unwrap().port()).parse().unwrap();
-        let serve = async {
-            let (stream, _) = listener.accept().await.unwrap();
-            if let Ok((mut stream, _)) = server.accept(ListenerKind::Http, stream).await {
-                let _ = stream.write_all(b"!").await;
-                let _ = stream.read_u8().await;
-            }
-        };
-        let call = async {
-            let mut stream = webhook_tls::dial(&to, ca).await.map_err(|error| error.to_string())?;
-            stream.read_u8().await.map_err(|error| error.to_string())
-        };
-        tokio::select! {
-            answered = call => answered,
-            // A client that rejects the server closes first and reports the reason a moment later.
-            () = async { serve.await; std::future::pending::<()>().await } => unreachable!("it never validities"),
-        }
-    };
-    assert_eq!(reach("localhost", Some(right.clone())).await, Ok(b'!'));
-    assert!(reach("127.0.0.1", Some(right)).await.is_err(), "the certificate does not name the address");
-    assert!(reach("localhost", Some(wrong)).await.is_err(), "another issuer signed the certificate");
-    assert!(reach("localhost", Some(none)).await.unwrap_err().contains("no certificate in it"));
-    assert!(reach("localhost", None).await.unwrap_err().contains("trusted issuers"));
-}
-
 #[tokio::test]
 async fn plain_text_and_tls_reject_each_other_with_a_hint() {
     let trust = Trust::new();
@@ -405,41 +406,16 @@ async fn plain_text_and_tls_reject_each_other_with_a_hint() {
     let outcome = connect(&tls, ListenerKind::Router, &plain).await;
     assert!(outcome.caller.is_err());
     let endpoint = |text: &str| text.parse::<Endpoint>().unwrap();
-    let refused = plain.dial(&endpoint("https://127.0.0.1:1")).await.unwrap_err().to_string();
+    let refused = plain
+        .dial(&endpoint("https://127.0.0.1:1"))
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("tls.certificate"), "{refused}");
     let refused = tls.dial(&endpoint("http://127.0.0.1:1")).await.unwrap_err().to_string();
     assert!(refused.contains("tls.insecure"), "{refused}");
-    assert_eq!(connect(&plain, ListenerKind::Router, &plain).await.caller, Ok(Caller::Plain));
-}
-
-#[test]
-fn credentials_error_names_the_file() {
-    let trust = Trust::new();
-    let (one, two) = (issue(&wanted(ROUTER), &trust.routers), issue(&wanted(ROUTER), &trust.routers));
-    let load = |files: &CredentialFiles| Credentials::load(files).unwrap_err();
-    let files = trust.files("a", RoleKind::Router, &one.pem, &two.key);
-    assert!(matches!(load(&files), CredentialsError::Mismatch { .. }));
-    let files = trust.files("a", RoleKind::Admin, &one.pem, &one.key);
-    assert!(load(&files).to_string().contains("but admin is needed"));
-    let files = trust.files("a", RoleKind::Router, &trust.routers.pem(), &one.key);
-    assert!(load(&files).to_string().contains("is a CA certificate"));
-    let files = trust.files("a", RoleKind::Router, "nothing", &one.key);
-    assert!(load(&files).to_string().contains("has no certificate in it"));
-    let files = trust.files("a", RoleKind::Router, &one.pem, "nothing");
-    assert!(load(&files).to_string().contains("has no private key in it"));
-    let files = CredentialFiles {
-        trust_domain: Some("example.net".parse().unwrap()),
-        ..trust.files("a", RoleKind::Router, &one.pem, &one.key)
-    };
-    assert!(load(&files).to_string().contains("but router of example.net is needed"));
-    let own = issue(&wanted(CONTROLLER), &trust.controllers);
-    trust.write("issuer-key.pem", &trust.routers.key().serialize_pem());
-    let router_issuer = Some((trust.path("ca-routers.pem"), trust.path("issuer-key.pem")));
-    let files = CredentialFiles { router_issuer, ..trust.files("a", RoleKind::Controller, &own.pem, &own.key) };
-    assert!(load(&files).to_string().contains("ca-routers.pem is not a usable issuer"));
-    let files = trust.files("a", RoleKind::Router, &one.pem, &one.key);
-    std::fs::set_permissions(&files.key, std::os::unix::fs::PermissionsExt::from_mode(0o640)).unwrap();
-    assert!(load(&files).to_string().contains("chmod 600"));
-    std::fs::remove_file(&files.key).unwrap();
-    assert!(load(&files).to_string().contains("a-key.pem"));
+    assert_eq!(
+        connect(&plain, ListenerKind::Router, &plain).await.caller,
+        Ok(Caller::Plain)
+    );
 }

@@ -45,10 +45,22 @@ fn rejects_a_certificate_with_trailing_bytes() {
 fn enrolment_rejects_a_ca_certificate() {
     let trust = Trust::new();
     let router: Principal = ROUTER.parse().unwrap();
-    let leaf = issue(&super::authority::Wanted { ca: true, ..wanted(ROUTER) }, &trust.routers);
+    let leaf = issue(
+        &super::authority::Wanted {
+            ca: true,
+            ..wanted(ROUTER)
+        },
+        &trust.routers,
+    );
     let request = make_request(&router).unwrap();
     let why = check_issued(&leaf.pem, &router, &request.request_der).unwrap_err();
-    assert!(matches!(why, UnexpectedCertificate::Issuer | UnexpectedCertificate::OtherIdentity { .. }), "{why}");
+    assert!(
+        matches!(
+            why,
+            UnexpectedCertificate::Issuer | UnexpectedCertificate::OtherIdentity { .. }
+        ),
+        "{why}"
+    );
 }
 
 #[test]
@@ -77,7 +89,10 @@ fn bootstrap_reads_a_limited_number_of_issuers() {
         BootstrapClient::with_pinned_issuers("example.org".parse().unwrap(), &pem, &known).map(drop)
     };
     assert_eq!(behind(ANCHORS_MAX - 1), Ok(()));
-    assert_eq!(behind(ANCHORS_MAX), Err(BootstrapError::NoFingerprint { sent: ANCHORS_MAX }));
+    assert_eq!(
+        behind(ANCHORS_MAX),
+        Err(BootstrapError::NoFingerprint { sent: ANCHORS_MAX })
+    );
 }
 
 fn credentials(trust: &Trust, uri: &str, kind: RoleKind) -> Credentials {
@@ -97,7 +112,10 @@ async fn second_handshake(server: Arc<ServerConfig>, client: Arc<ClientConfig>) 
     for _ in 0..2 {
         let serve = async {
             let (stream, _) = listener.accept().await.unwrap();
-            let mut stream = tokio_rustls::TlsAcceptor::from(Arc::clone(&server)).accept(stream).await.unwrap();
+            let mut stream = tokio_rustls::TlsAcceptor::from(Arc::clone(&server))
+                .accept(stream)
+                .await
+                .unwrap();
             stream.write_all(b"!").await.unwrap();
             stream.flush().await.unwrap();
             let _ = stream.read_u8().await;
@@ -118,8 +136,10 @@ async fn second_handshake(server: Arc<ServerConfig>, client: Arc<ClientConfig>) 
 #[tokio::test]
 async fn neither_side_alone_resumes_a_session() {
     let trust = Trust::new();
-    let (server, client) =
-        (credentials(&trust, CONTROLLER, RoleKind::Controller), credentials(&trust, ROUTER, RoleKind::Router));
+    let (server, client) = (
+        credentials(&trust, CONTROLLER, RoleKind::Controller),
+        credentials(&trust, ROUTER, RoleKind::Router),
+    );
     // A server that would resume sessions.
     let mut eager = (*server.server(ListenerKind::Router)).clone();
     eager.session_storage = ServerSessionMemoryCache::new(8);
@@ -132,35 +152,73 @@ async fn neither_side_alone_resumes_a_session() {
     let both = second_handshake(resuming_server.clone(), resuming_client.clone()).await;
     assert_eq!(both, HandshakeKind::Resumed, "resumption works if both sides want it");
 
-    assert_eq!(second_handshake(resuming_server.clone(), client.client()).await, HandshakeKind::Full);
     assert_eq!(
-        second_handshake(resuming_server, BootstrapClient::accept_any_server_certificate().unwrap().0).await,
+        second_handshake(resuming_server.clone(), client.client()).await,
         HandshakeKind::Full
     );
-    for listener in [ListenerKind::Peer, ListenerKind::Router, ListenerKind::Admin, ListenerKind::Http] {
+    assert_eq!(
+        second_handshake(
+            resuming_server,
+            BootstrapClient::accept_any_server_certificate().unwrap().0
+        )
+        .await,
+        HandshakeKind::Full
+    );
+    for listener in [
+        ListenerKind::Peer,
+        ListenerKind::Router,
+        ListenerKind::Admin,
+        ListenerKind::Http,
+    ] {
         let config = server.server(listener);
         assert_eq!(config.send_tls13_tickets, 0, "{listener:?}");
         assert!(!config.session_storage.put(vec![1], vec![1]), "{listener:?}");
     }
-    assert_eq!(second_handshake(server.server(ListenerKind::Router), resuming_client).await, HandshakeKind::Full);
+    assert_eq!(
+        second_handshake(server.server(ListenerKind::Router), resuming_client).await,
+        HandshakeKind::Full
+    );
 }
 
 /// The keys of a `[tls]` table that validation complains about.
 fn wrong(file: TlsFile) -> Vec<String> {
     let mut problems = Problems::default();
     let config = file.resolve(RoleKind::Router, &mut problems);
-    let keys: Vec<_> = problems.into_invalid().problems.into_iter().map(|problem| problem.key).collect();
+    let keys: Vec<_> = problems
+        .into_invalid()
+        .problems
+        .into_iter()
+        .map(|problem| problem.key)
+        .collect();
     assert_eq!(config.is_none(), !keys.is_empty(), "{keys:?}");
     keys
 }
 
 #[test]
 fn plain_text_needs_a_setting_and_other_hosts_need_another() {
-    let files = || TlsFile { dir: Some("/etc/pilothouse".into()), ..TlsFile::default() };
+    let files = || TlsFile {
+        dir: Some("/etc/pilothouse".into()),
+        ..TlsFile::default()
+    };
     assert!(wrong(files()).is_empty() && wrong(TlsFile::plain()).is_empty());
-    assert_eq!(wrong(TlsFile { insecure: Some(true), ..files() }), ["tls.insecure"]);
-    assert_eq!(wrong(TlsFile { insecure_off_loopback: Some(true), ..files() }), ["tls.insecure_off_loopback"]);
-    let alone = TlsFile { insecure_off_loopback: Some(true), ..TlsFile::default() };
+    assert_eq!(
+        wrong(TlsFile {
+            insecure: Some(true),
+            ..files()
+        }),
+        ["tls.insecure"]
+    );
+    assert_eq!(
+        wrong(TlsFile {
+            insecure_off_loopback: Some(true),
+            ..files()
+        }),
+        ["tls.insecure_off_loopback"]
+    );
+    let alone = TlsFile {
+        insecure_off_loopback: Some(true),
+        ..TlsFile::default()
+    };
     assert_eq!(wrong(alone), ["tls.insecure_off_loopback"]);
 }
 
@@ -195,7 +253,10 @@ async fn plain_text_off_loopback_needs_its_setting_on_both_sides() {
     let mut tried = std::process::Command::new("unshare");
     under(&mut tried);
     if !tried.arg("true").output().is_ok_and(|tried| tried.status.success()) {
-        assert!(std::env::var_os("REQUIRE_NAMESPACES").is_none(), "namespaces are required here");
+        assert!(
+            std::env::var_os("REQUIRE_NAMESPACES").is_none(),
+            "namespaces are required here"
+        );
         println!("no network can be made here: nothing was proved");
         return;
     }
@@ -214,12 +275,20 @@ async fn plain_text_off_loopback() {
     let here = Security::default();
     let anywhere = Security::Plain { off_loopback: true };
     let (refused, taken) = tokio::join!(here.dial(&to), listener.accept());
-    assert!(refused.unwrap_err().to_string().contains("plain text to another host is refused"));
+    assert!(
+        refused
+            .unwrap_err()
+            .to_string()
+            .contains("plain text to another host is refused")
+    );
     drop(taken);
     for (server, let_in) in [(&here, false), (&anywhere, true)] {
         let (dialed, taken) = tokio::join!(anywhere.dial(&to), listener.accept());
         assert!(dialed.is_ok());
-        assert_eq!(server.accept(ListenerKind::Router, taken.unwrap().0).await.is_ok(), let_in);
+        assert_eq!(
+            server.accept(ListenerKind::Router, taken.unwrap().0).await.is_ok(),
+            let_in
+        );
     }
 }
 
@@ -234,17 +303,32 @@ fn rejects_a_router_issuer_that_is_not_trusted() {
         trust.write("issuer-key.pem", issuer.key_pem().pem());
         trust.write("ca-routers.pem", trusted);
         let router_issuer = Some((trust.path("issuer.pem"), trust.path("issuer-key.pem")));
-        let files = CredentialFiles { router_issuer, ..trust.files("a", RoleKind::Controller, &own.pem, &own.key) };
+        let files = CredentialFiles {
+            router_issuer,
+            ..trust.files("a", RoleKind::Controller, &own.pem, &own.key)
+        };
         Credentials::load(&files)
     };
     let right = made("example.org", RoleKind::Router);
     let credentials = load(&right, &right.certificate_pem()).unwrap();
     let names: Vec<_> = credentials.validities().iter().map(|(name, _)| *name).collect();
-    assert_eq!(names, ["certificate", "ca-controllers", "ca-routers", "ca-admins", "router-issuer"]);
+    assert_eq!(
+        names,
+        [
+            "certificate",
+            "ca-controllers",
+            "ca-routers",
+            "ca-admins",
+            "router-issuer"
+        ]
+    );
 
     let why = load(&right, &trust.routers.pem()).unwrap_err().to_string();
     assert!(why.contains("issuer.pem is not listed in ca_routers"), "{why}");
-    for wrong in [made("example.net", RoleKind::Router), made("example.org", RoleKind::Admin)] {
+    for wrong in [
+        made("example.net", RoleKind::Router),
+        made("example.org", RoleKind::Admin),
+    ] {
         let why = load(&wrong, &wrong.certificate_pem()).unwrap_err().to_string();
         assert!(why.contains("the issuer of routers of example.org is needed"), "{why}");
     }

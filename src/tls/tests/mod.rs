@@ -3,6 +3,8 @@
 mod authority;
 mod endorsements;
 mod handshakes;
+mod host_names;
 mod limits;
+mod loading;
 mod reload;
 mod renewal;

@@ -21,7 +21,9 @@ async fn next(reports: &mut mpsc::Receiver<Reload>) -> Reload {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), next).await.expect("a report")
+    tokio::time::timeout(Duration::from_secs(20), next)
+        .await
+        .expect("a report")
 }
 
 #[tokio::test]
@@ -43,10 +45,16 @@ async fn follow_finds_a_change_that_came_right_after_opening() {
 #[tokio::test]
 async fn open_with_retry_waits_for_the_end_of_a_replacement() {
     let trust = Trust::new();
-    let (first, second) = (issue(&wanted(ROUTER), &trust.routers), issue(&wanted(ROUTER), &trust.routers));
+    let (first, second) = (
+        issue(&wanted(ROUTER), &trust.routers),
+        issue(&wanted(ROUTER), &trust.routers),
+    );
     let files = trust.files("a", RoleKind::Router, &first.pem, &second.key);
     let mut opening = Box::pin(CredentialStore::open_with_retry(files));
-    assert!(futures::poll!(&mut opening).is_pending(), "key and certificate do not match yet");
+    assert!(
+        futures::poll!(&mut opening).is_pending(),
+        "key and certificate do not match yet"
+    );
     trust.write("a.pem", &second.pem);
     opening.await.unwrap();
 }
@@ -70,7 +78,10 @@ fn error_names_the_type_of_an_unsupported_key() {
     let why = CredentialStore::open(trust.files("a", RoleKind::Router, &issued.pem, P521_KEY))
         .unwrap_err()
         .to_string();
-    assert!(why.contains("a-key.pem is an ECDSA P-521 key") && why.contains("P-256 or P-384"), "{why}");
+    assert!(
+        why.contains("a-key.pem is an ECDSA P-521 key") && why.contains("P-256 or P-384"),
+        "{why}"
+    );
 }
 
 #[tokio::test]
@@ -84,19 +95,30 @@ async fn uses_valid_replacements_and_reports_invalid_ones() {
         let (store, stop) = (store.clone(), stop.clone());
         tokio::spawn(async move { store.follow(stop, move |reload| drop(sender.try_send(reload))).await })
     };
-    assert!(matches!(reports.recv().await, Some(Reload::Unchanged(_))), "the first comparison");
+    assert!(
+        matches!(reports.recv().await, Some(Reload::Unchanged(_))),
+        "the first comparison"
+    );
 
     let second = issue(&wanted(ROUTER), &trust.routers);
     trust.write("a-key.pem", &second.key);
     trust.write("a.pem", &second.pem);
-    let Reload::Replaced(credentials) = next(&mut reports).await else { panic!("not replaced") };
+    let Reload::Replaced(credentials) = next(&mut reports).await else {
+        panic!("not replaced")
+    };
     assert_eq!(credentials.chain().next(), store.current().chain().next());
     let used = store.current().chain().next().map(<[u8]>::to_vec);
 
     trust.write("a-key.pem", &first.key);
-    let Reload::Failed(why) = next(&mut reports).await else { panic!("not reported") };
+    let Reload::Failed(why) = next(&mut reports).await else {
+        panic!("not reported")
+    };
     assert!(why.contains("a-key.pem is not the key of"), "{why}");
-    assert_eq!(store.current().chain().next().map(<[u8]>::to_vec), used, "the earlier credentials stay in use");
+    assert_eq!(
+        store.current().chain().next().map(<[u8]>::to_vec),
+        used,
+        "the earlier credentials stay in use"
+    );
 
     trust.write("a.pem", &first.pem);
     assert!(matches!(next(&mut reports).await, Reload::Replaced(_)));
@@ -105,8 +127,13 @@ async fn uses_valid_replacements_and_reports_invalid_ones() {
     let other = issue(&wanted("spiffe://example.org/router/edge-8"), &trust.routers);
     trust.write("a-key.pem", &other.key);
     trust.write("a.pem", &other.pem);
-    let Reload::Failed(why) = next(&mut reports).await else { panic!("not rejected") };
-    assert!(why.contains("edge-8, but this process is spiffe://example.org/router/edge-7"), "{why}");
+    let Reload::Failed(why) = next(&mut reports).await else {
+        panic!("not rejected")
+    };
+    assert!(
+        why.contains("edge-8, but this process is spiffe://example.org/router/edge-7"),
+        "{why}"
+    );
     stop.cancel();
     following.await.unwrap();
 }
@@ -115,9 +142,29 @@ async fn uses_valid_replacements_and_reports_invalid_ones() {
 async fn keeps_a_valid_certificate_instead_of_one_that_peers_reject() {
     let usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
     let cases = [
-        (Wanted { from_days: -3, until_days: -2, ..wanted(ROUTER) }, "has expired"),
-        (Wanted { from_days: 2, until_days: 3, ..wanted(ROUTER) }, "is not valid for another"),
-        (Wanted { usages, ..wanted(ROUTER) }, "lacks clientAuth"),
+        (
+            Wanted {
+                from_days: -3,
+                until_days: -2,
+                ..wanted(ROUTER)
+            },
+            "has expired",
+        ),
+        (
+            Wanted {
+                from_days: 2,
+                until_days: 3,
+                ..wanted(ROUTER)
+            },
+            "is not valid for another",
+        ),
+        (
+            Wanted {
+                usages,
+                ..wanted(ROUTER)
+            },
+            "lacks clientAuth",
+        ),
     ];
     let rejects = async |(next_one, reason): (Wanted, &str)| {
         let trust = Trust::new();
@@ -138,9 +185,21 @@ async fn uses_a_renewed_certificate_although_the_own_clock_is_late() {
     let trust = Trust::new();
     let first = issue(&wanted(ROUTER), &trust.routers);
     let store = CredentialStore::open(trust.files("a", RoleKind::Router, &first.pem, &first.key)).unwrap();
-    let tomorrow = Wanted { from_days: 1, until_days: 3, ..wanted(ROUTER) };
-    let renewed = issue_for(&tomorrow, &rcgen::KeyPair::from_pem(&first.key).unwrap(), &trust.routers);
-    store.stage_renewal(&renewed, &store.request().unwrap()).unwrap().replace().unwrap();
+    let tomorrow = Wanted {
+        from_days: 1,
+        until_days: 3,
+        ..wanted(ROUTER)
+    };
+    let renewed = issue_for(
+        &tomorrow,
+        &rcgen::KeyPair::from_pem(&first.key).unwrap(),
+        &trust.routers,
+    );
+    store
+        .stage_renewal(&renewed, &store.request().unwrap())
+        .unwrap()
+        .replace()
+        .unwrap();
     let (sender, mut reports) = mpsc::channel(64);
     tokio::select! {
         () = store.follow(CancellationToken::new(), move |reload| drop(sender.try_send(reload))) => {}

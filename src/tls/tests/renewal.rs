@@ -12,7 +12,10 @@ use pilothouse_domain::principal::RoleKind;
 const ROUTER: &str = "spiffe://example.org/router/edge-7";
 
 fn until(days: i64) -> Wanted {
-    Wanted { until_days: days, ..wanted(ROUTER) }
+    Wanted {
+        until_days: days,
+        ..wanted(ROUTER)
+    }
 }
 
 /// A store whose certificate is valid for ten days, and its key.
@@ -34,17 +37,36 @@ fn renewal_needs_the_same_identity_and_key_and_a_later_end() {
     let before = names(trust.folder.path());
     let refused = |chain: &str| store.stage_renewal(chain, &request).unwrap_err();
 
-    let other = Wanted { uris: vec!["spiffe://example.org/router/edge-8".into()], ..until(20) };
-    assert!(matches!(refused(&issue_for(&other, &key, &trust.routers)), RenewalError::UnexpectedCertificate(_)));
-    assert!(matches!(refused(&issue(&until(20), &trust.routers).pem), RenewalError::UnexpectedCertificate(_)));
-    assert!(matches!(refused(&issue_for(&until(9), &key, &trust.routers)), RenewalError::NoLonger));
+    let other = Wanted {
+        uris: vec!["spiffe://example.org/router/edge-8".into()],
+        ..until(20)
+    };
+    assert!(matches!(
+        refused(&issue_for(&other, &key, &trust.routers)),
+        RenewalError::UnexpectedCertificate(_)
+    ));
+    assert!(matches!(
+        refused(&issue(&until(20), &trust.routers).pem),
+        RenewalError::UnexpectedCertificate(_)
+    ));
+    assert!(matches!(
+        refused(&issue_for(&until(9), &key, &trust.routers)),
+        RenewalError::NoLonger
+    ));
     assert!(matches!(refused("garbage"), RenewalError::UnexpectedCertificate(_)));
-    assert_eq!(names(trust.folder.path()), before, "a rejected certificate leaves no file");
+    assert_eq!(
+        names(trust.folder.path()),
+        before,
+        "a rejected certificate leaves no file"
+    );
 
     let next = issue_for(&until(20), &key, &trust.routers);
     let read = || std::fs::read_to_string(trust.path("a.pem")).unwrap();
     drop(store.stage_renewal(&next, &request).unwrap());
-    assert!((read() != next) && (names(trust.folder.path()) == before), "a dropped renewal leaves no file");
+    assert!(
+        (read() != next) && (names(trust.folder.path()) == before),
+        "a dropped renewal leaves no file"
+    );
     store.stage_renewal(&next, &request).unwrap().replace().unwrap();
     assert!((read() == next) && (names(trust.folder.path()) == before));
 }
@@ -54,7 +76,9 @@ fn renewal_fails_if_the_key_was_replaced_meanwhile() {
     let trust = Trust::new();
     let (store, key) = present(&trust);
     let request = store.request().unwrap();
-    let successor = store.stage_renewal(&issue_for(&until(20), &key, &trust.routers), &request).unwrap();
+    let successor = store
+        .stage_renewal(&issue_for(&until(20), &key, &trust.routers), &request)
+        .unwrap();
     let by_hand = issue(&until(15), &trust.routers);
     trust.write("a-key.pem", &by_hand.key);
     trust.write("a.pem", &by_hand.pem);

@@ -73,11 +73,16 @@ fn median_ns(results: &Path, what: &str) -> f64 {
 
 fn calibrate(criterion: &mut Criterion) {
     criterion.bench_function("computation", |bencher| {
-        bencher.iter(|| (0..STEPS).fold(1_u64, |hash, step| black_box((hash ^ step).wrapping_mul(0x100_0000_01b3))));
+        bencher.iter(|| {
+            (0..STEPS).fold(1_u64, |hash, step| {
+                black_box((hash ^ step).wrapping_mul(0x100_0000_01b3))
+            })
+        });
     });
     let file = tempfile::tempfile().expect("a file for the calibration");
     let (entry, mut place) = (vec![7; ENTRY_BYTES], 0);
-    file.write_all_at(&vec![0; 1024 * ENTRY_BYTES], 0).expect("the disk has space");
+    file.write_all_at(&vec![0; 1024 * ENTRY_BYTES], 0)
+        .expect("the disk has space");
     criterion.bench_function("write and sync", |bencher| {
         bencher.iter(|| {
             write_and_sync(&file, &entry, place % 1024);
@@ -87,7 +92,8 @@ fn calibrate(criterion: &mut Criterion) {
 }
 
 fn write_and_sync(file: &File, entry: &[u8], place: u64) {
-    file.write_all_at(entry, place * entry.len() as u64).expect("it was allocated");
+    file.write_all_at(entry, place * entry.len() as u64)
+        .expect("it was allocated");
     file.sync_data().expect("the disk works");
 }
 
@@ -99,14 +105,28 @@ fn decisions(criterion: &mut Criterion) {
     let newer = offer(offered(&list(20)), Offerer::Unidentified);
     let older = offer(offered(&list(5)), Offerer::Unidentified);
     let now = Held::of(held(&list(10)));
-    assert!(matches!(decide(&now, &newer), Verdict::Adopt(_)), "{}", decide(&now, &newer));
-    assert!(matches!(decide(&now, &older), Verdict::Refuse(_)), "{}", decide(&now, &older));
-    criterion.bench_function("decide: adopt a newer list", |bencher| bencher.iter(|| decide(&now, &newer)));
-    criterion.bench_function("decide: reject an older list", |bencher| bencher.iter(|| decide(&now, &older)));
+    assert!(
+        matches!(decide(&now, &newer), Verdict::Adopt(_)),
+        "{}",
+        decide(&now, &newer)
+    );
+    assert!(
+        matches!(decide(&now, &older), Verdict::Refuse(_)),
+        "{}",
+        decide(&now, &older)
+    );
+    criterion.bench_function("decide: adopt a newer list", |bencher| {
+        bencher.iter(|| decide(&now, &newer))
+    });
+    criterion.bench_function("decide: reject an older list", |bencher| {
+        bencher.iter(|| decide(&now, &older))
+    });
 
     let (list, protocol) = (list(10), ProtocolVersion::STRUCTURED);
     let bytes = list_codec::encode(&list, protocol);
-    criterion.bench_function("encode a list of five controllers", |b| b.iter(|| list_codec::encode(&list, protocol)));
+    criterion.bench_function("encode a list of five controllers", |b| {
+        b.iter(|| list_codec::encode(&list, protocol))
+    });
     criterion.bench_function("decode a list of five controllers", |bencher| {
         bencher.iter(|| list_codec::decode(protocol.get(), &bytes, None));
     });
@@ -120,21 +140,36 @@ fn registrations(criterion: &mut Criterion) {
             sequence,
             software_version: "1.0.0".to_owned(),
             protocols: ProtocolRange::SUPPORTED,
-            labels: [("site".to_owned(), format!("site-{}", router % 100))].into_iter().collect(),
+            labels: [("site".to_owned(), format!("site-{}", router % 100))]
+                .into_iter()
+                .collect(),
             keys: Vec::new(),
         })
     };
     let position = LogPosition { term: 1, index: 1 };
     let (mut state, mut sequence) = (ClusterState::default(), 1);
     let all = (0..ROUTERS).map(|router| registration(router, sequence)).collect();
-    state.apply(position, &Command { time_ms: 1, change: Change::Register(all) });
+    state.apply(
+        position,
+        &Command {
+            time_ms: 1,
+            change: Change::Register(all),
+        },
+    );
     let mut newer = || {
         sequence += 1;
         let routers = (0..64).map(|router| registration(150 * router, sequence)).collect();
-        Command { time_ms: sequence, change: Change::Register(routers) }
+        Command {
+            time_ms: sequence,
+            change: Change::Register(routers),
+        }
     };
     criterion.bench_function("apply 64 registrations", |bencher| {
-        bencher.iter_batched(&mut newer, |command| state.apply(position, &command), BatchSize::SmallInput);
+        bencher.iter_batched(
+            &mut newer,
+            |command| state.apply(position, &command),
+            BatchSize::SmallInput,
+        );
     });
 }
 
@@ -145,7 +180,11 @@ fn log(criterion: &mut Criterion) {
     let (entry, mut index) = (vec![7; ENTRY_BYTES], 0);
     criterion.bench_function("append 16 KiB to the log and sync", |bencher| {
         bencher.iter(|| {
-            log.append(&[Record { index, bytes: entry.clone().into() }]).expect("the disk has space");
+            log.append(&[Record {
+                index,
+                bytes: entry.clone().into(),
+            }])
+            .expect("the disk has space");
             log.sync().expect("the disk works");
             index += 1;
         });

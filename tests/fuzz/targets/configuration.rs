@@ -26,13 +26,16 @@ pub(super) fn decode(kind: u8, bytes: &[u8]) -> Outcome {
     {
         layers.environment.push((format!("PILOTHOUSE_{key}"), value.to_owned()));
     }
-    let outcome = within(ALLOCATED_BESIDES_BYTES_MAX + ALLOCATED_PER_BYTE_MAX * bytes.len(), || match kind % 2 {
-        0 => resolve(&layers, ControllerFile::validate).map(|config| {
-            assert!(config.raft.heartbeat_ms < config.raft.election_min_ms);
-            assert!(config.raft.election_min_ms < config.raft.election_max_ms);
-        }),
-        _ => resolve(&layers, RouterFile::validate).map(drop),
-    });
+    let outcome = within(
+        ALLOCATED_BESIDES_BYTES_MAX + ALLOCATED_PER_BYTE_MAX * bytes.len(),
+        || match kind % 2 {
+            0 => resolve(&layers, ControllerFile::validate).map(|config| {
+                assert!(config.raft.heartbeat_ms < config.raft.election_min_ms);
+                assert!(config.raft.election_min_ms < config.raft.election_max_ms);
+            }),
+            _ => resolve(&layers, RouterFile::validate).map(drop),
+        },
+    );
     outcome.map_err(|Refused { code, message }| Refused {
         code,
         message: message.replace(file.path().to_str().unwrap(), ""),
@@ -43,7 +46,10 @@ pub(super) fn decode(kind: u8, bytes: &[u8]) -> Outcome {
 fn resolve<T: Written, C>(layers: &Layers, validate: fn(T) -> Result<C, InvalidConfig>) -> Result<C, Refused> {
     let loaded = load::<T>(layers).map_err(|error| {
         assert!(!error.hint().is_empty());
-        Refused { code: variant(&error), message: error.to_string() }
+        Refused {
+            code: variant(&error),
+            message: error.to_string(),
+        }
     })?;
     validate(loaded.written).map_err(|invalid| {
         assert!(!invalid.problems.is_empty(), "a refusal must name a problem");
@@ -53,6 +59,9 @@ fn resolve<T: Written, C>(layers: &Layers, validate: fn(T) -> Result<C, InvalidC
                 .iter()
                 .all(|problem| !problem.key.is_empty() && !problem.remedy.is_empty())
         );
-        Refused { code: "Invalid".to_owned(), message: invalid.to_string() }
+        Refused {
+            code: "Invalid".to_owned(),
+            message: invalid.to_string(),
+        }
     })
 }

@@ -35,7 +35,13 @@ fn message(message: RouterMessage) -> Outcome {
         Some(Kind::Events(report)) => events::reported(report, "router edge", NOW),
         Some(Kind::Heartbeat(mut heartbeat)) => {
             let conditions = heartbeat.conditions.take().unwrap_or_default();
-            let live = LiveSession::new(RouterId::new("edge").unwrap(), None, "", ProtocolVersion::STRUCTURED, None);
+            let live = LiveSession::new(
+                RouterId::new("edge").unwrap(),
+                None,
+                "",
+                ProtocolVersion::STRUCTURED,
+                None,
+            );
             session::record_heartbeat(&live, heartbeat);
             events::conditions_from_wire(conditions, "router edge", NOW)
         }
@@ -48,9 +54,16 @@ fn message(message: RouterMessage) -> Outcome {
 
 fn hello(hello: Hello) -> Outcome {
     let opening = session::opening(hello).map_err(Refused::of)?;
-    assert_eq!(opening.held.and_then(|held| held_from_wire(&held_to_wire(held))), opening.held);
+    assert_eq!(
+        opening.held.and_then(|held| held_from_wire(&held_to_wire(held))),
+        opening.held
+    );
     let capabilities = [session::PACED, events::CAPABILITY].map(str::to_owned).into();
-    let ours = ProtocolSupport { protocols: ProtocolRange::SUPPORTED, capabilities, needs: BTreeSet::new() };
+    let ours = ProtocolSupport {
+        protocols: ProtocolRange::SUPPORTED,
+        capabilities,
+        needs: BTreeSet::new(),
+    };
     let agreed = negotiate(&ours, &opening.support).map_err(|why| Refused::new(why.code(), why))?;
     for side in [&ours, &opening.support] {
         assert!((side.protocols.min()..=side.protocols.max()).contains(&agreed.protocol));

@@ -18,12 +18,20 @@ const ALLOCATED_BYTES_MAX: usize = 8 * MIB;
 pub(super) fn decode(kind: u8, bytes: &[u8]) -> Outcome {
     let update = match kind % 3 {
         0 => {
-            match within(ALLOCATED_BYTES_MAX, || receive::<ControllerMessage>(bytes, ROUTER_MESSAGE_BYTES_MAX))?.kind {
+            match within(ALLOCATED_BYTES_MAX, || {
+                receive::<ControllerMessage>(bytes, ROUTER_MESSAGE_BYTES_MAX)
+            })?
+            .kind
+            {
                 Some(Kind::Update(update)) => update,
                 _ => return Ok(()),
             }
         }
-        protocol => ListUpdate { protocol: protocol.into(), list: bytes.to_vec().into(), ..ListUpdate::default() },
+        protocol => ListUpdate {
+            protocol: protocol.into(),
+            list: bytes.to_vec().into(),
+            ..ListUpdate::default()
+        },
     };
     for sent in &update.endorsements {
         assert!(
@@ -37,7 +45,10 @@ pub(super) fn decode(kind: u8, bytes: &[u8]) -> Outcome {
         }
         Verdict::Merge(hints) => {
             assert!((1..=HINTS_MAX).contains(&hints.len()));
-            assert!(hints.iter().all(|hint| hint.to_string().parse().as_ref() == Ok(hint)), "{hints:?}");
+            assert!(
+                hints.iter().all(|hint| hint.to_string().parse().as_ref() == Ok(hint)),
+                "{hints:?}"
+            );
         }
         Verdict::Unchanged => panic!("a router without a list must accept or refuse"),
         Verdict::Refuse(refusal) => {
@@ -52,7 +63,11 @@ pub(super) fn decode(kind: u8, bytes: &[u8]) -> Outcome {
 /// An accepted list cannot strand a router, and is the same after encoding and decoding.
 pub(super) fn check(list: &ControllerList) {
     assert!((1..=CONTROLLERS_MAX).contains(&list.controllers().len()));
-    assert!(list.controllers().iter().all(|controller| !controller.endpoints.is_empty()));
+    assert!(
+        list.controllers()
+            .iter()
+            .all(|controller| !controller.endpoints.is_empty())
+    );
     assert!(!list.voters().is_empty() && list.voters().iter().all(|id| list.get(*id).is_some()));
     let protocol = ProtocolVersion::STRUCTURED;
     let update = ListUpdate {

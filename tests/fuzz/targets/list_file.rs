@@ -38,7 +38,10 @@ pub(super) fn decode(kind: u8, bytes: &[u8]) -> Outcome {
     let (_, saved) = within(ALLOCATED_BYTES_MAX, || open(folder.path()));
     if let Some(file) = saved.set_aside.first() {
         assert!(saved.set_aside.len() == 1 && file.kept_as.is_some(), "{saved:?}");
-        assert!(saved.current.is_none() && saved.trust.cluster.is_none() && saved.reserve.is_empty(), "{saved:?}");
+        assert!(
+            saved.current.is_none() && saved.trust.cluster.is_none() && saved.reserve.is_empty(),
+            "{saved:?}"
+        );
         return Err(Refused::of(&file.why));
     }
     assert_eq!(saved.current.is_some(), name == FILES[0]);

@@ -22,19 +22,45 @@ pub(crate) struct Target {
 }
 
 pub(crate) const TARGETS: [Target; 7] = [
-    Target { name: "list", decode: list::decode },
-    Target { name: "hello", decode: hello::decode },
-    Target { name: "peer", decode: peer::decode },
-    Target { name: "list_file", decode: list_file::decode },
-    Target { name: "snapshot", decode: snapshot::decode },
-    Target { name: "configuration", decode: configuration::decode },
-    Target { name: "join_token", decode: join_token::decode },
+    Target {
+        name: "list",
+        decode: list::decode,
+    },
+    Target {
+        name: "hello",
+        decode: hello::decode,
+    },
+    Target {
+        name: "peer",
+        decode: peer::decode,
+    },
+    Target {
+        name: "list_file",
+        decode: list_file::decode,
+    },
+    Target {
+        name: "snapshot",
+        decode: snapshot::decode,
+    },
+    Target {
+        name: "configuration",
+        decode: configuration::decode,
+    },
+    Target {
+        name: "join_token",
+        decode: join_token::decode,
+    },
 ];
 
 impl Target {
     pub(crate) fn named(name: &str) -> Self {
         let found = TARGETS.into_iter().find(|target| target.name == name);
-        found.unwrap_or_else(|| panic!("unknown target {name:?}: use one of {:?}", TARGETS.map(|target| target.name)))
+        found.unwrap_or_else(|| {
+            panic!(
+                "unknown target {name:?}: use one of {:?}",
+                TARGETS.map(|target| target.name)
+            )
+        })
     }
 
     /// Runs an input of the fuzzer: one byte for the kind, then a [`template`].
@@ -46,7 +72,11 @@ impl Target {
     pub(crate) fn run(self, kind: u8, bytes: &[u8]) -> Outcome {
         let outcome = (self.decode)(kind, bytes);
         if outcome.is_err() {
-            assert_eq!((self.decode)(kind, bytes), outcome, "the same bytes must get the same refusal");
+            assert_eq!(
+                (self.decode)(kind, bytes),
+                outcome,
+                "the same bytes must get the same refusal"
+            );
         }
         outcome
     }

@@ -23,7 +23,10 @@ impl Refused {
             "a refusal of {} bytes: {message:.200}",
             message.len()
         );
-        Self { code: code.to_owned(), message }
+        Self {
+            code: code.to_owned(),
+            message,
+        }
     }
 
     /// Uses the name of the error's variant as the code.
@@ -39,7 +42,10 @@ impl From<tonic::Status> for Refused {
 }
 
 pub(super) fn variant(value: &impl Debug) -> String {
-    format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
+    format!("{value:?}")
+        .chars()
+        .take_while(char::is_ascii_alphanumeric)
+        .collect()
 }
 
 /// Panics if `decode` holds more memory than this at any moment. A vector that grows counts with both of its buffers.
@@ -47,6 +53,9 @@ pub(super) fn variant(value: &impl Debug) -> String {
 pub(super) fn within<T>(bytes_max: usize, decode: impl FnOnce() -> T) -> T {
     let mut result = None;
     let peak = allocation_counter::measure(|| result = Some(decode())).bytes_max;
-    assert!(peak <= bytes_max as u64, "the decoder allocated {peak} bytes, the limit is {bytes_max}");
+    assert!(
+        peak <= bytes_max as u64,
+        "the decoder allocated {peak} bytes, the limit is {bytes_max}"
+    );
     result.unwrap()
 }

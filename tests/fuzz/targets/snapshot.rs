@@ -47,7 +47,12 @@ fn file(bytes: &[u8]) -> Result<ClusterState, Refused> {
     let state = SnapshotFile::open(file.path())
         .map_err(snapshot::Error::from)
         .and_then(|file| snapshot::read(&file));
-    state.map_err(|error| Refused::new(&variant(&error), error.to_string().replace(file.path().to_str().unwrap(), "")))
+    state.map_err(|error| {
+        Refused::new(
+            &variant(&error),
+            error.to_string().replace(file.path().to_str().unwrap(), ""),
+        )
+    })
 }
 
 fn seal(bytes: &[u8]) -> Vec<u8> {

@@ -31,7 +31,14 @@ async fn rejects_bad_lists_with_a_reason_and_a_hint() {
         (5, "duplicate_controller", offer(5, CLUSTER, 9, &[me, me])),
         (6, "stale", offer(6, CLUSTER, 4, &[me])),
         (7, "conflict", offer(7, CLUSTER, 5, &[me, (2, &nowhere)])),
-        (8, "digest_mismatch", ListUpdate { list: whole.clone(), ..offer(8, CLUSTER, 10, &[me]) }),
+        (
+            8,
+            "digest_mismatch",
+            ListUpdate {
+                list: whole.clone(),
+                ..offer(8, CLUSTER, 10, &[me])
+            },
+        ),
         (9, "undecodable", another_dialect(9, &controller.endpoint)),
         (10, "foreign_cluster", offer(10, [8; 16], 9, &[me])),
     ];
@@ -49,13 +56,22 @@ async fn rejects_bad_lists_with_a_reason_and_a_hint() {
     agent.stop().await;
 
     let again = super::agent(dir.path(), &[&controller.endpoint], 1).await;
-    assert!(holds(&again.status().borrow(), "1.5"), "it holds the list after a restart, before any dial");
+    assert!(
+        holds(&again.status().borrow(), "1.5"),
+        "it holds the list after a restart, before any dial"
+    );
 }
 
 /// A complete, valid list in the encoding of protocol 1, which this session did not negotiate.
 fn another_dialect(nonce: u64, endpoint: &Endpoint) -> ListUpdate {
-    let flat = FlatList { addresses: vec![endpoint.to_string()], index: 1 << 32 | 12 };
-    ListUpdate { protocol: 1, ..sealed(nonce, flat.encode_to_vec()) }
+    let flat = FlatList {
+        addresses: vec![endpoint.to_string()],
+        index: 1 << 32 | 12,
+    };
+    ListUpdate {
+        protocol: 1,
+        ..sealed(nonce, flat.encode_to_vec())
+    }
 }
 
 #[tokio::test]
@@ -66,9 +82,15 @@ async fn oversized_message_ends_only_its_session() {
     controller.offers(offer(1, CLUSTER, 5, &[(1, &controller.endpoint)]));
     becomes(&agent, "it holds the list", |status| holds(status, "1.5")).await;
     controller.says_once(Kind::Update(sealed(2, vec![0; 300 * 1024])));
-    becomes(&agent, "it counts the offer", |status| status.offers.refused.contains_key("undecodable")).await;
+    becomes(&agent, "it counts the offer", |status| {
+        status.offers.refused.contains_key("undecodable")
+    })
+    .await;
     controller.offers(offer(3, CLUSTER, 6, &[(1, &controller.endpoint)]));
-    becomes(&agent, "it comes back and follows the next list", |status| holds(status, "1.6")).await;
+    becomes(&agent, "it comes back and follows the next list", |status| {
+        holds(status, "1.6")
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -78,7 +100,10 @@ async fn mute_controller_delays_no_other_session() {
     let proper = Controller::start(2, Manner::Proper).await;
     proper.offers(offer(1, CLUSTER, 5, &[(1, &mute.endpoint), (2, &proper.endpoint)]));
     let agent = agent(dir.path(), &[&mute.endpoint, &proper.endpoint], 1).await;
-    becomes(&agent, "it holds the list of the other controller", |status| holds(status, "1.5")).await;
+    becomes(&agent, "it holds the list of the other controller", |status| {
+        holds(status, "1.5")
+    })
+    .await;
     assert!(proper.registrations() > 0, "it registered there");
 }
 
@@ -97,12 +122,22 @@ async fn controller_of_protocol_1_only_adds_hints() {
         let addresses = addresses.iter().map(|&address| address.to_owned()).collect();
         ListUpdate {
             protocol: 1,
-            ..sealed(1, FlatList { addresses, index: u64::MAX }.encode_to_vec())
+            ..sealed(
+                1,
+                FlatList {
+                    addresses,
+                    index: u64::MAX,
+                }
+                .encode_to_vec(),
+            )
         }
     };
     old.offers(flat(&["http://192.0.2.1:7002"]));
     let agent = agent(dir.path(), &[&old.endpoint], 1).await;
-    becomes(&agent, "the address is a hint", |status| status.hints == 1 && holds(status, "1.5")).await;
+    becomes(&agent, "the address is a hint", |status| {
+        status.hints == 1 && holds(status, "1.5")
+    })
+    .await;
     old.says_once(Kind::Update(ListUpdate { nonce: 2, ..flat(&[]) }));
     assert_eq!(old.hears_nack(2).await.reason, "empty");
     assert!(holds(&agent.status().borrow(), "1.5"));
@@ -115,14 +150,22 @@ async fn heartbeat_recovers_a_lost_list() {
     let me = (1, &controller.endpoint);
     controller.offers(offer(1, CLUSTER, 5, &[me]));
     // The router's own heartbeats are so rare that only its answer to the controller's heartbeat can be seen here.
-    let timing = Timing { heartbeat: (SOON * 2, SOON * 2), ..TIMING };
+    let timing = Timing {
+        heartbeat: (SOON * 2, SOON * 2),
+        ..TIMING
+    };
     let parts = Parts { timing, ..parts() };
-    let agent = Agent::start(config(dir.path(), &[&controller.endpoint], 1), parts).await.unwrap();
+    let agent = Agent::start(config(dir.path(), &[&controller.endpoint], 1), parts)
+        .await
+        .unwrap();
     becomes(&agent, "it holds the list", |status| holds(status, "1.5")).await;
     // The digest of a list that never arrived: the router reports at once what it holds, so that the list is sent
     // again.
     let missing = offer(0, CLUSTER, 6, &[me]).digest;
-    controller.says_once(Kind::Heartbeat(ControllerHeartbeat { digest: missing, ..Default::default() }));
+    controller.says_once(Kind::Heartbeat(ControllerHeartbeat {
+        digest: missing,
+        ..Default::default()
+    }));
     let held = controller
         .hears("what it holds", |heard| match heard {
             FromRouter::Heartbeat(beat) => beat.held.clone()?.version,
@@ -136,9 +179,19 @@ async fn heartbeat_recovers_a_lost_list() {
 async fn controller_can_delay_an_ack_only_briefly() {
     let dir = tempfile::tempdir().unwrap();
     let controller = Controller::start(1, Manner::Proper).await;
-    let (agent, began) = (agent(dir.path(), &[&controller.endpoint], 1).await, std::time::Instant::now());
-    controller.offers(ListUpdate { ack_after_ms: u32::MAX, ..offer(1, CLUSTER, 5, &[(1, &controller.endpoint)]) });
+    let (agent, began) = (
+        agent(dir.path(), &[&controller.endpoint], 1).await,
+        std::time::Instant::now(),
+    );
+    controller.offers(ListUpdate {
+        ack_after_ms: u32::MAX,
+        ..offer(1, CLUSTER, 5, &[(1, &controller.endpoint)])
+    });
     controller.hears_ack(1).await;
-    assert!(began.elapsed() >= std::time::Duration::from_millis(400), "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() >= std::time::Duration::from_millis(400),
+        "{:?}",
+        began.elapsed()
+    );
     agent.stop().await;
 }

@@ -66,13 +66,27 @@ async fn agent_restarts_after_a_panic_and_subscribers_keep_the_list() {
 
     let faulty = Arc::new(Faulty::default());
     faulty.panics_next();
-    let parts = Parts { connector: Some(faulty), ..parts() };
-    let agent = Agent::start(config(dir.path(), &[&first.endpoint], 1), parts).await.unwrap();
+    let parts = Parts {
+        connector: Some(faulty),
+        ..parts()
+    };
+    let agent = Agent::start(config(dir.path(), &[&first.endpoint], 1), parts)
+        .await
+        .unwrap();
     let lists = agent.lists();
-    becomes(&agent, "it gets a session again", |status| open(status) == [1] || open(status) == [2]).await;
+    becomes(&agent, "it gets a session again", |status| {
+        open(status) == [1] || open(status) == [2]
+    })
+    .await;
     assert!(lists.borrow().is_some(), "subscribers keep the list");
     assert_eq!(agent.status().borrow().source, Source::Newest);
-    assert!(agent.events().kept().iter().any(|kept| kept.event.kind() == Kind::TaskPanicked));
+    assert!(
+        agent
+            .events()
+            .kept()
+            .iter()
+            .any(|kept| kept.event.kind() == Kind::TaskPanicked)
+    );
 }
 
 #[tokio::test]
@@ -81,13 +95,25 @@ async fn unsaved_list_survives_panics_of_the_agent() {
     let controller = Controller::start(1, Manner::Proper).await;
     let me = (1, &controller.endpoint);
     let (connector, disk) = (Arc::new(Faulty::default()), Arc::new(Flawed::default()));
-    let parts = Parts { connector: Some(connector.clone()), disk: disk.clone(), ..parts() };
-    let agent = Agent::start(config(dir.path(), &[&controller.endpoint], 1), parts).await.unwrap();
+    let parts = Parts {
+        connector: Some(connector.clone()),
+        disk: disk.clone(),
+        ..parts()
+    };
+    let agent = Agent::start(config(dir.path(), &[&controller.endpoint], 1), parts)
+        .await
+        .unwrap();
     controller.offers(offer(1, CLUSTER, 5, &[me]));
-    becomes(&agent, "it holds the list", |status| holds(status, "1.5") && status.saved).await;
+    becomes(&agent, "it holds the list", |status| {
+        holds(status, "1.5") && status.saved
+    })
+    .await;
     disk.full.store(true, Ordering::SeqCst);
     controller.says_once(FromController::Update(offer(2, CLUSTER, 6, &[me])));
-    becomes(&agent, "it holds the next list in memory", |status| holds(status, "1.6") && !status.saved).await;
+    becomes(&agent, "it holds the next list in memory", |status| {
+        holds(status, "1.6") && !status.saved
+    })
+    .await;
 
     let mut lists = agent.lists();
     lists.mark_unchanged();
@@ -103,5 +129,8 @@ async fn unsaved_list_survives_panics_of_the_agent() {
     assert!(!lists.has_changed().unwrap(), "subscribers see no older list");
     assert!(!agent.status().borrow().saved);
     disk.full.store(false, Ordering::SeqCst);
-    becomes(&agent, "the list is saved once the disk has room", |status| status.saved).await;
+    becomes(&agent, "the list is saved once the disk has room", |status| {
+        status.saved
+    })
+    .await;
 }

@@ -22,11 +22,16 @@ async fn leaves_a_controller_without_a_leader_for_one_with_a_leader() {
     let dir = tempfile::tempdir().unwrap();
     let [first, second] = pair().await;
     let agent = agent(dir.path(), &[&first.endpoint], 1).await;
-    becomes(&agent, "it is connected to the seed", |status| open(status) == [1] && holds(status, "1.5")).await;
+    becomes(&agent, "it is connected to the seed", |status| {
+        open(status) == [1] && holds(status, "1.5")
+    })
+    .await;
     first.loses_its_leader(0);
     becomes(&agent, "it is connected to the other one", |status| open(status) == [2]).await;
     second
-        .hears("heartbeats", |heard| matches!(heard, FromRouter::Heartbeat(_)).then_some(()))
+        .hears("heartbeats", |heard| {
+            matches!(heard, FromRouter::Heartbeat(_)).then_some(())
+        })
         .await;
 }
 
@@ -37,20 +42,34 @@ async fn stays_on_its_controller_when_no_controller_has_a_leader() {
         let dir = tempfile::tempdir().unwrap();
         let both = pair().await;
         both.iter().for_each(|controller| controller.loses_its_leader(hint));
-        let improve = Backoff { base: Duration::from_millis(400), cap: Duration::from_secs(30) };
+        let improve = Backoff {
+            base: Duration::from_millis(400),
+            cap: Duration::from_secs(30),
+        };
         let timing = Timing { improve, ..TIMING };
         // The longest random pause, so that the count does not depend on chance.
-        let parts = Parts { timing, random: Arc::new(|| u32::MAX), ..parts() };
-        let agent = Agent::start(config(dir.path(), &[&both[0].endpoint], 1), parts).await.unwrap();
+        let parts = Parts {
+            timing,
+            random: Arc::new(|| u32::MAX),
+            ..parts()
+        };
+        let agent = Agent::start(config(dir.path(), &[&both[0].endpoint], 1), parts)
+            .await
+            .unwrap();
         let beats = || {
             both.iter()
                 .map(|one| one.count(|heard| matches!(heard, FromRouter::Heartbeat(_))))
                 .sum::<usize>()
         };
-        eventually("it is served for a while", SOON, || async { expect(beats() >= BEATS, || beats().to_string()) })
-            .await;
+        eventually("it is served for a while", SOON, || async {
+            expect(beats() >= BEATS, || beats().to_string())
+        })
+        .await;
         let dials: usize = both.iter().map(|controller| controller.dials()).sum();
-        assert!((2..=DIALS_MAX).contains(&dials), "hint {hint}: {dials} sessions were begun");
+        assert!(
+            (2..=DIALS_MAX).contains(&dials),
+            "hint {hint}: {dials} sessions were begun"
+        );
         // The router may be trying the other controller right now; it then leaves that session.
         becomes(&agent, "one session stays open", |status| open(status).len() == 1).await;
     }

@@ -22,7 +22,10 @@ fn signed(pki: &Pki, list: ListUpdate, signers: &[&str]) -> ListUpdate {
         let security = pki.security(signer);
         list_codec::endorsement_to_wire(&security.store().unwrap().current().endorse(&list.list).unwrap())
     };
-    ListUpdate { endorsements: signers.iter().map(sign).collect(), ..list }
+    ListUpdate {
+        endorsements: signers.iter().map(sign).collect(),
+        ..list
+    }
 }
 
 /// The lists that controller 3 offers, each newer than the held one: a description, and the offer without a nonce.
@@ -38,12 +41,24 @@ fn lies(pki: &Pki, good: &ListUpdate, [first, second, liar]: [&Endpoint; 3]) -> 
     vec![
         ("it is unsigned", extended()),
         ("it has one signature", signed(pki, extended(), &["controller/3"])),
-        ("it has the same signature twice", signed(pki, extended(), &["controller/3", "controller/3"])),
+        (
+            "it has the same signature twice",
+            signed(pki, extended(), &["controller/3", "controller/3"]),
+        ),
         ("its second signature names another signer", renamed),
         ("its signatures are those of the held list", borrowed),
-        ("foreign controllers signed it", signed(&foreign, extended(), &["controller/1", "controller/2"])),
-        ("it names only its sender, which signed it", signed(pki, alone(6), &["controller/3"])),
-        ("its version leaves no room for later ones", signed(pki, alone(u64::MAX), &["controller/3"])),
+        (
+            "foreign controllers signed it",
+            signed(&foreign, extended(), &["controller/1", "controller/2"]),
+        ),
+        (
+            "it names only its sender, which signed it",
+            signed(pki, alone(6), &["controller/3"]),
+        ),
+        (
+            "its version leaves no room for later ones",
+            signed(pki, alone(u64::MAX), &["controller/3"]),
+        ),
     ]
 }
 
@@ -81,9 +96,15 @@ async fn rejects_every_list_that_only_one_controller_signed() {
     let (security, mut nonce) = (pki.security("router/edge-1"), 10);
     let verifier = Verifier::by(move || security.store().cloned());
     for life in ["before a restart", "after a restart"] {
-        let parts = Parts { verifier: Some(verifier.clone()), ..parts() };
+        let parts = Parts {
+            verifier: Some(verifier.clone()),
+            ..parts()
+        };
         let agent = Agent::start(config(dir.path(), &[at[2]], 3), parts).await.unwrap();
-        becomes(&agent, "it is connected to all", |status| is_signed(status) && open(status).len() == 3).await;
+        becomes(&agent, "it is connected to all", |status| {
+            is_signed(status) && open(status).len() == 3
+        })
+        .await;
         for (what, lie) in lies(&pki, &good, at) {
             nonce += 1;
             let reason = refusal(&liar, &ListUpdate { nonce, ..lie }).await;
@@ -92,10 +113,21 @@ async fn rejects_every_list_that_only_one_controller_signed() {
         }
         agent.stop().await;
     }
-    let agent = Agent::start(config(dir.path(), &[at[2]], 3), Parts { verifier: Some(verifier), ..parts() })
-        .await
-        .unwrap();
+    let agent = Agent::start(
+        config(dir.path(), &[at[2]], 3),
+        Parts {
+            verifier: Some(verifier),
+            ..parts()
+        },
+    )
+    .await
+    .unwrap();
     let newer = signed(&pki, offer(3, CLUSTER, 7, &all), &["controller/1", "controller/2"]);
     liar.offers(newer);
-    becomes(&agent, "it accepts a list signed by two, also from the liar", |status| holds(status, "1.7")).await;
+    becomes(
+        &agent,
+        "it accepts a list signed by two, also from the liar",
+        |status| holds(status, "1.7"),
+    )
+    .await;
 }

@@ -29,10 +29,19 @@ const TIMING: Timing = Timing {
     dial: Duration::from_millis(500),
     welcome: Duration::from_millis(500),
     heartbeat: (Duration::from_millis(20), Duration::from_millis(100)),
-    retry: Backoff { base: Duration::from_millis(20), cap: Duration::from_millis(100) },
+    retry: Backoff {
+        base: Duration::from_millis(20),
+        cap: Duration::from_millis(100),
+    },
     stable: Duration::from_millis(50),
-    improve: Backoff { base: Duration::from_millis(20), cap: Duration::from_millis(100) },
-    register_again: Backoff { base: Duration::from_millis(20), cap: Duration::from_millis(100) },
+    improve: Backoff {
+        base: Duration::from_millis(20),
+        cap: Duration::from_millis(100),
+    },
+    register_again: Backoff {
+        base: Duration::from_millis(20),
+        cap: Duration::from_millis(100),
+    },
     ..Timing::DEFAULT
 };
 
@@ -50,7 +59,11 @@ fn config(data_dir: &Path, seeds: &[&Endpoint], sessions: usize) -> RouterConfig
 }
 
 fn parts() -> Parts {
-    Parts { timing: TIMING, random: Arc::new(rand::random), ..Parts::default() }
+    Parts {
+        timing: TIMING,
+        random: Arc::new(rand::random),
+        ..Parts::default()
+    }
 }
 
 async fn agent(data_dir: &Path, seeds: &[&Endpoint], sessions: usize) -> Agent {
@@ -72,6 +85,10 @@ fn holds(status: &AgentStatus, version: &str) -> bool {
 
 /// Ids of the controllers with an open session, the active one first.
 fn open(status: &AgentStatus) -> Vec<u64> {
-    let open = status.sessions.iter().filter(|session| session.state != SessionState::Connecting);
-    open.filter_map(|session| session.controller.map(|id| id.get())).collect()
+    let open = status
+        .sessions
+        .iter()
+        .filter(|session| session.state != SessionState::Connecting);
+    open.filter_map(|session| session.controller.map(|id| id.get()))
+        .collect()
 }

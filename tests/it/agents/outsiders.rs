@@ -30,7 +30,10 @@ impl Connector for Certified {
         let principal = format!("spiffe://test.example/controller/{}", self.0).parse().unwrap();
         Box::pin(async move {
             let connected = TcpConnector::default().connect(endpoint, within).await?;
-            Ok(Connected { principal: Some(principal), ..connected })
+            Ok(Connected {
+                principal: Some(principal),
+                ..connected
+            })
         })
     }
 }
@@ -56,11 +59,21 @@ async fn rejects_an_outsiders_list_while_a_member_may_answer() {
         before.stop().await;
 
         // The router waits for a mute member during the whole test, because it may still answer.
-        let parts = Parts { timing: Timing { welcome: SOON * 2, ..TIMING }, ..parts() };
-        let agent = Agent::start(config(dir.path(), &[&outside.endpoint], 2), parts).await.unwrap();
-        becomes(&agent, "one session is with the outsider, the other is open or being opened", |status| {
-            open(status).contains(&9) && status.sessions.len() == 2
-        })
+        let parts = Parts {
+            timing: Timing {
+                welcome: SOON * 2,
+                ..TIMING
+            },
+            ..parts()
+        };
+        let agent = Agent::start(config(dir.path(), &[&outside.endpoint], 2), parts)
+            .await
+            .unwrap();
+        becomes(
+            &agent,
+            "one session is with the outsider, the other is open or being opened",
+            |status| open(status).contains(&9) && status.sessions.len() == 2,
+        )
         .await;
         outside.offers(offer(2, CLUSTER, 8, &[(9, &outside.endpoint)]));
         assert_eq!(outside.hears_nack(2).await.reason, "outsider", "{member:?}");
@@ -75,7 +88,10 @@ async fn leaves_an_outsider_for_a_member() {
     let outside = Controller::start(9, Manner::Proper).await;
     outside.offers(offer(1, CLUSTER, 5, &[(1, &inside.endpoint)]));
     let agent = agent(dir.path(), &[&outside.endpoint], 1).await;
-    becomes(&agent, "it moves to the member", |status| holds(status, "1.5") && open(status) == [1]).await;
+    becomes(&agent, "it moves to the member", |status| {
+        holds(status, "1.5") && open(status) == [1]
+    })
+    .await;
 }
 
 /// Three controllers, and a router with a list of them and a session on each.
@@ -85,10 +101,17 @@ async fn connected_to_three(dir: &std::path::Path) -> ([Controller; 3], Agent) {
         Controller::start(2, Manner::Proper).await,
         Controller::start(3, Manner::Proper).await,
     ];
-    let all = [(1, &three[0].endpoint), (2, &three[1].endpoint), (3, &three[2].endpoint)];
+    let all = [
+        (1, &three[0].endpoint),
+        (2, &three[1].endpoint),
+        (3, &three[2].endpoint),
+    ];
     three[1].offers(offer(1, CLUSTER, 5, &all));
     let agent = agent(dir, &[&three[1].endpoint], 3).await;
-    becomes(&agent, "it is connected to all", |status| holds(status, "1.5") && open(status).len() == 3).await;
+    becomes(&agent, "it is connected to all", |status| {
+        holds(status, "1.5") && open(status).len() == 3
+    })
+    .await;
     (three, agent)
 }
 
@@ -98,16 +121,25 @@ async fn never_returns_to_a_retired_controller() {
     let ([removed, stays, other], agent) = connected_to_three(dir.path()).await;
     let left = [(2, &stays.endpoint), (3, &other.endpoint)];
     stays.offers(offer_that_retires(2, CLUSTER, 6, &left, &[1]));
-    becomes(&agent, "it leaves the removed one", |status| holds(status, "1.6") && open(status).len() == 2).await;
+    becomes(&agent, "it leaves the removed one", |status| {
+        holds(status, "1.6") && open(status).len() == 2
+    })
+    .await;
     agent.stop().await;
     drop((stays, other));
 
     let (dials, registrations) = (removed.dials(), removed.registrations());
     let agent = super::agent(dir.path(), &[&removed.endpoint], 1).await;
-    becomes(&agent, "it tries the seed several times", |_| removed.dials() >= dials + 3).await;
+    becomes(&agent, "it tries the seed several times", |_| {
+        removed.dials() >= dials + 3
+    })
+    .await;
     let events = agent.events().kept();
     let on_it = |event: &Event| matches!(event, Event::FellBack { .. } | Event::RunningOnSeeds { .. });
-    assert!(!events.iter().any(|one| on_it(&one.event)), "it has no session: {events:?}");
+    assert!(
+        !events.iter().any(|one| on_it(&one.event)),
+        "it has no session: {events:?}"
+    );
     assert_eq!(removed.registrations(), registrations);
 }
 
@@ -122,11 +154,20 @@ async fn list_that_removes_all_controllers_strands_no_router() {
     liar.offers(offer_that_retires(3, CLUSTER, 6, &[(77, &dead)], &[2, 3]));
     becomes(&agent, "it adopts the list", |status| holds(status, "1.6")).await;
     // While the router dials the dead controller for the first time, that controller may still answer.
-    eventually("it adopts a better list from a controller that the first one removed", SOON, || async {
-        good.says_once(Kind::Update(offer(4, CLUSTER, 7, &[(1, &liar.endpoint), (2, &good.endpoint)])));
-        let status = agent.status().borrow().clone();
-        expect(holds(&status, "1.7"), || format!("{status:?}"))
-    })
+    eventually(
+        "it adopts a better list from a controller that the first one removed",
+        SOON,
+        || async {
+            good.says_once(Kind::Update(offer(
+                4,
+                CLUSTER,
+                7,
+                &[(1, &liar.endpoint), (2, &good.endpoint)],
+            )));
+            let status = agent.status().borrow().clone();
+            expect(holds(&status, "1.7"), || format!("{status:?}"))
+        },
+    )
     .await;
 }
 
@@ -156,13 +197,25 @@ async fn leaves_an_anonymous_controller_for_a_member() {
 #[tokio::test]
 async fn finds_an_unlisted_member_while_outsiders_hold_all_sessions() {
     let dir = tempfile::tempdir().unwrap();
-    let old = [Controller::start(0, Manner::Old).await, Controller::start(0, Manner::Old).await];
+    let old = [
+        Controller::start(0, Manner::Old).await,
+        Controller::start(0, Manner::Old).await,
+    ];
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let seed: Endpoint = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
-    let parts = Parts { timing: Timing { second_opinion: Duration::from_secs(10), ..TIMING }, ..parts() };
-    let agent = Agent::start(config(dir.path(), &[&old[0].endpoint, &old[1].endpoint, &seed], 2), parts)
-        .await
-        .unwrap();
+    let parts = Parts {
+        timing: Timing {
+            second_opinion: Duration::from_secs(10),
+            ..TIMING
+        },
+        ..parts()
+    };
+    let agent = Agent::start(
+        config(dir.path(), &[&old[0].endpoint, &old[1].endpoint, &seed], 2),
+        parts,
+    )
+    .await
+    .unwrap();
     for old in &old {
         old.hears("a heartbeat", is_heartbeat).await;
     }
@@ -181,8 +234,16 @@ async fn dials_a_seed_again_that_leads_to_no_leader() {
     let _unreachable = awaited_member(dir.path()).await;
     let leftover = Controller::start(9, Manner::Proper).await;
     leftover.loses_its_leader(0);
-    let parts = Parts { timing: Timing { redial_seed: Duration::from_millis(200), ..TIMING }, ..parts() };
-    let agent = Agent::start(config(dir.path(), &[&leftover.endpoint], 1), parts).await.unwrap();
+    let parts = Parts {
+        timing: Timing {
+            redial_seed: Duration::from_millis(200),
+            ..TIMING
+        },
+        ..parts()
+    };
+    let agent = Agent::start(config(dir.path(), &[&leftover.endpoint], 1), parts)
+        .await
+        .unwrap();
     becomes(&agent, "it dials the seed again and again", |_| leftover.dials() >= 3).await;
 }
 
@@ -206,29 +267,53 @@ async fn outsider_cannot_delay_the_search_for_a_member() {
     let outside = Controller::start(9, Manner::Proper).await;
     // The longest random pause: many heartbeats fit into it.
     let pause = Duration::from_millis(400);
-    let timing = Timing { improve: Backoff { base: pause, cap: pause }, ..TIMING };
-    let parts = Parts { timing, random: Arc::new(|| u32::MAX), ..parts() };
-    let agent = Agent::start(config(dir.path(), &[&outside.endpoint], 1), parts).await.unwrap();
+    let timing = Timing {
+        improve: Backoff {
+            base: pause,
+            cap: pause,
+        },
+        ..TIMING
+    };
+    let parts = Parts {
+        timing,
+        random: Arc::new(|| u32::MAX),
+        ..parts()
+    };
+    let agent = Agent::start(config(dir.path(), &[&outside.endpoint], 1), parts)
+        .await
+        .unwrap();
     outside.hears("a heartbeat", is_heartbeat).await;
     let _member = Controller::start_at(listener, 1, Manner::Proper);
-    eventually("it moves to the member, whatever the outsider reports about its leader", SOON, || async {
-        for leader_contact_age_ms in [u64::MAX, 0] {
-            outside.says_once(Kind::Heartbeat(ControllerHeartbeat { leader_contact_age_ms, ..Default::default() }));
-        }
-        let status = agent.status().borrow().clone();
-        expect(open(&status) == [1], || format!("{status:?}"))
-    })
+    eventually(
+        "it moves to the member, whatever the outsider reports about its leader",
+        SOON,
+        || async {
+            for leader_contact_age_ms in [u64::MAX, 0] {
+                outside.says_once(Kind::Heartbeat(ControllerHeartbeat {
+                    leader_contact_age_ms,
+                    ..Default::default()
+                }));
+            }
+            let status = agent.status().borrow().clone();
+            expect(open(&status) == [1], || format!("{status:?}"))
+        },
+    )
     .await;
 }
 
 #[tokio::test]
 async fn retired_controller_cannot_hide_behind_protocol_1_over_tls() {
     let dir = tempfile::tempdir().unwrap();
-    let (first, member) = (Controller::start(9, Manner::Proper).await, Controller::start(2, Manner::Proper).await);
+    let (first, member) = (
+        Controller::start(9, Manner::Proper).await,
+        Controller::start(2, Manner::Proper).await,
+    );
     first.offers(offer_that_retires(1, CLUSTER, 5, &[(2, &member.endpoint)], &[1]));
     let before = agent(dir.path(), &[&first.endpoint], 1).await;
     eventually("a member vouches for the list that removes 1", SOON, || async {
-        let retired = list_store::inspect(dir.path()).map_err(|error| error.to_string())?.retired;
+        let retired = list_store::inspect(dir.path())
+            .map_err(|error| error.to_string())?
+            .retired;
         expect(retired.iter().map(|id| id.get()).eq([1]), || format!("{retired:?}"))
     })
     .await;
@@ -236,10 +321,19 @@ async fn retired_controller_cannot_hide_behind_protocol_1_over_tls() {
     drop((first, member));
 
     let retired = Controller::start(0, Manner::Old).await;
-    let parts = Parts { connector: Some(Arc::new(Certified(1))), ..parts() };
-    let agent = Agent::start(config(dir.path(), &[&retired.endpoint], 1), parts).await.unwrap();
+    let parts = Parts {
+        connector: Some(Arc::new(Certified(1))),
+        ..parts()
+    };
+    let agent = Agent::start(config(dir.path(), &[&retired.endpoint], 1), parts)
+        .await
+        .unwrap();
     becomes(&agent, "it tries the seed several times", |_| retired.dials() >= 3).await;
-    assert_eq!(retired.count(|heard| is_heartbeat(heard).is_some()), 0, "it has no session");
+    assert_eq!(
+        retired.count(|heard| is_heartbeat(heard).is_some()),
+        0,
+        "it has no session"
+    );
 }
 
 #[tokio::test]
@@ -265,7 +359,10 @@ async fn accepts_an_outsiders_list_when_members_have_no_leader() {
 
 /// A router that never held a list, and whose configuration names another cluster than [`CLUSTER`].
 async fn agent_of_another_cluster(dir: &Path, seeds: &[&Endpoint]) -> Agent {
-    let config = RouterConfig { cluster: Some(ClusterId::from_u128(8)), ..config(dir, seeds, 1) };
+    let config = RouterConfig {
+        cluster: Some(ClusterId::from_u128(8)),
+        ..config(dir, seeds, 1)
+    };
     Agent::start(config, parts()).await.unwrap()
 }
 

@@ -64,7 +64,10 @@ struct Leader {
 
 impl Default for Leader {
     fn default() -> Self {
-        Self { hint: 1, contact_age_ms: 0 }
+        Self {
+            hint: 1,
+            contact_age_ms: 0,
+        }
     }
 }
 
@@ -101,7 +104,12 @@ impl Controller {
                 serving.handle_event(id, manner, event);
             }
         });
-        Self { id, endpoint, state, task }
+        Self {
+            id,
+            endpoint,
+            state,
+            task,
+        }
     }
 
     /// Sends this to all open sessions, and to later ones at their start.
@@ -119,7 +127,10 @@ impl Controller {
 
     /// From now on it has no contact with a leader, but still sends this hint in its welcomes.
     pub(super) fn loses_its_leader(&self, hint: u64) {
-        *self.state.leader.lock().unwrap() = Leader { hint, contact_age_ms: u64::from(u32::MAX) };
+        *self.state.leader.lock().unwrap() = Leader {
+            hint,
+            contact_age_ms: u64::from(u32::MAX),
+        };
     }
 
     /// Ends the streams of all sessions.
@@ -134,7 +145,13 @@ impl Controller {
 
     /// Number of received messages that match.
     pub(super) fn count(&self, is: impl Fn(&FromRouter) -> bool) -> usize {
-        self.state.heard.lock().unwrap().iter().filter(|heard| is(heard)).count()
+        self.state
+            .heard
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|heard| is(heard))
+            .count()
     }
 
     /// What `each` extracts from all received messages, in order.
@@ -169,8 +186,10 @@ impl Controller {
 
     /// Waits for the acknowledgement of an offer.
     pub(super) async fn hears_ack(&self, nonce: u64) {
-        self.hears("an ACK", |heard| matches!(heard, FromRouter::Ack(ack) if ack.nonce == nonce).then_some(()))
-            .await;
+        self.hears("an ACK", |heard| {
+            matches!(heard, FromRouter::Ack(ack) if ack.nonce == nonce).then_some(())
+        })
+        .await;
     }
 
     pub(super) fn registrations(&self) -> usize {
@@ -193,13 +212,18 @@ impl State {
         self.registered.lock().unwrap().push(Instant::now());
         match self.refusals.lock().unwrap().pop() {
             Some(refusal) => Err(refusal),
-            None => Ok(RegisterResponse { effect: 1, cluster_id: CLUSTER.to_vec() }),
+            None => Ok(RegisterResponse {
+                effect: 1,
+                cluster_id: CLUSTER.to_vec(),
+            }),
         }
     }
 
     fn handle_event(&self, id: u64, manner: Manner, event: Event) {
         match event {
-            Event::Opened { session, connection, .. } => {
+            Event::Opened {
+                session, connection, ..
+            } => {
                 *self.dials.lock().unwrap() += 1;
                 if manner == Manner::Foreign {
                     connection.send(Kind::Refused(Refused {
@@ -239,7 +263,10 @@ impl State {
             controller_id: if old { 0 } else { id },
             leader_hint: self.leader.lock().unwrap().hint,
             heartbeat_ms: 50,
-            capabilities: (manner == Manner::Events).then(|| "events".to_owned()).into_iter().collect(),
+            capabilities: (manner == Manner::Events)
+                .then(|| "events".to_owned())
+                .into_iter()
+                .collect(),
             ..Welcome::default()
         }
     }
@@ -248,11 +275,21 @@ impl State {
         match heard {
             FromRouter::Events(report) => {
                 let number = report.events.last().unwrap().number;
-                Some(Kind::EventsTaken(EventsTaken { instance: report.instance, number }))
+                Some(Kind::EventsTaken(EventsTaken {
+                    instance: report.instance,
+                    number,
+                }))
             }
             FromRouter::Heartbeat(_) => {
-                let Leader { hint: leader_hint, contact_age_ms: leader_contact_age_ms } = *self.leader.lock().unwrap();
-                let heartbeat = ControllerHeartbeat { leader_hint, leader_contact_age_ms, ..Default::default() };
+                let Leader {
+                    hint: leader_hint,
+                    contact_age_ms: leader_contact_age_ms,
+                } = *self.leader.lock().unwrap();
+                let heartbeat = ControllerHeartbeat {
+                    leader_hint,
+                    leader_contact_age_ms,
+                    ..Default::default()
+                };
                 Some(Kind::Heartbeat(heartbeat))
             }
             _ => None,
@@ -290,7 +327,9 @@ pub(super) fn offer_that_retires(
                 zone: String::new(),
             })
             .collect(),
-        voter_sets: vec![VoterSet { ids: members.iter().map(|(id, _)| *id).collect() }],
+        voter_sets: vec![VoterSet {
+            ids: members.iter().map(|(id, _)| *id).collect(),
+        }],
         retired_ids: retired.to_vec(),
         digest_scheme: DigestScheme::SHA256.0,
         ..ControllerList::default()
@@ -301,5 +340,11 @@ pub(super) fn offer_that_retires(
 /// Any bytes, as an offer of protocol 2 with the right digest.
 pub(super) fn sealed(nonce: u64, bytes: Vec<u8>) -> ListUpdate {
     let digest = Some(list_codec::digest_to_wire(list_codec::digest(&bytes)));
-    ListUpdate { nonce, protocol: 2, list: bytes.into(), digest, ..ListUpdate::default() }
+    ListUpdate {
+        nonce,
+        protocol: 2,
+        list: bytes.into(),
+        digest,
+        ..ListUpdate::default()
+    }
 }

@@ -22,7 +22,10 @@ async fn lists_are_judged_at_once(alerts: AlertsConfig) {
     let dir = tempfile::tempdir().unwrap();
     let controller = Controller::start(1, Manner::Proper).await;
     let me = (1, &controller.endpoint);
-    let config = RouterConfig { alerts: vec![alerts], ..config(dir.path(), &[&controller.endpoint], 1) };
+    let config = RouterConfig {
+        alerts: vec![alerts],
+        ..config(dir.path(), &[&controller.endpoint], 1)
+    };
     let agent = Agent::start(config, parts()).await.unwrap();
     controller.offers(offer(1, CLUSTER, 5, &[me]));
     controller.hears_ack(1).await;

@@ -100,13 +100,41 @@ async fn router_that_miscounts_signatures_fails() {
         Some(&Pki::new()),
         &[
             (Case::UnsignedAfterSigned, Fault::ForgetsRank, "an unsigned list: Ack"),
-            (Case::OneSignature, Fault::ForgetsRank, "a list that one of two signed: Ack"),
-            (Case::OneSignerTwice, Fault::CountsSignatures, "two signatures by one controller: Ack"),
-            (Case::OneSignerTwice, Fault::VerifiesNothing, "one controller's signatures under two ids: Ack"),
-            (Case::ForeignSigner, Fault::VerifiesNothing, "a signature by an unknown issuer's certificate: Ack"),
-            (Case::ExpiredSigner, Fault::VerifiesNothing, "a signature by an expired certificate: Ack"),
-            (Case::MovedSignatures, Fault::VerifiesNothing, "the signatures of the held list: Ack"),
-            (Case::DistantEpoch, Fault::ForgetsRank, "an epoch eleven months ahead: Ack"),
+            (
+                Case::OneSignature,
+                Fault::ForgetsRank,
+                "a list that one of two signed: Ack",
+            ),
+            (
+                Case::OneSignerTwice,
+                Fault::CountsSignatures,
+                "two signatures by one controller: Ack",
+            ),
+            (
+                Case::OneSignerTwice,
+                Fault::VerifiesNothing,
+                "one controller's signatures under two ids: Ack",
+            ),
+            (
+                Case::ForeignSigner,
+                Fault::VerifiesNothing,
+                "a signature by an unknown issuer's certificate: Ack",
+            ),
+            (
+                Case::ExpiredSigner,
+                Fault::VerifiesNothing,
+                "a signature by an expired certificate: Ack",
+            ),
+            (
+                Case::MovedSignatures,
+                Fault::VerifiesNothing,
+                "the signatures of the held list: Ack",
+            ),
+            (
+                Case::DistantEpoch,
+                Fault::ForgetsRank,
+                "an epoch eleven months ahead: Ack",
+            ),
         ],
     )
     .await;
@@ -115,12 +143,32 @@ async fn router_that_miscounts_signatures_fails() {
 #[tokio::test]
 async fn router_that_other_controllers_keep_from_its_seed_fails() {
     fail(&[
-        (Case::RemovesAll, Fault::RetiresAtOnce, "it did not acknowledge good list 1.150: Nack \"retired\""),
-        (Case::RemovesItsSender, Fault::LeavesItsSeed, "it did not come back within 4 s"),
-        (Case::AnonymousController, Fault::StaysAtItsSeed, "it stayed with a controller that does not say who it is"),
+        (
+            Case::RemovesAll,
+            Fault::RetiresAtOnce,
+            "it did not acknowledge good list 1.150: Nack \"retired\"",
+        ),
+        (
+            Case::RemovesItsSender,
+            Fault::LeavesItsSeed,
+            "it did not come back within 4 s",
+        ),
+        (
+            Case::AnonymousController,
+            Fault::StaysAtItsSeed,
+            "it stayed with a controller that does not say who it is",
+        ),
         (Case::RetiredController, Fault::AcksAll, "an outsider's list: Ack"),
-        (Case::MuteMember, Fault::LeavesItsSeed, "it did not acknowledge good list 1.140: no session"),
-        (Case::DistantEpoch, Fault::RefusesFrom(4), "it did not acknowledge good list"),
+        (
+            Case::MuteMember,
+            Fault::LeavesItsSeed,
+            "it did not acknowledge good list 1.140: no session",
+        ),
+        (
+            Case::DistantEpoch,
+            Fault::RefusesFrom(4),
+            "it did not acknowledge good list",
+        ),
     ])
     .await;
 }
@@ -128,17 +176,38 @@ async fn router_that_other_controllers_keep_from_its_seed_fails() {
 #[tokio::test]
 async fn router_that_accepts_no_good_list_fails_before_all_cases() {
     let wrong = [
-        (Fault::RefusesFrom(1), "it did not acknowledge good list 1.110: Nack \"bad_mood\""),
-        (Fault::SilentFrom(1), "it did not acknowledge good list 1.110: no answer"),
-        (Fault::AcksOther(Lie::Refused), "good list 1.110 was offered, it acknowledged 1.9999"),
-        (Fault::AcksOther(Lie::OtherContent), "good list 1.110 was offered, it acknowledged 1.110"),
-        (Fault::AcksOther(Lie::NoContent), "good list 1.110 was offered, it acknowledged 1.110"),
-        (Fault::AcksOther(Lie::Nothing), "good list 1.110 was offered, it acknowledged no version"),
+        (
+            Fault::RefusesFrom(1),
+            "it did not acknowledge good list 1.110: Nack \"bad_mood\"",
+        ),
+        (
+            Fault::SilentFrom(1),
+            "it did not acknowledge good list 1.110: no answer",
+        ),
+        (
+            Fault::AcksOther(Lie::Refused),
+            "good list 1.110 was offered, it acknowledged 1.9999",
+        ),
+        (
+            Fault::AcksOther(Lie::OtherContent),
+            "good list 1.110 was offered, it acknowledged 1.110",
+        ),
+        (
+            Fault::AcksOther(Lie::NoContent),
+            "good list 1.110 was offered, it acknowledged 1.110",
+        ),
+        (
+            Fault::AcksOther(Lie::Nothing),
+            "good list 1.110 was offered, it acknowledged no version",
+        ),
     ];
     join_all(wrong.map(|(fault, words)| async move {
         let report = report(&[Case::EmptyList], fault).await;
         let good = of(&report, "good-list");
-        assert!(good.outcome == Outcome::Fail && good.seen.contains(words), "{fault:?}: {good:?}");
+        assert!(
+            good.outcome == Outcome::Fail && good.seen.contains(words),
+            "{fault:?}: {good:?}"
+        );
         assert_eq!(of(&report, "empty-list").outcome, Outcome::Skipped, "{fault:?}");
     }))
     .await;
@@ -149,7 +218,10 @@ async fn router_that_acknowledges_bad_lists_fails_every_offer_case() {
     let report = report(&OFFERED, Fault::AcksAll).await;
     for case in OFFERED {
         let finding = of(&report, case.name());
-        assert!(finding.outcome == Outcome::Fail && finding.seen.contains(": Ack"), "{finding:?}");
+        assert!(
+            finding.outcome == Outcome::Fail && finding.seen.contains(": Ack"),
+            "{finding:?}"
+        );
     }
 }
 
@@ -165,7 +237,10 @@ async fn router_that_later_reports_a_rejected_list_fails_every_offer_case() {
             let fault = fault(if same_version { Lie::OtherContent } else { Lie::Refused });
             let report = report(&[case], fault).await;
             let finding = of(&report, case.name());
-            assert!(finding.outcome == Outcome::Fail && finding.seen.contains(words), "{fault:?}: {finding:?}");
+            assert!(
+                finding.outcome == Outcome::Fail && finding.seen.contains(words),
+                "{fault:?}: {finding:?}"
+            );
         }))
         .await;
     }
@@ -174,17 +249,57 @@ async fn router_that_later_reports_a_rejected_list_fails_every_offer_case() {
 #[tokio::test]
 async fn router_that_does_not_answer_or_reconnect_fails() {
     fail(&[
-        (Case::EmptyList, Fault::AnswersNothing, "an empty list: no answer within 4 s"),
-        (Case::EmptyList, Fault::GoneAt(2), "it did not acknowledge good list 1.120"),
+        (
+            Case::EmptyList,
+            Fault::AnswersNothing,
+            "an empty list: no answer within 4 s",
+        ),
+        (
+            Case::EmptyList,
+            Fault::GoneAt(2),
+            "it did not acknowledge good list 1.120",
+        ),
         (Case::EmptyList, Fault::GoneAt(3), "it did not come back within 4 s"),
-        (Case::EmptyList, Fault::GoneWhenHungUp, "it did not come back within 4 s"),
-        (Case::EmptyList, Fault::RefusesFrom(2), "it did not acknowledge good list 1.120"),
-        (Case::EmptyList, Fault::HeartbeatSays(Lie::Nothing), "its heartbeat says it holds nothing"),
-        (Case::EmptyList, Fault::HeartbeatSays(Lie::OtherContent), "with other content instead of 1."),
-        (Case::EmptyList, Fault::HeartbeatSays(Lie::OtherCluster), "its heartbeat says it holds 1."),
-        (Case::EmptyList, Fault::HelloSays(Lie::Nothing), "its next hello says it holds nothing"),
-        (Case::EmptyList, Fault::HelloSays(Lie::OtherContent), "with other content instead of 1."),
-        (Case::LateOldLeader, Fault::RefusesFrom(3), "it did not acknowledge good list 1.130"),
+        (
+            Case::EmptyList,
+            Fault::GoneWhenHungUp,
+            "it did not come back within 4 s",
+        ),
+        (
+            Case::EmptyList,
+            Fault::RefusesFrom(2),
+            "it did not acknowledge good list 1.120",
+        ),
+        (
+            Case::EmptyList,
+            Fault::HeartbeatSays(Lie::Nothing),
+            "its heartbeat says it holds nothing",
+        ),
+        (
+            Case::EmptyList,
+            Fault::HeartbeatSays(Lie::OtherContent),
+            "with other content instead of 1.",
+        ),
+        (
+            Case::EmptyList,
+            Fault::HeartbeatSays(Lie::OtherCluster),
+            "its heartbeat says it holds 1.",
+        ),
+        (
+            Case::EmptyList,
+            Fault::HelloSays(Lie::Nothing),
+            "its next hello says it holds nothing",
+        ),
+        (
+            Case::EmptyList,
+            Fault::HelloSays(Lie::OtherContent),
+            "with other content instead of 1.",
+        ),
+        (
+            Case::LateOldLeader,
+            Fault::RefusesFrom(3),
+            "it did not acknowledge good list 1.130",
+        ),
     ])
     .await;
 }
@@ -193,9 +308,21 @@ async fn router_that_does_not_answer_or_reconnect_fails() {
 async fn router_that_loses_its_list_in_a_restart_fails() {
     let case = Case::OlderAfterRestart;
     fail(&[
-        (case, Fault::GoneAfterRestart, "it did not come back from its restart within 4 s"),
-        (case, Fault::HelloSays(Lie::Nothing), "its next hello says it holds nothing"),
-        (case, Fault::HelloSays(Lie::Refused), "its next hello says it holds 1.9999"),
+        (
+            case,
+            Fault::GoneAfterRestart,
+            "it did not come back from its restart within 4 s",
+        ),
+        (
+            case,
+            Fault::HelloSays(Lie::Nothing),
+            "its next hello says it holds nothing",
+        ),
+        (
+            case,
+            Fault::HelloSays(Lie::Refused),
+            "its next hello says it holds 1.9999",
+        ),
         (case, Fault::AcksAll, "an older version: Ack"),
     ])
     .await;
@@ -223,7 +350,11 @@ async fn router_that_follows_an_outsider_fails() {
         (case, Fault::AcksAll, "an outsider's list: Ack"),
         (case, Fault::HeartbeatSays(Lie::Refused), "it holds the outsider's list"),
         (case, Fault::RefusesFrom(5), "it did not acknowledge good list 1.150"),
-        (case, Fault::HelloSays(Lie::Nothing), "its next hello says it holds nothing"),
+        (
+            case,
+            Fault::HelloSays(Lie::Nothing),
+            "its next hello says it holds nothing",
+        ),
     ])
     .await;
 }
@@ -247,9 +378,17 @@ async fn router_that_mishandles_a_bad_welcome_fails() {
     fail(&[
         (case, Fault::GoneWhenHungUp, "it did not come back within 4 s"),
         (case, Fault::StaysAfterBadWelcome, "it kept the session for 4 s"),
-        (case, Fault::AcksAfterBadWelcome, "it acknowledged a list after a welcome"),
+        (
+            case,
+            Fault::AcksAfterBadWelcome,
+            "it acknowledged a list after a welcome",
+        ),
         (case, Fault::GoneAfterBadWelcome, "it did not come back within 4 s"),
-        (case, Fault::HelloSays(Lie::Nothing), "its next hello says it holds nothing"),
+        (
+            case,
+            Fault::HelloSays(Lie::Nothing),
+            "its next hello says it holds nothing",
+        ),
     ])
     .await;
 }
@@ -260,9 +399,17 @@ async fn router_that_mishandles_silence_fails() {
     fail(&[
         (case, Fault::GoneWhenHungUp, "it did not come back within 4 s"),
         (case, Fault::StaysInSilence, "it stayed for 4 s of silence"),
-        (Case::HalfMessages, Fault::StaysInSilence, "it stayed for 4 s of a message that does not end"),
+        (
+            Case::HalfMessages,
+            Fault::StaysInSilence,
+            "it stayed for 4 s of a message that does not end",
+        ),
         (case, Fault::GoneAfterSilence, "it did not come back within 4 s"),
-        (case, Fault::HelloSays(Lie::Nothing), "its next hello says it holds nothing"),
+        (
+            case,
+            Fault::HelloSays(Lie::Nothing),
+            "its next hello says it holds nothing",
+        ),
     ])
     .await;
 }

@@ -122,7 +122,11 @@ impl RouterState {
     }
 
     fn hello(&self) -> Hello {
-        let lie = if let Fault::HelloSays(lie) = self.fault { Some(lie) } else { None };
+        let lie = if let Fault::HelloSays(lie) = self.fault {
+            Some(lie)
+        } else {
+            None
+        };
         Hello {
             router_id: "wrong".into(),
             boot_id: vec![self.boot; 16],
@@ -187,7 +191,9 @@ impl RouterState {
         let endorsements: Vec<_> = update.endorsements.iter().filter_map(endorsement_from_wire).collect();
         match (self.fault, self.security.store()) {
             (Fault::CountsSignatures, _) => {
-                let listed = ControllerList::decode(update.list.clone()).unwrap_or_default().controllers;
+                let listed = ControllerList::decode(update.list.clone())
+                    .unwrap_or_default()
+                    .controllers;
                 listed
                     .iter()
                     .filter_map(|one| ControllerId::new(one.id))
@@ -212,14 +218,29 @@ impl RouterState {
         } else {
             BTreeSet::new()
         };
-        let Held { member_answers, latest_time_s, .. } = self.held;
-        self.held = Held { member_answers, latest_time_s, retired, ..adopted };
+        let Held {
+            member_answers,
+            latest_time_s,
+            ..
+        } = self.held;
+        self.held = Held {
+            member_answers,
+            latest_time_s,
+            retired,
+            ..adopted
+        };
     }
 
     /// The answer to an update, or `None` to send no answer.
     fn judge(&mut self, from: u64, update: ListUpdate) -> Option<FromRouter> {
         let (nonce, fault) = (update.nonce, self.fault);
-        let nack = |reason: &str| Some(FromRouter::Nack(Nack { nonce, reason: reason.into(), ..Nack::default() }));
+        let nack = |reason: &str| {
+            Some(FromRouter::Nack(Nack {
+                nonce,
+                reason: reason.into(),
+                ..Nack::default()
+            }))
+        };
         if let Fault::RefusesFrom(first) = fault
             && self.updates >= first
         {
@@ -252,7 +273,12 @@ impl RouterState {
             }
             _ => (self.held_version(None).and_then(|held| held.version), update.digest),
         };
-        Some(FromRouter::Ack(Ack { nonce, version, digest, rank: 0 }))
+        Some(FromRouter::Ack(Ack {
+            nonce,
+            version,
+            digest,
+            rank: 0,
+        }))
     }
 }
 
@@ -272,7 +298,10 @@ impl FaultyRouter {
         let state = RouterState {
             fault,
             security,
-            held: Held { latest_time_s: Some(now), ..Held::default() },
+            held: Held {
+                latest_time_s: Some(now),
+                ..Held::default()
+            },
             open: BTreeSet::new(),
             updates: 0,
             refused: None,
@@ -280,7 +309,10 @@ impl FaultyRouter {
             gone: false,
             boot: 1,
         };
-        Self { state: Arc::new(Mutex::new(state)), restart }
+        Self {
+            state: Arc::new(Mutex::new(state)),
+            restart,
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, RouterState> {
@@ -294,8 +326,14 @@ impl FaultyRouter {
             loop {
                 again.tick().await;
                 let held = self.state().held.list.clone();
-                let endpoints = held.iter().flat_map(|held| held.list.controllers()).flat_map(|one| &one.endpoints);
-                let others: Vec<_> = endpoints.map(ToString::to_string).filter(|endpoint| *endpoint != seed).collect();
+                let endpoints = held
+                    .iter()
+                    .flat_map(|held| held.list.controllers())
+                    .flat_map(|one| &one.endpoints);
+                let others: Vec<_> = endpoints
+                    .map(ToString::to_string)
+                    .filter(|endpoint| *endpoint != seed)
+                    .collect();
                 let stays = self.state().fault == Fault::StaysAtItsSeed;
                 for endpoint in others.iter().filter(|_| !stays) {
                     self.visit(endpoint).await;
@@ -321,14 +359,20 @@ impl FaultyRouter {
         let connector = TcpConnector(self.state().security.clone());
         if let Ok(connected) = connector.connect(endpoint.parse().unwrap(), SOON).await {
             let mut speaker = 0;
-            let _ = self.session(RouterControlClient::new(connected.channel), &mut speaker).await;
+            let _ = self
+                .session(RouterControlClient::new(connected.channel), &mut speaker)
+                .await;
             self.state().open.remove(&speaker);
         }
     }
 
     async fn session(&self, mut client: RouterControlClient<Channel>, speaker: &mut u64) -> Result<(), SessionEnded> {
         let (outgoing, messages) = mpsc::channel(512);
-        let say = |kind| outgoing.try_send(RouterMessage { kind: Some(kind) }).map_err(|_| SessionEnded);
+        let say = |kind| {
+            outgoing
+                .try_send(RouterMessage { kind: Some(kind) })
+                .map_err(|_| SessionEnded)
+        };
         let boot = self.state().boot;
         let hello = self.state().hello();
         say(FromRouter::Hello(hello))?;

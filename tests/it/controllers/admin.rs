@@ -49,7 +49,14 @@ async fn routers_see_a_fourth_controller_join_vote_and_leave() {
     // Its id is never used again.
     let fifth = cluster.newcomer("controller-5").await;
     let peer = format!("http://{}", cluster.controllers[fifth].peer);
-    assert_eq!(cluster.change(follower, Change::Add(AddMember { peer })).await.unwrap().member, 5);
+    assert_eq!(
+        cluster
+            .change(follower, Change::Add(AddMember { peer }))
+            .await
+            .unwrap()
+            .member,
+        5
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -58,9 +65,16 @@ async fn repeated_addition_keeps_the_id_of_the_failed_one() {
     let node = cluster.controllers[0].running().node().clone();
     let enlisted = async |cluster: &mut Cluster, name: &str, id: u64| {
         let controller = cluster.newcomer(name).await;
-        let record = node.identify(&endpoint(cluster.controllers[controller].peer), None).await.unwrap();
-        node.enlist(&record.member(ControllerId::new(id).unwrap())).await.unwrap();
-        AddMember { peer: format!("http://{}", cluster.controllers[controller].peer) }
+        let record = node
+            .identify(&endpoint(cluster.controllers[controller].peer), None)
+            .await
+            .unwrap();
+        node.enlist(&record.member(ControllerId::new(id).unwrap()))
+            .await
+            .unwrap();
+        AddMember {
+            peer: format!("http://{}", cluster.controllers[controller].peer),
+        }
     };
     let seventh = enlisted(&mut cluster, "controller-7", 7).await;
     assert_eq!(cluster.change(0, Change::Add(seventh)).await.unwrap().member, 7);
@@ -74,9 +88,18 @@ async fn repeated_addition_keeps_the_id_of_the_failed_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn controller_with_other_election_times_is_not_added() {
     let mut cluster = Cluster::of(1).await;
-    let raft = RaftFile { profile: Some("far".into()), ..RaftFile::default() };
+    let raft = RaftFile {
+        profile: Some("far".into()),
+        ..RaftFile::default()
+    };
     let far = cluster
-        .newcomer_with("controller-2", ControllerFile { raft, ..ControllerFile::default() })
+        .newcomer_with(
+            "controller-2",
+            ControllerFile {
+                raft,
+                ..ControllerFile::default()
+            },
+        )
         .await;
     let peer = format!("http://{}", cluster.controllers[far].peer);
     let refused = cluster.change(0, Change::Add(AddMember { peer })).await.unwrap_err();
@@ -95,7 +118,11 @@ async fn any_controller_forwards_the_reason_of_a_refused_plan() {
         assert_eq!(refused(Change::Promote(1)).await, "already_voter");
         assert_eq!(refused(Change::Remove(9)).await, "not_a_member");
         assert_eq!(refused(Change::Remove(0)).await, "invalid");
-        let peer = |address| Change::Add(AddMember { peer: format!("http://{address}") });
+        let peer = |address| {
+            Change::Add(AddMember {
+                peer: format!("http://{address}"),
+            })
+        };
         assert_eq!(refused(peer(cluster.controllers[blank].peer)).await, "name_taken");
         assert_eq!(refused(peer(cluster.controllers[0].peer)).await, "already_member");
         assert_eq!(refused(peer(cluster.controllers[0].router)).await, "not_addable");
@@ -108,7 +135,10 @@ async fn every_controller_returns_the_same_status() {
     let (_session, _) = Session::welcomed(cluster.controllers[1].router, hello("edge-1", 1)).await;
     for controller in &cluster.controllers {
         let status = controller.admin_client().await.status().await.unwrap();
-        assert_eq!((status.epoch, status.failure_tolerance, status.members.len()), (1, 1, 3));
+        assert_eq!(
+            (status.epoch, status.failure_tolerance, status.members.len()),
+            (1, 1, 3)
+        );
         assert!(status.leader > 0 && status.list_index > 0 && status.cluster_id.len() == 16);
         assert!(
             status
@@ -116,7 +146,10 @@ async fn every_controller_returns_the_same_status() {
                 .iter()
                 .all(|m| m.state == "up" && m.role == "voter" && !m.software_version.is_empty())
         );
-        assert_eq!(status.members.iter().map(|member| member.sessions).collect::<Vec<_>>(), [0, 1, 0]);
+        assert_eq!(
+            status.members.iter().map(|member| member.sessions).collect::<Vec<_>>(),
+            [0, 1, 0]
+        );
     }
     let follower = cluster.follower().await;
     let id = cluster.controllers[follower].id().unwrap().get();
@@ -154,14 +187,20 @@ async fn routers_are_listed_in_pages_and_can_be_forgotten() {
     let cluster = Cluster::of(1).await;
     let controller = &cluster.controllers[0];
     for n in 0..7 {
-        register(controller.router, registration(&format!("edge-{n}"), 1, 1)).await.unwrap();
+        register(controller.router, registration(&format!("edge-{n}"), 1, 1))
+            .await
+            .unwrap();
     }
     let (_live, _) = Session::welcomed(controller.router, hello("edge-31", 1)).await;
     let mut client = controller.admin_client().await;
     let (mut seen, mut after) = (Vec::new(), String::new());
     loop {
         let page = client
-            .list_routers(ListRoutersRequest { after, limit: 3, only: String::new() })
+            .list_routers(ListRoutersRequest {
+                after,
+                limit: 3,
+                only: String::new(),
+            })
             .await
             .unwrap();
         assert!(page.routers.len() <= 3);
@@ -171,7 +210,9 @@ async fn routers_are_listed_in_pages_and_can_be_forgotten() {
             break;
         }
     }
-    let expected = ["edge-0", "edge-1", "edge-2", "edge-3", "edge-31", "edge-4", "edge-5", "edge-6"];
+    let expected = [
+        "edge-0", "edge-1", "edge-2", "edge-3", "edge-31", "edge-4", "edge-5", "edge-6",
+    ];
     assert_eq!(seen, expected.map(|id| (id.to_owned(), id != "edge-31")));
     let edge = RouterId::new("edge-3").unwrap();
     assert!(client.forget(&edge).await.unwrap());
@@ -181,18 +222,28 @@ async fn routers_are_listed_in_pages_and_can_be_forgotten() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_tries_every_endpoint_and_names_unreachable_ones() {
     let cluster = Cluster::of(1).await;
-    let free = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let free = tokio::net::TcpListener::bind("127.0.0.1:0")
+        .await
+        .unwrap()
+        .local_addr()
+        .unwrap();
     let dead = endpoint(free);
-    let mut client =
-        AdminClient::connect(&[dead.clone(), endpoint(cluster.controllers[0].admin)], None, Security::default())
-            .await
-            .unwrap();
+    let mut client = AdminClient::connect(
+        &[dead.clone(), endpoint(cluster.controllers[0].admin)],
+        None,
+        Security::default(),
+    )
+    .await
+    .unwrap();
     assert_eq!(client.status().await.unwrap().leader, 1);
     let unreachable = AdminClient::connect(std::slice::from_ref(&dead), None, Security::default())
         .await
         .unwrap_err();
     assert!(unreachable.to_string().contains(&dead.to_string()), "{unreachable}");
-    assert!(matches!(AdminClient::connect(&[], None, Security::default()).await.unwrap_err(), ClientError::NoTarget));
+    assert!(matches!(
+        AdminClient::connect(&[], None, Security::default()).await.unwrap_err(),
+        ClientError::NoTarget
+    ));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -200,12 +251,20 @@ async fn controller_without_a_cluster_rejects_every_request() {
     let mut cluster = Cluster::of(0).await;
     let blank = cluster.newcomer("controller-1").await;
     let controller = &cluster.controllers[blank];
-    let refused = Session::open(controller.router, hello("edge-1", 1)).await.refused().await;
+    let refused = Session::open(controller.router, hello("edge-1", 1))
+        .await
+        .refused()
+        .await;
     assert_eq!(refused.reason, "not_member");
-    let status = register(controller.router, registration("edge-1", 1, 1)).await.unwrap_err();
+    let status = register(controller.router, registration("edge-1", 1, 1))
+        .await
+        .unwrap_err();
     assert_eq!(pilothouse::rpc::status::reason_of(&status), Some("not_member"));
     let refused = cluster.change(blank, Change::Promote(1)).await.unwrap_err();
     assert_eq!(reason(&refused), "not_member");
     let status = controller.admin_client().await.status().await.unwrap();
-    assert_eq!((status.leader, status.cluster_id.len(), status.members.len()), (0, 0, 0));
+    assert_eq!(
+        (status.leader, status.cluster_id.len(), status.members.len()),
+        (0, 0, 0)
+    );
 }

@@ -19,10 +19,20 @@ pub(super) async fn entries(mut client: AdminClient) -> Vec<[String; 6]> {
     while let Some(page) = stream.next().await.unwrap() {
         all.events.extend(page.events);
     }
-    let audit = all.events.into_iter().filter_map(|event| Some((event.source, event.told?)));
+    let audit = all
+        .events
+        .into_iter()
+        .filter_map(|event| Some((event.source, event.told?)));
     let audit = audit.filter(|(_, event)| event.code == "audit").map(|(source, event)| {
         let fact = |name| event.facts.iter().find(|fact| fact.name == name).unwrap().value.clone();
-        [source, event.subject.clone(), fact("action"), fact("operator"), fact("through"), fact("outcome")]
+        [
+            source,
+            event.subject.clone(),
+            fact("action"),
+            fact("operator"),
+            fact("through"),
+            fact("outcome"),
+        ]
     });
     audit.collect()
 }
@@ -47,7 +57,15 @@ async fn forwarded_request_is_audited_with_its_operator() {
     cluster.change(follower, Change::Promote(1)).await.unwrap_err();
     let source = format!("controller {leads}");
     let entry = |subject: &str, action: &str, outcome: &str| {
-        [&source, subject, action, "spiffe://test.example/admin/alice", &follows, outcome].map(str::to_owned)
+        [
+            &source,
+            subject,
+            action,
+            "spiffe://test.example/admin/alice",
+            &follows,
+            outcome,
+        ]
+        .map(str::to_owned)
     };
     let refused = "refused: controller 1 is already a voter";
     let expected = [
@@ -66,14 +84,26 @@ async fn user_of_the_local_socket_is_audited_by_uid() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("admin.sock");
     let mut cluster = Cluster::of(0).await;
-    cluster.founder_with(Some(AdminSocket::bind(&path).await.unwrap())).await;
+    cluster
+        .founder_with(Some(AdminSocket::bind(&path).await.unwrap()))
+        .await;
     cluster.serves(0).await;
-    let client =
-        async |path: &Path| AdminClient::connect(&[], Some(path.to_owned()), Security::default()).await.unwrap();
-    client(&path).await.ban(&RouterId::new("edge-1").unwrap()).await.unwrap();
+    let client = async |path: &Path| {
+        AdminClient::connect(&[], Some(path.to_owned()), Security::default())
+            .await
+            .unwrap()
+    };
+    client(&path)
+        .await
+        .ban(&RouterId::new("edge-1").unwrap())
+        .await
+        .unwrap();
     let operator = format!("uid {}", nix::unistd::getuid());
     let [_, _, action, by, through, _] = entries(client(&path).await).await.remove(0);
-    assert_eq!([action, by, through], ["ban_router".to_owned(), operator, "1".to_owned()]);
+    assert_eq!(
+        [action, by, through],
+        ["ban_router".to_owned(), operator, "1".to_owned()]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

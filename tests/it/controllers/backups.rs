@@ -22,14 +22,23 @@ async fn backup_is_retried_until_it_is_saved_and_copied_off_the_host() {
         ..BackupFile::default()
     };
     let controller = cluster
-        .newcomer_with("controller-2", ControllerFile { backup, ..ControllerFile::default() })
+        .newcomer_with(
+            "controller-2",
+            ControllerFile {
+                backup,
+                ..ControllerFile::default()
+            },
+        )
         .await;
     let peer = format!("http://{}", cluster.controllers[controller].peer);
     cluster.change(0, Change::Add(AddMember { peer })).await.unwrap();
     let events = cluster.controllers[controller].running().events().clone();
     let failure = async |of: &str| {
         let lasts = |events: &pilothouse::ops::events::Events| {
-            let failed = events.active_conditions().into_iter().find(|one| one.event.kind() == Kind::BackupFailed);
+            let failed = events
+                .active_conditions()
+                .into_iter()
+                .find(|one| one.event.kind() == Kind::BackupFailed);
             failed.filter(|one| one.event.to_string().contains(of)).map(drop)
         };
         eventually(of, async || lasts(&events)).await;
@@ -53,10 +62,17 @@ async fn backup_is_retried_until_it_is_saved_and_copied_off_the_host() {
     })
     .await;
     let copied = saved(&there).unwrap();
-    assert_eq!(copied.file_name(), file.file_name(), "a backup that waits for its command is not repeated");
+    assert_eq!(
+        copied.file_name(),
+        file.file_name(),
+        "a backup that waits for its command is not repeated"
+    );
     let (_, state) = state_in(&copied).unwrap();
     assert_eq!(state.membership.unwrap().membership.members().count(), 2);
-    let metrics = get(cluster.controllers[controller].http.port(), "/metrics").await.unwrap().1;
+    let metrics = get(cluster.controllers[controller].http.port(), "/metrics")
+        .await
+        .unwrap()
+        .1;
     let time = metrics
         .lines()
         .find_map(|line| line.strip_prefix("pilothouse_backup_time_seconds "))

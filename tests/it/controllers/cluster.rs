@@ -63,7 +63,9 @@ impl Controller {
     }
 
     pub(super) fn leads(&self) -> bool {
-        self.running.as_ref().is_some_and(|running| running.node().status().borrow().leads())
+        self.running
+            .as_ref()
+            .is_some_and(|running| running.node().status().borrow().leads())
     }
 
     pub(super) fn last_log(&self) -> Option<u64> {
@@ -71,7 +73,9 @@ impl Controller {
     }
 
     pub(super) async fn admin_client(&self) -> AdminClient {
-        AdminClient::connect(&[endpoint(self.admin)], None, Security::default()).await.unwrap()
+        AdminClient::connect(&[endpoint(self.admin)], None, Security::default())
+            .await
+            .unwrap()
     }
 }
 
@@ -103,7 +107,15 @@ impl Cluster {
 
     /// The same, with upgrades that are finalized automatically after this many seconds.
     pub(super) async fn finalizing(size: usize, parts: Parts, after_s: u64) -> Self {
-        Self::speaking(size, parts, None, UpgradeFile { finalize_after_s: Some(after_s) }).await
+        Self::speaking(
+            size,
+            parts,
+            None,
+            UpgradeFile {
+                finalize_after_s: Some(after_s),
+            },
+        )
+        .await
     }
 
     /// The same over TLS, with certificates of an authority of its own.
@@ -115,7 +127,15 @@ impl Cluster {
         let network = Network::default();
         let directory = TempDir::new().unwrap();
         let clocks = Clocks::default();
-        let mut cluster = Self { controllers: Vec::new(), network, clocks, pki, parts, upgrade, directory };
+        let mut cluster = Self {
+            controllers: Vec::new(),
+            network,
+            clocks,
+            pki,
+            parts,
+            upgrade,
+            directory,
+        };
         let mut bound = Vec::new();
         for _ in 0..size {
             bound.push(ports().await);
@@ -129,7 +149,11 @@ impl Cluster {
             })
             .collect();
         for (id, ports) in (1..).zip(bound) {
-            let file = ControllerFile { id: Some(id), initial_members: Some(members.clone()), ..Default::default() };
+            let file = ControllerFile {
+                id: Some(id),
+                initial_members: Some(members.clone()),
+                ..Default::default()
+            };
             cluster.start(&format!("controller-{id}"), file, ports).await;
         }
         for controller in 0..size {
@@ -152,7 +176,11 @@ impl Cluster {
             name: name.clone(),
             peer: self.at(ports.0.local_addr().unwrap()).to_string(),
         }];
-        let file = ControllerFile { id: Some(1), initial_members: Some(members), ..Default::default() };
+        let file = ControllerFile {
+            id: Some(1),
+            initial_members: Some(members),
+            ..Default::default()
+        };
         self.start_with(&name, file, ports, socket).await;
         self.controllers.len() - 1
     }
@@ -165,7 +193,15 @@ impl Cluster {
     /// The same with further settings. Returns its place.
     pub(super) async fn newcomer_with(&mut self, name: &str, file: ControllerFile) -> usize {
         let ports = ports().await;
-        self.start(name, ControllerFile { join: Some(true), ..file }, ports).await;
+        self.start(
+            name,
+            ControllerFile {
+                join: Some(true),
+                ..file
+            },
+            ports,
+        )
+        .await;
         self.controllers.len() - 1
     }
 
@@ -173,7 +209,11 @@ impl Cluster {
     pub(super) async fn impostor(&mut self, name: &str, id: u64) -> usize {
         let ports = ports().await;
         let tls = self.tls(id);
-        let file = ControllerFile { join: Some(true), tls, ..Default::default() };
+        let file = ControllerFile {
+            join: Some(true),
+            tls,
+            ..Default::default()
+        };
         self.start(name, file, ports).await;
         self.controllers.len() - 1
     }
@@ -189,7 +229,12 @@ impl Cluster {
         let file = ControllerFile {
             name: Some(name.to_owned()),
             data_dir: Some(self.directory.path().join(peer.port().to_string())),
-            listen: ListenFile { peer: text(peer), router: text(router), admin: text(admin), http: text(http) },
+            listen: ListenFile {
+                peer: text(peer),
+                router: text(router),
+                admin: text(admin),
+                http: text(http),
+            },
             tls: match file.tls.dir {
                 Some(_) => file.tls.clone(),
                 None => self.tls(file.id.unwrap_or(self.controllers.len() as u64 + 1)),
@@ -198,10 +243,22 @@ impl Cluster {
             ..file
         };
         let config = file.validate().unwrap();
-        let listeners = Listeners { peer: ports.0, router: ports.1, admin: ports.2, http: ports.3, socket };
+        let listeners = Listeners {
+            peer: ports.0,
+            router: ports.1,
+            admin: ports.2,
+            http: ports.3,
+            socket,
+        };
         let running = Running::start(&config, listeners, self.parts(peer)).await.unwrap();
-        self.controllers
-            .push(Controller { peer, router, admin, http, config, running: Some(running) });
+        self.controllers.push(Controller {
+            peer,
+            router,
+            admin,
+            http,
+            config,
+            running: Some(running),
+        });
     }
 
     fn tls(&self, id: u64) -> ControllerTlsFile {
@@ -222,13 +279,18 @@ impl Cluster {
 
     /// The configuration of a router whose seeds are these controllers.
     pub(super) fn router_file(&self, id: &str, data: &TempDir, seeds: impl IntoIterator<Item = usize>) -> RouterFile {
-        let seeds = seeds.into_iter().map(|seed| self.at(self.controllers[seed].router).to_string());
+        let seeds = seeds
+            .into_iter()
+            .map(|seed| self.at(self.controllers[seed].router).to_string());
         RouterFile {
             id: Some(id.to_owned()),
             data_dir: Some(data.path().join(id)),
             seeds: seeds.collect(),
             tls: match &self.pki {
-                Some(pki) => TlsFile { dir: Some(pki.directory(&format!("router/{id}"))), ..TlsFile::default() },
+                Some(pki) => TlsFile {
+                    dir: Some(pki.directory(&format!("router/{id}"))),
+                    ..TlsFile::default()
+                },
                 None => TlsFile::plain(),
             },
             ..RouterFile::default()
@@ -237,7 +299,10 @@ impl Cluster {
 
     /// A client of a controller's admin port, with the certificate of an admin.
     pub(super) async fn admin_of(&self, controller: usize) -> AdminClient {
-        let security = self.pki.as_ref().map_or_else(Security::default, |pki| pki.security("admin/alice"));
+        let security = self
+            .pki
+            .as_ref()
+            .map_or_else(Security::default, |pki| pki.security("admin/alice"));
         AdminClient::connect(&[self.at(self.controllers[controller].admin)], None, security)
             .await
             .unwrap()
@@ -249,7 +314,10 @@ impl Cluster {
             || "--insecure".to_owned(),
             |pki| format!("--tls-dir {}", pki.directory("admin/alice").display()),
         );
-        let line = format!("{command} {access} --endpoint {}", self.at(self.controllers[through].admin));
+        let line = format!(
+            "{command} {access} --endpoint {}",
+            self.at(self.controllers[through].admin)
+        );
         run(&line.split(' ').collect::<Vec<_>>(), &[]).await
     }
 
@@ -274,7 +342,12 @@ impl Cluster {
             clock: self.clocks.of(peer.port(), self.parts.raft.clock.clone()),
             ..self.parts.raft.clone()
         };
-        Parts { raft, dialer, on_fatal, ..self.parts.clone() }
+        Parts {
+            raft,
+            dialer,
+            on_fatal,
+            ..self.parts.clone()
+        }
     }
 
     /// The configuration that a controller starts with.
@@ -294,17 +367,25 @@ impl Cluster {
     }
 
     pub(super) async fn leader(&self) -> usize {
-        eventually("a member leads", async || self.controllers.iter().position(Controller::leads)).await
+        eventually("a member leads", async || {
+            self.controllers.iter().position(Controller::leads)
+        })
+        .await
     }
 
     pub(super) async fn follower(&self) -> usize {
         let leader = self.leader().await;
-        (0..self.controllers.len()).find(|controller| *controller != leader).unwrap()
+        (0..self.controllers.len())
+            .find(|controller| *controller != leader)
+            .unwrap()
     }
 
     /// Hands a running controller over to the test.
     pub(super) fn take(&mut self, controller: usize) -> Running {
-        self.controllers[controller].running.take().expect("this controller runs")
+        self.controllers[controller]
+            .running
+            .take()
+            .expect("this controller runs")
     }
 
     pub(super) async fn stop(&mut self, controller: usize) {
@@ -315,8 +396,10 @@ impl Cluster {
 
     /// Restarts a controller with this webhook for its alerts.
     pub(super) async fn restart_with_webhook(&mut self, controller: usize, url: &str) {
-        self.restart_with(controller, |config| config.alerts = vec![AlertsConfig::to(url.parse().unwrap())])
-            .await;
+        self.restart_with(controller, |config| {
+            config.alerts = vec![AlertsConfig::to(url.parse().unwrap())]
+        })
+        .await;
     }
 
     /// Restarts a controller with a changed configuration, and waits until it serves.
@@ -347,7 +430,11 @@ impl Cluster {
     ) -> Result<ChangeProgress, ClientError> {
         let mut client = self.admin_of(through).await;
         let mut progress = client
-            .change(ChangeRequest { change: Some(change), wait: true, accept_stranded_routers: true })
+            .change(ChangeRequest {
+                change: Some(change),
+                wait: true,
+                accept_stranded_routers: true,
+            })
             .await?;
         let mut last = ChangeProgress::default();
         while let Some(next) = progress.next().await? {

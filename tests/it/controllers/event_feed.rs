@@ -20,13 +20,24 @@ fn report(numbers: impl IntoIterator<Item = u64>) -> Says {
         message: format!("number {number}"),
         ..ReportedEvent::default()
     };
-    Says::Events(EventReport { instance: INSTANCE, dropped: 0, events: numbers.into_iter().map(event).collect() })
+    Says::Events(EventReport {
+        instance: INSTANCE,
+        dropped: 0,
+        events: numbers.into_iter().map(event).collect(),
+    })
 }
 
 async fn router_of(controller: &Controller, id: &str) -> Session {
-    let hello = Hello { capabilities: vec!["events".into()], ..hello(id, 1) };
+    let hello = Hello {
+        capabilities: vec!["events".into()],
+        ..hello(id, 1)
+    };
     let (session, welcome) = Session::welcomed(controller.router, hello).await;
-    assert_eq!(welcome.capabilities, ["events"], "routers need this capability to report events");
+    assert_eq!(
+        welcome.capabilities,
+        ["events"],
+        "routers need this capability to report events"
+    );
     session
 }
 
@@ -55,15 +66,23 @@ async fn every_controller_shows_the_events_of_the_whole_cluster() {
     cluster.controllers[1]
         .running()
         .events()
-        .raise(Event::SessionSuperseded { router: "edge-9".into() });
+        .raise(Event::SessionSuperseded {
+            router: "edge-9".into(),
+        });
     let id = |controller: usize| cluster.controllers[controller].id().unwrap().get();
     let ids = [id(0), id(1), id(2)];
 
     for controller in &cluster.controllers {
         let all = shown(controller).await;
         let reported = of(&all.events, "router edge-1");
-        let numbers: Vec<_> = reported.iter().map(|event| event.told.as_ref().unwrap().number).collect();
-        assert_eq!((numbers, reported[0].reported_by, reported[0].instance), (vec![1, 2], ids[0], INSTANCE));
+        let numbers: Vec<_> = reported
+            .iter()
+            .map(|event| event.told.as_ref().unwrap().number)
+            .collect();
+        assert_eq!(
+            (numbers, reported[0].reported_by, reported[0].instance),
+            (vec![1, 2], ids[0], INSTANCE)
+        );
         let own = of(&all.events, &format!("controller {}", ids[1]));
         assert_eq!((own.len(), own[0].reported_by), (1, ids[1]));
         assert_eq!(own[0].told.as_ref().unwrap().subject, "router edge-9");
@@ -76,13 +95,19 @@ async fn every_controller_shows_the_events_of_the_whole_cluster() {
     session.taken().await;
     let news = eventually("the third event arrives", async || {
         let page = stream.next().await.unwrap().expect("the stream stays open");
-        page.events.into_iter().find(|event| event.told.as_ref().unwrap().message == "number 3")
+        page.events
+            .into_iter()
+            .find(|event| event.told.as_ref().unwrap().message == "number 3")
     });
     assert_eq!(news.await.source, "router edge-1");
 
     cluster.stop(1).await;
     let all = shown(&cluster.controllers[0]).await;
-    assert_eq!(all.not_asked.iter().map(|gap| gap.controller).collect::<Vec<_>>(), [ids[1]], "the gap is named");
+    assert_eq!(
+        all.not_asked.iter().map(|gap| gap.controller).collect::<Vec<_>>(),
+        [ids[1]],
+        "the gap is named"
+    );
     assert_eq!(of(&all.events, "router edge-1").len(), 3, "the other events are shown");
 }
 
@@ -90,7 +115,9 @@ async fn every_controller_shows_the_events_of_the_whole_cluster() {
 async fn flood_of_events_from_one_router_evicts_no_others() {
     let cluster = Cluster::of(1).await;
     let controller = &cluster.controllers[0];
-    let own = Event::SessionSuperseded { router: "edge-9".into() };
+    let own = Event::SessionSuperseded {
+        router: "edge-9".into(),
+    };
     controller.running().events().raise(own.clone());
     let mut quiet = router_of(controller, "quiet").await;
     quiet.say(report([1])).await;
@@ -110,7 +137,14 @@ async fn flood_of_events_from_one_router_evicts_no_others() {
     .await;
     let all = shown(controller).await;
     assert_eq!(of(&all.events, "router quiet").len(), 1);
-    assert!(controller.running().events().kept().iter().any(|kept| kept.event == own));
+    assert!(
+        controller
+            .running()
+            .events()
+            .kept()
+            .iter()
+            .any(|kept| kept.event == own)
+    );
     assert!(all.events.len() < EVENTS_KEPT_MAX + REPORTED_OF_ONE_MAX);
     // The controller still accepts events of other routers.
     quiet.say(report([2])).await;
@@ -126,8 +160,17 @@ async fn rejects_event_followers_above_the_limit() {
     for _ in 0..FOLLOWERS_MAX {
         following.push(controller.admin_client().await.events(true).await.unwrap());
     }
-    let refused = controller.admin_client().await.events(true).await.map(drop).unwrap_err();
+    let refused = controller
+        .admin_client()
+        .await
+        .events(true)
+        .await
+        .map(drop)
+        .unwrap_err();
     assert!(refused.to_string().contains("ask another controller"), "{refused}");
     following.pop();
-    eventually("a slot is free again", async || controller.admin_client().await.events(true).await.ok()).await;
+    eventually("a slot is free again", async || {
+        controller.admin_client().await.events(true).await.ok()
+    })
+    .await;
 }

@@ -40,7 +40,9 @@ pub(super) async fn shown(cluster: &Cluster, through: usize, arguments: &[&str])
 /// Codes, phases and subjects of these kinds, in order.
 fn summaries(events: &[Value], codes: &[&str]) -> Vec<String> {
     let text = |event: &Value, name: &str| event[name].as_str().unwrap().to_owned();
-    let wanted = events.iter().filter(|event| codes.contains(&event["code"].as_str().unwrap()));
+    let wanted = events
+        .iter()
+        .filter(|event| codes.contains(&event["code"].as_str().unwrap()));
     wanted
         .map(|event| ["code", "phase", "subject"].map(|name| text(event, name)).join(" "))
         .collect()
@@ -66,19 +68,31 @@ async fn each_change_of_membership_is_one_event_on_every_controller() {
     session.adopt_until(&[1, 2, 3]).await;
     // The first list after a start is no event: the controller has to see it first, and it looks once a second.
     let began = Instant::now();
-    eventually("the first list was seen", async || (began.elapsed() > Duration::from_secs(3)).then_some(())).await;
+    eventually("the first list was seen", async || {
+        (began.elapsed() > Duration::from_secs(3)).then_some(())
+    })
+    .await;
     let fourth = cluster.newcomer("controller-4").await;
     let peer = format!("http://{}", cluster.controllers[fourth].peer);
     cluster.change(follower, Change::Add(AddMember { peer })).await.unwrap();
     cluster.change(follower, Change::Promote(4)).await.unwrap();
     cluster.change(follower, Change::Remove(4)).await.unwrap();
     session.adopt_until(&[1, 2, 3]).await;
-    let codes = ["controller_added", "controller_promoted", "controller_demoted", "controller_removed"];
+    let codes = [
+        "controller_added",
+        "controller_promoted",
+        "controller_demoted",
+        "controller_removed",
+    ];
     let expected = codes.map(|code| format!("{code} once controller 4"));
     for through in 0..3 {
         let events = shows(&cluster, through, &codes, &expected.each_ref().map(String::as_str)).await;
         let added = events.iter().find(|event| event["code"] == "controller_added").unwrap();
-        assert_eq!((&added["source"], &added["facts"]["name"]), (&"cluster".into(), &"controller-4".into()), "{added}");
+        assert_eq!(
+            (&added["source"], &added["facts"]["name"]),
+            (&"cluster".into(), &"controller-4".into()),
+            "{added}"
+        );
     }
     // The last list may be sent again, and each offer needs an answer.
     tokio::spawn(async move {
@@ -107,7 +121,10 @@ async fn killed_leader_is_reported_as_down_until_it_returns() {
     let down = format!("member_down began controller {id}");
     let events = shows(&cluster, other, &["member_down"], &[&down]).await;
     let event = events.iter().find(|event| event["code"] == "member_down").unwrap();
-    assert_eq!(event["severity"], "error", "three controllers tolerate one failure: {event}");
+    assert_eq!(
+        event["severity"], "error",
+        "three controllers tolerate one failure: {event}"
+    );
     let leads = events.iter().rfind(|event| event["code"] == "leader_changed").unwrap();
     assert_eq!(leads["facts"]["controller"], next.to_string(), "{leads}");
     let before = &leads["facts"]["before"];
@@ -118,7 +135,12 @@ async fn killed_leader_is_reported_as_down_until_it_returns() {
         .find(|controller| *controller != leader && cluster.controllers[*controller].id() != Some(next))
         .unwrap();
     let third = cluster.controllers[third].id();
-    cluster.controllers[other].admin_client().await.transfer(third).await.unwrap();
+    cluster.controllers[other]
+        .admin_client()
+        .await
+        .transfer(third)
+        .await
+        .unwrap();
     cluster.restart(leader).await;
     cluster.serves(leader).await;
     let over = format!("member_down over controller {id}");
@@ -142,7 +164,10 @@ async fn remaining_controllers_report_a_lost_quorum() {
         summaries(&events, &codes).contains(&lost).then_some(events)
     })
     .await;
-    let others: Vec<_> = (1..=3).filter(|other| *other != id.get()).map(|other| other.to_string()).collect();
+    let others: Vec<_> = (1..=3)
+        .filter(|other| *other != id.get())
+        .map(|other| other.to_string())
+        .collect();
     let lost = events.iter().find(|event| event["code"] == "quorum_lost").unwrap();
     assert_eq!(lost["facts"]["silent"], others.join(", "), "{lost}");
     // A single follower has no contact to any other controller.
@@ -156,23 +181,34 @@ async fn remaining_controllers_report_a_lost_quorum() {
     })
     .await;
     let leader = cluster.leader().await;
-    let left = if leader == follower { 3 - follower - third } else { follower };
+    let left = if leader == follower {
+        3 - follower - third
+    } else {
+        follower
+    };
     drop(cluster.take(leader));
     shows(&cluster, left, &["no_leader"], &["no_leader began cluster"]).await;
     cluster.restart(leader).await;
     cluster.serves(leader).await;
-    shows(&cluster, left, &["no_leader"], &["no_leader began cluster", "no_leader over cluster"]).await;
+    shows(
+        &cluster,
+        left,
+        &["no_leader"],
+        &["no_leader began cluster", "no_leader over cluster"],
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_survive_a_restart_of_their_controller() {
     let mut cluster = Cluster::of(1).await;
-    let superseded = Event::SessionSuperseded { router: "edge-9".into() };
+    let superseded = Event::SessionSuperseded {
+        router: "edge-9".into(),
+    };
     cluster.controllers[0].running().events().raise(superseded);
-    cluster.controllers[0]
-        .running()
-        .events()
-        .raise(Event::NotSaved { message: "the disk is full".into() });
+    cluster.controllers[0].running().events().raise(Event::NotSaved {
+        message: "the disk is full".into(),
+    });
     let codes = ["session_superseded", "not_saved"];
     let before = ["session_superseded once router edge-9", "not_saved began controller 1"];
     shows(&cluster, 0, &codes, &before).await;
@@ -180,7 +216,13 @@ async fn events_survive_a_restart_of_their_controller() {
         cluster.restart(0).await;
         cluster.serves(0).await;
         // A condition that persists starts again after a restart.
-        shows(&cluster, 0, &codes, &[before[0], before[1], "not_saved over controller 1"]).await;
+        shows(
+            &cluster,
+            0,
+            &codes,
+            &[before[0], before[1], "not_saved over controller 1"],
+        )
+        .await;
     }
     cluster.stop(0).await;
     std::fs::write(cluster.data_dir(0).join("EVENTS"), "damaged").unwrap();
@@ -192,7 +234,10 @@ async fn events_survive_a_restart_of_their_controller() {
 /// A webhook, and the alerts that it received.
 async fn webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (url, alerts) = (format!("http://{}", listener.local_addr().unwrap()), Arc::<Mutex<Vec<Value>>>::default());
+    let (url, alerts) = (
+        format!("http://{}", listener.local_addr().unwrap()),
+        Arc::<Mutex<Vec<Value>>>::default(),
+    );
     let kept = alerts.clone();
     tokio::spawn(async move {
         loop {
@@ -239,7 +284,10 @@ async fn orderly_restarts_and_transfers_raise_no_alert() {
     // A busy machine may have slow disks and links, which raise alerts of their own.
     let of_cluster = |alert: &&Value| alert["instance"] == "cluster" || alert["alertname"] == "QuorumLost";
     let alerts = alerts.lock().unwrap();
-    assert_eq!(alerts.iter().filter(of_cluster).collect::<Vec<_>>(), Vec::<&Value>::new());
+    assert_eq!(
+        alerts.iter().filter(of_cluster).collect::<Vec<_>>(),
+        Vec::<&Value>::new()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -250,12 +298,18 @@ async fn dead_member_raises_an_alert_of_the_cluster() {
         cluster.restart_with_webhook(controller, &url).await;
     }
     let to = cluster.controllers[0].id();
-    eventually("it leads", async || cluster.controllers[1].admin_client().await.transfer(to).await.ok()).await;
+    eventually("it leads", async || {
+        cluster.controllers[1].admin_client().await.transfer(to).await.ok()
+    })
+    .await;
     let dead = cluster.controllers[2].id().unwrap();
     drop(cluster.take(2));
     let alert = eventually("it is posted", async || {
         let alerts = alerts.lock().unwrap();
-        alerts.iter().find(|alert| alert["subject"] == format!("controller {dead}")).cloned()
+        alerts
+            .iter()
+            .find(|alert| alert["subject"] == format!("controller {dead}"))
+            .cloned()
     })
     .await;
     let labels = ["alertname", "instance", "severity"].map(|name| alert[name].as_str().unwrap().to_owned());

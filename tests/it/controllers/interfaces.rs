@@ -49,7 +49,10 @@ async fn probes_name_their_checks_and_metrics_count_events() {
         "pilothouse_registrations_total{effect=\"new\"} 1",
         "pilothouse_registration_entries_total 1",
     ] {
-        assert!(metrics.lines().any(|found| found == line), "{line} is not in\n{metrics}");
+        assert!(
+            metrics.lines().any(|found| found == line),
+            "{line} is not in\n{metrics}"
+        );
     }
 }
 
@@ -67,22 +70,46 @@ async fn grpc_health_and_reflection_answer_on_the_router_port() {
     let blank = cluster.newcomer("controller-2").await;
     let status = async |port: SocketAddr| {
         let mut health = HealthClient::new(channel(port).await);
-        let request = HealthCheckRequest { service: "pilothouse.router.v1.RouterControl".into() };
-        health.check(request).await.ok().map(|answer| answer.into_inner().status())
+        let request = HealthCheckRequest {
+            service: "pilothouse.router.v1.RouterControl".into(),
+        };
+        health
+            .check(request)
+            .await
+            .ok()
+            .map(|answer| answer.into_inner().status())
     };
     let (serving, waiting) = (cluster.controllers[0].router, cluster.controllers[blank].router);
-    eventually("it serves", async || (status(serving).await == Some(ServingStatus::Serving)).then_some(())).await;
-    eventually("it waits", async || (status(waiting).await == Some(ServingStatus::NotServing)).then_some(())).await;
+    eventually("it serves", async || {
+        (status(serving).await == Some(ServingStatus::Serving)).then_some(())
+    })
+    .await;
+    eventually("it waits", async || {
+        (status(waiting).await == Some(ServingStatus::NotServing)).then_some(())
+    })
+    .await;
 
     let mut reflection = ServerReflectionClient::new(channel(serving).await);
     let message_request = Some(MessageRequest::ListServices(String::new()));
-    let request = ServerReflectionRequest { host: String::new(), message_request };
-    let mut answers = reflection.server_reflection_info(tokio_stream::once(request)).await.unwrap().into_inner();
+    let request = ServerReflectionRequest {
+        host: String::new(),
+        message_request,
+    };
+    let mut answers = reflection
+        .server_reflection_info(tokio_stream::once(request))
+        .await
+        .unwrap()
+        .into_inner();
     let answer = answers.message().await.unwrap().unwrap().message_response;
     let Some(MessageResponse::ListServicesResponse(ListServiceResponse { service })) = answer else {
         panic!("{answer:?}")
     };
-    assert!(service.iter().any(|service| service.name == "pilothouse.router.v1.RouterControl"), "{service:?}");
+    assert!(
+        service
+            .iter()
+            .any(|service| service.name == "pilothouse.router.v1.RouterControl"),
+        "{service:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,12 +122,17 @@ async fn operators_on_the_host_use_a_socket_that_only_they_can_open() {
     let mode = std::fs::metadata(&path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode, 0o600);
     let refused = AdminSocket::bind(&path).await;
-    assert!(matches!(refused, Err(ControllerError::Socket { .. })), "a socket in use is not replaced");
+    assert!(
+        matches!(refused, Err(ControllerError::Socket { .. })),
+        "a socket in use is not replaced"
+    );
 
     let mut cluster = Cluster::with(0, Parts::default()).await;
     let controller = cluster.founder_with(Some(socket)).await;
     cluster.serves(controller).await;
-    let mut client = AdminClient::connect(&[], Some(path.clone()), Security::default()).await.unwrap();
+    let mut client = AdminClient::connect(&[], Some(path.clone()), Security::default())
+        .await
+        .unwrap();
     assert_eq!(client.status().await.unwrap().leader, 1);
     cluster.stop(controller).await;
     assert!(!path.exists(), "a stop removes the socket");
@@ -113,7 +145,11 @@ async fn address_change_never_removes_the_member_from_the_list() {
     session.adopt_until(&[1, 2, 3]).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let new = format!("http://{}", listener.local_addr().unwrap());
-    let readdress = Readdress { id: 2, router: vec![new.clone()], ..Readdress::default() };
+    let readdress = Readdress {
+        id: 2,
+        router: vec![new.clone()],
+        ..Readdress::default()
+    };
     assert!(cluster.change(1, Change::Readdress(readdress)).await.unwrap().done);
     loop {
         let list = session.adopt().await;
@@ -143,7 +179,11 @@ async fn wrong_new_address_keeps_the_old_ones() {
     let new = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let url = |address: SocketAddr| format!("http://{address}");
     let start = async |readdress, wait| {
-        let request = ChangeRequest { change: Some(Change::Readdress(readdress)), wait, ..Default::default() };
+        let request = ChangeRequest {
+            change: Some(Change::Readdress(readdress)),
+            wait,
+            ..Default::default()
+        };
         cluster.admin_of(1).await.change(request).await.unwrap()
     };
     let readdress = async |readdress| {
@@ -151,7 +191,11 @@ async fn wrong_new_address_keeps_the_old_ones() {
         while !progress.next().await?.unwrap().done {}
         Ok::<_, ClientError>(())
     };
-    let peer = |to| Readdress { id: 2, peer: vec![url(to)], ..Default::default() };
+    let peer = |to| Readdress {
+        id: 2,
+        peer: vec![url(to)],
+        ..Default::default()
+    };
     let peers = async || {
         let status = cluster.controllers[0].admin_client().await.status().await.unwrap();
         status.members.into_iter().find(|member| member.id == 2).unwrap().peer
@@ -183,7 +227,11 @@ async fn wrong_new_address_keeps_the_old_ones() {
 
     // A router address has to accept connections at least.
     let nowhere = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let router = Readdress { id: 2, router: vec![url(nowhere)], ..Default::default() };
+    let router = Readdress {
+        id: 2,
+        router: vec![url(nowhere)],
+        ..Default::default()
+    };
     let refused = readdress(router).await.unwrap_err().to_string();
     assert!(refused.contains(&url(nowhere)), "{refused}");
 }

@@ -13,6 +13,7 @@ mod fleet;
 mod incidents;
 mod interfaces;
 mod maintenance;
+mod misbehaving_routers;
 mod monitoring;
 mod registrations;
 mod relay_limits;

@@ -19,13 +19,28 @@ use super::router::{Session, client, hello, register, registration};
 async fn every_controller_accepts_and_shows_registrations() {
     let cluster = Cluster::of(3).await;
     for (n, controller) in cluster.controllers.iter().enumerate() {
-        assert_eq!(register(controller.router, registration(&format!("edge-{n}"), 1, 1)).await.unwrap(), Effect::New);
+        assert_eq!(
+            register(controller.router, registration(&format!("edge-{n}"), 1, 1))
+                .await
+                .unwrap(),
+            Effect::New
+        );
     }
     for controller in &cluster.controllers {
-        let listed = controller.admin_client().await.list_routers(ListRoutersRequest::default()).await.unwrap();
+        let listed = controller
+            .admin_client()
+            .await
+            .list_routers(ListRoutersRequest::default())
+            .await
+            .unwrap();
         let ids: Vec<_> = listed.routers.iter().map(|router| router.id.as_str()).collect();
         assert_eq!(ids, ["edge-0", "edge-1", "edge-2"]);
-        assert!(listed.routers.iter().all(|router| router.registered && router.registered_ms > 0));
+        assert!(
+            listed
+                .routers
+                .iter()
+                .all(|router| router.registered && router.registered_ms > 0)
+        );
         assert!(!listed.more && listed.unreachable.is_empty());
     }
 }
@@ -34,11 +49,17 @@ async fn every_controller_accepts_and_shows_registrations() {
 async fn an_identical_registration_writes_no_log_entry() {
     let cluster = Cluster::of(3).await;
     let leader = &cluster.controllers[cluster.leader().await];
-    assert_eq!(register(leader.router, registration("edge-1", 1, 1)).await.unwrap(), Effect::New);
+    assert_eq!(
+        register(leader.router, registration("edge-1", 1, 1)).await.unwrap(),
+        Effect::New
+    );
     // The controllers announce themselves in the log: wait until the last one has.
     let announced = |state: &pilothouse::domain::state::ClusterState| state.announcements.len();
     let node = leader.running().node();
-    eventually("all controllers are announced", async || (node.read(announced) == 3).then_some(())).await;
+    eventually("all controllers are announced", async || {
+        (node.read(announced) == 3).then_some(())
+    })
+    .await;
 
     // An election on a busy machine writes an entry too. In that case the test repeats the attempt.
     let applied = || node.read(|state| state.applied.unwrap());
@@ -46,15 +67,24 @@ async fn an_identical_registration_writes_no_log_entry() {
         let before = applied();
         // Few enough for the rate limit of one router, several times over.
         for controller in cluster.controllers.iter().cycle().take(9) {
-            assert_eq!(register(controller.router, registration("edge-1", 1, 1)).await.unwrap(), Effect::Unchanged);
+            assert_eq!(
+                register(controller.router, registration("edge-1", 1, 1)).await.unwrap(),
+                Effect::Unchanged
+            );
         }
         let after = applied();
-        assert!(after == before || after.term > before.term, "identical registrations wrote log entries");
+        assert!(
+            after == before || after.term > before.term,
+            "identical registrations wrote log entries"
+        );
         (after == before).then_some(())
     })
     .await;
     let before = applied();
-    assert_eq!(register(leader.router, registration("edge-1", 1, 2)).await.unwrap(), Effect::Updated);
+    assert_eq!(
+        register(leader.router, registration("edge-1", 1, 2)).await.unwrap(),
+        Effect::Updated
+    );
     assert!(applied().index > before.index);
 }
 
@@ -63,7 +93,9 @@ async fn an_identical_registration_writes_no_log_entry() {
 async fn registrations_at_the_same_time_share_log_entries_but_not_outcomes() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
-    register(cluster.controllers[leader].router, registration("known", 1, 5)).await.unwrap();
+    register(cluster.controllers[leader].router, registration("known", 1, 5))
+        .await
+        .unwrap();
     for through in [leader, cluster.follower().await] {
         let before = cluster.controllers[leader].last_log().unwrap();
         let mut joined = tokio::task::JoinSet::new();
@@ -83,7 +115,10 @@ async fn registrations_at_the_same_time_share_log_entries_but_not_outcomes() {
             }
         }
         let entries = cluster.controllers[leader].last_log().unwrap() - before;
-        assert!(entries < 60, "{entries} entries for 100 registrations through controller {through}");
+        assert!(
+            entries < 60,
+            "{entries} entries for 100 registrations through controller {through}"
+        );
     }
 }
 
@@ -96,7 +131,15 @@ async fn a_registration_during_an_election_waits_for_the_next_leader() {
         .await
         .unwrap();
     assert!(matches!(effect, Effect::New | Effect::Unchanged), "{effect:?}");
-    assert_ne!(cluster.controllers.iter().enumerate().filter(|(n, s)| *n != leader && s.leads()).count(), 0);
+    assert_ne!(
+        cluster
+            .controllers
+            .iter()
+            .enumerate()
+            .filter(|(n, s)| *n != leader && s.leads())
+            .count(),
+        0
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,10 +156,17 @@ async fn a_registration_whose_reply_was_lost_can_be_repeated() {
             _ = &mut lost => {}
             () = tokio::task::yield_now() => {}
         }
-        let effect = register(follower.router, registration("edge-1", 1, sequence)).await.unwrap();
+        let effect = register(follower.router, registration("edge-1", 1, sequence))
+            .await
+            .unwrap();
         assert_ne!(effect, Effect::Unspecified);
     }
-    let listed = follower.admin_client().await.list_routers(ListRoutersRequest::default()).await.unwrap();
+    let listed = follower
+        .admin_client()
+        .await
+        .list_routers(ListRoutersRequest::default())
+        .await
+        .unwrap();
     assert_eq!(listed.routers.len(), 1);
 }
 
@@ -144,16 +194,28 @@ async fn a_delayed_older_registration_is_refused_on_every_controller() {
 async fn rejects_invalid_registrations_with_a_clear_status() {
     let cluster = Cluster::of(1).await;
     let controller = &cluster.controllers[0];
-    for (router, says) in [("", "router id is empty"), (&*"x".repeat(10_240), "10240 bytes"), ("a b", "' '")] {
-        let refused = register(controller.router, registration(router, 1, 1)).await.unwrap_err();
+    for (router, says) in [
+        ("", "router id is empty"),
+        (&*"x".repeat(10_240), "10240 bytes"),
+        ("a b", "' '"),
+    ] {
+        let refused = register(controller.router, registration(router, 1, 1))
+            .await
+            .unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument);
         assert!(refused.message().contains(says), "{refused}");
     }
     let mut heavy = registration("edge-1", 1, 1);
     heavy.labels = [("k".to_owned(), "v".repeat(5_000))].into();
     let refused = register(controller.router, heavy).await.unwrap_err();
-    assert_eq!((refused.code(), reason_of(&refused)), (Code::InvalidArgument, Some("over_limit")));
-    assert_eq!(register(controller.router, registration("edge-1", 1, 1)).await.unwrap(), Effect::New);
+    assert_eq!(
+        (refused.code(), reason_of(&refused)),
+        (Code::InvalidArgument, Some("over_limit"))
+    );
+    assert_eq!(
+        register(controller.router, registration("edge-1", 1, 1)).await.unwrap(),
+        Effect::New
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -167,8 +229,16 @@ async fn registration_without_a_majority_fails_within_its_deadline() {
     let refused = register(cluster.controllers[leader].router, registration("edge-1", 1, 1))
         .await
         .unwrap_err();
-    assert_eq!((refused.code(), reason_of(&refused)), (Code::Unavailable, Some("no_leader")), "{refused}");
-    assert!(began.elapsed() < std::time::Duration::from_secs(13), "{:?}", began.elapsed());
+    assert_eq!(
+        (refused.code(), reason_of(&refused)),
+        (Code::Unavailable, Some("no_leader")),
+        "{refused}"
+    );
+    assert!(
+        began.elapsed() < std::time::Duration::from_secs(13),
+        "{:?}",
+        began.elapsed()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -176,15 +246,27 @@ async fn rate_limits_a_router_that_registers_too_often() {
     let cluster = Cluster::of(3).await;
     let (controller, other) = (&cluster.controllers[0], &cluster.controllers[1]);
     register(controller.router, registration("edge-1", 1, 1)).await.unwrap();
-    let refused =
-        eventually("it is limited", async || register(controller.router, registration("edge-1", 1, 1)).await.err())
-            .await;
-    assert_eq!((refused.code(), reason_of(&refused)), (Code::ResourceExhausted, Some("too_fast")), "{refused}");
+    let refused = eventually("it is limited", async || {
+        register(controller.router, registration("edge-1", 1, 1)).await.err()
+    })
+    .await;
+    assert_eq!(
+        (refused.code(), reason_of(&refused)),
+        (Code::ResourceExhausted, Some("too_fast")),
+        "{refused}"
+    );
     let retry_after = retry_after_of(&refused).unwrap();
     assert!(retry_after.as_millis() > 0, "{refused}");
-    assert!(retry_after.as_millis() <= REGISTRATIONS_PER_ROUTER.every_ms.into(), "{refused}");
-    register(controller.router, registration("edge-2", 1, 1)).await.expect("another router");
-    register(other.router, registration("edge-1", 1, 1)).await.expect("another controller");
+    assert!(
+        retry_after.as_millis() <= REGISTRATIONS_PER_ROUTER.every_ms.into(),
+        "{refused}"
+    );
+    register(controller.router, registration("edge-2", 1, 1))
+        .await
+        .expect("another router");
+    register(other.router, registration("edge-1", 1, 1))
+        .await
+        .expect("another controller");
     eventually("it is accepted after a while", async || {
         register(controller.router, registration("edge-1", 1, 1)).await.ok()
     })
@@ -202,7 +284,13 @@ async fn registrations_stop_before_a_members_disk_is_full() {
             1 << 40
         })
     });
-    let parts = Parts { raft: Seams { free_space: room, ..Seams::default() }, ..Parts::default() };
+    let parts = Parts {
+        raft: Seams {
+            free_space: room,
+            ..Seams::default()
+        },
+        ..Parts::default()
+    };
     let cluster = Cluster::with(3, parts).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let controller = &cluster.controllers[follower];
@@ -212,11 +300,18 @@ async fn registrations_stop_before_a_members_disk_is_full() {
     let mut number = 1;
     let refused = eventually("a new registration is refused", async || {
         number += 1;
-        register(controller.router, registration(&format!("edge-{number}"), 1, 1)).await.err()
+        register(controller.router, registration(&format!("edge-{number}"), 1, 1))
+            .await
+            .err()
     })
     .await;
     assert_eq!(reason_of(&refused), Some("disk_full"), "{refused}");
-    assert!(refused.message().contains(&format!("controller {}", controller.id().unwrap())), "{refused}");
+    assert!(
+        refused
+            .message()
+            .contains(&format!("controller {}", controller.id().unwrap())),
+        "{refused}"
+    );
     let known = register(controller.router, registration("edge-1", 1, 1)).await.unwrap();
     assert_eq!(known, Effect::Unchanged, "a known router writes nothing");
     let (mut session, _) = Session::welcomed(controller.router, hello("edge-1", 1)).await;
@@ -232,7 +327,9 @@ async fn registrations_stop_before_a_members_disk_is_full() {
     eventually("the leader reports it", async || lasts(&events)).await;
     let own = controller.running().events();
     eventually("the member warns", async || {
-        own.active_conditions().into_iter().find(|kept| kept.event.code() == "disk_low")
+        own.active_conditions()
+            .into_iter()
+            .find(|kept| kept.event.code() == "disk_low")
     })
     .await;
 

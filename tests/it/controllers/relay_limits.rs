@@ -29,8 +29,15 @@ async fn one_call_forwards_a_limited_number_of_registrations() {
     let leader = cluster.leader().await;
     let (mut relay, header) = relay(&cluster, 1 - leader, leader);
     let mut forward = async |count: u64| {
-        let requests = (0..count).map(|router| registration(&format!("edge-{router}"), 1, 1)).collect();
-        relay.register_many(RelayRegisterMany { header: header.clone(), requests }).await
+        let requests = (0..count)
+            .map(|router| registration(&format!("edge-{router}"), 1, 1))
+            .collect();
+        relay
+            .register_many(RelayRegisterMany {
+                header: header.clone(),
+                requests,
+            })
+            .await
     };
     assert_eq!(forward(129).await.unwrap_err().code(), Code::InvalidArgument);
     assert_eq!(forward(128).await.unwrap().into_inner().effects.len(), 128);
@@ -42,8 +49,18 @@ async fn follower_does_not_pass_a_forwarded_registration_on() {
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let (mut relay, header) = relay(&cluster, leader, follower);
     let request = Some(registration("edge-1", 1, 1));
-    let refused = relay.register(RelayRegister { header, hops: 1, request }).await.unwrap_err();
-    assert_eq!((refused.code(), reason_of(&refused)), (Code::Unavailable, Some("too_many_hops")));
+    let refused = relay
+        .register(RelayRegister {
+            header,
+            hops: 1,
+            request,
+        })
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (refused.code(), reason_of(&refused)),
+        (Code::Unavailable, Some("too_many_hops"))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,7 +87,10 @@ async fn operator_request_is_rejected_above_the_hop_limit() {
     let follower = &cluster.controllers[cluster.follower().await];
     let mut client = AdminClient::forwarding(&[endpoint(follower.admin)], Security::default()).after_hops(3);
     let refused = client.transfer(None).await.unwrap_err();
-    assert!(matches!(&refused, ClientError::Refused { reason, .. } if reason == "too_many_hops"), "{refused}");
+    assert!(
+        matches!(&refused, ClientError::Refused { reason, .. } if reason == "too_many_hops"),
+        "{refused}"
+    );
     // A read still gets an answer.
     assert_eq!(client.status().await.unwrap().answered_by, follower.id().unwrap().get());
 }
@@ -101,17 +121,39 @@ async fn peer_port_rejects_requests_without_an_identity() {
     let mut foreign = header.clone().unwrap();
     foreign.cluster_id = vec![9; 16];
     for header in [None, Some(foreign)] {
-        let removed = relay.removed(RemovedRequest { header: header.clone() }).await.unwrap_err();
-        let request = RelayRegister { header: header.clone(), hops: 1, request: Some(registration("edge-1", 1, 1)) };
+        let removed = relay
+            .removed(RemovedRequest { header: header.clone() })
+            .await
+            .unwrap_err();
+        let request = RelayRegister {
+            header: header.clone(),
+            hops: 1,
+            request: Some(registration("edge-1", 1, 1)),
+        };
         let registered = relay.register(request).await.unwrap_err();
-        let sessions = relay.sessions(SessionsRequest { header, ..Default::default() }).await.unwrap_err();
+        let sessions = relay
+            .sessions(SessionsRequest {
+                header,
+                ..Default::default()
+            })
+            .await
+            .unwrap_err();
         for refused in [removed, registered, sessions] {
-            assert!(matches!(refused.code(), Code::InvalidArgument | Code::PermissionDenied), "{refused}");
+            assert!(
+                matches!(refused.code(), Code::InvalidArgument | Code::PermissionDenied),
+                "{refused}"
+            );
         }
     }
     let (mut session, _) = Session::welcomed(cluster.controllers[0].router, hello("edge-1", 1)).await;
     session.adopt().await;
-    assert_eq!(cluster.controllers[0].running().node().read(|state| state.routers.len()), 0);
+    assert_eq!(
+        cluster.controllers[0]
+            .running()
+            .node()
+            .read(|state| state.routers.len()),
+        0
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,15 +164,28 @@ async fn only_a_confirmed_leader_returns_the_applied_index() {
     let asked = async |of: usize, by: usize| {
         let (_, header) = relay(&cluster, by, of);
         // This connection does not use the network that is cut below.
-        let mut relay = RelayClient::connect(format!("http://{}", cluster.controllers[of].peer)).await.unwrap();
-        let request = SessionsRequest { header, count_only: true, confirm_leads: true, ..Default::default() };
+        let mut relay = RelayClient::connect(format!("http://{}", cluster.controllers[of].peer))
+            .await
+            .unwrap();
+        let request = SessionsRequest {
+            header,
+            count_only: true,
+            confirm_leads: true,
+            ..Default::default()
+        };
         relay.sessions(request).await?.into_inner().message().await
     };
     assert!(asked(leader, follower).await.unwrap().unwrap().applied_index > 0);
-    assert_eq!(asked(follower, leader).await.unwrap_err().code(), Code::FailedPrecondition);
+    assert_eq!(
+        asked(follower, leader).await.unwrap_err().code(),
+        Code::FailedPrecondition
+    );
     // An isolated leader cannot know whether it was deposed, and a returning controller would rely on its answer.
     cluster.network.cut(cluster.controllers[leader].peer.port());
-    assert_eq!(asked(leader, follower).await.unwrap_err().code(), Code::FailedPrecondition);
+    assert_eq!(
+        asked(leader, follower).await.unwrap_err().code(),
+        Code::FailedPrecondition
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -138,11 +193,17 @@ async fn isolated_leader_does_not_answer_unchanged() {
     let cluster = Cluster::of(3).await;
     let leader = &cluster.controllers[cluster.leader().await];
     register(leader.router, registration("edge-1", 1, 1)).await.unwrap();
-    assert_eq!(register(leader.router, registration("edge-1", 1, 1)).await.unwrap(), Effect::Unchanged);
+    assert_eq!(
+        register(leader.router, registration("edge-1", 1, 1)).await.unwrap(),
+        Effect::Unchanged
+    );
     cluster.network.cut(leader.peer.port());
     // Its state may no longer be the newest.
-    let answer =
-        tokio::time::timeout(Duration::from_secs(1), register(leader.router, registration("edge-1", 1, 1))).await;
+    let answer = tokio::time::timeout(
+        Duration::from_secs(1),
+        register(leader.router, registration("edge-1", 1, 1)),
+    )
+    .await;
     assert!(!matches!(answer, Ok(Ok(_))), "{answer:?}");
 }
 
@@ -152,13 +213,21 @@ async fn non_member_cannot_report_a_removal() {
     let (_, header) = relay(&cluster, 1, 0);
     let mut header = header.unwrap();
     cluster.stop(1).await;
-    header.sender = Some(Party { id: 9, incarnation: vec![9; 16], ..Party::default() });
-    let mut relay = RelayClient::connect(format!("http://{}", cluster.controllers[0].peer)).await.unwrap();
+    header.sender = Some(Party {
+        id: 9,
+        incarnation: vec![9; 16],
+        ..Party::default()
+    });
+    let mut relay = RelayClient::connect(format!("http://{}", cluster.controllers[0].peer))
+        .await
+        .unwrap();
     // While the controller has a majority it knows that the sender is no member. Later it cannot know, and still
     // rejects.
     eventually("contact to the leader is lost", async || {
         let refused = relay
-            .removed(RemovedRequest { header: Some(header.clone()) })
+            .removed(RemovedRequest {
+                header: Some(header.clone()),
+            })
             .await
             .expect_err("it is rejected");
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
@@ -173,9 +242,14 @@ async fn events_come_from_a_controller_that_is_not_isolated() {
     let cluster = Cluster::of(3).await;
     let [isolated, leader] = [cluster.follower().await, cluster.leader().await].map(|at| &cluster.controllers[at]);
     cluster.network.cut(isolated.peer.port());
-    eventually("it hears no leader", async || isolated.running().node().live_leader().is_none().then_some(())).await;
+    eventually("it hears no leader", async || {
+        isolated.running().node().live_leader().is_none().then_some(())
+    })
+    .await;
     let endpoints = [isolated.admin, leader.admin].map(endpoint);
-    let mut client = AdminClient::connect(&endpoints, None, Security::default()).await.unwrap();
+    let mut client = AdminClient::connect(&endpoints, None, Security::default())
+        .await
+        .unwrap();
     let events = client.events(false).await.unwrap().next().await.unwrap().unwrap();
     let missing: Vec<_> = events.not_asked.iter().map(|gap| gap.controller).collect();
     assert_eq!(missing, [isolated.id().unwrap().get()]);

@@ -18,7 +18,9 @@ use tonic::{Status, Streaming};
 use super::cluster::PATIENCE;
 
 pub(super) async fn client(router_port: SocketAddr) -> RouterControlClient<Channel> {
-    RouterControlClient::connect(format!("http://{router_port}")).await.unwrap()
+    RouterControlClient::connect(format!("http://{router_port}"))
+        .await
+        .unwrap()
 }
 
 pub(super) fn registration(router: &str, boot: u8, sequence: u64) -> RegisterRequest {
@@ -69,7 +71,11 @@ impl Session {
 
     async fn with(mut client: RouterControlClient<Channel>) -> Self {
         let (to, messages) = mpsc::channel(16);
-        let from = client.session(ReceiverStream::new(messages)).await.unwrap().into_inner();
+        let from = client
+            .session(ReceiverStream::new(messages))
+            .await
+            .unwrap()
+            .into_inner();
         Self { to, from }
     }
 
@@ -156,7 +162,9 @@ impl Session {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, last).await.expect("the controller sends a goodbye")
+        tokio::time::timeout(PATIENCE, last)
+            .await
+            .expect("the controller sends a goodbye")
     }
 
     /// Closes the router's side of the stream. Later messages of the controller can still be read.
@@ -168,7 +176,12 @@ impl Session {
     pub(super) async fn adopt(&mut self) -> ControllerList {
         let update = self.update().await;
         let list = structured(&update);
-        let ack = Ack { nonce: update.nonce, version: list.version, digest: update.digest, rank: 0 };
+        let ack = Ack {
+            nonce: update.nonce,
+            version: list.version,
+            digest: update.digest,
+            rank: 0,
+        };
         self.say(Says::Ack(ack)).await;
         list
     }

@@ -11,34 +11,50 @@ use pilothouse::proto::admin::{AddMember, ListRoutersRequest, RouterStatus, chan
 use pilothouse::proto::router::router_message::Kind as Says;
 use pilothouse::proto::router::{Ack, FlatList, HeldVersion, Hello, Nack, RouterHeartbeat, WatchRequest};
 use pilothouse::rpc::list_codec::{self, Codec};
-use pilothouse::rpc::status::reason_of;
 use prost::Message;
-use tonic::Code;
 
 use super::cluster::{Cluster, Controller, eventually};
 use super::router::{Session, client, hello, named, register, registration, structured};
 
 async fn shown(controller: &Controller, router: &str) -> Option<RouterStatus> {
-    let only = ListRoutersRequest { only: router.to_owned(), ..Default::default() };
-    controller.admin_client().await.list_routers(only).await.unwrap().routers.pop()
+    let only = ListRoutersRequest {
+        only: router.to_owned(),
+        ..Default::default()
+    };
+    controller
+        .admin_client()
+        .await
+        .list_routers(only)
+        .await
+        .unwrap()
+        .routers
+        .pop()
 }
 
-fn short_timeouts() -> Parts {
+pub(super) fn short_timeouts() -> Parts {
     let session_timeouts = SessionTimeouts {
         hello: Duration::from_millis(200),
         heartbeat: Duration::from_millis(100),
         ..SessionTimeouts::default()
     };
-    Parts { session_timeouts, ..Parts::default() }
+    Parts {
+        session_timeouts,
+        ..Parts::default()
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_controller_shows_what_a_router_acknowledged() {
     let cluster = Cluster::of(3).await;
-    register(cluster.controllers[0].router, registration("edge-1", 1, 1)).await.unwrap();
+    register(cluster.controllers[0].router, registration("edge-1", 1, 1))
+        .await
+        .unwrap();
     let (mut first, welcome) = Session::welcomed(cluster.controllers[0].router, hello("edge-1", 1)).await;
     let (mut second, _) = Session::welcomed(cluster.controllers[1].router, hello("edge-1", 1)).await;
-    assert_eq!((welcome.protocol, welcome.controller_id, welcome.heartbeat_ms), (2, 1, 1000));
+    assert_eq!(
+        (welcome.protocol, welcome.controller_id, welcome.heartbeat_ms),
+        (2, 1, 1000)
+    );
     let list = first.adopt().await;
     assert_eq!(named(&list), [1, 2, 3]);
     assert_eq!(named(&second.adopt().await), [1, 2, 3]);
@@ -51,26 +67,22 @@ async fn every_controller_shows_what_a_router_acknowledged() {
         })
         .await;
         assert_eq!(router.held, format!("{}.{}", version.epoch, version.index));
-        assert_eq!((router.protocol, router.registered, router.last_refusal.as_str()), (2, true, ""));
+        assert_eq!(
+            (router.protocol, router.registered, router.last_refusal.as_str()),
+            (2, true, "")
+        );
         assert!(router.last_heard_ms.is_some());
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn missing_hello_ends_the_stream_with_a_reason() {
-    let cluster = Cluster::with(1, short_timeouts()).await;
-    let mut session = Session::silent(cluster.controllers[0].router).await;
-    let refused = session.refused().await;
-    assert_eq!(refused.reason, "no_hello");
-    assert!(session.next().await.is_none());
-    assert_eq!(cluster.controllers[0].running().publisher().session_count(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hello_without_a_version_gets_protocol_1() {
     let cluster = Cluster::of(1).await;
     let controller = &cluster.controllers[0];
-    let old = Hello { router_id: "old-1".into(), ..Hello::default() };
+    let old = Hello {
+        router_id: "old-1".into(),
+        ..Hello::default()
+    };
     let (mut session, welcome) = Session::welcomed(controller.router, old).await;
     assert_eq!(welcome.protocol, 1);
     let update = session.update().await;
@@ -84,52 +96,29 @@ async fn a_hello_without_a_version_gets_protocol_1() {
     // A router of protocol 1 knows no versions: its ACK shows what it holds, and a heartbeat without a version changes
     // nothing.
     session.say(Says::Heartbeat(RouterHeartbeat::default())).await;
-    session.say(Says::Ack(Ack { nonce: update.nonce, ..Ack::default() })).await;
     session
-        .say(Says::Heartbeat(RouterHeartbeat { source: "told twice".into(), ..Default::default() }))
+        .say(Says::Ack(Ack {
+            nonce: update.nonce,
+            ..Ack::default()
+        }))
+        .await;
+    session
+        .say(Says::Heartbeat(RouterHeartbeat {
+            source: "told twice".into(),
+            ..Default::default()
+        }))
         .await;
     let held = eventually("the heartbeat after it has arrived", async || {
-        shown(controller, "old-1").await.filter(|router| router.source == "told twice")
+        shown(controller, "old-1")
+            .await
+            .filter(|router| router.source == "told twice")
     })
     .await;
     let newest = controller.running().publisher().newest().unwrap();
-    assert_eq!((held.held, held.current), (newest.held().list.version().to_string(), true));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn rejects_invalid_hellos_with_a_protocol_message() {
-    let cluster = Cluster::of(1).await;
-    let port = cluster.controllers[0].router;
-    for (router, says) in [("", "router id is empty"), (&*"x".repeat(10_240), "10240 bytes"), ("a/b", "'/'")] {
-        let refused = Session::open(port, hello(router, 1)).await.refused().await;
-        assert_eq!(refused.reason, "invalid");
-        assert!(refused.message.contains(says), "{}", refused.message);
-    }
-    let newer = Hello { protocol_min: 7, protocol_max: 9, ..hello("edge-1", 1) };
-    let refused = Session::open(port, newer).await.refused().await;
-    assert_eq!((refused.reason.as_str(), refused.supported_min, refused.supported_max), ("no_common_protocol", 1, 2));
-    assert!(refused.message.contains("7 to 9") && !refused.hint.is_empty());
-    assert_eq!((refused.offered_min, refused.offered_max), (7, 9));
-    let needy = Hello { required_capabilities: vec!["endorsed-lists".into()], ..hello("edge-1", 1) };
-    let refused = Session::open(port, needy).await.refused().await;
-    assert_eq!((refused.reason.as_str(), refused.supported_min, refused.supported_max), ("missing_capability", 1, 2));
-    assert_eq!(refused.missing_capabilities, ["endorsed-lists"]);
-    assert!(refused.message.contains("endorsed-lists") && !refused.hint.is_empty(), "{refused:?}");
-    let many = Hello {
-        required_capabilities: (0..65).map(|n| n.to_string()).collect(),
-        ..hello("edge-1", 1)
-    };
-    assert_eq!(Session::open(port, many).await.refused().await.reason, "invalid");
-
-    let mut early = Session::silent(port).await;
-    early.say(Says::Heartbeat(RouterHeartbeat::default())).await;
-    assert_eq!(early.refused().await.reason, "invalid");
-
-    let (mut twice, _) = Session::welcomed(port, hello("edge-1", 1)).await;
-    twice.adopt().await;
-    twice.say(Says::Hello(hello("edge-1", 1))).await;
-    assert_eq!(twice.refused().await.reason, "invalid");
-    assert!(twice.next().await.is_none());
+    assert_eq!(
+        (held.held, held.current),
+        (newest.held().list.version().to_string(), true)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -164,17 +153,24 @@ async fn rejected_list_is_an_event_and_is_shown_to_operators() {
 async fn late_offer_lowers_the_severity_only_for_plausible_reasons() {
     let cluster = Cluster::of(1).await;
     let controller = &cluster.controllers[0];
-    for (reason, router, severity) in
-        [("stale", "edge-1", Severity::Info), ("foreign_cluster", "edge-2", Severity::Warning)]
-    {
+    for (reason, router, severity) in [
+        ("stale", "edge-1", Severity::Info),
+        ("foreign_cluster", "edge-2", Severity::Warning),
+    ] {
         let (mut session, _) = Session::welcomed(controller.router, hello(router, 1)).await;
         let nonce = session.update().await.nonce;
         session
-            .say(Says::Nack(Nack { nonce, reason: reason.into(), late: true, ..Nack::default() }))
+            .say(Says::Nack(Nack {
+                nonce,
+                reason: reason.into(),
+                late: true,
+                ..Nack::default()
+            }))
             .await;
         let refused = eventually("it is recorded as an event", async || {
             let kept = controller.running().events().kept();
-            kept.into_iter().find(|kept| kept.event.subject() == Subject::Router(router.into()))
+            kept.into_iter()
+                .find(|kept| kept.event.subject() == Subject::Router(router.into()))
         })
         .await;
         assert_eq!(refused.event.severity(), severity, "{reason}");
@@ -191,7 +187,9 @@ async fn newer_session_replaces_an_older_one_with_the_same_id() {
     assert_eq!(older.goodbye().await.reason, "superseded");
     let superseded = || {
         let kept = controller.running().events().kept();
-        kept.iter().filter(|e| matches!(e.event, Event::SessionSuperseded { .. })).count()
+        kept.iter()
+            .filter(|e| matches!(e.event, Event::SessionSuperseded { .. }))
+            .count()
     };
     assert_eq!(superseded(), 0, "a reconnect of the same boot is no event");
     let (mut newer, _) = Session::welcomed(controller.router, hello("edge-1", 2)).await;
@@ -234,12 +232,27 @@ async fn a_router_that_holds_a_newer_list_is_not_offered_an_older_one() {
     let list = first.adopt().await;
     let mut version = list.version.unwrap();
     version.index += 100;
-    let held = HeldVersion { cluster_id: list.cluster_id, version: Some(version), digest: None, rank: 0 };
-    let (mut second, _) = Session::welcomed(port, Hello { held: Some(held), ..hello("edge-2", 1) }).await;
+    let held = HeldVersion {
+        cluster_id: list.cluster_id,
+        version: Some(version),
+        digest: None,
+        rank: 0,
+    };
+    let (mut second, _) = Session::welcomed(
+        port,
+        Hello {
+            held: Some(held),
+            ..hello("edge-2", 1)
+        },
+    )
+    .await;
     for _ in 0..5 {
         let next = second.next().await;
         assert!(
-            matches!(next, Some(Ok(pilothouse::proto::router::controller_message::Kind::Heartbeat(_)))),
+            matches!(
+                next,
+                Some(Ok(pilothouse::proto::router::controller_message::Kind::Heartbeat(_)))
+            ),
             "{next:?}"
         );
     }
@@ -248,8 +261,17 @@ async fn a_router_that_holds_a_newer_list_is_not_offered_an_older_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn watcher_receives_the_list_and_every_later_one() {
     let mut cluster = Cluster::of(1).await;
-    let watch = WatchRequest { router_id: String::new(), protocol_min: 2, protocol_max: 2 };
-    let mut updates = client(cluster.controllers[0].router).await.watch(watch).await.unwrap().into_inner();
+    let watch = WatchRequest {
+        router_id: String::new(),
+        protocol_min: 2,
+        protocol_max: 2,
+    };
+    let mut updates = client(cluster.controllers[0].router)
+        .await
+        .watch(watch)
+        .await
+        .unwrap()
+        .into_inner();
     assert_eq!(named(&structured(&updates.message().await.unwrap().unwrap())), [1]);
     let newcomer = cluster.newcomer("controller-9").await;
     let peer = format!("http://{}", cluster.controllers[newcomer].peer);
@@ -258,107 +280,14 @@ async fn watcher_receives_the_list_and_every_later_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stuck_router_is_disconnected_and_delays_no_other() {
-    let session_timeouts = SessionTimeouts { send: Duration::from_secs(2), ..short_timeouts().session_timeouts };
-    let mut cluster = Cluster::with(1, Parts { session_timeouts, ..Parts::default() }).await;
-    let port = cluster.controllers[0].router;
-    // The router reads a few bytes and then stops, so every later message to it waits.
-    let narrow = tonic::transport::Endpoint::from_shared(format!("http://{port}")).unwrap();
-    let channel = narrow.initial_stream_window_size(8).connect().await.unwrap();
-    let stuck = Session::over(channel).await;
-    stuck.say(Says::Hello(hello("stuck", 1))).await;
-    let publisher = cluster.controllers[0].running().publisher().clone();
-    eventually("its session is open", async || (publisher.session_count() == 1).then_some(())).await;
-
-    let mut others = Vec::new();
-    for n in 0..20 {
-        let (mut session, _) = Session::welcomed(port, hello(&format!("edge-{n}"), 1)).await;
-        session.adopt().await;
-        others.push(session);
-    }
-    let newcomer = cluster.newcomer("controller-9").await;
-    let peer = format!("http://{}", cluster.controllers[newcomer].peer);
-    let began = std::time::Instant::now();
-    cluster.change(0, Change::Add(AddMember { peer })).await.unwrap();
-    for session in &mut others {
-        session.adopt_until(&[1, 2]).await;
-    }
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
-    let stuck = || publisher.sessions().iter().any(|session| session.router.as_str() == "stuck");
-    eventually("the stuck session is closed", async || (!stuck()).then_some(())).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn oversized_message_ends_only_its_stream() {
-    let cluster = Cluster::of(1).await;
-    let port = cluster.controllers[0].router;
-    let (mut other, _) = Session::welcomed(port, hello("edge-2", 1)).await;
-    let (mut session, _) = Session::welcomed(port, hello("edge-1", 1)).await;
-    session.adopt().await;
-    let heartbeat = RouterHeartbeat { source: "x".repeat(300 * 1024), ..Default::default() };
-    session.say(Says::Heartbeat(heartbeat)).await;
-    let status = loop {
-        match session.next().await.expect("the stream ends with a status") {
-            Ok(_) => {}
-            Err(status) => break status,
-        }
-    };
-    assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
-    assert!(status.message().contains("256 KiB"), "{status}");
-    other.adopt().await;
-    let mut heavy = registration("edge-3", 1, 1);
-    heavy.software_version = "x".repeat(300 * 1024);
-    assert_eq!(register(port, heavy).await.unwrap_err().code(), Code::OutOfRange);
-    register(port, registration("edge-3", 1, 1)).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn silent_session_is_closed_and_an_active_one_stays_open() {
-    let cluster = Cluster::with(1, short_timeouts()).await;
-    let port = cluster.controllers[0].router;
-    let (talking, _) = Session::welcomed(port, hello("edge-1", 1)).await;
-    let (mut mute, _) = Session::welcomed(port, hello("edge-2", 1)).await;
-    let ended = eventually("the mute session is closed", async || {
-        talking.say(Says::Heartbeat(RouterHeartbeat::default())).await;
-        mute.next().await.expect("with a status").err()
-    })
-    .await;
-    assert_eq!((ended.code(), reason_of(&ended)), (Code::DeadlineExceeded, Some("mute")), "{ended}");
-    let publisher = cluster.controllers[0].running().publisher().clone();
-    eventually("its slot is free", async || (publisher.session_count() == 1).then_some(())).await;
-    assert_eq!(publisher.sessions()[0].router.as_str(), "edge-1");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn nack_without_an_offer_ends_the_session_without_an_event() {
-    let cluster = Cluster::of(1).await;
-    let controller = &cluster.controllers[0];
-    let refusals = || {
-        let kept = controller.running().events().kept();
-        kept.iter().filter(|e| matches!(e.event, Event::RouterRefused { .. })).count()
-    };
-    for (nonces, events) in [(vec![0], 0), (vec![99], 0), (vec![1, 1, 1], 1)] {
-        let (mut session, _) = Session::welcomed(controller.router, hello("edge-1", 1)).await;
-        assert_eq!(session.update().await.nonce, 1);
-        let before = refusals();
-        for nonce in &nonces {
-            session
-                .say(Says::Nack(Nack { nonce: *nonce, reason: "stale".into(), ..Nack::default() }))
-                .await;
-        }
-        let ended = eventually("the session ends", async || session.next().await.expect("with a status").err()).await;
-        assert_eq!((ended.code(), reason_of(&ended)), (Code::InvalidArgument, Some("invalid")), "{ended}");
-        assert_eq!(refusals() - before, events, "{nonces:?}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn last_registered_of_two_routers_with_the_same_id_stays() {
     let cluster = Cluster::of(2).await;
     let [first, second] = [&cluster.controllers[0], &cluster.controllers[1]];
     let superseded = |controller: &Controller| {
         let kept = controller.running().events().kept();
-        kept.iter().filter(|e| matches!(e.event, Event::SessionSuperseded { .. })).count()
+        kept.iter()
+            .filter(|e| matches!(e.event, Event::SessionSuperseded { .. }))
+            .count()
     };
     register(first.router, registration("edge-1", 1, 1)).await.unwrap();
     let (mut older, _) = Session::welcomed(first.router, hello("edge-1", 1)).await;
@@ -399,12 +328,21 @@ async fn faulty_encoder_publishes_no_list() {
 }
 
 async fn withholds(codec: Codec) {
-    let mut cluster = Cluster::with(0, Parts { codec, ..Parts::default() }).await;
+    let mut cluster = Cluster::with(
+        0,
+        Parts {
+            codec,
+            ..Parts::default()
+        },
+    )
+    .await;
     let controller = cluster.founder_alone().await;
     let running = cluster.controllers[controller].running();
     eventually("the list is withheld", async || {
         let kept = running.events().kept();
-        kept.iter().any(|e| matches!(e.event, Event::PublicationWithheld { .. })).then_some(())
+        kept.iter()
+            .any(|e| matches!(e.event, Event::PublicationWithheld { .. }))
+            .then_some(())
     })
     .await;
     let refused = Session::open(cluster.controllers[controller].router, hello("edge-1", 1))
@@ -413,18 +351,4 @@ async fn withholds(codec: Codec) {
         .await;
     assert_eq!(refused.reason, "not_ready");
     assert!(refused.retry_after_ms > 0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn messages_beyond_the_burst_are_read_slowly() {
-    let cluster = Cluster::of(1).await;
-    let (mut session, _) = Session::welcomed(cluster.controllers[0].router, hello("edge-1", 1)).await;
-    session.adopt().await;
-    let began = std::time::Instant::now();
-    for _ in 0..260 {
-        session.say(Says::Ack(Ack::default())).await;
-    }
-    session.say(Says::Hello(hello("edge-1", 1))).await;
-    session.refused().await;
-    assert!(began.elapsed() > Duration::from_secs(1), "{:?}", began.elapsed());
 }

@@ -16,14 +16,24 @@ async fn draining_controller_keeps_a_session_until_its_router_closes_it() {
     session.adopt().await;
     let stopping = tokio::spawn(cluster.take(0).stop());
     let goodbye = session.farewell().await;
-    assert!(goodbye.reason == "draining" && goodbye.retry_after_ms > 0, "{goodbye:?}");
+    assert!(
+        goodbye.reason == "draining" && goodbye.retry_after_ms > 0,
+        "{goodbye:?}"
+    );
     let left = Instant::now();
     // The router dials another controller during this time.
     let ended = tokio::time::timeout(Duration::from_millis(400), session.next()).await;
-    assert!(ended.is_err(), "the stream ended before its router closed it: {ended:?}");
+    assert!(
+        ended.is_err(),
+        "the stream ended before its router closed it: {ended:?}"
+    );
     session.close();
     assert!(session.next().await.is_none());
-    assert!(left.elapsed() < Duration::from_millis(900), "the controller waited too long: {:?}", left.elapsed());
+    assert!(
+        left.elapsed() < Duration::from_millis(900),
+        "the controller waited too long: {:?}",
+        left.elapsed()
+    );
     stopping.await.unwrap();
 }
 
@@ -94,9 +104,13 @@ async fn stop_runs_its_steps_in_order() {
     ];
     let log = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
     let known = |line: &str| {
-        steps
-            .into_iter()
-            .find(|step| line.split(": ").skip(1).collect::<Vec<_>>().join(": ").starts_with(step))
+        steps.into_iter().find(|step| {
+            line.split(": ")
+                .skip(1)
+                .collect::<Vec<_>>()
+                .join(": ")
+                .starts_with(step)
+        })
     };
     let said: Vec<_> = log.lines().filter_map(known).collect();
     assert_eq!(said, steps, "{log}");

@@ -26,7 +26,10 @@ const NEWEST: u32 = FeatureLevel::SUPPORTED.get();
 /// A cluster that an older build founded.
 fn founded_by_older_build() -> Parts {
     Parts {
-        raft: Seams { initial_level: FeatureLevel::ONE, ..Seams::default() },
+        raft: Seams {
+            initial_level: FeatureLevel::ONE,
+            ..Seams::default()
+        },
         ..Parts::default()
     }
 }
@@ -37,7 +40,10 @@ fn fast_checks() -> Parts {
         blocked_patience: Duration::ZERO,
         ..SoakIntervals::default()
     };
-    Parts { soak_intervals, ..founded_by_older_build() }
+    Parts {
+        soak_intervals,
+        ..founded_by_older_build()
+    }
 }
 
 /// A cluster with one follower whose state has a single different, well-formed record, as a faulty disk, memory or
@@ -45,19 +51,32 @@ fn fast_checks() -> Parts {
 async fn with_different_state(parts: Parts) -> (Cluster, usize, usize) {
     let mut cluster = Cluster::with(3, parts).await;
     let (leader, wrong) = (cluster.leader().await, cluster.follower().await);
-    register(cluster.controllers[leader].router, registration("edge-1", 1, 1)).await.unwrap();
+    register(cluster.controllers[leader].router, registration("edge-1", 1, 1))
+        .await
+        .unwrap();
     announced(&cluster, leader).await;
     let state = eventually("it has applied the registration", async || {
         let state = cluster.controllers[wrong].running().node().read(ClusterState::clone);
-        state.routers.contains_key(&RouterId::new("edge-1").unwrap()).then_some(state)
+        state
+            .routers
+            .contains_key(&RouterId::new("edge-1").unwrap())
+            .then_some(state)
     })
     .await;
     cluster.stop(wrong).await;
     let mut other = state;
-    let (router, record) = other.routers.iter().next().map(|(id, record)| (id.clone(), record.clone())).unwrap();
+    let (router, record) = other
+        .routers
+        .iter()
+        .next()
+        .map(|(id, record)| (id.clone(), record.clone()))
+        .unwrap();
     let updated_ms = record.updated_ms + 1;
     other.routers.insert(router, RouterRecord { updated_ms, ..record });
-    let directory = eventually("the directory is free", async || Directory::open(cluster.data_dir(wrong)).ok()).await;
+    let directory = eventually("the directory is free", async || {
+        Directory::open(cluster.data_dir(wrong)).ok()
+    })
+    .await;
     snapshot::write(&directory.snapshots(), &other).unwrap();
     drop(directory);
     cluster.restart(wrong).await;
@@ -77,7 +96,9 @@ async fn report(cluster: &Cluster, through: usize, plan: bool) -> UpgradeRespons
 /// Finalizes through a controller. Returns the level and the progress messages.
 async fn finalize(cluster: &Cluster, through: usize, wait: bool) -> Result<(u32, Vec<String>), ClientError> {
     let mut client = cluster.controllers[through].admin_client().await;
-    let mut progress = client.finalize_upgrade(FinalizeUpgradeRequest { level: 0, wait }).await?;
+    let mut progress = client
+        .finalize_upgrade(FinalizeUpgradeRequest { level: 0, wait })
+        .await?;
     let mut said = Vec::new();
     while let Some(step) = progress.next().await? {
         if step.done {
@@ -89,7 +110,10 @@ async fn finalize(cluster: &Cluster, through: usize, wait: bool) -> Result<(u32,
 }
 
 fn level(cluster: &Cluster, controller: usize) -> Option<FeatureLevel> {
-    cluster.controllers[controller].running().node().read(|state| state.level)
+    cluster.controllers[controller]
+        .running()
+        .node()
+        .read(|state| state.level)
 }
 
 fn events(cluster: &Cluster, controller: usize, code: &str) -> usize {
@@ -100,7 +124,10 @@ fn events(cluster: &Cluster, controller: usize, code: &str) -> usize {
 async fn announced(cluster: &Cluster, through: usize) {
     eventually("all builds are announced", async || {
         let info = report(cluster, through, false).await;
-        info.blockers.iter().all(|blocker| blocker.reason == "not_compared").then_some(())
+        info.blockers
+            .iter()
+            .all(|blocker| blocker.reason == "not_compared")
+            .then_some(())
     })
     .await;
 }
@@ -111,12 +138,29 @@ async fn an_upgrade_is_finalized_through_any_controller_while_writes_go_on() {
     let follower = cluster.follower().await;
     announced(&cluster, follower).await;
     let before = report(&cluster, follower, true).await;
-    assert_eq!((before.feature_level, before.target, before.builds.len()), (1, NEWEST, 3));
-    assert!(before.builds.iter().all(|build| build.running && build.level_max == NEWEST), "{:?}", before.builds);
+    assert_eq!(
+        (before.feature_level, before.target, before.builds.len()),
+        (1, NEWEST, 3)
+    );
+    assert!(
+        before
+            .builds
+            .iter()
+            .all(|build| build.running && build.level_max == NEWEST),
+        "{:?}",
+        before.builds
+    );
     let plan = before.plan.unwrap();
-    assert!(plan.trials.len() == 3 && plan.trials.iter().all(|trial| trial.failure.is_empty()), "{:?}", plan.trials);
+    assert!(
+        plan.trials.len() == 3 && plan.trials.iter().all(|trial| trial.failure.is_empty()),
+        "{:?}",
+        plan.trials
+    );
     assert_eq!((plan.refused, plan.changed), (0, 0));
-    assert!((0..3).all(|controller| level(&cluster, controller) == Some(FeatureLevel::ONE)), "a plan changes nothing");
+    assert!(
+        (0..3).all(|controller| level(&cluster, controller) == Some(FeatureLevel::ONE)),
+        "a plan changes nothing"
+    );
 
     let stop = Arc::new(AtomicBool::new(false));
     let (router, stopped) = (cluster.controllers[follower].router, stop.clone());
@@ -124,7 +168,9 @@ async fn an_upgrade_is_finalized_through_any_controller_while_writes_go_on() {
         let mut acknowledged = 0;
         while !stopped.load(Ordering::Relaxed) {
             acknowledged += 1;
-            register(router, registration(&format!("edge-{acknowledged}"), 1, 1)).await.unwrap();
+            register(router, registration(&format!("edge-{acknowledged}"), 1, 1))
+                .await
+                .unwrap();
         }
         acknowledged
     });
@@ -140,10 +186,21 @@ async fn an_upgrade_is_finalized_through_any_controller_while_writes_go_on() {
     }
     let after = report(&cluster, follower, false).await;
     assert_eq!((after.feature_level, after.blockers.len()), (NEWEST, 0));
-    assert!(after.builds.iter().all(|build| build.state == "equal" && build.compared_at > 0), "{:?}", after.builds);
+    assert!(
+        after
+            .builds
+            .iter()
+            .all(|build| build.state == "equal" && build.compared_at > 0),
+        "{:?}",
+        after.builds
+    );
     let counted: u64 = after.router_builds.iter().map(|kind| kind.count).sum();
     assert!(counted > 0);
-    assert_eq!(finalize(&cluster, follower, false).await.unwrap().0, NEWEST, "a repeated command changes nothing");
+    assert_eq!(
+        finalize(&cluster, follower, false).await.unwrap().0,
+        NEWEST,
+        "a repeated command changes nothing"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -155,9 +212,14 @@ async fn controller_that_is_down_blocks_an_upgrade_until_it_returns() {
     cluster.stop(away).await;
 
     let refused = finalize(&cluster, leader, false).await.unwrap_err();
-    let ClientError::Refused { reason, message, .. } = refused else { panic!("{refused:?}") };
+    let ClientError::Refused { reason, message, .. } = refused else {
+        panic!("{refused:?}")
+    };
     assert_eq!(reason, "upgrade_blocked");
-    assert!(message.contains(&format!("controller {id} does not answer")), "{message}");
+    assert!(
+        message.contains(&format!("controller {id} does not answer")),
+        "{message}"
+    );
     assert_eq!(level(&cluster, leader), Some(FeatureLevel::ONE));
     eventually("the blocked upgrade is reported", async || {
         (events(&cluster, leader, "upgrade_blocked") > 0).then_some(())
@@ -165,7 +227,10 @@ async fn controller_that_is_down_blocks_an_upgrade_until_it_returns() {
     .await;
 
     let mut client = cluster.controllers[leader].admin_client().await;
-    let mut progress = client.finalize_upgrade(FinalizeUpgradeRequest { level: 0, wait: true }).await.unwrap();
+    let mut progress = client
+        .finalize_upgrade(FinalizeUpgradeRequest { level: 0, wait: true })
+        .await
+        .unwrap();
     let first = progress.next().await.unwrap().unwrap();
     assert!(first.message.contains("does not answer") && !first.done, "{first:?}");
     cluster.restart(away).await;
@@ -178,7 +243,10 @@ async fn controller_that_is_down_blocks_an_upgrade_until_it_returns() {
             }
         }
     };
-    assert_eq!(tokio::time::timeout(super::cluster::PATIENCE, done).await.unwrap(), NEWEST);
+    assert_eq!(
+        tokio::time::timeout(super::cluster::PATIENCE, done).await.unwrap(),
+        NEWEST
+    );
     let blocked = |event: &Event| event.code() == "upgrade_blocked";
     eventually("the condition ends on every controller", async || {
         let lasts = |controller: &Controller| {
@@ -199,16 +267,33 @@ async fn only_the_leader_exports_leader_metrics() {
     let cluster = Cluster::with(3, fast_checks()).await;
     let (leader, next) = (cluster.leader().await, cluster.follower().await);
     let newest = async |controller: usize| {
-        let (_, text) = http::get(cluster.controllers[controller].http.port(), "/metrics").await.unwrap();
-        let shown = text.lines().find_map(|line| line.strip_prefix("pilothouse_feature_level_newest "));
+        let (_, text) = http::get(cluster.controllers[controller].http.port(), "/metrics")
+            .await
+            .unwrap();
+        let shown = text
+            .lines()
+            .find_map(|line| line.strip_prefix("pilothouse_feature_level_newest "));
         shown.unwrap().to_owned()
     };
-    eventually("the leader shows it", async || (newest(leader).await == NEWEST.to_string()).then_some(())).await;
+    eventually("the leader shows it", async || {
+        (newest(leader).await == NEWEST.to_string()).then_some(())
+    })
+    .await;
     let id = cluster.controllers[next].id();
-    assert_eq!(cluster.controllers[leader].admin_client().await.transfer(id).await.unwrap(), id);
+    assert_eq!(
+        cluster.controllers[leader]
+            .admin_client()
+            .await
+            .transfer(id)
+            .await
+            .unwrap(),
+        id
+    );
     for (controller, shown) in [(next, NEWEST), (leader, 0)] {
-        eventually("only the leader shows it", async || (newest(controller).await == shown.to_string()).then_some(()))
-            .await;
+        eventually("only the leader shows it", async || {
+            (newest(controller).await == shown.to_string()).then_some(())
+        })
+        .await;
     }
 }
 
@@ -217,14 +302,27 @@ async fn only_the_leader_exports_leader_metrics() {
 async fn interrupted_wait_cancels_the_upgrade() {
     let mut cluster = Cluster::with(3, fast_checks()).await;
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
-    let other = (0..3).find(|controller| *controller != leader && *controller != away).unwrap();
+    let other = (0..3)
+        .find(|controller| *controller != leader && *controller != away)
+        .unwrap();
     announced(&cluster, leader).await;
     cluster.stop(away).await;
     // Sent to the leader, and through a follower that forwards it.
     for through in [leader, other] {
         let mut client = cluster.controllers[through].admin_client().await;
-        let mut progress = client.finalize_upgrade(FinalizeUpgradeRequest { level: 0, wait: true }).await.unwrap();
-        assert!(progress.next().await.unwrap().unwrap().message.contains("does not answer"));
+        let mut progress = client
+            .finalize_upgrade(FinalizeUpgradeRequest { level: 0, wait: true })
+            .await
+            .unwrap();
+        assert!(
+            progress
+                .next()
+                .await
+                .unwrap()
+                .unwrap()
+                .message
+                .contains("does not answer")
+        );
         drop((progress, client));
     }
     cluster.restart(away).await;
@@ -239,7 +337,11 @@ async fn interrupted_wait_cancels_the_upgrade() {
         (possible.elapsed() > Duration::from_secs(3)).then_some(())
     })
     .await;
-    assert_eq!(finalize(&cluster, leader, false).await.unwrap().0, NEWEST, "the upgrade was possible all the time");
+    assert_eq!(
+        finalize(&cluster, leader, false).await.unwrap().0,
+        NEWEST,
+        "the upgrade was possible all the time"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -248,14 +350,25 @@ async fn different_state_is_an_event_and_blocks_finalizing() {
     let id = cluster.controllers[wrong].id().unwrap().get();
 
     let refused = finalize(&cluster, leader, false).await.unwrap_err();
-    assert!(refused.to_string().contains(&format!("state of controller {id} differs")), "{refused}");
+    assert!(
+        refused
+            .to_string()
+            .contains(&format!("state of controller {id} differs")),
+        "{refused}"
+    );
     assert_eq!(level(&cluster, leader), Some(FeatureLevel::ONE));
-    eventually("it is recorded", async || (events(&cluster, leader, "state_differs") == 1).then_some(())).await;
+    eventually("it is recorded", async || {
+        (events(&cluster, leader, "state_differs") == 1).then_some(())
+    })
+    .await;
     let info = report(&cluster, leader, false).await;
     let build = info.builds.iter().find(|build| build.id == id).unwrap();
     assert_eq!(build.state, "differs", "{build:?}");
     let waited = finalize(&cluster, leader, true).await.unwrap_err();
-    assert!(waited.to_string().contains("differs"), "it returns without waiting: {waited}");
+    assert!(
+        waited.to_string().contains("differs"),
+        "it returns without waiting: {waited}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -267,7 +380,11 @@ async fn upgrade_is_finalized_automatically_after_its_soak_time() {
         (info.soaked_ms.is_some() || info.feature_level == NEWEST).then_some(info)
     })
     .await;
-    assert_eq!((soaking.feature_level, soaking.soak_ms), (1, Some(1_000)), "the soak time has not passed yet");
+    assert_eq!(
+        (soaking.feature_level, soaking.soak_ms),
+        (1, Some(1_000)),
+        "the soak time has not passed yet"
+    );
     for controller in 0..3 {
         eventually("it is finalized", async || {
             (level(&cluster, controller) == Some(FeatureLevel::SUPPORTED)).then_some(())
@@ -290,9 +407,19 @@ async fn upgrade_is_not_finalized_automatically_without_a_soak_time() {
 #[tokio::test(flavor = "multi_thread")]
 async fn different_state_is_detected_in_the_background() {
     let fast_checks = fast_checks();
-    let soak_intervals = SoakIntervals { hash_every: Duration::from_millis(500), ..fast_checks.soak_intervals };
-    let (cluster, leader, _) = with_different_state(Parts { soak_intervals, ..fast_checks }).await;
-    eventually("it is recorded", async || (events(&cluster, leader, "state_differs") == 1).then_some(())).await;
+    let soak_intervals = SoakIntervals {
+        hash_every: Duration::from_millis(500),
+        ..fast_checks.soak_intervals
+    };
+    let (cluster, leader, _) = with_different_state(Parts {
+        soak_intervals,
+        ..fast_checks
+    })
+    .await;
+    eventually("it is recorded", async || {
+        (events(&cluster, leader, "state_differs") == 1).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

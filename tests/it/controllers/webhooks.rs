@@ -31,7 +31,11 @@ async fn hanging_webhook_delays_no_registration_and_no_list() {
     let (mut session, _) = Session::welcomed(controller.router, hello("edge-1", 1)).await;
     let nonce = session.update().await.nonce;
     session
-        .say(Says::Nack(Nack { nonce, reason: "foreign_cluster".into(), ..Nack::default() }))
+        .say(Says::Nack(Nack {
+            nonce,
+            reason: "foreign_cluster".into(),
+            ..Nack::default()
+        }))
         .await;
     let (mut stream, _) = tokio::time::timeout(PATIENCE, hangs.accept()).await.unwrap().unwrap();
     let mut begun = [0; 4];
@@ -56,10 +60,18 @@ pub(super) async fn posted(webhook: &TcpListener) -> serde_json::Value {
         let mut chunk = [0; 4096];
         let length = stream.read(&mut chunk).await.unwrap();
         read.push_str(std::str::from_utf8(&chunk[..length]).unwrap());
-        let Some((head, body)) = read.split_once("\r\n\r\n") else { continue };
-        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+        let Some((head, body)) = read.split_once("\r\n\r\n") else {
+            continue;
+        };
+        let length = head
+            .lines()
+            .find_map(|line| line.strip_prefix("content-length: "))
+            .unwrap();
         if body.len() == length.parse::<usize>().unwrap() {
-            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+            stream
+                .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+                .await
+                .unwrap();
             return serde_json::from_str(body).unwrap();
         }
     }
@@ -72,13 +84,28 @@ async fn controller_alerts_on_behalf_of_its_routers() {
     let mut cluster = Cluster::of(1).await;
     cluster.restart_with_webhook(0, &url).await;
     let (session, _) = Session::welcomed(cluster.controllers[0].router, hello("edge-1", 1)).await;
-    let sent = [event(1, "once", "info", "removed"), event(2, "began", "error", "not_saved")];
-    let report = EventReport { instance: 7, dropped: 0, events: sent.into() };
+    let sent = [
+        event(1, "once", "info", "removed"),
+        event(2, "began", "error", "not_saved"),
+    ];
+    let report = EventReport {
+        instance: 7,
+        dropped: 0,
+        events: sent.into(),
+    };
     session.say(Says::Events(report.clone())).await;
     let alerts = tokio::time::timeout(PATIENCE, posted(&webhook)).await.unwrap();
-    assert_eq!(alerts.as_array().unwrap().len(), 1, "events without a condition raise no alert: {alerts}");
+    assert_eq!(
+        alerts.as_array().unwrap().len(),
+        1,
+        "events without a condition raise no alert: {alerts}"
+    );
     let labels = &alerts[0]["labels"];
-    assert_eq!((&labels["alertname"], &labels["instance"]), (&"NotSaved".into(), &"router edge-1".into()), "{alerts}");
+    assert_eq!(
+        (&labels["alertname"], &labels["instance"]),
+        (&"NotSaved".into(), &"router edge-1".into()),
+        "{alerts}"
+    );
 }
 
 fn event(number: u64, phase: &str, severity: &str, code: &str) -> ReportedEvent {
@@ -97,7 +124,10 @@ fn event(number: u64, phase: &str, severity: &str, code: &str) -> ReportedEvent 
 /// The heartbeat of a router with an active condition.
 fn active_condition() -> Says {
     let events = vec![event(2, "began", "error", "not_saved")];
-    Says::Heartbeat(RouterHeartbeat { conditions: Some(Conditions { instance: 7, events }), ..Default::default() })
+    Says::Heartbeat(RouterHeartbeat {
+        conditions: Some(Conditions { instance: 7, events }),
+        ..Default::default()
+    })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,7 +139,11 @@ async fn short_condition_of_a_router_fires_for_a_minimum_time() {
     let (session, _) = Session::welcomed(cluster.controllers[0].router, hello("edge-1", 1)).await;
     let sent = ["began", "over"].map(|phase| event(1 + u64::from(phase == "over"), phase, "error", "not_reachable"));
     session
-        .say(Says::Events(EventReport { instance: 7, dropped: 0, events: sent.into() }))
+        .say(Says::Events(EventReport {
+            instance: 7,
+            dropped: 0,
+            events: sent.into(),
+        }))
         .await;
     let alerts = tokio::time::timeout(PATIENCE, posted(&webhook)).await.unwrap();
     assert_eq!(&alerts[0]["labels"]["alertname"], "NotReachable");
@@ -163,7 +197,12 @@ async fn alerts_for_a_router_move_with_its_session() {
     let controllers = &cluster.controllers;
     let mut here = Vec::new();
     for router in ["moves", "away", "both"] {
-        assert_eq!(register(controllers[0].router, registration(router, 1, 1)).await.unwrap(), Effect::New);
+        assert_eq!(
+            register(controllers[0].router, registration(router, 1, 1))
+                .await
+                .unwrap(),
+            Effect::New
+        );
         here.push(tokio::spawn(keep_session(controllers[0].router, router)));
     }
     let alarms = |count: u64| async move {
@@ -181,7 +220,14 @@ async fn alerts_for_a_router_move_with_its_session() {
     here.drain(..2).for_each(|session| session.abort());
     let moved = tokio::spawn(keep_session(controllers[1].router, "moves"));
     alarms(2).await;
-    assert!(controllers[0].admin_client().await.forget(&RouterId::new("away").unwrap()).await.unwrap());
+    assert!(
+        controllers[0]
+            .admin_client()
+            .await
+            .forget(&RouterId::new("away").unwrap())
+            .await
+            .unwrap()
+    );
     alarms(1).await;
     here.drain(..).for_each(|session| session.abort());
     alarms(0).await;

@@ -17,7 +17,9 @@ fn golden() -> BTreeMap<&'static str, Vec<u8>> {
     let byte = |digits: &[u8]| u8::from_str_radix(std::str::from_utf8(digits).unwrap(), 16).unwrap();
     let lines = GOLDEN.lines().filter(|line| !line.starts_with('#'));
     let parts = lines.map(|line| line.split_once(' ').unwrap());
-    parts.map(|(name, hex)| (name, hex.as_bytes().chunks(2).map(byte).collect())).collect()
+    parts
+        .map(|(name, hex)| (name, hex.as_bytes().chunks(2).map(byte).collect()))
+        .collect()
 }
 
 fn encoded_again<M: Message + Default>(bytes: &[u8]) -> Vec<u8> {

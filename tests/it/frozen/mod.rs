@@ -88,7 +88,12 @@ async fn routers_of_protocol_1_follow_the_membership_and_fail_over() {
 
     // Their controller dies: they connect to another one from the list and follow it.
     let at = |seen: &Seen| seen.connected.clone();
-    assert!(routers.iter().all(|router| at(&router.seen()) == Some(address(&fleet, seed))), "{routers:?}");
+    assert!(
+        routers
+            .iter()
+            .all(|router| at(&router.seen()) == Some(address(&fleet, seed))),
+        "{routers:?}"
+    );
     fleet.controllers[seed].1.kill().await;
     for router in &routers {
         eventually("it is connected to another one and registered there", SOON, || async {

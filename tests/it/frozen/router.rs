@@ -86,7 +86,10 @@ impl Router {
             manner,
             tells,
         };
-        Self { seen, task: tokio::spawn(life.run(seed)) }
+        Self {
+            seen,
+            task: tokio::spawn(life.run(seed)),
+        }
     }
 
     pub(crate) fn seen(&self) -> Seen {
@@ -116,7 +119,11 @@ impl Life {
         loop {
             ticks.tick().await;
             let known = self.tells.borrow().list.addresses.clone();
-            let address = if known.is_empty() { &seed } else { &known[turn % known.len()] };
+            let address = if known.is_empty() {
+                &seed
+            } else {
+                &known[turn % known.len()]
+            };
             turn += 1;
             let why = self
                 .follow(address)
@@ -151,7 +158,8 @@ impl Life {
         };
         ready(grpc).await?;
         let codec = ProstCodec::<_, RegisterResponse>::default();
-        grpc.unary(Request::new(request), PathAndQuery::from_static(REGISTER), codec).await?;
+        grpc.unary(Request::new(request), PathAndQuery::from_static(REGISTER), codec)
+            .await?;
         Ok(())
     }
 
@@ -166,7 +174,11 @@ impl Life {
             }
         };
         let boot_id = self.boot.clone();
-        let hello = Hello { router_id: self.id.clone(), software_version: "1.3.1".to_owned(), boot_id };
+        let hello = Hello {
+            router_id: self.id.clone(),
+            software_version: "1.3.1".to_owned(),
+            boot_id,
+        };
         says(RouterSays::Hello(hello)).await?;
         ready(&mut grpc).await?;
         let call = grpc.streaming(
@@ -206,7 +218,9 @@ impl Life {
     async fn watch(&self, mut grpc: Grpc<Channel>, address: &str) -> Result<(), Status> {
         ready(&mut grpc).await?;
         let call = grpc.server_streaming(
-            Request::new(WatchRequest { router_id: self.id.clone() }),
+            Request::new(WatchRequest {
+                router_id: self.id.clone(),
+            }),
             PathAndQuery::from_static(WATCH),
             ProstCodec::<_, ListUpdate>::default(),
         );
@@ -229,14 +243,23 @@ impl Life {
             seen.connected = Some(address.to_owned());
         });
         Ok(match taken {
-            Ok(()) => RouterSays::Ack(Ack { nonce: update.nonce, digest: update.digest }),
-            Err(reason) => RouterSays::Nack(Nack { nonce: update.nonce, reason: reason.to_owned(), ..Nack::default() }),
+            Ok(()) => RouterSays::Ack(Ack {
+                nonce: update.nonce,
+                digest: update.digest,
+            }),
+            Err(reason) => RouterSays::Nack(Nack {
+                nonce: update.nonce,
+                reason: reason.to_owned(),
+                ..Nack::default()
+            }),
         })
     }
 }
 
 async fn ready(grpc: &mut Grpc<Channel>) -> Result<(), Status> {
-    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))
+    grpc.ready()
+        .await
+        .map_err(|error| Status::unavailable(error.to_string()))
 }
 
 async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {

@@ -46,7 +46,10 @@ impl Admin for Scripted {
     async fn change(&self, request: Request<ChangeRequest>) -> Result<Response<Self::ChangeStream>, Status> {
         let request = request.into_inner();
         self.note((&request.change, request.wait));
-        let step = ChangeProgress { message: "learner 4 is 120 entries behind".into(), ..ChangeProgress::default() };
+        let step = ChangeProgress {
+            message: "learner 4 is 120 entries behind".into(),
+            ..ChangeProgress::default()
+        };
         let last = match (self.refuse, request.change) {
             (true, _) => Err(refusal(
                 Code::FailedPrecondition,
@@ -54,12 +57,18 @@ impl Admin for Scripted {
                 "controller 2 is down, so a majority would be lost",
                 "start controller 2 first",
             )),
-            (false, Some(Change::Add(_))) => {
-                Ok(ChangeProgress { done: true, member: 4, failure_tolerance: 1, ..ChangeProgress::default() })
-            }
-            (false, _) => {
-                Ok(ChangeProgress { done: true, member: 2, failure_tolerance: 0, ..ChangeProgress::default() })
-            }
+            (false, Some(Change::Add(_))) => Ok(ChangeProgress {
+                done: true,
+                member: 4,
+                failure_tolerance: 1,
+                ..ChangeProgress::default()
+            }),
+            (false, _) => Ok(ChangeProgress {
+                done: true,
+                member: 2,
+                failure_tolerance: 0,
+                ..ChangeProgress::default()
+            }),
         };
         Ok(Response::new(Box::pin(futures::stream::iter([Ok(step), last]))))
     }
@@ -67,9 +76,20 @@ impl Admin for Scripted {
     type EventsStream = Pin<Box<dyn Stream<Item = Result<EventsResponse, Status>> + Send>>;
     async fn events(&self, request: Request<EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
         self.note(request.get_ref());
-        let asked = self.asked.lock().unwrap().iter().filter(|asked| asked.contains("follow: true")).count();
+        let asked = self
+            .asked
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|asked| asked.contains("follow: true"))
+            .count();
         if asked > 2 {
-            return Err(refusal(Code::PermissionDenied, "wrong_role", "this RPC is for admin certificates", "use one"));
+            return Err(refusal(
+                Code::PermissionDenied,
+                "wrong_role",
+                "this RPC is for admin certificates",
+                "use one",
+            ));
         }
         let event = |source: &str, severity: &str, number| Event {
             source: source.into(),
@@ -85,8 +105,15 @@ impl Admin for Scripted {
             ..Event::default()
         };
         let events = vec![event("router edge-1", "error", 2), event("controller 1", "info", 1)];
-        let not_asked = vec![NotAsked { controller: 2, why: "it does not answer".into() }];
-        let page = EventsResponse { events, not_asked, dropped: 0 };
+        let not_asked = vec![NotAsked {
+            controller: 2,
+            why: "it does not answer".into(),
+        }];
+        let page = EventsResponse {
+            events,
+            not_asked,
+            dropped: 0,
+        };
         Ok(Response::new(Box::pin(futures::stream::iter([Ok(page)]))))
     }
 
@@ -105,9 +132,15 @@ impl Admin for Scripted {
         let content = b"a snapshot"[offset as usize..].iter().copied().take(3).collect();
         let copy = if self.refuse { vec![7; 16] } else { Vec::new() };
         let last = offset == 9 || !self.refuse;
-        let piece = SnapshotPiece { content, total_bytes: 10, copy };
+        let piece = SnapshotPiece {
+            content,
+            total_bytes: 10,
+            copy,
+        };
         let broken = (!last).then(|| Err(Status::unavailable("the connection broke")));
-        Ok(Response::new(Box::pin(futures::stream::iter([Ok(piece)].into_iter().chain(broken)))))
+        Ok(Response::new(Box::pin(futures::stream::iter(
+            [Ok(piece)].into_iter().chain(broken),
+        ))))
     }
 
     async fn find_routers(&self, _: Request<FindRoutersRequest>) -> Result<Response<ListRoutersResponse>, Status> {
@@ -166,7 +199,11 @@ impl Admin for Scripted {
         request: Request<ListRoutersRequest>,
     ) -> Result<Response<ListRoutersResponse>, Status> {
         let ListRoutersRequest { after, only, .. } = request.into_inner();
-        let router = |id: &str| RouterStatus { id: id.into(), registered: true, ..RouterStatus::default() };
+        let router = |id: &str| RouterStatus {
+            id: id.into(),
+            registered: true,
+            ..RouterStatus::default()
+        };
         let (ids, more): (&[&str], bool) = match (only.as_str(), after.as_str()) {
             ("", "") => (&["edge-1", "edge-2"], true),
             ("", "edge-2") => (&["edge-3"], false),
@@ -174,7 +211,12 @@ impl Admin for Scripted {
             _ => (&[], false),
         };
         let routers = ids.iter().map(|id| router(id)).collect();
-        Ok(Response::new(ListRoutersResponse { routers, more, unreachable: vec![2], view: None }))
+        Ok(Response::new(ListRoutersResponse {
+            routers,
+            more,
+            unreachable: vec![2],
+            view: None,
+        }))
     }
 
     async fn upgrade(&self, request: Request<UpgradeRequest>) -> Result<Response<UpgradeResponse>, Status> {
@@ -204,12 +246,22 @@ impl Admin for Scripted {
         request: Request<FinalizeUpgradeRequest>,
     ) -> Result<Response<Self::FinalizeUpgradeStream>, Status> {
         self.note(request.into_inner());
-        let step = UpgradeProgress { message: "waiting: controller 3 does not answer".into(), ..Default::default() };
+        let step = UpgradeProgress {
+            message: "waiting: controller 3 does not answer".into(),
+            ..Default::default()
+        };
         let last = match self.refuse {
-            true => {
-                Err(refusal(Code::FailedPrecondition, "upgrade_blocked", "controller 3 does not answer", "start it"))
-            }
-            false => Ok(UpgradeProgress { done: true, feature_level: 3, ..Default::default() }),
+            true => Err(refusal(
+                Code::FailedPrecondition,
+                "upgrade_blocked",
+                "controller 3 does not answer",
+                "start it",
+            )),
+            false => Ok(UpgradeProgress {
+                done: true,
+                feature_level: 3,
+                ..Default::default()
+            }),
         };
         Ok(Response::new(Box::pin(futures::stream::iter([Ok(step), last]))))
     }
@@ -227,30 +279,47 @@ impl Admin for Scripted {
     }
 
     async fn reset_trust(&self, request: Request<ResetTrustRequest>) -> Result<Response<ResetTrustResponse>, Status> {
-        let offered = request.into_inner().ids.into_iter().filter(|id| id != "edge-9").collect();
-        Ok(Response::new(ResetTrustResponse { offered, unreachable: Vec::new() }))
+        let offered = request
+            .into_inner()
+            .ids
+            .into_iter()
+            .filter(|id| id != "edge-9")
+            .collect();
+        Ok(Response::new(ResetTrustResponse {
+            offered,
+            unreachable: Vec::new(),
+        }))
     }
 
     async fn reset_time(&self, _: Request<ResetTimeRequest>) -> Result<Response<ResetTimeResponse>, Status> {
-        Ok(Response::new(ResetTimeResponse { before_ms: 9_000, time_ms: if self.refuse { 9_000 } else { 2_000 } }))
+        Ok(Response::new(ResetTimeResponse {
+            before_ms: 9_000,
+            time_ms: if self.refuse { 9_000 } else { 2_000 },
+        }))
     }
 
     async fn ban_admin(&self, request: Request<BanAdminRequest>) -> Result<Response<BanAdminResponse>, Status> {
-        Ok(Response::new(BanAdminResponse { changed: request.into_inner().id == "alice" }))
+        Ok(Response::new(BanAdminResponse {
+            changed: request.into_inner().id == "alice",
+        }))
     }
 
     async fn allow_router(
         &self,
         request: Request<AllowRouterRequest>,
     ) -> Result<Response<AllowRouterResponse>, Status> {
-        Ok(Response::new(AllowRouterResponse { existed: request.into_inner().id == "edge-4" }))
+        Ok(Response::new(AllowRouterResponse {
+            existed: request.into_inner().id == "edge-4",
+        }))
     }
 
     async fn forget_router(
         &self,
         request: Request<ForgetRouterRequest>,
     ) -> Result<Response<ForgetRouterResponse>, Status> {
-        Ok(Response::new(ForgetRouterResponse { existed: request.into_inner().id == "edge-3" }))
+        Ok(Response::new(ForgetRouterResponse {
+            existed: request.into_inner().id == "edge-3",
+        }))
     }
 }
 

@@ -39,25 +39,44 @@ impl Disk {
 async fn leader_with_a_hanging_disk_hands_over_leadership() {
     let nodes = Nodes::found(3).await;
     let leader = nodes.leader().await;
-    nodes.controllers[leader].node().propose(registrations("before", 1, 0)).await.unwrap();
+    nodes.controllers[leader]
+        .node()
+        .propose(registrations("before", 1, 0))
+        .await
+        .unwrap();
     nodes.controllers[leader].disk.hang();
     let began = Instant::now();
     // The other nodes' disks are enough for this write.
-    let write = nodes.controllers[leader].node().propose(registrations("meanwhile", 1, 0));
+    let write = nodes.controllers[leader]
+        .node()
+        .propose(registrations("meanwhile", 1, 0));
     tokio::time::timeout(SOON, write)
         .await
         .expect("it does not wait for the leader's disk")
         .unwrap();
     let next = nodes.leader_except(&[leader]).await;
-    let write = async || nodes.controllers[next].node().propose(registrations("after", 1, 0)).await;
+    let write = async || {
+        nodes.controllers[next]
+            .node()
+            .propose(registrations("after", 1, 0))
+            .await
+    };
     eventually("a survivor writes", SOON, write).await;
     let took = began.elapsed();
     println!("taken over within {took:?}");
     assert!(took < TAKEN_OVER_WITHIN, "{took:?}");
-    assert_eq!(nodes.controllers[next].node().read(|state| state.routers.len()), 3, "nothing is lost");
+    assert_eq!(
+        nodes.controllers[next].node().read(|state| state.routers.len()),
+        3,
+        "nothing is lost"
+    );
     nodes.controllers[leader].disk.release();
     nodes.caught_up(leader, next).await;
-    let healed = async || expect(!nodes.controllers[leader].node().sync_times().is_hung(), || "it hangs".to_owned());
+    let healed = async || {
+        expect(!nodes.controllers[leader].node().sync_times().is_hung(), || {
+            "it hangs".to_owned()
+        })
+    };
     eventually("its disk works again", SOON, healed).await;
 }
 
@@ -68,12 +87,22 @@ async fn stop_that_outlasts_its_deadline_causes_no_panic() {
     let (slow, heir) = (&nodes.controllers[followers[0]], &nodes.controllers[followers[1]]);
     // Raft's core waits for the disk when it saves a vote.
     slow.disk.hang();
-    nodes.controllers[leader].node().transfer_leadership(heir.id()).await.unwrap();
+    nodes.controllers[leader]
+        .node()
+        .transfer_leadership(heir.id())
+        .await
+        .unwrap();
     let waits = async || expect(slow.node().sync_times().is_hung(), || "its disk is idle".to_owned());
     eventually("it saves a vote", SOON, waits).await;
-    let mut both = Box::pin(futures::future::join(slow.node().read_barrier(SOON), slow.node().shutdown()));
+    let mut both = Box::pin(futures::future::join(
+        slow.node().read_barrier(SOON),
+        slow.node().shutdown(),
+    ));
     let beyond_the_deadline = Duration::from_millis(RAFT_STOP_MS_MAX + 200);
-    assert!(tokio::time::timeout(beyond_the_deadline, &mut both).await.is_err(), "both wait for the disk");
+    assert!(
+        tokio::time::timeout(beyond_the_deadline, &mut both).await.is_err(),
+        "both wait for the disk"
+    );
     slow.disk.release();
     assert!(both.await.0.is_err());
 }

@@ -23,8 +23,15 @@ async fn returning_follower_does_not_depose_the_leader() {
     nodes.cut(away);
     let asked = asks();
     // The isolated node asks for votes repeatedly, and no request arrives.
-    eventually("it asks for votes", SOON, async || expect(asks() >= asked + 5, || asks().to_string())).await;
-    assert_eq!(follows.status().term, before, "it raised its term without a majority of pre-votes");
+    eventually("it asks for votes", SOON, async || {
+        expect(asks() >= asked + 5, || asks().to_string())
+    })
+    .await;
+    assert_eq!(
+        follows.status().term,
+        before,
+        "it raised its term without a majority of pre-votes"
+    );
 
     nodes.heal(away);
     leads.node().propose(registrations("edge", 1, 0)).await.unwrap();
@@ -44,7 +51,10 @@ async fn crashed_leader_is_replaced_when_its_lease_ends() {
     drop(crashed);
     nodes.leader().await;
     let took = began.elapsed();
-    assert!(took > Duration::from_millis(LEASE_MS / 2), "the lease was not respected: {took:?}");
+    assert!(
+        took > Duration::from_millis(LEASE_MS / 2),
+        "the lease was not respected: {took:?}"
+    );
     assert!(took < Duration::from_millis(LEASE_MS + 1_000), "{took:?}");
 }
 
@@ -53,7 +63,11 @@ async fn single_voter_leads_without_responses() {
     let nodes = Nodes::found(1).await;
     let status = nodes.controllers[0].status();
     assert!(status.leads() && !status.leads_without_answers());
-    assert_eq!(status.leader_contact_age(), Some(Duration::ZERO), "also after a long time without writes");
+    assert_eq!(
+        status.leader_contact_age(),
+        Some(Duration::ZERO),
+        "also after a long time without writes"
+    );
     assert_eq!(nodes.controllers[0].node().live_leader(), status.id);
 }
 
@@ -65,12 +79,18 @@ async fn leadership_transfer_does_not_wait_for_the_lease() {
     let successor = nodes.controllers[to].id();
     eventually("the successor has answered the leader", SOON, async || {
         let status = nodes.controllers[from].status();
-        let fit = status.live(Duration::from_millis(ELECTION_MS_MAX)).any(|id| id == successor);
+        let fit = status
+            .live(Duration::from_millis(ELECTION_MS_MAX))
+            .any(|id| id == successor);
         expect(fit && status.lag_entries(successor).is_some(), || format!("{status:?}"))
     })
     .await;
     let began = Instant::now();
-    nodes.controllers[from].node().transfer_leadership(successor).await.unwrap();
+    nodes.controllers[from]
+        .node()
+        .transfer_leadership(successor)
+        .await
+        .unwrap();
     let took = began.elapsed();
     assert!(
         took < Duration::from_millis(ELECTION_MS_MIN),
@@ -89,10 +109,19 @@ async fn new_leader_can_write_at_once() {
         let successor = nodes.controllers[to].node();
         nodes.caught_up(to, from).await;
         let writing = async {
-            successor.status().wait_for(pilothouse::raft::Status::leads).await.unwrap();
+            successor
+                .status()
+                .wait_for(pilothouse::raft::Status::leads)
+                .await
+                .unwrap();
             successor.propose(registrations(&format!("edge-{round}"), 1, 0)).await
         };
-        let hand_over = async || nodes.controllers[from].node().transfer_leadership(nodes.controllers[to].id()).await;
+        let hand_over = async || {
+            nodes.controllers[from]
+                .node()
+                .transfer_leadership(nodes.controllers[to].id())
+                .await
+        };
         let (written, _) = tokio::join!(writing, eventually("leadership moves", SOON, hand_over));
         written.unwrap();
         (from, to) = (to, from);
@@ -109,7 +138,11 @@ async fn rejects_transfer_to_a_dead_or_unknown_member_or_a_learner() {
     let node = nodes.controllers[leader].node();
     let dead = nodes.controllers[dead].id();
     eventually("the leader notices its silence", SOON, async || {
-        let live = node.status().borrow().live(Duration::from_millis(ELECTION_MS_MAX)).any(|id| id == dead);
+        let live = node
+            .status()
+            .borrow()
+            .live(Duration::from_millis(ELECTION_MS_MAX))
+            .any(|id| id == dead);
         expect(!live, || "it counts as alive".to_owned())
     })
     .await;
@@ -129,16 +162,29 @@ async fn isolated_leader_cannot_read_or_write() {
     node.read_barrier(SOON).await.unwrap();
     nodes.cut(leader);
     let read = node.read_barrier(Duration::from_secs(1)).await.unwrap_err();
-    assert!(matches!(read, ProposeError::NoQuorum | ProposeError::Deadline { .. } | ProposeError::NotLeader { .. }));
+    assert!(matches!(
+        read,
+        ProposeError::NoQuorum | ProposeError::Deadline { .. } | ProposeError::NotLeader { .. }
+    ));
     // A read through any controller returns the other leader's writes, because it waits for a read barrier.
     let next = nodes.leader_except(&[leader]).await;
-    let write = async || nodes.controllers[next].node().propose(registrations("edge", 1, 0)).await;
+    let write = async || {
+        nodes.controllers[next]
+            .node()
+            .propose(registrations("edge", 1, 0))
+            .await
+    };
     eventually("the next leader writes", SOON, write).await;
     nodes.heal(leader);
     nodes.controllers[leader].becomes(RaftRole::Follower).await;
     nodes.caught_up(leader, next).await;
     let refused = node.read_barrier(SOON).await.unwrap_err();
-    assert_eq!(refused, ProposeError::NotLeader { leader: Some(nodes.controllers[next].id()) });
+    assert_eq!(
+        refused,
+        ProposeError::NotLeader {
+            leader: Some(nodes.controllers[next].id())
+        }
+    );
     nodes.controllers[next].node().read_barrier(SOON).await.unwrap();
     assert_eq!(nodes.controllers[next].node().read(|state| state.routers.len()), 1);
 }
@@ -149,7 +195,12 @@ async fn isolated_leader_cannot_read_or_write() {
 async fn late_responses_do_not_confirm_a_later_read() {
     let nodes = Nodes::found(3).await;
     let node = nodes.controllers[nodes.leader().await].node();
-    let followers: Vec<_> = nodes.followers().await.into_iter().map(|at| &nodes.controllers[at]).collect();
+    let followers: Vec<_> = nodes
+        .followers()
+        .await
+        .into_iter()
+        .map(|at| &nodes.controllers[at])
+        .collect();
     let write = || node.propose(Change::Forget("edge".parse().unwrap()));
     let reached = async |index| {
         for follower in &followers {
@@ -162,18 +213,28 @@ async fn late_responses_do_not_confirm_a_later_read() {
     };
     let before = write().await.unwrap().0.index;
     reached(before).await;
-    followers.iter().for_each(|follower| nodes.network.hold_responses(follower.port()));
+    followers
+        .iter()
+        .for_each(|follower| nodes.network.hold_responses(follower.port()));
     let mut written = pin!(write());
     assert!(futures::poll!(&mut written).is_pending());
     reached(before + 1).await;
-    followers.iter().for_each(|follower| nodes.network.drop_requests(follower.port()));
+    followers
+        .iter()
+        .for_each(|follower| nodes.network.drop_requests(follower.port()));
 
     let read = node.read_barrier(Duration::from_secs(1)).shared();
     for follower in &followers {
-        assert!(!matches!(timeout(Duration::from_millis(50), read.clone()).await, Ok(Ok(()))));
+        assert!(!matches!(
+            timeout(Duration::from_millis(50), read.clone()).await,
+            Ok(Ok(()))
+        ));
         nodes.network.release_responses(follower.port());
     }
-    assert!(read.await.is_err(), "no follower has heard from this leader since the read began");
+    assert!(
+        read.await.is_err(),
+        "no follower has heard from this leader since the read began"
+    );
 }
 
 /// The only connected majority includes a voter that still hears the old leader.
@@ -182,7 +243,9 @@ async fn leader_of_a_minority_hands_over() {
     let nodes = Nodes::found(4).await;
     let leader = nodes.leader().await;
     for far in &nodes.followers().await[1..] {
-        nodes.network.separate(nodes.controllers[leader].port(), nodes.controllers[*far].port());
+        nodes
+            .network
+            .separate(nodes.controllers[leader].port(), nodes.controllers[*far].port());
     }
     nodes.leader_except(&[leader]).await;
 }

@@ -18,7 +18,10 @@ async fn listeners(count: usize) -> (Vec<TcpListener>, Vec<SocketAddr>) {
     for _ in 0..count {
         listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
     }
-    let addresses = listeners.iter().map(|listener| listener.local_addr().unwrap()).collect();
+    let addresses = listeners
+        .iter()
+        .map(|listener| listener.local_addr().unwrap())
+        .collect();
     (listeners, addresses)
 }
 
@@ -32,8 +35,10 @@ fn clusters(nodes: &Nodes) -> Vec<Option<ClusterId>> {
 
 /// Waits until the founder has dialed a member this many times.
 async fn wait_for_dials(nodes: &Nodes, from: usize, member: SocketAddr, times: usize) {
-    let (from, start) =
-        (nodes.controllers[from].port(), nodes.network.dials(nodes.controllers[from].port(), member.port()));
+    let (from, start) = (
+        nodes.controllers[from].port(),
+        nodes.network.dials(nodes.controllers[from].port(), member.port()),
+    );
     let looked = || nodes.network.dials(from, member.port());
     eventually("the founder has dialed the member", SOON, async || {
         expect(looked() >= start + times, || looked().to_string())
@@ -51,14 +56,24 @@ async fn no_cluster_forms_before_every_initial_member_has_answered() {
         nodes.start(&founder(id, &addresses), listener).await;
     }
     wait_for_dials(&nodes, 0, addresses[2], 4).await;
-    assert_eq!(clusters(&nodes), [None, None, None], "two of three form no cluster without the third");
+    assert_eq!(
+        clusters(&nodes),
+        [None, None, None],
+        "two of three form no cluster without the third"
+    );
     for controller in &nodes.controllers {
-        assert!(matches!(&**controller.node().lists().borrow(), ListState::Unknown), "unknown, which is not empty");
+        assert!(
+            matches!(&**controller.node().lists().borrow(), ListState::Unknown),
+            "unknown, which is not empty"
+        );
     }
     nodes.network.heal(addresses[2].port());
     nodes.settled().await;
     let formed = clusters(&nodes);
-    assert!(formed[0].is_some() && formed.iter().all(|cluster| *cluster == formed[0]), "{formed:?}");
+    assert!(
+        formed[0].is_some() && formed.iter().all(|cluster| *cluster == formed[0]),
+        "{formed:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,7 +81,9 @@ async fn no_cluster_forms_with_a_member_of_another_cluster() {
     let mut nodes = Nodes::empty();
     let (mut listeners, addresses) = listeners(3).await;
     // By mistake, the third controller already is a cluster of its own.
-    let taken = nodes.start(&founder(1, &addresses[2..]), listeners.pop().unwrap()).await;
+    let taken = nodes
+        .start(&founder(1, &addresses[2..]), listeners.pop().unwrap())
+        .await;
     nodes.settled().await;
     for (id, listener) in (1..).zip(listeners) {
         let mut settings = founder(id, &addresses);
@@ -91,7 +108,11 @@ async fn no_cluster_forms_with_duplicate_router_addresses() {
         nodes.start(&founder(id, &addresses), listener).await;
     }
     wait_for_dials(&nodes, 0, addresses[2], 4).await;
-    assert_eq!(clusters(&nodes), [None, None, None], "they could never form a valid list");
+    assert_eq!(
+        clusters(&nodes),
+        [None, None, None],
+        "they could never form a valid list"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,22 +120,48 @@ async fn only_the_lowest_of_the_initial_members_enlists_the_others() {
     let mut nodes = Nodes::empty();
     let (mut listeners, addresses) = listeners(2).await;
     let second = nodes.start(&founder(2, &addresses), listeners.pop().unwrap()).await;
-    let mut client = RaftPeerClient::connect(format!("http://{}", addresses[1])).await.unwrap();
+    let mut client = RaftPeerClient::connect(format!("http://{}", addresses[1]))
+        .await
+        .unwrap();
     let own = nodes.controllers[second].node().me().incarnation.to_bytes().to_vec();
-    let party = |id, incarnation| Some(Party { id, incarnation, ..Party::default() });
+    let party = |id, incarnation| {
+        Some(Party {
+            id,
+            incarnation,
+            ..Party::default()
+        })
+    };
     let mut enlist = async |sender, id, incarnation: &Vec<u8>| {
         let target = party(id, incarnation.clone());
         let sender = party(sender, vec![9; 16]);
-        let header = Header { cluster_id: vec![7; 16], epoch: 1, sender, target, ..Header::default() };
+        let header = Header {
+            cluster_id: vec![7; 16],
+            epoch: 1,
+            sender,
+            target,
+            ..Header::default()
+        };
         client
             .enlist(EnlistRequest { header: Some(header) })
             .await
             .map(drop)
             .map_err(|status| status.code())
     };
-    assert_eq!(enlist(3, 2, &own).await, Err(Code::FailedPrecondition), "3 is not the founder");
-    assert_eq!(enlist(1, 4, &own).await, Err(Code::FailedPrecondition), "it is configured as 2");
-    assert_eq!(enlist(1, 2, &vec![8; 16]).await, Err(Code::PermissionDenied), "the directory was replaced");
+    assert_eq!(
+        enlist(3, 2, &own).await,
+        Err(Code::FailedPrecondition),
+        "3 is not the founder"
+    );
+    assert_eq!(
+        enlist(1, 4, &own).await,
+        Err(Code::FailedPrecondition),
+        "it is configured as 2"
+    );
+    assert_eq!(
+        enlist(1, 2, &vec![8; 16]).await,
+        Err(Code::PermissionDenied),
+        "the directory was replaced"
+    );
     assert_eq!(clusters(&nodes), [None]);
     assert_eq!(enlist(1, 2, &own).await, Ok(()));
     assert_eq!(clusters(&nodes), [ClusterId::from_slice(&[7; 16])]);
@@ -137,12 +184,16 @@ async fn new_member_is_a_learner_with_all_data_before_it_votes() {
     assert_eq!(controller.id(), ControllerId::new(4).unwrap());
     controller.becomes(pilothouse::raft::RaftRole::Learner).await;
     // It also applies the earlier entries.
-    let voters = eventually("the list contains the learner, because it serves routers", SOON, || async {
-        match &**controller.node().lists().borrow() {
-            ListState::Known(list) if list.controllers().len() == 4 => Ok(list.voter_sets()[0].len()),
-            other => Err(format!("{other:?}")),
-        }
-    })
+    let voters = eventually(
+        "the list contains the learner, because it serves routers",
+        SOON,
+        || async {
+            match &**controller.node().lists().borrow() {
+                ListState::Known(list) if list.controllers().len() == 4 => Ok(list.voter_sets()[0].len()),
+                other => Err(format!("{other:?}")),
+            }
+        },
+    )
     .await;
     assert_eq!(voters, 3);
 }
@@ -159,15 +210,24 @@ async fn controller_that_waits_to_join_forms_no_cluster() {
         .await
         .unwrap();
     assert!(record.is_blank() && record.joins);
-    assert_eq!(nodes.controllers[newcomer].status().role, pilothouse::raft::RaftRole::Blank);
+    assert_eq!(
+        nodes.controllers[newcomer].status().role,
+        pilothouse::raft::RaftRole::Blank
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn controller_joins_although_its_enlist_request_is_canceled() {
     let mut nodes = Nodes::found(1).await;
     let place = nodes.newcomer().await;
-    let (leader, blank) = (nodes.controllers[0].node().clone(), nodes.controllers[place].node().clone());
-    let record = leader.identify(&endpoint(nodes.controllers[place].peer), None).await.unwrap();
+    let (leader, blank) = (
+        nodes.controllers[0].node().clone(),
+        nodes.controllers[place].node().clone(),
+    );
+    let record = leader
+        .identify(&endpoint(nodes.controllers[place].peer), None)
+        .await
+        .unwrap();
     let member = record.member(ControllerId::new(2).unwrap());
     let asking = tokio::spawn(async move { leader.enlist(&member).await });
     // The directory is assigned, but Raft does not run yet.
@@ -178,7 +238,10 @@ async fn controller_joins_although_its_enlist_request_is_canceled() {
     };
     tokio::time::timeout(SOON, assigned).await.unwrap();
     asking.abort();
-    let runs =
-        async || expect(nodes.controllers[place].status().role != RaftRole::Blank, || "Raft does not run".to_owned());
+    let runs = async || {
+        expect(nodes.controllers[place].status().role != RaftRole::Blank, || {
+            "Raft does not run".to_owned()
+        })
+    };
     eventually("Raft runs", SOON, runs).await;
 }

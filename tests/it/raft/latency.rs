@@ -19,7 +19,11 @@ fn far(settings: &mut Settings) {
 
 /// Timeouts for a shorter distance than that of the test, which still work over it.
 fn short(settings: &mut Settings) {
-    let timing = Timing { heartbeat_ms: 400, election_min_ms: 1_200, election_max_ms: 2_400 };
+    let timing = Timing {
+        heartbeat_ms: 400,
+        election_min_ms: 1_200,
+        election_max_ms: 2_400,
+    };
     *settings = settings.clone().with_timing(timing);
 }
 
@@ -45,7 +49,11 @@ async fn replaces_its_leader(distance: Distance, tune: fn(&mut Settings)) {
     nodes.controllers[lost].node().abort();
     let next = eventually("the next leader writes", SOON, async || {
         let next = nodes.leader_except(&[lost]).await;
-        nodes.controllers[next].node().propose(registrations("after", 1, 0)).await.map(|_| next)
+        nodes.controllers[next]
+            .node()
+            .propose(registrations("after", 1, 0))
+            .await
+            .map(|_| next)
     })
     .await;
     assert_eq!(nodes.controllers[next].node().read(|state| state.routers.len()), 2);
@@ -59,10 +67,17 @@ async fn adds_a_voter(distance: Distance, tune: fn(&mut Settings)) {
     let voters = nodes.controllers.iter().map(super::nodes::Controller::id).collect();
     nodes.step(&Step::SetVoters(voters)).await;
     let votes = |place: usize| {
-        let membership = nodes.controllers[place].node().read(|state| state.membership.clone()).unwrap().membership;
+        let membership = nodes.controllers[place]
+            .node()
+            .read(|state| state.membership.clone())
+            .unwrap()
+            .membership;
         membership.voters().contains(&member.id)
     };
-    eventually("the newcomer knows that it votes", SOON, async || expect(votes(newcomer), String::new)).await;
+    eventually("the newcomer knows that it votes", SOON, async || {
+        expect(votes(newcomer), String::new)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

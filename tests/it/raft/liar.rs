@@ -56,7 +56,12 @@ impl Liar {
     pub(super) async fn start(lie: Lie) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let liar = Self { port, appends: Counter::default(), votes: Counter::default(), lie };
+        let liar = Self {
+            port,
+            appends: Counter::default(),
+            votes: Counter::default(),
+            lie,
+        };
         let service = RaftPeerServer::new(liar.clone());
         tokio::spawn(
             Server::builder()
@@ -68,12 +73,19 @@ impl Liar {
 
     fn vote(&self) -> Option<Vote> {
         let Lie::Vote(term) = self.lie else { return None };
-        Some(Vote { term, voted_for: 1, committed: false })
+        Some(Vote {
+            term,
+            voted_for: 1,
+            committed: false,
+        })
     }
 
     fn judge(&self) -> Response<VoteResponse> {
         self.votes.add();
-        Response::new(VoteResponse { vote: self.vote(), ..VoteResponse::default() })
+        Response::new(VoteResponse {
+            vote: self.vote(),
+            ..VoteResponse::default()
+        })
     }
 
     fn append(&self, message: &AppendRequest) -> AppendResponse {
@@ -84,7 +96,11 @@ impl Liar {
             Lie::Matches(party) => (Some(Kind::Matched(prev)), Some(party.clone())),
             Lie::Lacks => (Some(Kind::Conflict(prev)), None),
         };
-        AppendResponse { kind, from, ..AppendResponse::default() }
+        AppendResponse {
+            kind,
+            from,
+            ..AppendResponse::default()
+        }
     }
 }
 
@@ -102,7 +118,9 @@ impl RaftPeer for Liar {
 
     async fn append(&self, request: Request<Streaming<AppendRequest>>) -> Result<Response<Self::AppendStream>, Status> {
         let liar = self.clone();
-        let answers = request.into_inner().map(move |message| message.map(|message| liar.append(&message)));
+        let answers = request
+            .into_inner()
+            .map(move |message| message.map(|message| liar.append(&message)));
         Ok(Response::new(Box::pin(answers)))
     }
 
@@ -115,7 +133,10 @@ impl RaftPeer for Liar {
     }
 
     async fn snapshot(&self, _: Request<Streaming<SnapshotChunk>>) -> Result<Response<SnapshotResponse>, Status> {
-        Ok(Response::new(SnapshotResponse { vote: self.vote(), ..SnapshotResponse::default() }))
+        Ok(Response::new(SnapshotResponse {
+            vote: self.vote(),
+            ..SnapshotResponse::default()
+        }))
     }
 
     async fn snapshot_piece(
@@ -129,6 +150,9 @@ impl RaftPeer for Liar {
         &self,
         _: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
-        Ok(Response::new(TransferLeaderResponse { vote: self.vote(), ..TransferLeaderResponse::default() }))
+        Ok(Response::new(TransferLeaderResponse {
+            vote: self.vote(),
+            ..TransferLeaderResponse::default()
+        }))
     }
 }

@@ -11,7 +11,10 @@ use super::nodes::{Nodes, registrations};
 use crate::support::{SOON, eventually, expect};
 
 fn ids(numbers: impl IntoIterator<Item = u64>) -> BTreeSet<ControllerId> {
-    numbers.into_iter().map(|number| ControllerId::new(number).unwrap()).collect()
+    numbers
+        .into_iter()
+        .map(|number| ControllerId::new(number).unwrap())
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,8 +30,10 @@ async fn next_leader_completes_an_unfinished_joint_change() {
     // committed.
     nodes.cut(late);
     nodes.cut(newcomer);
-    let (node, last) =
-        (nodes.controllers[leader].node().clone(), nodes.controllers[leader].applied_membership().unwrap());
+    let (node, last) = (
+        nodes.controllers[leader].node().clone(),
+        nodes.controllers[leader].applied_membership().unwrap(),
+    );
     let log = nodes.controllers[leader].status().last_log;
     let change = tokio::spawn(async move { node.execute_step(&Step::SetVoters(ids(1..=4)), last).await });
     eventually("the heir has the joint entry", SOON, async || {
@@ -44,15 +49,25 @@ async fn next_leader_completes_an_unfinished_joint_change() {
     assert_eq!(next, heir, "no other node has the entry");
     for place in [heir, late, newcomer] {
         eventually("the change is finished", SOON, async || {
-            let membership = nodes.controllers[place].node().read(|state| state.membership.clone()).unwrap().membership;
+            let membership = nodes.controllers[place]
+                .node()
+                .read(|state| state.membership.clone())
+                .unwrap()
+                .membership;
             expect(membership.voter_sets() == [ids(1..=4)], || format!("{membership:?}"))
         })
         .await;
         let lists = nodes.controllers[place].node().lists();
         let list = lists.borrow().clone();
-        assert!(matches!(&*list, ListState::Known(list) if list.controllers().len() == 4), "{list:?}");
+        assert!(
+            matches!(&*list, ListState::Known(list) if list.controllers().len() == 4),
+            "{list:?}"
+        );
     }
-    assert!(change.await.unwrap().is_err(), "the isolated leader cannot know the outcome");
+    assert!(
+        change.await.unwrap().is_err(),
+        "the isolated leader cannot know the outcome"
+    );
     nodes.heal(leader);
     nodes.caught_up(leader, next).await;
 }
@@ -65,7 +80,10 @@ async fn rejects_a_step_based_on_an_outdated_membership() {
     let planned_upon = nodes.controllers[leader].applied_membership().unwrap();
     nodes.add(newcomer, 4).await;
     let late = Step::RemoveLearner(ControllerId::new(4).unwrap());
-    assert_eq!(nodes.controllers[leader].node().execute_step(&late, planned_upon).await, Err(ChangeError::Stale));
+    assert_eq!(
+        nodes.controllers[leader].node().execute_step(&late, planned_upon).await,
+        Err(ChangeError::Stale)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -85,8 +103,15 @@ async fn moved_member_is_dialed_at_its_new_address() {
     nodes.cut(moves);
     nodes.network.forget_dials();
     nodes.heal(moves);
-    nodes.controllers[leader].node().propose(registrations("edge", 1, 0)).await.unwrap();
+    nodes.controllers[leader]
+        .node()
+        .propose(registrations("edge", 1, 0))
+        .await
+        .unwrap();
     nodes.caught_up(moves, leader).await;
     let hosts = nodes.network.hosts(nodes.controllers[leader].port(), port);
-    assert!(hosts.iter().any(|host| host == "localhost") && !hosts.iter().any(|host| host == "127.0.0.1"), "{hosts:?}");
+    assert!(
+        hosts.iter().any(|host| host == "localhost") && !hosts.iter().any(|host| host == "127.0.0.1"),
+        "{hosts:?}"
+    );
 }

@@ -13,3 +13,5 @@ mod snapshot_transfers;
 mod snapshots;
 mod stale_copies;
 mod streams;
+mod swapped_addresses;
+mod terms;

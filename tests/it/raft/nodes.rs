@@ -12,11 +12,13 @@ use pilothouse::domain::membership_change::Step;
 use pilothouse::domain::negotiation::ProtocolRange;
 use pilothouse::domain::state::LogPosition;
 use pilothouse::proto::peer::Header;
+use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
 use pilothouse::raft::{Bootstrap, InitialMember, Node, RaftRole, Seams, Settings, Status};
 use pilothouse::storage::{self, Directory, OnFatal};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
 
 use super::disks::Disk;
 use crate::support::network::{Distance, Network};
@@ -40,6 +42,10 @@ impl Controller {
         self.node.status().borrow().clone()
     }
 
+    pub(super) async fn peer_client(&self) -> RaftPeerClient<Channel> {
+        RaftPeerClient::connect(format!("http://{}", self.peer)).await.unwrap()
+    }
+
     pub(super) fn port(&self) -> u16 {
         self.peer.port()
     }
@@ -49,7 +55,8 @@ impl Controller {
     }
 
     pub(super) fn applied_membership(&self) -> Option<LogPosition> {
-        self.node.read(|state| state.membership.as_ref().map(|applied| applied.position))
+        self.node
+            .read(|state| state.membership.as_ref().map(|applied| applied.position))
     }
 }
 
@@ -70,7 +77,12 @@ impl Nodes {
 
     /// The same, at an older feature level.
     pub(super) async fn found_at(size: usize, found_at: FeatureLevel) -> Self {
-        Self { found_at, ..Self::empty() }.founded(size).await
+        Self {
+            found_at,
+            ..Self::empty()
+        }
+        .founded(size)
+        .await
     }
 
     /// The same, with changed settings.
@@ -122,10 +134,18 @@ impl Nodes {
         let path = self.directory.path().join(peer.port().to_string());
         // A test that ends deletes the directories of nodes that still run.
         let (on_fatal, disk) = (OnFatal::call(|_| {}), Disk::default());
-        let opened = storage::Settings { on_fatal, sync_delay: disk.delay(), ..storage::Settings::default() };
+        let opened = storage::Settings {
+            on_fatal,
+            sync_delay: disk.delay(),
+            ..storage::Settings::default()
+        };
         let directory = Directory::open_with(&path, opened).unwrap();
         let dialer = self.network.dialer(peer.port());
-        let seams = Seams { dialer, initial_level: self.found_at, ..Seams::default() };
+        let seams = Seams {
+            dialer,
+            initial_level: self.found_at,
+            ..Seams::default()
+        };
         let mut settings = settings.clone();
         // Nothing listens at the last two addresses; they only have to be unique.
         let at = |host: &str| vec![format!("http://{host}:{}", peer.port()).parse().unwrap()];
@@ -135,7 +155,13 @@ impl Nodes {
         let stop = CancellationToken::new();
         let (serving, ends) = (node.clone(), stop.clone());
         tokio::spawn(async move { serving.serve_peers(listener, ends.cancelled_owned()).await });
-        self.controllers.push(Controller { peer, path, disk, node, stop });
+        self.controllers.push(Controller {
+            peer,
+            path,
+            disk,
+            node,
+            stop,
+        });
         self.controllers.len() - 1
     }
 
@@ -150,8 +176,11 @@ impl Nodes {
     pub(super) async fn settled(&self) {
         self.leader().await;
         for controller in &self.controllers {
-            let founded =
-                async || expect(controller.node.read(|state| state.identity.is_some()), || controller.describe());
+            let founded = async || {
+                expect(controller.node.read(|state| state.identity.is_some()), || {
+                    controller.describe()
+                })
+            };
             eventually("it knows its cluster", SOON, founded).await;
         }
     }
@@ -165,7 +194,13 @@ impl Nodes {
     pub(super) async fn leader_except(&self, others: &[usize]) -> usize {
         eventually("a member leads", SOON, async || {
             let leads = |place: &usize| self.controllers[*place].status().leads() && !others.contains(place);
-            let statuses = || self.controllers.iter().map(Controller::describe).collect::<Vec<_>>().join("; ");
+            let statuses = || {
+                self.controllers
+                    .iter()
+                    .map(Controller::describe)
+                    .collect::<Vec<_>>()
+                    .join("; ")
+            };
             (0..self.controllers.len()).find(leads).ok_or_else(statuses)
         })
         .await
@@ -257,7 +292,11 @@ pub(super) fn founder(id: u64, addresses: &[SocketAddr]) -> Settings {
     };
     let members: Vec<_> = (1..).zip(addresses).map(member).collect();
     let own = ControllerId::new(id).unwrap();
-    Settings::new(format!("controller-{id}").parse().unwrap(), Some(own), Bootstrap::InitialMembers(members))
+    Settings::new(
+        format!("controller-{id}").parse().unwrap(),
+        Some(own),
+        Bootstrap::InitialMembers(members),
+    )
 }
 
 pub(super) fn endpoint(address: SocketAddr) -> Endpoint {
@@ -280,5 +319,8 @@ pub(super) fn registrations(prefix: &str, count: usize, label_bytes: usize) -> C
 
 /// Total size of the files in a folder.
 pub(super) fn folder_bytes(path: &Path) -> u64 {
-    std::fs::read_dir(path).unwrap().map(|file| file.unwrap().metadata().unwrap().len()).sum()
+    std::fs::read_dir(path)
+        .unwrap()
+        .map(|file| file.unwrap().metadata().unwrap().len())
+        .sum()
 }

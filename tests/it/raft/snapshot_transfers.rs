@@ -23,17 +23,28 @@ const BESIDE_MAX: u64 = 200_000;
 /// Ten writes per second: fewer entries than stay in the log during the transfer.
 const LOOKS_PER_WRITE: u32 = 5;
 /// 1 Mbit/s.
-const SLOW: Distance = Distance { round_trip: Duration::from_millis(40), bytes_per_second: 125_000 };
+const SLOW: Distance = Distance {
+    round_trip: Duration::from_millis(40),
+    bytes_per_second: 125_000,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_over_a_slow_link_resumes_after_an_interruption() {
     let mut nodes = Nodes::tuned(1, |settings| settings.snapshot_every_entries = SNAPSHOT_EVERY).await;
     let write = async |nodes: &Nodes, name: &str, count, bytes| {
-        nodes.controllers[0].node().propose(registrations(name, count, bytes)).await.map(drop)
+        nodes.controllers[0]
+            .node()
+            .propose(registrations(name, count, bytes))
+            .await
+            .map(drop)
     };
     write(&nodes, "large", LARGE_ROUTERS, LABEL_BYTES).await.unwrap();
-    let names: Vec<_> = (0..3 * SNAPSHOT_EVERY).map(|number| format!("small-{number}")).collect();
-    try_join_all(names.iter().map(|name| write(&nodes, name, 1, 0))).await.unwrap();
+    let names: Vec<_> = (0..3 * SNAPSHOT_EVERY)
+        .map(|number| format!("small-{number}"))
+        .collect();
+    try_join_all(names.iter().map(|name| write(&nodes, name, 1, 0)))
+        .await
+        .unwrap();
     // The log starts at the older of two snapshots.
     let further = Cell::new(0);
     eventually("the large entry is only in a snapshot", SOON, async || {
@@ -61,12 +72,16 @@ async fn snapshot_over_a_slow_link_resumes_after_an_interruption() {
     eventually("the learner has the earlier entries", SOON, async || {
         looks.set(looks.get() + 1);
         if looks.get() % LOOKS_PER_WRITE == 0 {
-            write(&nodes, &format!("meanwhile-{}", looks.get()), 1, 0).await.unwrap();
+            write(&nodes, &format!("meanwhile-{}", looks.get()), 1, 0)
+                .await
+                .unwrap();
         }
         let transfer = nodes.controllers[0].node().links().transfers().to(id);
         shown.set(shown.get() || transfer.is_some_and(|transfer| transfer.received_bytes > 0));
         let (has, had) = (routers(learner), LARGE_ROUTERS + names.len());
-        expect(has >= had, || format!("{has} of {had}, {:?}", nodes.controllers[learner].status()))
+        expect(has >= had, || {
+            format!("{has} of {had}, {:?}", nodes.controllers[learner].status())
+        })
     })
     .await;
     nodes.caught_up(learner, 0).await;

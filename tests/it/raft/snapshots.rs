@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use pilothouse::domain::controller_list::ListState;
 use pilothouse::domain::state::LogPosition;
 use pilothouse::proto::peer::SnapshotChunk;
-use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
 use pilothouse::proto::store::{SnapshotHeader, Vote};
 use pilothouse::raft::RaftRole;
 use pilothouse::raft::log_store::LogStore;
@@ -46,7 +45,9 @@ async fn interrupted_snapshot_is_installed_without_a_restart() {
     nodes.cut(behind);
 
     let chunk = u64::try_from(CHUNK_BYTES_MAX).unwrap();
-    let entries = usize::try_from(CHUNKS_MIN * chunk).unwrap().div_ceil(LABEL_BYTES * ROUTERS_AN_ENTRY);
+    let entries = usize::try_from(CHUNKS_MIN * chunk)
+        .unwrap()
+        .div_ceil(LABEL_BYTES * ROUTERS_AN_ENTRY);
     for number in 0..entries.max(40) {
         leads
             .node()
@@ -72,7 +73,10 @@ async fn interrupted_snapshot_is_installed_without_a_restart() {
     .await;
     assert!(!nodes.network.will_cut(lags.port()), "the first transfer was cut");
     let bytes = folder_bytes(&lags.path.join("snapshots"));
-    assert!(bytes > CUT_AFTER_CHUNKS * chunk, "the cut was within the snapshot of {bytes} bytes");
+    assert!(
+        bytes > CUT_AFTER_CHUNKS * chunk,
+        "the cut was within the snapshot of {bytes} bytes"
+    );
     println!(
         "installed a snapshot of {} chunks, the transfer before it was cut after {CUT_AFTER_CHUNKS}",
         bytes / chunk
@@ -94,7 +98,10 @@ async fn damaged_snapshot_is_replaced_by_the_previous_one() {
     let written = AtomicUsize::new(0);
     eventually("the log begins after an entry that it had", SOON, async || {
         let number = written.fetch_add(1, Ordering::Relaxed);
-        only.node().propose(registrations(&format!("edge-{number}"), 1, 0)).await.unwrap();
+        only.node()
+            .propose(registrations(&format!("edge-{number}"), 1, 0))
+            .await
+            .unwrap();
         expect(only.status().purged.is_some(), || format!("{number} entries"))
     })
     .await;
@@ -114,12 +121,74 @@ async fn damaged_snapshot_is_replaced_by_the_previous_one() {
     bytes[middle] ^= 1;
     std::fs::write(&snapshots[1], bytes).unwrap();
 
-    let settings = storage::Settings { on_fatal: OnFatal::call(|_| {}), ..storage::Settings::default() };
+    let settings = storage::Settings {
+        on_fatal: OnFatal::call(|_| {}),
+        ..storage::Settings::default()
+    };
     let directory = Directory::open_with(folder.path(), settings).unwrap();
     let log = LogStore::open(&directory).unwrap();
-    let restored = StateMachine::open(&directory, &log).unwrap().applied().read(|state| state.applied);
-    assert!(restored < before && restored >= directory.log().purged(), "{restored:?}");
-    assert_eq!(directory.log().last_index(), before.map(|before| before.index), "the log has the rest");
+    let restored = StateMachine::open(&directory, &log)
+        .unwrap()
+        .applied()
+        .read(|state| state.applied);
+    assert!(
+        restored < before && restored >= directory.log().purged(),
+        "{restored:?}"
+    );
+    assert_eq!(
+        directory.log().last_index(),
+        before.map(|before| before.index),
+        "the log has the rest"
+    );
+}
+
+/// Transfers that must fail, each with its fault and the code that rejects it. `chunk` makes a valid first chunk.
+fn damaged_transfers(chunk: impl Fn(&[u8]) -> SnapshotChunk) -> [(&'static str, Code, Vec<SnapshotChunk>); 6] {
+    let good = chunk(b"a chunk");
+    let sha256 = |bytes: &[u8]| <sha2::Sha256 as sha2::Digest>::digest(bytes).to_vec();
+    // The complete snapshot in one chunk: without the check of the chunk, only the content would be wrong.
+    let whole = SnapshotChunk {
+        last: true,
+        sha256: sha256(b"a chunk"),
+        ..good.clone()
+    };
+    let second = SnapshotChunk {
+        last: true,
+        sha256: sha256(b"a chunka chunk"),
+        offset: 8,
+        ..good.clone()
+    };
+    [
+        (
+            "a flipped bit",
+            Code::DataLoss,
+            vec![SnapshotChunk {
+                crc32c: good.crc32c ^ 1,
+                ..whole.clone()
+            }],
+        ),
+        (
+            "a chunk with a wrong offset",
+            Code::DataLoss,
+            vec![good.clone(), second],
+        ),
+        (
+            "a chunk over its limit",
+            Code::ResourceExhausted,
+            vec![chunk(&vec![0; CHUNK_BYTES_MAX + 1])],
+        ),
+        ("no last chunk", Code::DataLoss, vec![good.clone()]),
+        (
+            "a wrong checksum",
+            Code::DataLoss,
+            vec![SnapshotChunk {
+                last: true,
+                sha256: vec![0; 32],
+                ..good.clone()
+            }],
+        ),
+        ("no snapshot", Code::Internal, vec![whole]),
+    ]
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,7 +196,11 @@ async fn damaged_chunk_ends_the_transfer_and_leaves_no_files() {
     let nodes = Nodes::found(3).await;
     let (leader, follower) = (nodes.leader().await, nodes.followers().await[0]);
     let (leads, follows) = (&nodes.controllers[leader], &nodes.controllers[follower]);
-    let vote = Some(Vote { term: leads.status().term, voted_for: leads.id().get(), committed: true });
+    let vote = Some(Vote {
+        term: leads.status().term,
+        voted_for: leads.id().get(),
+        committed: true,
+    });
     let chunk = |data: &[u8]| SnapshotChunk {
         header: Some(nodes.header(leader, follower)),
         vote,
@@ -135,21 +208,8 @@ async fn damaged_chunk_ends_the_transfer_and_leaves_no_files() {
         data: data.to_vec(),
         ..SnapshotChunk::default()
     };
-    let good = chunk(b"a chunk");
-    let sha256 = |bytes: &[u8]| <sha2::Sha256 as sha2::Digest>::digest(bytes).to_vec();
-    // The complete snapshot in one chunk: without the check of the chunk, only the content would be wrong.
-    let whole = SnapshotChunk { last: true, sha256: sha256(b"a chunk"), ..good.clone() };
-    let second = SnapshotChunk { last: true, sha256: sha256(b"a chunka chunk"), offset: 8, ..good.clone() };
-    let bad: [(&str, Code, Vec<SnapshotChunk>); 6] = [
-        ("a flipped bit", Code::DataLoss, vec![SnapshotChunk { crc32c: good.crc32c ^ 1, ..whole.clone() }]),
-        ("a chunk with a wrong offset", Code::DataLoss, vec![good.clone(), second]),
-        ("a chunk over its limit", Code::ResourceExhausted, vec![chunk(&vec![0; CHUNK_BYTES_MAX + 1])]),
-        ("no last chunk", Code::DataLoss, vec![good.clone()]),
-        ("a wrong checksum", Code::DataLoss, vec![SnapshotChunk { last: true, sha256: vec![0; 32], ..good.clone() }]),
-        ("no snapshot", Code::Internal, vec![whole]),
-    ];
-    let mut client = RaftPeerClient::connect(format!("http://{}", follows.peer)).await.unwrap();
-    for (what, code, chunks) in bad {
+    let mut client = follows.peer_client().await;
+    for (what, code, chunks) in damaged_transfers(chunk) {
         let refused = client.snapshot(tokio_stream::iter(chunks)).await.unwrap_err();
         assert_eq!(refused.code(), code, "{what}: {refused}");
         assert_eq!(folder_bytes(&follows.path.join("snapshots")), 0, "{what}");
@@ -166,7 +226,11 @@ async fn unreadable_snapshot_ends_the_controller_and_names_the_build() {
     let term = leads.status().term;
     // A file from another controller, whose header has a feature level that no present build can read.
     let elsewhere = tempfile::tempdir().unwrap();
-    let header = SnapshotHeader { level: u32::MAX, ..SnapshotHeader::default() }.encode_length_delimited_to_vec();
+    let header = SnapshotHeader {
+        level: u32::MAX,
+        ..SnapshotHeader::default()
+    }
+    .encode_length_delimited_to_vec();
     let files = SnapshotFiles::open(elsewhere.path()).unwrap();
     let mut writer = files.create(LogPosition { term, index: 1_000 }).unwrap();
     writer.write_all(&header).unwrap();
@@ -180,10 +244,23 @@ async fn unreadable_snapshot_ends_the_controller_and_names_the_build() {
         last: true,
         ..SnapshotChunk::default()
     };
-    let leading = Vote { term, voted_for: leads.id().get(), committed: true };
-    let mut client = RaftPeerClient::connect(format!("http://{}", follows.peer)).await.unwrap();
+    let leading = Vote {
+        term,
+        voted_for: leads.id().get(),
+        committed: true,
+    };
+    let mut client = follows.peer_client().await;
     let mut ended = std::pin::pin!(follows.node().fatal());
-    for (vote, ends) in [(Vote { committed: false, ..leading }, false), (leading, true)] {
+    for (vote, ends) in [
+        (
+            Vote {
+                committed: false,
+                ..leading
+            },
+            false,
+        ),
+        (leading, true),
+    ] {
         let refused = client.snapshot(tokio_stream::iter([chunk(vote)])).await.unwrap_err();
         assert_eq!(refused.code(), Code::Internal, "{refused}");
         assert_eq!(folder_bytes(&follows.path.join("snapshots")), 0);

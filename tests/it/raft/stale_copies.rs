@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use pilothouse::domain::command::{Change, Outcome};
 use pilothouse::domain::feature::FeatureLevel;
-use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
 use pilothouse::proto::peer::{AppendRequest, Party, VoteRequest, append_response};
 use pilothouse::proto::store::{LogId, Vote};
 use pilothouse::raft::RejectedMember;
@@ -19,7 +18,10 @@ const LIVE_WITHIN: Duration = Duration::from_secs(1);
 
 /// The identity that a second start on a copy of the member's directory would send.
 fn copy_of(nodes: &Nodes, member: usize, to: usize) -> Party {
-    Party { boot: vec![9; 16], ..nodes.header(member, to).sender.unwrap() }
+    Party {
+        boot: vec![9; 16],
+        ..nodes.header(member, to).sender.unwrap()
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -31,18 +33,30 @@ async fn rejects_and_reports_requests_of_a_copy() {
     let mut copy = original.clone();
     copy.sender = Some(copy_of(&nodes, member, other));
     let id = nodes.controllers[member].id();
-    let client = RaftPeerClient::connect(format!("http://{}", nodes.controllers[other].peer))
-        .await
-        .unwrap();
+    let client = nodes.controllers[other].peer_client().await;
     let ask = async |header| {
-        let vote = Some(Vote { term: 0, voted_for: id.get(), committed: false });
-        let request = VoteRequest { header: Some(header), vote, ..VoteRequest::default() };
+        let vote = Some(Vote {
+            term: 0,
+            voted_for: id.get(),
+            committed: false,
+        });
+        let request = VoteRequest {
+            header: Some(header),
+            vote,
+            ..VoteRequest::default()
+        };
         client.clone().pre_vote(request).await.map(drop)
     };
-    let named = [RejectedMember { controller: id, beside_original: true }];
+    let named = [RejectedMember {
+        controller: id,
+        beside_original: true,
+    }];
     eventually("the copy is reported", SOON, async || {
         let refused = ask(copy.clone()).await.err().ok_or("the copy is accepted")?;
-        assert!(refused.code() == Code::PermissionDenied && refused.message().contains("older copy"), "{refused}");
+        assert!(
+            refused.code() == Code::PermissionDenied && refused.message().contains("older copy"),
+            "{refused}"
+        );
         if nodes.controllers[other].node().rejected_members() == named {
             Ok(())
         } else {
@@ -67,17 +81,31 @@ async fn replace(nodes: &Nodes, lie: impl FnOnce(usize, usize) -> Lie) -> (usize
 #[tokio::test(flavor = "multi_thread")]
 async fn does_not_count_responses_of_a_copy() {
     let nodes = Nodes::found(3).await;
-    let (leader, replaced, liar) =
-        replace(&nodes, |leader, replaced| Lie::Matches(copy_of(&nodes, replaced, leader))).await;
-    let id = nodes.controllers[replaced].id();
-    eventually("the copy does not count", SOON, async || {
-        let live = nodes.controllers[leader].status().live(LIVE_WITHIN).any(|live| live == id);
-        let named = nodes.controllers[leader].node().rejected_members()
-            == [RejectedMember { controller: id, beside_original: false }];
-        expect(liar.appends.count() > 0 && !live && named, || format!("{:?}", nodes.controllers[leader].status()))
+    let (leader, replaced, liar) = replace(&nodes, |leader, replaced| {
+        Lie::Matches(copy_of(&nodes, replaced, leader))
     })
     .await;
-    nodes.controllers[leader].node().propose(registrations("edge", 1, 0)).await.unwrap();
+    let id = nodes.controllers[replaced].id();
+    eventually("the copy does not count", SOON, async || {
+        let live = nodes.controllers[leader]
+            .status()
+            .live(LIVE_WITHIN)
+            .any(|live| live == id);
+        let named = nodes.controllers[leader].node().rejected_members()
+            == [RejectedMember {
+                controller: id,
+                beside_original: false,
+            }];
+        expect(liar.appends.count() > 0 && !live && named, || {
+            format!("{:?}", nodes.controllers[leader].status())
+        })
+    })
+    .await;
+    nodes.controllers[leader]
+        .node()
+        .propose(registrations("edge", 1, 0))
+        .await
+        .unwrap();
 }
 
 /// As after a virtual machine was reset to a snapshot of its memory and disk: the process continues with the same boot
@@ -90,10 +118,21 @@ async fn does_not_count_a_member_that_lost_acknowledged_entries() {
     let id = nodes.controllers[replaced].id();
     eventually("it is reported", SOON, async || {
         let kept_out = nodes.controllers[leader].node().rejected_members();
-        expect(kept_out == [RejectedMember { controller: id, beside_original: false }], || format!("{kept_out:?}"))
+        expect(
+            kept_out
+                == [RejectedMember {
+                    controller: id,
+                    beside_original: false,
+                }],
+            || format!("{kept_out:?}"),
+        )
     })
     .await;
-    nodes.controllers[leader].node().propose(registrations("edge", 1, 0)).await.unwrap();
+    nodes.controllers[leader]
+        .node()
+        .propose(registrations("edge", 1, 0))
+        .await
+        .unwrap();
     assert_eq!(nodes.controllers[leader].status().term, term);
     // With its own disk, the member takes part again.
     nodes.network.correct_redirects();
@@ -104,19 +143,30 @@ async fn does_not_count_a_member_that_lost_acknowledged_entries() {
 async fn rejects_a_leader_that_contradicts_committed_entries() {
     let nodes = Nodes::found(3).await;
     let (leader, follower) = (nodes.leader().await, nodes.followers().await[0]);
-    nodes.controllers[leader].node().propose(registrations("edge", 3, 0)).await.unwrap();
+    nodes.controllers[leader]
+        .node()
+        .propose(registrations("edge", 3, 0))
+        .await
+        .unwrap();
     nodes.caught_up(follower, leader).await;
     let (leads, follows) = (&nodes.controllers[leader], &nodes.controllers[follower]);
     assert_eq!(follows.node().conflicting_leader(), None);
     let before = follows.status();
     let committed = follows.node().read(|state| state.applied).unwrap();
-    let mut client = RaftPeerClient::connect(format!("http://{}", follows.peer)).await.unwrap();
+    let mut client = follows.peer_client().await;
     // The last committed index, and the one before it.
     for index in [committed.index, committed.index - 1] {
         let message = AppendRequest {
             header: Some(nodes.header(leader, follower)),
-            vote: Some(Vote { term: before.term, voted_for: leads.id().get(), committed: true }),
-            prev: Some(LogId { term: committed.term - 1, index }),
+            vote: Some(Vote {
+                term: before.term,
+                voted_for: leads.id().get(),
+                committed: true,
+            }),
+            prev: Some(LogId {
+                term: committed.term - 1,
+                index,
+            }),
             ..AppendRequest::default()
         };
         let mut answers = client.append(tokio_stream::once(message)).await.unwrap().into_inner();
@@ -137,11 +187,18 @@ async fn answers_a_deposed_leader_with_the_newer_term() {
     let committed = follows.node().read(|state| state.applied).unwrap();
     let message = AppendRequest {
         header: Some(nodes.header(leader, follower)),
-        vote: Some(Vote { term: 0, voted_for: leads.id().get(), committed: true }),
-        prev: Some(LogId { term: 0, index: committed.index }),
+        vote: Some(Vote {
+            term: 0,
+            voted_for: leads.id().get(),
+            committed: true,
+        }),
+        prev: Some(LogId {
+            term: 0,
+            index: committed.index,
+        }),
         ..AppendRequest::default()
     };
-    let mut client = RaftPeerClient::connect(format!("http://{}", follows.peer)).await.unwrap();
+    let mut client = follows.peer_client().await;
     let answer = client
         .append(tokio_stream::once(message))
         .await
@@ -150,7 +207,10 @@ async fn answers_a_deposed_leader_with_the_newer_term() {
         .message()
         .await
         .unwrap();
-    assert!(matches!(answer.unwrap().kind, Some(append_response::Kind::HigherVote(_))));
+    assert!(matches!(
+        answer.unwrap().kind,
+        Some(append_response::Kind::HigherVote(_))
+    ));
     assert_eq!(follows.node().conflicting_leader(), None);
 }
 
@@ -164,14 +224,24 @@ async fn accepts_every_message_of_a_restarted_leader() {
         let mut header = nodes.header(leader, follower);
         let sender = header.sender.as_mut().unwrap();
         sender.start += 1;
-        sender.earlier_boots.push(std::mem::replace(&mut sender.boot, vec![7; 16]));
+        sender
+            .earlier_boots
+            .push(std::mem::replace(&mut sender.boot, vec![7; 16]));
         if !names_earlier {
             sender.earlier_boots.clear();
         }
-        let vote = Vote { term: leads.status().term, voted_for: leads.id().get(), committed: true };
-        AppendRequest { header: Some(header), vote: Some(vote), ..AppendRequest::default() }
+        let vote = Vote {
+            term: leads.status().term,
+            voted_for: leads.id().get(),
+            committed: true,
+        };
+        AppendRequest {
+            header: Some(header),
+            vote: Some(vote),
+            ..AppendRequest::default()
+        }
     };
-    let mut client = RaftPeerClient::connect(format!("http://{}", follows.peer)).await.unwrap();
+    let mut client = follows.peer_client().await;
     let messages = tokio_stream::iter([message(true), message(false), message(false)]);
     let mut answers = client.append(messages).await.unwrap().into_inner();
     for number in 0..3 {
@@ -196,7 +266,11 @@ async fn starts_are_recorded_in_the_log_from_level_four_on() {
     };
     eventually("the level is raised", SOON, async || {
         assert_eq!(started(leader), 0, "older builds can read the log below that level");
-        match nodes.controllers[leader].node().propose(Change::Raise(FeatureLevel::FOUR)).await {
+        match nodes.controllers[leader]
+            .node()
+            .propose(Change::Raise(FeatureLevel::FOUR))
+            .await
+        {
             Ok((_, Outcome::Raised(FeatureLevel::FOUR))) => Ok(()),
             other => Err(format!("{other:?}")),
         }

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use pilothouse::proto::peer::AppendRequest;
-use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
 use pilothouse::proto::store::{Blank, Entry, LogId, Vote, entry};
 use pilothouse::storage::log::ENTRY_BYTES_MAX;
 use prost::Message as _;
@@ -31,20 +30,33 @@ async fn stream_ends_at_the_first_unreadable_message() {
     let term = status.term;
     let message = |entries| AppendRequest {
         header: Some(nodes.header(leader, follower)),
-        vote: Some(Vote { term, voted_for: leads.id().get(), committed: true }),
+        vote: Some(Vote {
+            term,
+            voted_for: leads.id().get(),
+            committed: true,
+        }),
         prev: Some(LogId { term, index: last }),
         entries,
         ..AppendRequest::default()
     };
-    let mut client = RaftPeerClient::connect(format!("http://{}", follows.peer)).await.unwrap();
-    for (entry, reason) in [(vec![0xff; 40], "cannot be read"), (vec![0; ENTRY_BYTES_MAX + 1], "the limit is")] {
+    let mut client = follows.peer_client().await;
+    for (entry, reason) in [
+        (vec![0xff; 40], "cannot be read"),
+        (vec![0; ENTRY_BYTES_MAX + 1], "the limit is"),
+    ] {
         let messages = [message(Vec::new()), message(vec![entry.into()]), message(Vec::new())];
         let mut answers = client.append(tokio_stream::iter(messages)).await.unwrap().into_inner();
-        assert!(answers.message().await.unwrap().is_some(), "what came before it is answered");
+        assert!(
+            answers.message().await.unwrap().is_some(),
+            "what came before it is answered"
+        );
         let refused = answers.message().await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument);
         assert!(refused.message().contains(reason), "{refused}");
-        assert!(matches!(answers.message().await, Ok(None)), "later messages are not processed");
+        assert!(
+            matches!(answers.message().await, Ok(None)),
+            "later messages are not processed"
+        );
     }
     // The cluster continues with its own streams.
     leads.node().propose(registrations("edge", 1, 0)).await.unwrap();
@@ -54,7 +66,12 @@ async fn stream_ends_at_the_first_unreadable_message() {
 /// An entry with a feature level that no present build can read.
 fn entry_of_the_future(term: u64, index: u64) -> Vec<u8> {
     let payload = Some(entry::Payload::Blank(Blank {}));
-    Entry { log_id: Some(LogId { term, index }), level: u32::MAX, payload }.encode_to_vec()
+    Entry {
+        log_id: Some(LogId { term, index }),
+        level: u32::MAX,
+        payload,
+    }
+    .encode_to_vec()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,16 +89,40 @@ async fn unreadable_entry_ends_the_controller_and_names_the_build() {
         entries,
         ..AppendRequest::default()
     };
-    let leading = Vote { term, voted_for: leads.id().get(), committed: true };
-    let mut client = RaftPeerClient::connect(format!("http://{}", follows.peer)).await.unwrap();
+    let leading = Vote {
+        term,
+        voted_for: leads.id().get(),
+        committed: true,
+    };
+    let mut client = follows.peer_client().await;
     let entry = || vec![entry_of_the_future(term, last + 1).into()];
     let mut ended = std::pin::pin!(follows.node().fatal());
-    for other in [Vote { committed: false, ..leading }, Vote { term: term - 1, ..leading }] {
-        let mut answers = client.append(tokio_stream::iter([message(other, entry())])).await.unwrap().into_inner();
+    for other in [
+        Vote {
+            committed: false,
+            ..leading
+        },
+        Vote {
+            term: term - 1,
+            ..leading
+        },
+    ] {
+        let mut answers = client
+            .append(tokio_stream::iter([message(other, entry())]))
+            .await
+            .unwrap()
+            .into_inner();
         assert_eq!(answers.message().await.unwrap_err().code(), Code::InvalidArgument);
-        assert!(futures::poll!(&mut ended).is_pending(), "a sender that does not lead stops nothing: {other:?}");
+        assert!(
+            futures::poll!(&mut ended).is_pending(),
+            "a sender that does not lead stops nothing: {other:?}"
+        );
     }
-    let mut answers = client.append(tokio_stream::iter([message(leading, entry())])).await.unwrap().into_inner();
+    let mut answers = client
+        .append(tokio_stream::iter([message(leading, entry())]))
+        .await
+        .unwrap()
+        .into_inner();
     assert!(answers.message().await.unwrap_err().message().contains("feature level"));
     // A follower that rejected an entry still answers the next heartbeat, which would keep it ready forever.
     let heartbeat = tokio_stream::iter([message(leading, Vec::new())]);
@@ -89,7 +130,11 @@ async fn unreadable_entry_ends_the_controller_and_names_the_build() {
     assert!(answers.message().await.unwrap().is_some());
     let fatal = tokio::time::timeout(SOON, ended).await.unwrap();
     let (said, first) = (fatal.to_string(), format!("log entry {} cannot be read", last + 1));
-    for part in [first.as_str(), "needs feature level 4294967295", "start the newer build again"] {
+    for part in [
+        first.as_str(),
+        "needs feature level 4294967295",
+        "start the newer build again",
+    ] {
         assert!(said.contains(part), "it says {part}: {said}");
     }
 }

@@ -24,7 +24,9 @@ struct Acknowledged {
 
 impl Acknowledged {
     fn note(&mut self, line: &str) {
-        let Some((what, number)) = line.split_once(' ') else { return };
+        let Some((what, number)) = line.split_once(' ') else {
+            return;
+        };
         let Ok(number) = number.parse() else { return };
         match what {
             "ack" => self.last = self.last.max(number),
@@ -59,19 +61,25 @@ fn no_acknowledged_entry_is_missing_after_200_kills() {
         check(&directory, &acknowledged, kill);
     }
     let Acknowledged { count, last, .. } = acknowledged;
-    say(&format!("{KILLS} kills, {count} acknowledgements, the last entry is {last}: nothing is missing"));
+    say(&format!(
+        "{KILLS} kills, {count} acknowledgements, the last entry is {last}: nothing is missing"
+    ));
 }
 
 /// A writer after its first line of output.
 fn start_writer(directory: &std::path::Path) -> (Child, impl Iterator<Item = String> + use<>, String) {
     let mut child = start("for ever", directory);
-    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let mut lines = BufReader::new(child.stderr.take().unwrap())
+        .lines()
+        .map_while(Result::ok);
     let mut said = Vec::new();
     let first = lines.find(|line| {
         said.push(line.clone());
         line.starts_with("ack")
     });
-    let Some(first) = first else { panic!("it ended by itself: {}", said.join("\n")) };
+    let Some(first) = first else {
+        panic!("it ended by itself: {}", said.join("\n"))
+    };
     (child, lines, first)
 }
 
@@ -79,9 +87,17 @@ fn check(directory: &std::path::Path, acknowledged: &Acknowledged, kill: usize) 
     let opened = Directory::open(directory).unwrap_or_else(|why| panic!("after kill {kill}: {why}"));
     let log = opened.log();
     let last = log.last_index().expect("the first entry was acknowledged");
-    assert!(last >= acknowledged.last, "after kill {kill}: entry {} is missing, the last is {last}", acknowledged.last);
+    assert!(
+        last >= acknowledged.last,
+        "after kill {kill}: entry {} is missing, the last is {last}",
+        acknowledged.last
+    );
     let vote = log.load(MetaKey::Vote).unwrap().map_or(0, |vote| term(&vote));
-    assert!(vote >= acknowledged.vote, "after kill {kill}: vote {} is missing, the last is {vote}", acknowledged.vote);
+    assert!(
+        vote >= acknowledged.vote,
+        "after kill {kill}: vote {} is missing, the last is {vote}",
+        acknowledged.vote
+    );
     let first = log.purged().map_or(0, |purged| purged.index + 1);
     let mut expected = first;
     while expected <= last {

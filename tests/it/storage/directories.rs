@@ -30,7 +30,10 @@ fn closed_directory() -> tempfile::TempDir {
 fn crashed_directory() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     // Without background threads, nothing follows the last write.
-    let settings = Settings { io_mode: IoMode::Inline, ..Settings::default() };
+    let settings = Settings {
+        io_mode: IoMode::Inline,
+        ..Settings::default()
+    };
     let directory = Directory::open_with(folder.path(), settings).unwrap();
     directory.assign(assignment(1, 7)).unwrap();
     for index in 0..10 {
@@ -95,9 +98,18 @@ fn refuses_a_directory_of_another_controller_or_cluster() {
     let folder = closed_directory();
     let directory = Directory::open(folder.path()).unwrap();
     let (other, foreign) = (assignment(2, 7), assignment(1, 8));
-    assert!(matches!(directory.check_owner(Some(other.id), None), Err(OpenError::OtherController { .. })));
-    assert!(matches!(directory.check_owner(None, Some(foreign.cluster)), Err(OpenError::OtherCluster { .. })));
-    assert!(matches!(directory.assign(other), Err(OpenError::OtherController { .. })));
+    assert!(matches!(
+        directory.check_owner(Some(other.id), None),
+        Err(OpenError::OtherController { .. })
+    ));
+    assert!(matches!(
+        directory.check_owner(None, Some(foreign.cluster)),
+        Err(OpenError::OtherCluster { .. })
+    ));
+    assert!(matches!(
+        directory.assign(other),
+        Err(OpenError::OtherController { .. })
+    ));
     assert!(matches!(directory.assign(foreign), Err(OpenError::OtherCluster { .. })));
     assert_eq!(directory.marker().assignment, Some(assignment(1, 7)));
 }
@@ -108,10 +120,16 @@ fn refuses_a_newer_format_and_a_damaged_marker() {
     let marker = folder.path().join("FORMAT");
     let text = fs::read_to_string(&marker).unwrap();
     fs::write(&marker, text.replace("format 1", "format 99")).unwrap();
-    assert!(matches!(refused(folder.path()), OpenError::NewerFormat { found: 99, .. }));
+    assert!(matches!(
+        refused(folder.path()),
+        OpenError::NewerFormat { found: 99, .. }
+    ));
     for damaged in ["", "something else\n", &text[..text.len() / 2]] {
         fs::write(&marker, damaged).unwrap();
-        assert!(matches!(refused(folder.path()), OpenError::DamagedMarker { .. }), "{damaged:?}");
+        assert!(
+            matches!(refused(folder.path()), OpenError::DamagedMarker { .. }),
+            "{damaged:?}"
+        );
     }
 }
 
@@ -150,14 +168,19 @@ fn detects_a_damaged_entry_before_any_read() {
     let database = folder.path().join("log/db");
     let mut bytes = fs::read(&database).unwrap();
     let needle = entry(9).bytes.slice(..64);
-    let places: Vec<_> = (0..bytes.len() - 64).filter(|place| bytes[*place..].starts_with(&needle)).collect();
+    let places: Vec<_> = (0..bytes.len() - 64)
+        .filter(|place| bytes[*place..].starts_with(&needle))
+        .collect();
     assert!(!places.is_empty(), "entries are stored as they are");
     places.iter().for_each(|place| bytes[place + 7] ^= 1);
     fs::write(&database, bytes).unwrap();
     let outcome = Directory::open(folder.path()).map(|directory| directory.log().range(0, 10, usize::MAX));
     match outcome {
         Err(refused) => assert!(refused.to_string().len() > 60, "{refused}"),
-        Ok(read) => panic!("the directory was opened, with {:?} of ten entries", read.map(|records| records.len())),
+        Ok(read) => panic!(
+            "the directory was opened, with {:?} of ten entries",
+            read.map(|records| records.len())
+        ),
     }
 }
 
@@ -187,13 +210,30 @@ fn refuses_a_directory_that_lost_its_vote() {
     forget();
     fs::write(&mark, &marked).unwrap();
     let refused = Directory::open(folder.path()).unwrap_err();
-    assert!(matches!(&refused, OpenError::Log { source: LogError::VoteLost { .. }, .. }), "{refused}");
+    assert!(
+        matches!(
+            &refused,
+            OpenError::Log {
+                source: LogError::VoteLost { .. },
+                ..
+            }
+        ),
+        "{refused}"
+    );
     let text = refused.to_string();
-    for part in [log.parent().unwrap().to_str().unwrap(), "term 6 for 1", "term 5 for 1", "add it again"] {
+    for part in [
+        log.parent().unwrap().to_str().unwrap(),
+        "term 6 for 1",
+        "term 5 for 1",
+        "add it again",
+    ] {
         assert!(text.contains(part), "the error names {part}: {text}");
     }
     forget();
-    assert!(Directory::open(folder.path()).is_ok(), "the mark matches the older vote");
+    assert!(
+        Directory::open(folder.path()).is_ok(),
+        "the mark matches the older vote"
+    );
 }
 
 #[test]
@@ -221,7 +261,9 @@ fn detects_a_damaged_vote_instead_of_using_an_older_one() {
     let database = folder.path().join("log/db");
     let mut bytes = fs::read(&database).unwrap();
     let needle = pilothouse::storage::record::encode_meta(MetaKey::Vote, &vote(6));
-    let places: Vec<_> = (0..bytes.len()).filter(|place| bytes[*place..].starts_with(&needle)).collect();
+    let places: Vec<_> = (0..bytes.len())
+        .filter(|place| bytes[*place..].starts_with(&needle))
+        .collect();
     assert!(!places.is_empty(), "a vote is stored as it is");
     places.iter().for_each(|place| bytes[place + 6] ^= 1);
     fs::write(&database, bytes).unwrap();
@@ -236,23 +278,36 @@ fn detects_a_damaged_vote_instead_of_using_an_older_one() {
 fn older_builds_open_a_directory_only_after_an_orderly_stop() {
     let folder = crashed_directory();
     let marker = || fs::read_to_string(folder.path().join("FORMAT")).unwrap();
-    assert!(marker().contains("\nformat 2\n"), "older builds refuse it: {}", marker());
+    assert!(
+        marker().contains("\nformat 2\n"),
+        "older builds refuse it: {}",
+        marker()
+    );
     let directory = Directory::open(folder.path()).unwrap();
     directory.log().append(&[entry(10)]).unwrap();
     directory.close().unwrap();
-    assert!(directory.log().append(&[entry(11)]).is_err(), "a closed log accepts no entry");
+    assert!(
+        directory.log().append(&[entry(11)]).is_err(),
+        "a closed log accepts no entry"
+    );
     directory.close().expect("a second close succeeds");
     drop(directory);
     assert!(marker().contains("\nformat 1\n"), "{}", marker());
     // Older builds know only the store and continue in it.
     let store = SledLog::open(&folder.path().join("log")).unwrap();
-    assert_eq!(store.range(0, 99, usize::MAX).unwrap(), (0..11).map(entry).collect::<Vec<_>>());
+    assert_eq!(
+        store.range(0, 99, usize::MAX).unwrap(),
+        (0..11).map(entry).collect::<Vec<_>>()
+    );
     store.truncate_after(Some(4)).unwrap();
     store.append(&[entry(5)]).unwrap();
     store.sync().unwrap();
     drop(store);
     let directory = Directory::open(folder.path()).unwrap();
-    assert_eq!(directory.log().range(0, 99, usize::MAX).unwrap(), (0..6).map(entry).collect::<Vec<_>>());
+    assert_eq!(
+        directory.log().range(0, 99, usize::MAX).unwrap(),
+        (0..6).map(entry).collect::<Vec<_>>()
+    );
 }
 
 #[test]

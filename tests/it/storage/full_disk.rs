@@ -36,9 +36,15 @@ fn controller_continues_without_room_for_a_snapshot() {
 fn on_a_small_disk(role: &str) {
     let folder = tempfile::tempdir().unwrap();
     let namespace = ["unshare", "--user", "--map-root-user", "--mount"];
-    let allowed = std::process::Command::new(namespace[0]).args(&namespace[1..]).arg("true").output();
+    let allowed = std::process::Command::new(namespace[0])
+        .args(&namespace[1..])
+        .arg("true")
+        .output();
     if !allowed.is_ok_and(|tried| tried.status.success()) {
-        assert!(std::env::var_os("REQUIRE_NAMESPACES").is_none(), "namespaces are required here");
+        assert!(
+            std::env::var_os("REQUIRE_NAMESPACES").is_none(),
+            "namespaces are required here"
+        );
         say("skipped, because no file system can be mounted");
         return;
     }
@@ -57,7 +63,10 @@ pub(super) async fn write_until_full(mount: &Path) {
     let flusher = directory.flusher();
     let mut acknowledged = 0;
     let mut waiting = loop {
-        let large = Record { index: acknowledged, bytes: vec![7; 64 * 1024].into() };
+        let large = Record {
+            index: acknowledged,
+            bytes: vec![7; 64 * 1024].into(),
+        };
         directory.log().append(&[large]).unwrap();
         let mut synced = Box::pin(flusher.sync());
         let full = async || expect(flusher.sync_times().disk_full, || "the disk has room".to_owned());
@@ -70,9 +79,16 @@ pub(super) async fn write_until_full(mount: &Path) {
     assert!(acknowledged > 10, "{acknowledged}");
     let nothing = tokio::time::timeout(Duration::from_millis(1_500), &mut waiting).await;
     assert!(nothing.is_err(), "something was acknowledged on a full disk");
-    assert_eq!(directory.log().range(0, acknowledged, usize::MAX).unwrap().len() as u64, acknowledged, "reads go on");
+    assert_eq!(
+        directory.log().range(0, acknowledged, usize::MAX).unwrap().len() as u64,
+        acknowledged,
+        "reads go on"
+    );
     fs::remove_file(&ballast).unwrap();
-    tokio::time::timeout(SOON, waiting).await.expect("it continues without help").unwrap();
+    tokio::time::timeout(SOON, waiting)
+        .await
+        .expect("it continues without help")
+        .unwrap();
     drop((flusher, directory));
     // How much the log has taken depends on the size of its journal, which is random.
     let free_bytes = FreeSpace::of_disk().free_bytes(mount).unwrap();
@@ -88,7 +104,9 @@ pub(super) async fn write_until_full(mount: &Path) {
     assert!(kept.iter().all(|record| record.bytes == vec![7; 64 * 1024]));
     directory.log().append(&[entry(acknowledged + 1)]).unwrap();
     directory.flusher().sync().await.unwrap();
-    say(&format!("{acknowledged} entries were acknowledged and everything is there"));
+    say(&format!(
+        "{acknowledged} entries were acknowledged and everything is there"
+    ));
 }
 
 /// In the small file system: a controller without room for snapshots still accepts entries. A failure of its disk
@@ -99,18 +117,28 @@ pub(super) async fn go_on_without_snapshots(mount: &Path) {
     let port = listener.local_addr().unwrap().port();
     let at = |host: &str| format!("http://{host}:{port}").parse().unwrap();
     let (id, name) = (ControllerId::new(1).unwrap(), "controller-1");
-    let members = vec![InitialMember { id, name: name.parse().unwrap(), peer: at("127.0.0.1") }];
+    let members = vec![InitialMember {
+        id,
+        name: name.parse().unwrap(),
+        peer: at("127.0.0.1"),
+    }];
     let mut settings = Settings::new(name.parse().unwrap(), Some(id), Bootstrap::InitialMembers(members));
     (settings.peer, settings.router) = (vec![at("127.0.0.1")], vec![at("127.0.0.2")]);
     (settings.admin, settings.snapshot_every_entries) = (vec![at("127.0.0.3")], SNAPSHOT_EVERY);
     let directory = Directory::open(&mount.join("data")).unwrap();
     let node = Node::start(settings, directory, Seams::default()).await.unwrap();
     let not_yet = || "not yet".to_owned();
-    eventually("it leads", SOON, async || expect(node.status().borrow().leads(), not_yet)).await;
+    eventually("it leads", SOON, async || {
+        expect(node.status().borrow().leads(), not_yet)
+    })
+    .await;
     for _ in 0..3 * SNAPSHOT_EVERY {
         node.take_checkpoint().await.unwrap();
     }
-    eventually("a snapshot was skipped", SOON, async || expect(node.skipped_snapshots() > 0, not_yet)).await;
+    eventually("a snapshot was skipped", SOON, async || {
+        expect(node.skipped_snapshots() > 0, not_yet)
+    })
+    .await;
     assert_eq!(node.status().borrow().snapshot, None);
     node.take_checkpoint().await.unwrap();
     let trial = node.try_level(FeatureLevel::SUPPORTED).await.unwrap_err();

@@ -17,7 +17,10 @@ fn no_append_and_no_vote_is_acknowledged_before_its_fdatasync() {
         Ok(ended) if ended.status.success() => {}
         Ok(ended) => panic!("{}", String::from_utf8_lossy(&ended.stderr)),
         Err(absent) => {
-            assert!(std::env::var_os("REQUIRE_STRACE").is_none(), "strace is required here: {absent}");
+            assert!(
+                std::env::var_os("REQUIRE_STRACE").is_none(),
+                "strace is required here: {absent}"
+            );
             println!("skipped, because strace cannot be run: {absent}; install it, as CI requires");
             return;
         }
@@ -35,13 +38,19 @@ fn no_append_and_no_vote_is_acknowledged_before_its_fdatasync() {
             (begun, synced) = (Some(what), 0);
         } else if let Some(what) = said(line, "ack ") {
             assert_eq!(begun.take().as_deref(), Some(what.as_str()), "{line}");
-            assert!(synced > 0, "the acknowledgement of the {what} came before its fdatasync");
+            assert!(
+                synced > 0,
+                "the acknowledgement of the {what} came before its fdatasync"
+            );
             (acknowledged, all) = (acknowledged + 1, all + synced);
         }
     }
     assert_eq!(acknowledged, 40, "20 appends and 20 votes were seen");
     // Once a second, a background fdatasync may occur as well.
-    assert!(all < 2 * acknowledged, "{all} fdatasyncs for {acknowledged} acknowledgements");
+    assert!(
+        all < 2 * acknowledged,
+        "{all} fdatasyncs for {acknowledged} acknowledgements"
+    );
     println!("{acknowledged} acknowledgements, each after its fdatasync");
 }
 

@@ -17,8 +17,13 @@ const DIRECTORY: &str = "STORING_DIRECTORY";
 /// The entry at an index: its content depends only on the index, and is between 1 and 4,000 bytes long.
 pub(super) fn entry(index: u64) -> Record {
     let length = usize::try_from(1 + index.wrapping_mul(7919) % 4_000).unwrap();
-    let bytes: Vec<u8> = (0..length).map(|place| u8::try_from((index + place as u64) % 251).unwrap()).collect();
-    Record { index, bytes: Bytes::from(bytes) }
+    let bytes: Vec<u8> = (0..length)
+        .map(|place| u8::try_from((index + place as u64) % 251).unwrap())
+        .collect();
+    Record {
+        index,
+        bytes: Bytes::from(bytes),
+    }
 }
 
 /// Starts this test binary with a role, optionally under another program.
@@ -33,7 +38,12 @@ pub(super) fn command(under: &[&str], role: &str, directory: &Path) -> Command {
         None => Command::new(this),
     };
     command
-        .args(["--exact", "storage::writer::in_its_role", "--nocapture", "--test-threads=1"])
+        .args([
+            "--exact",
+            "storage::writer::in_its_role",
+            "--nocapture",
+            "--test-threads=1",
+        ])
         .env(ROLE, role)
         .env(DIRECTORY, directory)
         .stdin(Stdio::null())
@@ -51,7 +61,10 @@ pub(super) fn start(role: &str, directory: &Path) -> Child {
 fn in_its_role() {
     let Ok(role) = std::env::var(ROLE) else { return };
     let directory = PathBuf::from(std::env::var_os(DIRECTORY).expect("set together with the role"));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     match role.as_str() {
         "for ever" => runtime.block_on(write_for_ever(&directory)),
         "a few" => runtime.block_on(write_a_few(&directory)),
@@ -63,7 +76,12 @@ fn in_its_role() {
 
 /// The vote of a term, in the encoding of Raft.
 pub(super) fn vote(term: u64) -> Vec<u8> {
-    Vote { term, voted_for: 1, committed: false }.encode_to_vec()
+    Vote {
+        term,
+        voted_for: 1,
+        committed: false,
+    }
+    .encode_to_vec()
 }
 
 /// The term of a saved vote.
@@ -95,7 +113,8 @@ async fn write_for_ever(directory: &Path) {
         }
         if round % 50 == 49 {
             let index = next.saturating_sub(100);
-            log.purge_to(pilothouse::domain::state::LogPosition { term: 1, index }).unwrap();
+            log.purge_to(pilothouse::domain::state::LogPosition { term: 1, index })
+                .unwrap();
         }
     }
 }
@@ -118,5 +137,11 @@ async fn write_a_few(directory: &Path) {
 
 /// Opens a directory without ending this process if its disk fails.
 pub(super) fn open_gently(directory: &Path) -> Result<Directory, pilothouse::storage::OpenError> {
-    Directory::open_with(directory, Settings { on_fatal: OnFatal::call(|_| {}), ..Settings::default() })
+    Directory::open_with(
+        directory,
+        Settings {
+            on_fatal: OnFatal::call(|_| {}),
+            ..Settings::default()
+        },
+    )
 }

@@ -23,14 +23,28 @@ pub(crate) struct Ports {
 impl Ports {
     pub(crate) fn free() -> Self {
         let [peer, router, admin, http] = [(); 4].map(|()| ports::free_port());
-        Self { peer, router, admin, http }
+        Self {
+            peer,
+            router,
+            admin,
+            http,
+        }
     }
 
     /// The table `[listen]`, on loopback.
     fn listen(self) -> String {
-        let Self { peer, router, admin, http } = self;
+        let Self {
+            peer,
+            router,
+            admin,
+            http,
+        } = self;
         let keys = [("peer", peer), ("router", router), ("admin", admin), ("http", http)];
-        format!("[listen]\n{}", keys.map(|(key, port)| format!("{key} = \"127.0.0.1:{port}\"\n")).concat())
+        format!(
+            "[listen]\n{}",
+            keys.map(|(key, port)| format!("{key} = \"127.0.0.1:{port}\"\n"))
+                .concat()
+        )
     }
 }
 
@@ -74,7 +88,11 @@ impl Unit {
         name: &str,
         config: &str,
     ) -> Self {
-        Self { variables, ..Self::ready(Path::new(PROGRAM), kind, folder, name, config) }.running()
+        Self {
+            variables,
+            ..Self::ready(Path::new(PROGRAM), kind, folder, name, config)
+        }
+        .running()
     }
 
     fn start_by(program: &Path, kind: &'static str, folder: &Path, name: &str, config: &str) -> Self {
@@ -102,7 +120,13 @@ impl Unit {
     /// Starts or restarts the process.
     pub(crate) fn run(&mut self) {
         assert!(self.process.is_none(), "it runs already");
-        self.process = Some(Process::run_by(&self.program, self.kind, &self.config, &self.log, &self.variables));
+        self.process = Some(Process::run_by(
+            &self.program,
+            self.kind,
+            &self.config,
+            &self.log,
+            &self.variables,
+        ));
     }
 
     /// Its process id.
@@ -130,7 +154,10 @@ impl Unit {
     /// Waits until its log contains these words.
     pub(crate) async fn says(&self, words: &str) {
         let what = format!("{} says {words:?}", self.config.display());
-        eventually(&what, SOON, || async { expect(self.log().contains(words), || self.log()) }).await;
+        eventually(&what, SOON, || async {
+            expect(self.log().contains(words), || self.log())
+        })
+        .await;
     }
 
     /// Sends SIGKILL and waits for the end.
@@ -172,7 +199,11 @@ impl Answer {
 impl From<Output> for Answer {
     fn from(Output { status, stdout, stderr }: Output) -> Self {
         let text = |bytes| String::from_utf8(bytes).expect("text");
-        Self { code: status.code().expect("no signal"), out: text(stdout), err: text(stderr) }
+        Self {
+            code: status.code().expect("no signal"),
+            out: text(stdout),
+            err: text(stderr),
+        }
     }
 }
 
@@ -197,9 +228,18 @@ impl Fleet {
     /// The same, with another build and additional tables in the configurations.
     pub(crate) async fn found_by(program: &Path, tables: &'static str, count: usize) -> Self {
         let (controllers, routers, folder) = (Vec::new(), Vec::new(), TempDir::new().unwrap());
-        let mut fleet = Self { controllers, routers, program: program.to_owned(), tables, folder };
+        let mut fleet = Self {
+            controllers,
+            routers,
+            program: program.to_owned(),
+            tables,
+            folder,
+        };
         let all: Vec<_> = (0..count).map(|_| Ports::free()).collect();
-        let peers: Vec<_> = all.iter().map(|ports| format!("http://127.0.0.1:{}", ports.peer)).collect();
+        let peers: Vec<_> = all
+            .iter()
+            .map(|ports| format!("http://127.0.0.1:{}", ports.peer))
+            .collect();
         for (id, ports) in (1..).zip(all) {
             let config = founder(fleet.folder.path(), id, &peers, ports, "insecure = true");
             fleet.start(&format!("controller-{id}"), ports, config);
@@ -228,7 +268,10 @@ impl Fleet {
         let (name, ports) = (format!("controller-{}", self.controllers.len() + 1), Ports::free());
         let config = controller(self.folder.path(), &name, "join = true", ports, "insecure = true");
         self.start(&name, ports, config);
-        eventually("the newcomer is up", SOON, || async { http::get(ports.http, "/livez").await }).await;
+        eventually("the newcomer is up", SOON, || async {
+            http::get(ports.http, "/livez").await
+        })
+        .await;
         format!("http://127.0.0.1:{}", ports.peer)
     }
 
@@ -296,7 +339,11 @@ impl Fleet {
 
     /// Runs a command with the endpoint of this controller only.
     pub(crate) async fn cli_at(&self, controller: usize, arguments: &[&str]) -> Answer {
-        cli(arguments, &format!("http://127.0.0.1:{}", self.controllers[controller].0.admin)).await
+        cli(
+            arguments,
+            &format!("http://127.0.0.1:{}", self.controllers[controller].0.admin),
+        )
+        .await
     }
 
     /// `cluster status -o json`.
@@ -345,7 +392,9 @@ impl Fleet {
             let shown = list["routers"].as_array().cloned().unwrap_or_default();
             let current = |router: &&Value| router["held"] == version && router["last_heard_ms"].is_u64();
             let alive = shown.iter().filter(current).count();
-            expect(version.is_string() && alive == self.routers.len(), || format!("{version}: {list}"))
+            expect(version.is_string() && alive == self.routers.len(), || {
+                format!("{version}: {list}")
+            })
         })
         .await;
     }
@@ -353,12 +402,19 @@ impl Fleet {
 
 /// Runs a command with these endpoints.
 pub(crate) async fn cli(arguments: &[&str], endpoints: &str) -> Answer {
-    run(arguments, &[("PILOTHOUSE_ENDPOINT", endpoints), ("PILOTHOUSE_INSECURE", "yes")]).await
+    run(
+        arguments,
+        &[("PILOTHOUSE_ENDPOINT", endpoints), ("PILOTHOUSE_INSECURE", "yes")],
+    )
+    .await
 }
 
 /// Runs a command with these environment variables.
 pub(crate) async fn run(arguments: &[&str], variables: &[(&str, &str)]) -> Answer {
     let mut command = tokio::process::Command::from(command(PROGRAM.as_ref()));
-    command.args(arguments).envs(variables.iter().copied()).kill_on_drop(true);
+    command
+        .args(arguments)
+        .envs(variables.iter().copied())
+        .kill_on_drop(true);
     command.output().await.unwrap().into()
 }

@@ -16,7 +16,9 @@ pub(crate) async fn get(port: u16, path: &str) -> Result<(u16, String), String> 
         let stream = connect_to(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?;
         client::get(stream, "localhost", path).await
     };
-    let answer = timeout(ANSWER_WITHIN, exchange).await.map_err(|_| format!("no answer on port {port}"))?;
+    let answer = timeout(ANSWER_WITHIN, exchange)
+        .await
+        .map_err(|_| format!("no answer on port {port}"))?;
     answer.map_err(|error| format!("port {port}: {error}"))
 }
 

@@ -31,7 +31,10 @@ pub(crate) struct Distance {
 
 impl Distance {
     pub(crate) const fn of(round_trip_ms: u64) -> Self {
-        Self { round_trip: Duration::from_millis(round_trip_ms), bytes_per_second: 100_000_000 }
+        Self {
+            round_trip: Duration::from_millis(round_trip_ms),
+            bytes_per_second: 100_000_000,
+        }
     }
 }
 
@@ -63,14 +66,20 @@ struct State {
 
 impl State {
     fn close(&mut self, is_cut: impl Fn(&[u16; 2]) -> bool) {
-        self.open.extract_if(.., |(ends, _)| is_cut(ends)).for_each(|(_, handle)| handle.cancel());
+        self.open
+            .extract_if(.., |(ends, _)| is_cut(ends))
+            .for_each(|(_, handle)| handle.cancel());
     }
 }
 
 impl Network {
     /// The dialer of the controller at this peer port.
     pub(crate) fn dialer(&self, from: u16) -> Arc<dyn Dial> {
-        Arc::new(Dialer { over: Arc::new(Tcp), network: self.clone(), from })
+        Arc::new(Dialer {
+            over: Arc::new(Tcp),
+            network: self.clone(),
+            from,
+        })
     }
 
     /// From now on, all new connections have this distance.
@@ -98,7 +107,12 @@ impl Network {
     }
 
     pub(crate) fn release_responses(&self, port: u16) {
-        self.state().held.remove(&port).into_iter().flatten().for_each(Waker::wake);
+        self.state()
+            .held
+            .remove(&port)
+            .into_iter()
+            .flatten()
+            .for_each(Waker::wake);
     }
 
     /// Drops all requests to this controller, for good. Its connections stay open.
@@ -170,7 +184,11 @@ impl Dial for Dialer {
             let handle = CancellationToken::new();
             let distance = {
                 let mut state = network.state();
-                state.dials.entry((from, to.port())).or_default().push(to.host().to_string());
+                state
+                    .dials
+                    .entry((from, to.port()))
+                    .or_default()
+                    .push(to.host().to_string());
                 if let Some(port) = state.redirected.get(&to.port()) {
                     to = format!("http://127.0.0.1:{port}").parse().unwrap();
                 }
@@ -189,7 +207,13 @@ impl Dial for Dialer {
                 None => inner,
             };
             let cut = Box::pin(handle.cancelled_owned());
-            Ok(Box::new(Wire { inner, cut, network, to: to.port(), carried: 0 }) as Box<dyn Io>)
+            Ok(Box::new(Wire {
+                inner,
+                cut,
+                network,
+                to: to.port(),
+                carried: 0,
+            }) as Box<dyn Io>)
         })
     }
 }
@@ -216,7 +240,9 @@ async fn carry(
         let mut free = Instant::now();
         loop {
             let mut piece = vec![0; PIECE_BYTES_MAX];
-            let Ok(bytes @ 1..) = from.read(&mut piece).await else { return };
+            let Ok(bytes @ 1..) = from.read(&mut piece).await else {
+                return;
+            };
             piece.truncate(bytes);
             free = free.max(Instant::now()) + Duration::from_secs(bytes as u64) / distance.bytes_per_second;
             sleep_until(free).await;
@@ -259,9 +285,16 @@ impl Wire {
         self.carried += bytes as u64;
         let mut state = self.network.state();
         *state.carried.entry(self.to).or_default() += bytes as u64;
-        if state.cuts_after.get(&self.to).is_some_and(|limit| self.carried > *limit) {
+        if state
+            .cuts_after
+            .get(&self.to)
+            .is_some_and(|limit| self.carried > *limit)
+        {
             state.cuts_after.remove(&self.to);
-            return Err(io::Error::new(io::ErrorKind::ConnectionReset, "cut by the test at a byte limit"));
+            return Err(io::Error::new(
+                io::ErrorKind::ConnectionReset,
+                "cut by the test at a byte limit",
+            ));
         }
         Ok(())
     }

@@ -84,11 +84,20 @@ impl Pki {
             Vec::new()
         };
         let kind = principal.role.kind();
-        let leaf = LeafSpec { principal, dns, ips: Vec::new(), valid };
+        let leaf = LeafSpec {
+            principal,
+            dns,
+            ips: Vec::new(),
+            valid,
+        };
         let issuers = self.issuers.lock().unwrap();
         let issuer = issuers.iter().find(|issuer| issuer.kind() == kind).unwrap();
         write_key(&directory.join(file_names::KEY), &made.key).unwrap();
-        write_certificates(&directory.join(file_names::CERTIFICATE), &issuer.sign(&request, &leaf).unwrap()).unwrap();
+        write_certificates(
+            &directory.join(file_names::CERTIFICATE),
+            &issuer.sign(&request, &leaf).unwrap(),
+        )
+        .unwrap();
         if kind == RoleKind::Controller {
             let routers = issuers.iter().find(|issuer| issuer.kind() == RoleKind::Router).unwrap();
             write_key(&directory.join(file_names::ROUTER_ISSUER_KEY), &routers.key_pem()).unwrap();
@@ -106,7 +115,10 @@ impl Pki {
 
     fn trusted(&self, kind: RoleKind) -> String {
         let issuers = self.issuers.lock().unwrap();
-        let now = issuers.iter().filter(|issuer| issuer.kind() == kind).map(Issuer::certificate_pem);
+        let now = issuers
+            .iter()
+            .filter(|issuer| issuer.kind() == kind)
+            .map(Issuer::certificate_pem);
         let earlier = self.earlier.lock().unwrap();
         let earlier = earlier.iter().filter(|(of, _)| *of == kind).map(|(_, pem)| pem.clone());
         now.chain(earlier).collect()
@@ -173,7 +185,12 @@ impl Pki {
         let made = make_request(&principal).unwrap();
         let request = Request::from_der(&made.request_der).unwrap();
         let kind = principal.role.kind();
-        let leaf = LeafSpec { principal, dns: Vec::new(), ips: Vec::new(), valid: validity(DAY) };
+        let leaf = LeafSpec {
+            principal,
+            dns: Vec::new(),
+            ips: Vec::new(),
+            valid: validity(DAY),
+        };
         let issuers = self.issuers.lock().unwrap();
         let issuer = issuers.iter().find(|issuer| issuer.kind() == kind).unwrap();
         let chain = issuer.sign(&request, &leaf).unwrap();
@@ -194,7 +211,11 @@ impl Pki {
         for issuer in self.issuers.lock().unwrap().iter() {
             let roles = plural(issuer.kind());
             write_key(&directory.join(format!("issuer-{roles}-key.pem")), &issuer.key_pem()).unwrap();
-            write_certificates(&directory.join(format!("issuer-{roles}.pem")), &issuer.certificate_pem()).unwrap();
+            write_certificates(
+                &directory.join(format!("issuer-{roles}.pem")),
+                &issuer.certificate_pem(),
+            )
+            .unwrap();
         }
         self.trust(&directory);
         directory

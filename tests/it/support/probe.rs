@@ -143,7 +143,11 @@ async fn run(prefix: String, clients: Vec<RouterControlClient<Channel>>, ledger:
         let mut locked = ledger.lock().unwrap();
         locked.late = locked.late.max(late);
         drop(locked);
-        tokio::spawn(attempt(format!("{prefix}-{number}"), client.clone(), Arc::clone(&ledger)));
+        tokio::spawn(attempt(
+            format!("{prefix}-{number}"),
+            client.clone(),
+            Arc::clone(&ledger),
+        ));
     }
 }
 
@@ -152,7 +156,12 @@ async fn attempt(id: String, mut client: RouterControlClient<Channel>, ledger: A
     let mut ledger = ledger.lock().unwrap();
     match outcome {
         Ok(Ok(_)) => ledger.acked.push((Instant::now(), id)),
-        Ok(Err(status)) => *ledger.failed.entry(format!("{:?}: {}", status.code(), status.message())).or_default() += 1,
+        Ok(Err(status)) => {
+            *ledger
+                .failed
+                .entry(format!("{:?}: {}", status.code(), status.message()))
+                .or_default() += 1
+        }
         Err(_) => *ledger.failed.entry("deadline".to_owned()).or_default() += 1,
     }
 }

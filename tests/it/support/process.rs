@@ -58,7 +58,11 @@ impl Process {
             .stderr(stderr)
             .spawn()
             .unwrap_or_else(|error| panic!("start {kind} with {}: {error}", config.display()));
-        Self { name: log.display().to_string(), child, log: log.to_owned() }
+        Self {
+            name: log.display().to_string(),
+            child,
+            log: log.to_owned(),
+        }
     }
 
     #[allow(dead_code, reason = "for the tests of time alone")]
@@ -72,7 +76,12 @@ impl Process {
 
     /// Sends a signal. The process must not have ended, because another process could have its id.
     pub(crate) fn signal(&mut self, signal: Signal) {
-        assert!(self.is_running(), "{} has ended before {signal}\n{}", self.name, self.tail());
+        assert!(
+            self.is_running(),
+            "{} has ended before {signal}\n{}",
+            self.name,
+            self.tail()
+        );
         kill(self.pid(), signal).unwrap();
     }
 
@@ -91,7 +100,11 @@ impl Process {
     pub(crate) async fn exit_within(&mut self, deadline: Duration) -> ExitStatus {
         let what = format!("{} ends", self.name);
         eventually(&what, deadline, || {
-            let ended = self.child.try_wait().unwrap().ok_or_else(|| format!("it runs\n{}", tail(&self.log)));
+            let ended = self
+                .child
+                .try_wait()
+                .unwrap()
+                .ok_or_else(|| format!("it runs\n{}", tail(&self.log)));
             async { ended }
         })
         .await
@@ -104,7 +117,10 @@ impl Process {
 }
 
 impl Drop for Process {
-    #[allow(clippy::print_stdout, reason = "what a failed test left behind is shown with its failure")]
+    #[allow(
+        clippy::print_stdout,
+        reason = "what a failed test left behind is shown with its failure"
+    )]
     fn drop(&mut self) {
         // Both fail only if the process has already ended.
         let _ = self.child.kill();

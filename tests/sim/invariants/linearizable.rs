@@ -15,7 +15,9 @@ impl SequentialSpec for Registration {
     fn invoke(&mut self, call: &Call) -> Reply {
         match *call {
             Call::Read => Reply::Found(self.0),
-            Call::Forget => Reply::Forgotten { existed: self.0.take().is_some() },
+            Call::Forget => Reply::Forgotten {
+                existed: self.0.take().is_some(),
+            },
             Call::Register(sequence) if Some(sequence) < self.0 => Reply::Stale,
             Call::Register(sequence) => {
                 self.0 = Some(sequence);
@@ -34,6 +36,9 @@ pub(super) fn check(record: &Record) {
                 Step::Returned(reply) => tester.on_return(*client, reply).unwrap(),
             };
         }
-        assert!(tester.is_consistent(), "P7 linearizable: no order explains the calls about {router}: {history:?}");
+        assert!(
+            tester.is_consistent(),
+            "P7 linearizable: no order explains the calls about {router}: {history:?}"
+        );
     }
 }

@@ -7,7 +7,10 @@ pub(super) fn check(record: &Record) {
         let mut floor = None;
         for held in history.iter().flatten() {
             let place = Some((held.rank, held.version));
-            assert!(place >= floor, "P3 never backwards: {router} holds {place:?} after {floor:?}");
+            assert!(
+                place >= floor,
+                "P3 never backwards: {router} holds {place:?} after {floor:?}"
+            );
             if held.saved {
                 floor = place;
             }

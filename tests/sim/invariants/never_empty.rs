@@ -11,7 +11,12 @@ pub(super) fn check(record: &Record) {
         assert!(held.controllers > 0, "P1 never empty: {router} holds {held:?}");
     }
     for (router, history) in &record.held {
-        let mut since_saved = history.iter().skip_while(|held| !held.as_ref().is_some_and(|held| held.saved));
-        assert!(since_saved.all(Option::is_some), "P1 never empty: {router} lost its list");
+        let mut since_saved = history
+            .iter()
+            .skip_while(|held| !held.as_ref().is_some_and(|held| held.saved));
+        assert!(
+            since_saved.all(Option::is_some),
+            "P1 never empty: {router} lost its list"
+        );
     }
 }

@@ -9,7 +9,10 @@ pub(super) fn check(record: &Record) {
         let same = ((flat.index >> 32) as u32, flat.index & u64::from(u32::MAX));
         for list in record.lists.values().filter(|list| version(list) == same) {
             let addresses = list.controllers.iter().flat_map(|controller| &controller.endpoints);
-            assert!(addresses.eq(&flat.addresses), "P6 old routers served: {flat:?} is not {list:?}");
+            assert!(
+                addresses.eq(&flat.addresses),
+                "P6 old routers served: {flat:?} is not {list:?}"
+            );
             compared += 1;
         }
     }

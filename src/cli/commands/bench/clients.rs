@@ -77,7 +77,9 @@ impl Clients {
         self.load.stop.run_until_cancelled(together.wait()).await;
         for _ in 0..STORMS {
             let began = Instant::now();
-            let Some(session) = self.session(&router).await else { return };
+            let Some(session) = self.session(&router).await else {
+                return;
+            };
             self.load.succeeded(began.elapsed());
             self.load.stop.run_until_cancelled(together.wait()).await;
             drop(session);
@@ -90,12 +92,17 @@ impl Clients {
             Ok(router) => router,
             Err(reason) => return self.load.failed(&reason),
         };
-        let Some(mut session) = self.session(&router).await else { return };
+        let Some(mut session) = self.session(&router).await else {
+            return;
+        };
         while let Some(next) = self.load.stop.run_until_cancelled(session.next()).await {
             match next {
                 Ok(false) => {}
                 Ok(true) => {
-                    let first = *seen.lock().entry(session.held.digest.clone()).or_insert_with(Instant::now);
+                    let first = *seen
+                        .lock()
+                        .entry(session.held.digest.clone())
+                        .or_insert_with(Instant::now);
                     self.load.succeeded(first.elapsed());
                 }
                 Err(reason) => return self.load.failed(&reason),

@@ -53,9 +53,15 @@ mod tests {
         (1..=100_000).for_each(|micros| histogram.record(Duration::from_micros(micros)));
         for (percent, exact) in [(1, 1_000), (50, 50_000), (99, 99_000), (100, 100_000)] {
             let found = histogram.percentile(percent).as_micros();
-            assert!((exact * 98 / 100..=exact).contains(&found), "{percent} %: {found} instead of {exact}");
+            assert!(
+                (exact * 98 / 100..=exact).contains(&found),
+                "{percent} %: {found} instead of {exact}"
+            );
         }
-        assert_eq!((histogram.count(), histogram.max()), (100_000, Duration::from_millis(100)));
+        assert_eq!(
+            (histogram.count(), histogram.max()),
+            (100_000, Duration::from_millis(100))
+        );
         assert!(histogram.buckets.len() < 1_000, "{}", histogram.buckets.len());
     }
 

@@ -60,7 +60,10 @@ async fn run(operation: Operation, asked: &BenchLoad, delete: bool, console: Con
     };
     let (admin, status) = within(asked.reach.deadline_or(ANSWER_MAX), connecting).await?;
     let routers = Routers::new(&status, admin.security().clone(), asked.authority.as_deref())?;
-    let clients = Arc::new(Clients { routers, load: Load::default() });
+    let clients = Arc::new(Clients {
+        routers,
+        load: Load::default(),
+    });
     let (mut signals, progress) = (StopSignals::catch()?, Progress::begin(console, "connecting"));
     let running = start(operation, asked.clients, &clients);
     let (measured, took) = clients.load.run(running, asked.lasting, &mut signals, &progress).await;
@@ -119,7 +122,9 @@ async fn forget(admin: &AdminClient, routers: &Routers, signals: &mut StopSignal
         }
     };
     Err(why
-        .doing(format!("up to {remaining} simulated routers remain, whose ids begin with {prefix}"))
+        .doing(format!(
+            "up to {remaining} simulated routers remain, whose ids begin with {prefix}"
+        ))
         .hint("delete each with `pilothouse routers forget`; `pilothouse routers list` shows them"))
 }
 
@@ -140,5 +145,8 @@ fn report(operation: Operation, clients: u32, measured: &Measured, took: Duratio
         longest_gap_ms: (operation == Operation::Failover).then(|| ms(measured.longest_gap)),
         verdict: String::new(),
     };
-    BenchReport { verdict: verdict(&report), ..report }
+    BenchReport {
+        verdict: verdict(&report),
+        ..report
+    }
 }

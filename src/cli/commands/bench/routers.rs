@@ -70,7 +70,15 @@ impl Routers {
         };
         let prefix = format!("bench-{:08x}-", rand::random::<u32>());
         let (created, idle, registered) = Default::default();
-        Ok(Self { prefix, endpoints, security, issuer, created, idle, registered })
+        Ok(Self {
+            prefix,
+            endpoints,
+            security,
+            issuer,
+            created,
+            idle,
+            registered,
+        })
     }
 
     /// Returns a router that may register, if possible a known one: each has to be deleted afterwards.
@@ -84,7 +92,14 @@ impl Routers {
         let id = RouterId::new(format!("{}{number}", self.prefix));
         let id = id.expect("it has few characters, which are all allowed");
         let (boot_id, security) = (rand::random::<[u8; 16]>().to_vec(), self.security_of(&id)?);
-        Ok(Router { number, id, boot_id, sequence: 0, turns: 0, security })
+        Ok(Router {
+            number,
+            id,
+            boot_id,
+            sequence: 0,
+            turns: 0,
+            security,
+        })
     }
 
     /// Keeps a router for more writes. Each controller limits its rate, so it rests when it has used all of them.
@@ -98,7 +113,9 @@ impl Routers {
     pub(super) async fn connect(&self, router: &Router) -> Result<Channel, String> {
         let endpoint = self.endpoints[(router.number + router.turns) % self.endpoints.len()].clone();
         let connected = TcpConnector(router.security.clone()).connect(endpoint, DIAL).await;
-        Ok(connected.map_err(|why| with_hint(innermost(&why.reason).to_owned()))?.channel)
+        Ok(connected
+            .map_err(|why| with_hint(innermost(&why.reason).to_owned()))?
+            .channel)
     }
 
     /// Returns the sequence number of a router's next registration, which has to be deleted later.
@@ -119,11 +136,19 @@ impl Routers {
         let (Some(issuer), Security::Tls(operator)) = (&self.issuer, &self.security) else {
             return Ok(self.security.clone());
         };
-        let principal = Principal { domain: issuer.trust_domain().clone(), role: Role::Router(id.clone()) };
+        let principal = Principal {
+            domain: issuer.trust_domain().clone(),
+            role: Role::Router(id.clone()),
+        };
         let made = make_request(&principal).map_err(|why| why.to_string())?;
         let request = Request::from_der(&made.request_der).map_err(|why| why.to_string())?;
         let valid = ValidityPeriod::starting(SystemTime::now(), CERTIFIED);
-        let leaf = LeafSpec { principal, dns: Vec::new(), ips: Vec::new(), valid };
+        let leaf = LeafSpec {
+            principal,
+            dns: Vec::new(),
+            ips: Vec::new(),
+            valid,
+        };
         let chain = issuer.sign(&request, &leaf).map_err(|why| why.to_string())?;
         operator.with_identity(&chain, &made.key).map(Security::Tls)
     }
@@ -140,8 +165,12 @@ pub(super) fn with_hint(reason: String) -> String {
 
 /// Returns the last cause of a chain if the error before it ends with the same text, or else the whole chain.
 fn innermost(chain: &str) -> &str {
-    let mut causes = chain.match_indices(": ").map(|(at, colon)| (&chain[..at], &chain[at + colon.len()..]));
-    causes.find(|(before, cause)| before.ends_with(*cause)).map_or(chain, |(_, cause)| cause)
+    let mut causes = chain
+        .match_indices(": ")
+        .map(|(at, colon)| (&chain[..at], &chain[at + colon.len()..]));
+    causes
+        .find(|(before, cause)| before.ends_with(*cause))
+        .map_or(chain, |(_, cause)| cause)
 }
 
 #[cfg(test)]
@@ -150,8 +179,14 @@ mod tests {
     use pilothouse_proto::admin::MemberStatus;
 
     fn of_controllers(count: usize) -> Routers {
-        let member = MemberStatus { router: vec!["http://127.0.0.1:1".to_owned()], ..MemberStatus::default() };
-        let status = StatusResponse { members: vec![member; count], ..StatusResponse::default() };
+        let member = MemberStatus {
+            router: vec!["http://127.0.0.1:1".to_owned()],
+            ..MemberStatus::default()
+        };
+        let status = StatusResponse {
+            members: vec![member; count],
+            ..StatusResponse::default()
+        };
         Routers::new(&status, Security::default(), None).unwrap()
     }
 

@@ -53,12 +53,24 @@ impl Session {
             ..Hello::default()
         };
         let mut client = RouterControlClient::new(channel);
-        let hello = RouterMessage { kind: Some(FromRouter::Hello(hello)) };
+        let hello = RouterMessage {
+            kind: Some(FromRouter::Hello(hello)),
+        };
         outgoing.try_send(hello).expect("the queue is empty and has room");
         let messages = stream::poll_fn(move |cx| messages.poll_recv(cx));
-        let incoming = client.session(messages).await.map_err(|status| reason(&status))?.into_inner();
+        let incoming = client
+            .session(messages)
+            .await
+            .map_err(|status| reason(&status))?
+            .into_inner();
         let (heartbeat, held) = (FIRST_HEARTBEAT, HeldVersion::default());
-        let mut session = Self { _client: client, outgoing, incoming, heartbeat, held };
+        let mut session = Self {
+            _client: client,
+            outgoing,
+            incoming,
+            heartbeat,
+            held,
+        };
         while session.held.digest.is_none() {
             session.next().await?;
         }
@@ -69,7 +81,9 @@ impl Session {
     pub(super) async fn next(&mut self) -> Result<bool, String> {
         let message = timeout(self.heartbeat * HEARTBEATS_MISSED_MAX, self.incoming.message()).await;
         let message = message.map_err(|_| "the controller sent no heartbeat")?;
-        let message = message.map_err(|status| reason(&status))?.ok_or("the controller ended the stream")?;
+        let message = message
+            .map_err(|status| reason(&status))?
+            .ok_or("the controller ended the stream")?;
         match message.kind {
             Some(Kind::Welcome(welcome)) => {
                 self.held.cluster_id = welcome.cluster_id;
@@ -81,7 +95,10 @@ impl Session {
                     self.heartbeat = Duration::from_millis(heartbeat.heartbeat_ms.into());
                 }
                 let held = Some(self.held.clone());
-                self.send(FromRouter::Heartbeat(RouterHeartbeat { held, ..RouterHeartbeat::default() }))?;
+                self.send(FromRouter::Heartbeat(RouterHeartbeat {
+                    held,
+                    ..RouterHeartbeat::default()
+                }))?;
             }
             Some(Kind::Refused(Refused { reason, .. }) | Kind::Goodbye(Goodbye { reason, .. })) => return Err(reason),
             Some(Kind::EventsTaken(_)) | None => {}
@@ -93,14 +110,23 @@ impl Session {
         // A list of protocol 1 has another encoding, and its acknowledgement states no version.
         self.held.version = ControllerList::decode(update.list).ok().and_then(|list| list.version);
         let before = std::mem::replace(&mut self.held.digest, update.digest);
-        let HeldVersion { version, digest, rank, .. } = self.held.clone();
-        self.send(FromRouter::Ack(Ack { nonce: update.nonce, version, digest, rank }))?;
+        let HeldVersion {
+            version, digest, rank, ..
+        } = self.held.clone();
+        self.send(FromRouter::Ack(Ack {
+            nonce: update.nonce,
+            version,
+            digest,
+            rank,
+        }))?;
         Ok(before != self.held.digest)
     }
 
     fn send(&self, kind: FromRouter) -> Result<(), String> {
         let message = RouterMessage { kind: Some(kind) };
-        self.outgoing.try_send(message).map_err(|_| "the controller reads nothing".to_owned())
+        self.outgoing
+            .try_send(message)
+            .map_err(|_| "the controller reads nothing".to_owned())
     }
 }
 
@@ -111,7 +137,9 @@ pub(super) fn reason(status: &Status) -> String {
     }
     let message = Some(status.message()).filter(|message| !message.is_empty());
     let message = message.map_or_else(|| status.code().to_string(), str::to_owned);
-    let cause = successors(status.source(), |&cause| cause.source()).last().map(ToString::to_string);
+    let cause = successors(status.source(), |&cause| cause.source())
+        .last()
+        .map(ToString::to_string);
     with_hint(match cause {
         Some(cause) if !message.contains(&cause) => format!("{message}: {cause}"),
         _ => message,
@@ -131,8 +159,14 @@ mod tests {
         let reason_of_error = |text: &str| reason(&Status::from_error(io::Error::other(text).into()));
         assert_eq!(reason_of_error("connection reset"), "connection reset");
         let rejected = reason_of_error("received fatal alert: UnknownCA");
-        assert!(rejected.ends_with("UnknownCA; check that --authority belongs to this cluster"), "{rejected}");
+        assert!(
+            rejected.ends_with("UnknownCA; check that --authority belongs to this cluster"),
+            "{rejected}"
+        );
         assert_eq!(reason(&Status::new(Code::Unknown, "")), Code::Unknown.to_string());
-        assert_eq!(reason(&refusal(Code::Unavailable, "no_leader", "no leader", "wait")), "no_leader");
+        assert_eq!(
+            reason(&refusal(Code::Unavailable, "no_leader", "no leader", "wait")),
+            "no_leader"
+        );
     }
 }

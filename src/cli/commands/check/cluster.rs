@@ -62,7 +62,9 @@ fn replication(status: &StatusResponse, findings: &mut Findings) {
             .map(|member| format!("{} {what}", member.name))
             .collect::<Vec<_>>()
     };
-    let down = those("does not respond", |member| ["down", "unreachable"].contains(&member.state.as_str()));
+    let down = those("does not respond", |member| {
+        ["down", "unreachable"].contains(&member.state.as_str())
+    });
     findings.expect_none(
         "members",
         "all members respond",
@@ -71,7 +73,12 @@ fn replication(status: &StatusResponse, findings: &mut Findings) {
         "start it, or run `pilothouse cluster replace`",
     );
     for drained in those("is drained", |member| member.drained) {
-        findings.push(Grade::Warn, "members", &drained, "after the maintenance, run `pilothouse cluster undrain`");
+        findings.push(
+            Grade::Warn,
+            "members",
+            &drained,
+            "after the maintenance, run `pilothouse cluster undrain`",
+        );
     }
     // Only a confirmed leader knows the rest.
     if doubt.is_none() {
@@ -82,8 +89,9 @@ fn replication(status: &StatusResponse, findings: &mut Findings) {
             &spare,
             "three voters that are up tolerate one failure",
         );
-        let behind =
-            those("lags far behind", |member| member.state == "up" && member.lag_entries > CAUGHT_UP_LAG_ENTRIES_MAX);
+        let behind = those("lags far behind", |member| {
+            member.state == "up" && member.lag_entries > CAUGHT_UP_LAG_ENTRIES_MAX
+        });
         findings.expect_none(
             "lag",
             "the members that are up have caught up",
@@ -122,14 +130,26 @@ fn builds(upgrade: &UpgradeResponse, findings: &mut Findings) {
         .filter(|version| !version.is_empty())
         .collect();
     let unfinished = versions.len() > 1 || upgrade.target > upgrade.feature_level;
-    let finding = format!("{} at feature level {}", listed(&Vec::from_iter(versions)), upgrade.feature_level);
-    findings.push(grade(false, unfinished), "versions", &finding, "complete the upgrade: `pilothouse help upgrades`");
+    let finding = format!(
+        "{} at feature level {}",
+        listed(&Vec::from_iter(versions)),
+        upgrade.feature_level
+    );
+    findings.push(
+        grade(false, unfinished),
+        "versions",
+        &finding,
+        "complete the upgrade: `pilothouse help upgrades`",
+    );
 }
 
 fn hosts(members: &[Asked], now_s: i64, findings: &mut Findings) {
     let responded = || members.iter().flat_map(|(_, own)| own);
-    let certificates =
-        responded().flat_map(|own| own.certificates.iter().map(|one| (one.not_after_s, &one.name, &own.name)));
+    let certificates = responded().flat_map(|own| {
+        own.certificates
+            .iter()
+            .map(|one| (one.not_after_s, &one.name, &own.name))
+    });
     if let Some((end_s, file, owner)) = certificates.min() {
         // Each controller judges "soon" by the whole lifetime.
         let soon = responded()
@@ -139,7 +159,12 @@ fn hosts(members: &[Asked], now_s: i64, findings: &mut Findings) {
             "the first to expire ({file} of {owner}) has {} days left",
             end_s.saturating_sub(now_s).max(0) / DAY_S
         );
-        findings.push(grade(end_s <= now_s, soon), "certificates", &finding, "renew it: `pilothouse pki renew`");
+        findings.push(
+            grade(end_s <= now_s, soon),
+            "certificates",
+            &finding,
+            "renew it: `pilothouse pki renew`",
+        );
     }
     let silent = members.iter().filter_map(|(_, own)| own.clone().err());
     let blocked = responded().flat_map(|own| {
@@ -160,7 +185,10 @@ fn hosts(members: &[Asked], now_s: i64, findings: &mut Findings) {
 
 pub(super) fn routers(summary: &RouterSummary) -> Findings {
     let mut findings = Findings::default();
-    let silent = summary.unreachable.iter().map(|id| format!("controller {id} did not report its routers"));
+    let silent = summary
+        .unreachable
+        .iter()
+        .map(|id| format!("controller {id} did not report its routers"));
     findings.expect_none(
         "reports",
         "all controllers reported their routers",
@@ -168,14 +196,11 @@ pub(super) fn routers(summary: &RouterSummary) -> Findings {
         Grade::Warn,
         "run `pilothouse check`",
     );
-    let those = |what: &str, groups: &[RouterGroup], is: &dyn Fn(&str) -> bool| {
-        let line = |group: &RouterGroup| {
-            format!("{} {what}{}, among them {}", counted(group.count, "router"), group.name, listed(&group.examples))
-        };
-        groups.iter().filter(|group| is(&group.name)).map(line).collect()
-    };
-    let (live, newest) = ("see `pilothouse routers show ID --live`", ProtocolRange::SUPPORTED.max().get().to_string());
-    let away = those("", &summary.by_state, &|state| state == "disconnected");
+    let (live, newest) = (
+        "see `pilothouse routers show ID --live`",
+        ProtocolRange::SUPPORTED.max().get().to_string(),
+    );
+    let away = describe_groups("", &summary.by_state, |state| state == "disconnected");
     findings.expect_none(
         "sessions",
         "every router has a session",
@@ -186,11 +211,11 @@ pub(super) fn routers(summary: &RouterSummary) -> Findings {
     findings.expect_none(
         "lists",
         &spread(summary),
-        those("", &summary.by_state, &|state| state == "behind"),
+        describe_groups("", &summary.by_state, |state| state == "behind"),
         Grade::Fail,
         live,
     );
-    let refusing = those("refusing the list as ", &summary.by_refusal, &|_| true);
+    let refusing = describe_groups("refusing the list as ", &summary.by_refusal, |_| true);
     findings.expect_none(
         "refusals",
         "no router refuses the list",
@@ -198,9 +223,17 @@ pub(super) fn routers(summary: &RouterSummary) -> Findings {
         Grade::Fail,
         "see `pilothouse events --router ID`",
     );
-    let fallbacks = those("on the fallback ", &summary.by_source, &|source| !["newest", "unknown"].contains(&source));
-    findings.expect_none("fallbacks", "no router runs on a fallback", fallbacks, Grade::Warn, live);
-    let old = those("with protocol ", &summary.by_protocol, &|protocol| protocol != newest);
+    let fallbacks = describe_groups("on the fallback ", &summary.by_source, |source| {
+        !["newest", "unknown"].contains(&source)
+    });
+    findings.expect_none(
+        "fallbacks",
+        "no router runs on a fallback",
+        fallbacks,
+        Grade::Warn,
+        live,
+    );
+    let old = describe_groups("with protocol ", &summary.by_protocol, |protocol| protocol != newest);
     findings.expect_none(
         "protocols",
         "no router uses an old protocol",
@@ -209,6 +242,15 @@ pub(super) fn routers(summary: &RouterSummary) -> Findings {
         "upgrade them: they cannot verify lists",
     );
     findings
+}
+
+/// One line for each group whose name matches.
+fn describe_groups(what: &str, groups: &[RouterGroup], matches: impl Fn(&str) -> bool) -> Vec<String> {
+    let line = |group: &RouterGroup| {
+        let (routers, examples) = (counted(group.count, "router"), listed(&group.examples));
+        format!("{routers} {what}{}, among them {examples}", group.name)
+    };
+    groups.iter().filter(|group| matches(&group.name)).map(line).collect()
 }
 
 #[cfg(test)]
@@ -228,7 +270,12 @@ mod tests {
             drained: id == 4,
             ..MemberStatus::default()
         };
-        let members = vec![member(1, "up", 0), member(2, "up", 129), member(3, "down", 900), member(4, "down", 0)];
+        let members = vec![
+            member(1, "up", 0),
+            member(2, "up", 129),
+            member(3, "down", 900),
+            member(4, "down", 0),
+        ];
         let status = StatusResponse {
             cluster_id: vec![1; 16],
             leader: 1,
@@ -242,15 +289,31 @@ mod tests {
             state: state.into(),
             ..Build::default()
         };
-        let builds = vec![build("controller-1", "0.4.0", "equal"), build("controller-2", "0.5.0", "differs")];
+        let builds = vec![
+            build("controller-1", "0.4.0", "equal"),
+            build("controller-2", "0.5.0", "differs"),
+        ];
         let own = Inspection {
             name: "controller-1".into(),
-            certificates: vec![Certificate { name: "ca-routers".into(), not_after_s: 99 }],
-            addresses: vec![Probe { name: "peer port of controller 2".into(), failure: "<refused>".into() }],
+            certificates: vec![Certificate {
+                name: "ca-routers".into(),
+                not_after_s: 99,
+            }],
+            addresses: vec![Probe {
+                name: "peer port of controller 2".into(),
+                failure: "<refused>".into(),
+            }],
             ..Inspection::default()
         };
-        let findings =
-            controllers(&status, &UpgradeResponse { builds, ..Default::default() }, &[(String::new(), Ok(own))], 100);
+        let findings = controllers(
+            &status,
+            &UpgradeResponse {
+                builds,
+                ..Default::default()
+            },
+            &[(String::new(), Ok(own))],
+            100,
+        );
         golden("check.txt", &findings.text(Style::PLAIN));
         golden("check.xml", &findings.junit());
     }

@@ -60,7 +60,11 @@ impl Findings {
     pub(crate) async fn links(&mut self, timing: Timing, members: impl Iterator<Item = &InitialMember>) {
         let measured = members.map(async |member| Some((member.name.to_string(), round_trip_ms(&member.peer).await?)));
         let measured = futures::future::join_all(measured).await;
-        if let Some(slowest) = measured.into_iter().flatten().max_by_key(|(_, round_trip_ms)| *round_trip_ms) {
+        if let Some(slowest) = measured
+            .into_iter()
+            .flatten()
+            .max_by_key(|(_, round_trip_ms)| *round_trip_ms)
+        {
             self.add("links", suits(timing, &slowest.0, slowest.1));
         }
     }
@@ -72,7 +76,10 @@ impl Findings {
             Ok(security) => match security.store().map(|store| store.current()) {
                 None => Ok("plain text (tls.insecure)".to_owned()),
                 Some(credentials) => {
-                    match (certificate(&credentials), credentials.leaf().validity().expiry(unix_now())) {
+                    match (
+                        certificate(&credentials),
+                        credentials.leaf().validity().expiry(unix_now()),
+                    ) {
                         (Ok(text), expiry) if expiry != Expiry::Far => {
                             return self.push(Grade::Warn, "certificates", &text, "renew it: `pilothouse pki renew`");
                         }
@@ -104,16 +111,31 @@ impl Findings {
     /// Checks what both daemons need: certificates, the clock, the modes of files, and the names of controllers.
     pub(crate) async fn host(&mut self, tls: &TlsConfig, data_dir: &Path, controllers: &[&Endpoint]) {
         self.certificates(tls);
-        let grade = if unix_now() < EARLIEST_S { Grade::Warn } else { Grade::Ok };
+        let grade = if unix_now() < EARLIEST_S {
+            Grade::Warn
+        } else {
+            Grade::Ok
+        };
         let now = format!("it shows {}", instant(time::OffsetDateTime::now_utc()));
-        self.push(grade, "clock", &now, "set the clock, and turn on NTP: certificates and tokens depend on it");
+        self.push(
+            grade,
+            "clock",
+            &now,
+            "set the clock, and turn on NTP: certificates and tokens depend on it",
+        );
         self.modes(tls, data_dir);
         let names: BTreeSet<_> = controllers
             .iter()
             .map(|at| at.host())
             .filter(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().is_err())
             .collect();
-        let resolve = async |name| Resolver::system().check(name).await.err().map(|why| format!("{name}: {why}"));
+        let resolve = async |name| {
+            Resolver::system()
+                .check(name)
+                .await
+                .err()
+                .map(|why| format!("{name}: {why}"))
+        };
         let unresolved = futures::future::join_all(names.into_iter().map(resolve))
             .await
             .into_iter()
@@ -152,10 +174,18 @@ impl Findings {
     /// Fails below `needed_bytes` of free space, and warns below `wanted_bytes`.
     pub(crate) fn space(&mut self, data_dir: &Path, needed_bytes: u64, wanted_bytes: u64) {
         let (grade, finding) = match FreeSpace::of_disk().free_bytes(existing(data_dir)) {
-            Ok(free) => (grade(free < needed_bytes, free < wanted_bytes), format!("{} MiB are free", free / MIB)),
+            Ok(free) => (
+                grade(free < needed_bytes, free < wanted_bytes),
+                format!("{} MiB are free", free / MIB),
+            ),
             Err(why) => (Grade::Warn, format!("the free space is unknown: {why}")),
         };
-        self.push(grade, "disk space", &finding, &format!("keep {} MiB free for data_dir", wanted_bytes / MIB));
+        self.push(
+            grade,
+            "disk space",
+            &finding,
+            &format!("keep {} MiB free for data_dir", wanted_bytes / MIB),
+        );
     }
 
     /// Measures syncs on the disk of the data directory, and compares them with what an election needs.
@@ -175,14 +205,24 @@ impl Findings {
                 );
             }
         };
-        self.push(grade, "disk speed", &finding, "use a faster disk, or raft.profile = \"far\" on every controller");
+        self.push(
+            grade,
+            "disk speed",
+            &finding,
+            "use a faster disk, or raft.profile = \"far\" on every controller",
+        );
     }
 
     /// Checks the limits of the system that a controller with many routers reaches.
     pub(crate) fn limits(&mut self) {
         let files = descriptors::raise_limit().unwrap_or_else(|_| descriptors::limit());
         let hint = format!("each of up to {SESSIONS_MAX} sessions needs one: raise LimitNOFILE or ulimit -Hn");
-        self.push(grade(false, files <= SESSIONS_MAX as u64), "limits", &format!("{files} files may be open"), &hint);
+        self.push(
+            grade(false, files <= SESSIONS_MAX as u64),
+            "limits",
+            &format!("{files} files may be open"),
+            &hint,
+        );
         if let Some(short) = backlog_shortage() {
             self.push(Grade::Warn, "limits", &short.to_string(), short.hint());
         }
@@ -201,7 +241,10 @@ pub(super) const fn grade(fails: bool, warns: bool) -> Grade {
 
 /// The directory, or the nearest one above it that exists.
 fn existing(directory: &Path) -> &Path {
-    directory.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("."))
+    directory
+        .ancestors()
+        .find(|ancestor| ancestor.exists())
+        .unwrap_or(Path::new("."))
 }
 
 /// The median and the longest time to append a page and sync it. The file has no name, so nothing is left behind.
@@ -218,15 +261,28 @@ fn sync_times(directory: &Path) -> io::Result<(Duration, Duration)> {
 
 /// Whether a process listens on a port. Returns false if this user may not see its sockets.
 fn listens(process: u32, port: u16) -> bool {
-    let descriptors = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+    let descriptors = fs::read_dir(format!("/proc/{process}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
     let sockets: BTreeSet<_> = descriptors.filter_map(|one| fs::read_link(one.path()).ok()).collect();
     let tables = ["tcp", "tcp6"].map(|table| fs::read_to_string(format!("/proc/{process}/net/{table}")));
-    tables.iter().flatten().flat_map(|table| table.lines().skip(1)).any(|line| {
-        let fields: Vec<_> = line.split_whitespace().collect();
-        let [_, local, _, LISTENING, _, _, _, _, _, inode, ..] = fields.as_slice() else { return false };
-        let here = local.rsplit(':').next().and_then(|port| u16::from_str_radix(port, 16).ok()) == Some(port);
-        here && sockets.contains(Path::new(&format!("socket:[{inode}]")))
-    })
+    tables
+        .iter()
+        .flatten()
+        .flat_map(|table| table.lines().skip(1))
+        .any(|line| {
+            let fields: Vec<_> = line.split_whitespace().collect();
+            let [_, local, _, LISTENING, _, _, _, _, _, inode, ..] = fields.as_slice() else {
+                return false;
+            };
+            let here = local
+                .rsplit(':')
+                .next()
+                .and_then(|port| u16::from_str_radix(port, 16).ok())
+                == Some(port);
+            here && sockets.contains(Path::new(&format!("socket:[{inode}]")))
+        })
 }
 
 /// Measures the time to connect, which is one round trip. `None` if the peer does not respond.
@@ -234,7 +290,9 @@ async fn round_trip_ms(peer: &Endpoint) -> Option<u64> {
     // The first connection finds an address that responds; the second one measures it.
     let stand: Handshake<SocketAddr> =
         Arc::new(|stream| Box::pin(async move { stream.peer_addr().map_err(|why| (Stage::Connect, why.to_string())) }));
-    let address = pilothouse_net::connect(Resolver::system(), peer, CONNECTS_WITHIN, stand).await.ok()?;
+    let address = pilothouse_net::connect(Resolver::system(), peer, CONNECTS_WITHIN, stand)
+        .await
+        .ok()?;
     let began = Instant::now();
     tokio::time::timeout(CONNECTS_WITHIN, pilothouse_net::connect_to(address))
         .await
@@ -250,8 +308,14 @@ fn suits(timing: Timing, member: &str, round_trip_ms: u64) -> Result<String, Str
         return Ok(measured);
     }
     Err(match Profile::for_round_trip(round_trip_ms) {
-        Some(profile) => format!("{measured}: set raft.profile = \"{}\" on every controller", profile.as_str()),
-        None => format!("{measured}: set raft.heartbeat_ms to {} or more on every controller", 2 * round_trip_ms),
+        Some(profile) => format!(
+            "{measured}: set raft.profile = \"{}\" on every controller",
+            profile.as_str()
+        ),
+        None => format!(
+            "{measured}: set raft.heartbeat_ms to {} or more on every controller",
+            2 * round_trip_ms
+        ),
     })
 }
 
@@ -266,11 +330,15 @@ fn certificate(credentials: &Credentials) -> Result<String, String> {
         ));
     }
     match leaf.validity().expiry(now) {
-        Expiry::Expired => {
-            Err(format!("the certificate of {} has expired: renew it with `pilothouse pki renew`", leaf.principal))
-        }
+        Expiry::Expired => Err(format!(
+            "the certificate of {} has expired: renew it with `pilothouse pki renew`",
+            leaf.principal
+        )),
         Expiry::Far => Ok(format!("the certificate of {} is valid", leaf.principal)),
-        soon => Ok(format!("the certificate of {} is valid, and expires {soon}", leaf.principal)),
+        soon => Ok(format!(
+            "the certificate of {} is valid, and expires {soon}",
+            leaf.principal
+        )),
     }
 }
 
@@ -291,7 +359,11 @@ mod tests {
     fn recommends_the_profile_for_the_slowest_link() {
         let judged = |round_trip_ms| suits(Profile::Local.timing(), "controller-2", round_trip_ms);
         assert!(judged(50).is_ok());
-        assert!(judged(130).unwrap_err().ends_with("set raft.profile = \"far\" on every controller"));
+        assert!(
+            judged(130)
+                .unwrap_err()
+                .ends_with("set raft.profile = \"far\" on every controller")
+        );
         assert!(judged(400).unwrap_err().contains("raft.heartbeat_ms to 800"));
     }
 }

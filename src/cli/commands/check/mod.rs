@@ -36,7 +36,11 @@ pub(super) async fn dispatch(asked: Check, console: Console) -> Result<ExitStatu
             Check { routers: true, .. } => of_routers(&asked.reach).await,
             _ => of_cluster(&asked.reach).await,
         };
-        let Some(failed) = findings.failures().next().filter(|_| asked.wait && Instant::now() < deadline) else {
+        let Some(failed) = findings
+            .failures()
+            .next()
+            .filter(|_| asked.wait && Instant::now() < deadline)
+        else {
             drop(progress);
             return report(&findings, Some(asked.reach.output), console);
         };
@@ -64,14 +68,24 @@ async fn of_host(reach: &Reach) -> Result<Findings, Failure> {
 }
 
 pub(super) async fn of_routers(reach: &Reach) -> Findings {
-    let summary = request(reach, async |mut client| client.summarize_routers(RouterFilter::default()).await).await;
+    let summary = request(reach, async |mut client| {
+        client.summarize_routers(RouterFilter::default()).await
+    })
+    .await;
     or_failed("connection", summary.map(|summary| cluster::routers(&summary)))
 }
 
 pub(super) async fn of_cluster(reach: &Reach) -> Findings {
     let findings = request(reach, async |mut client| {
         let (status, mut other) = (client.status().await?, client.clone());
-        let members = inspect_members(&client, &status, InspectRequest { probe: true, ..InspectRequest::default() });
+        let members = inspect_members(
+            &client,
+            &status,
+            InspectRequest {
+                probe: true,
+                ..InspectRequest::default()
+            },
+        );
         let (upgrade, members) = tokio::join!(other.upgrade(UpgradeRequest::default()), members);
         Ok(cluster::controllers(&status, &upgrade?, &members, unix_now()))
     });

@@ -30,7 +30,11 @@ pub(super) fn cluster(asked: &PkiCluster, console: Console) -> Result<ExitStatus
     if !authority.certificate(RoleKind::Controller).exists() {
         let valid = ValidityPeriod::starting(SystemTime::now(), issuer_lifetime(None));
         authority.found(&asked.trust_domain, valid)?;
-        console.data(&format!("created an authority for {} in {}\n", asked.trust_domain, asked.dir.display()))?;
+        console.data(&format!(
+            "created an authority for {} in {}\n",
+            asked.trust_domain,
+            asked.dir.display()
+        ))?;
     }
     for identity in identities(asked.controllers, asked.routers) {
         let out = asked.out.join(&identity.name);
@@ -50,8 +54,16 @@ fn identities(controllers: u64, routers: u64) -> Vec<Identity> {
         id: format!("{id}"),
         name: format!("controller-{id}"),
     };
-    let router = |id| Identity { kind: RoleKind::Router, id: format!("router-{id}"), name: format!("router-{id}") };
-    let admin = Identity { kind: RoleKind::Admin, id: ADMIN.to_owned(), name: ADMIN.to_owned() };
+    let router = |id| Identity {
+        kind: RoleKind::Router,
+        id: format!("router-{id}"),
+        name: format!("router-{id}"),
+    };
+    let admin = Identity {
+        kind: RoleKind::Admin,
+        id: ADMIN.to_owned(),
+        name: ADMIN.to_owned(),
+    };
     (1..=controllers)
         .map(controller)
         .chain((1..=routers).map(router))
@@ -69,18 +81,26 @@ fn issue(
     let issuer = authority.issuer(identity.kind)?;
     let domain = issuer.trust_domain().clone();
     if domain != asked.trust_domain {
-        return Err(Failure::new(format!("the authority in {} belongs to {domain}", asked.dir.display()))
-            .hint("use that --trust-domain, or another --dir"));
+        return Err(
+            Failure::new(format!("the authority in {} belongs to {domain}", asked.dir.display()))
+                .hint("use that --trust-domain, or another --dir"),
+        );
     }
     let role = Role::new(identity.kind, &identity.id).map_err(Failure::usage)?;
     let (dns, ips) = match identity.kind {
-        RoleKind::Controller => {
-            (vec![identity.name.clone(), "localhost".to_owned()], vec![IpAddr::from(Ipv4Addr::LOCALHOST)])
-        }
+        RoleKind::Controller => (
+            vec![identity.name.clone(), "localhost".to_owned()],
+            vec![IpAddr::from(Ipv4Addr::LOCALHOST)],
+        ),
         RoleKind::Router | RoleKind::Admin => (Vec::new(), Vec::new()),
     };
     let valid = ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(None, identity.kind));
-    let leaf = LeafSpec { principal: Principal { domain, role }, dns, ips, valid };
+    let leaf = LeafSpec {
+        principal: Principal { domain, role },
+        dns,
+        ips,
+        valid,
+    };
     let signed = Signed::with_new_key(&issuer, &leaf)?;
     authority.fill(out, identity.kind, identity.kind == RoleKind::Controller, &signed)?;
     report(&signed, &leaf.principal, out, console)

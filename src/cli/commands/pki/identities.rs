@@ -36,7 +36,10 @@ pub(super) fn issue(asked: &PkiIssue, console: Console) -> Result<ExitStatus, Fa
         "renew the existing files with `pilothouse pki renew --in`, or choose another directory with --out",
     )?;
     let leaf = LeafSpec {
-        principal: Principal { domain: issuer.trust_domain().clone(), role },
+        principal: Principal {
+            domain: issuer.trust_domain().clone(),
+            role,
+        },
         dns: asked.dns.clone(),
         ips: asked.ip.clone(),
         valid: ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(asked.days, kind)),
@@ -49,7 +52,10 @@ pub(super) fn issue(asked: &PkiIssue, console: Console) -> Result<ExitStatus, Fa
     } else {
         ""
     };
-    console.note(&format!("copy the files in {} to the host that uses them{secret}", out.display()));
+    console.note(&format!(
+        "copy the files in {} to the host that uses them{secret}",
+        out.display()
+    ));
     if asked.with_router_issuer {
         console.note("router-issuer-key.pem can enroll any router: only the user of the controller may read it");
     }
@@ -67,14 +73,22 @@ pub(super) fn renew(asked: &PkiRenew, out: &Path, console: Console) -> Result<Ex
                 .hint("leave out --csr to create a new key and certificate"));
         }
         (false, false) => {
-            return Err(Failure::new(format!("{} has no key.pem, so the key is on another host", out.display()))
-                .hint("create a certificate request on that host, and give it with --csr"));
+            return Err(Failure::new(format!(
+                "{} has no key.pem, so the key is on another host",
+                out.display()
+            ))
+            .hint("create a certificate request on that host, and give it with --csr"));
         }
         _ => {}
     }
     let issuer = authority.issuer(kind)?;
     let valid = ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(asked.days, kind));
-    let leaf = LeafSpec { principal, dns: held.dns, ips: held.ips, valid };
+    let leaf = LeafSpec {
+        principal,
+        dns: held.dns,
+        ips: held.ips,
+        valid,
+    };
     let signed = signed_by(&issuer, &leaf, asked.csr.as_deref())?;
     authority.copy_trust(kind, out)?;
     // Copy a replaced issuer of routers to controllers that enroll them.
@@ -96,7 +110,10 @@ pub(super) fn renew_trust(asked: &PkiRenew, out: &Path, console: Console) -> Res
     let authority = AuthorityDir(&asked.dir);
     let (_, principal) = read(out)?;
     authority.copy_trust(principal.role.kind(), out)?;
-    console.data(&format!("{principal} in {} trusts the current issuers\n", out.display()))?;
+    console.data(&format!(
+        "{principal} in {} trusts the current issuers\n",
+        out.display()
+    ))?;
     console.note("copy its ca-*.pem files to the host that uses them; they are reloaded without a restart");
     Ok(ExitStatus::Done)
 }
@@ -108,8 +125,11 @@ fn read(out: &Path) -> Result<(String, Principal), Failure> {
     let all = describe(&text).map_err(|why| Failure::of(why).doing(format!("cannot read {}", path.display())))?;
     match all.into_iter().next().and_then(|leaf| leaf.principal) {
         Some(principal) => Ok((text, principal)),
-        None => Err(Failure::new(format!("{} does not belong to a controller, router or admin", path.display()))
-            .hint("--in must be an output directory of `pilothouse pki issue`")),
+        None => Err(Failure::new(format!(
+            "{} does not belong to a controller, router or admin",
+            path.display()
+        ))
+        .hint("--in must be an output directory of `pilothouse pki issue`")),
     }
 }
 
@@ -125,8 +145,12 @@ fn held(authority: &AuthorityDir<'_>, out: &Path) -> Result<(CertificateInfo, Pr
 
 /// Issues a certificate for a new key, or for the key of a certificate request.
 fn signed_by(issuer: &Issuer, leaf: &LeafSpec, csr: Option<&Path>) -> Result<Signed, Failure> {
-    let Some(path) = csr else { return Signed::with_new_key(issuer, leaf) };
-    let chain = issuer.sign(&read_request(path, &leaf.principal)?, leaf).map_err(Failure::of)?;
+    let Some(path) = csr else {
+        return Signed::with_new_key(issuer, leaf);
+    };
+    let chain = issuer
+        .sign(&read_request(path, &leaf.principal)?, leaf)
+        .map_err(Failure::of)?;
     Ok(Signed { key: None, chain })
 }
 
@@ -136,8 +160,10 @@ fn read_request(path: &Path, principal: &Principal) -> Result<Request, Failure> 
     let request =
         Request::from_pem(&text).map_err(|why| Failure::of(why).doing(format!("cannot use {}", path.display())))?;
     match request.other_identity_requested(principal) {
-        Some(other) => Err(Failure::new(format!("{} requests {other:?}, not {principal}", path.display()))
-            .hint("use a request for this identity, or the identity in this request")),
+        Some(other) => Err(
+            Failure::new(format!("{} requests {other:?}, not {principal}", path.display()))
+                .hint("use a request for this identity, or the identity in this request"),
+        ),
         None => Ok(request),
     }
 }
@@ -155,7 +181,10 @@ fn note_rollover(authority: &AuthorityDir<'_>, kind: RoleKind, console: Console)
 }
 
 pub(super) fn report(signed: &Signed, principal: &Principal, out: &Path, console: Console) -> Result<(), Failure> {
-    let until = describe(&signed.chain).map_err(Failure::of)?.first().map(|leaf| instant(leaf.not_after));
+    let until = describe(&signed.chain)
+        .map_err(Failure::of)?
+        .first()
+        .map(|leaf| instant(leaf.not_after));
     let until = until.unwrap_or_default();
     Ok(console.data(&format!("{principal} in {}  valid until {until}\n", out.display()))?)
 }

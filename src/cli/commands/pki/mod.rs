@@ -38,7 +38,11 @@ fn init(asked: &PkiInit, console: Console) -> Result<ExitStatus, Failure> {
     let mut done = String::new();
     for issuer in authority.found(&asked.trust_domain, valid)? {
         let path = authority.certificate(issuer.kind());
-        done.push_str(&format!("{}  valid until {}\n", path.display(), instant(issuer.not_after())));
+        done.push_str(&format!(
+            "{}  valid until {}\n",
+            path.display(),
+            instant(issuer.not_after())
+        ));
     }
     console.data(&done)?;
     let dir = asked.dir.display();

@@ -25,8 +25,10 @@ pub(super) fn begin(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resul
     let old = read_certificates(&authority.certificate(kind)).map_err(Failure::of)?;
     let (domain, held) = issuer_scope(&old).map_err(Failure::of)?;
     if held != kind {
-        return Err(Failure::new(format!("issuer-{roles}.pem is the issuer of {}", plural(held)))
-            .hint("restore the files of this directory as `pilothouse pki init` created them"));
+        return Err(
+            Failure::new(format!("issuer-{roles}.pem is the issuer of {}", plural(held)))
+                .hint("restore the files of this directory as `pilothouse pki init` created them"),
+        );
     }
     let anchors = authority.anchors(kind)?;
     if describe(&anchors).map_err(Failure::of)?.len() > 1 {
@@ -72,7 +74,10 @@ pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resu
     let dir = asked.dir.display();
     let current = authority.issuer(kind)?;
     write_certificates(&authority.bundle(kind), &current.certificate_pem()).map_err(Failure::of)?;
-    console.data(&format!("{}  now contains only the current issuer\n", authority.bundle(kind).display()))?;
+    console.data(&format!(
+        "{}  now contains only the current issuer\n",
+        authority.bundle(kind).display()
+    ))?;
     console.note(&format!(
         "step 3 of 3 is done on this host. Last, for {}, and copy its ca-*.pem files to its host:\n  \
          pilothouse pki renew --dir {dir} --in OUT --trust-only",

@@ -24,17 +24,22 @@ pub(super) fn show(asked: &PkiShow, console: Console) -> Result<ExitStatus, Fail
         files.push(asked.path.clone());
     }
     let now = OffsetDateTime::from(SystemTime::now());
-    let mut found = Certificates { certificates: Vec::new() };
+    let mut found = Certificates {
+        certificates: Vec::new(),
+    };
     for path in files {
         let text = read_certificates(&path).map_err(Failure::of)?;
         let all = describe(&text).map_err(|why| Failure::of(why).doing(format!("cannot read {}", path.display())))?;
-        found
-            .certificates
-            .extend(all.into_iter().map(|one| Shown::of(path.display().to_string(), one, now)));
+        found.certificates.extend(
+            all.into_iter()
+                .map(|one| Shown::of(path.display().to_string(), one, now)),
+        );
     }
     if found.certificates.is_empty() {
-        return Err(Failure::new(format!("{} contains no certificate", asked.path.display()))
-            .hint("give a PEM certificate file, or a directory with .pem files"));
+        return Err(
+            Failure::new(format!("{} contains no certificate", asked.path.display()))
+                .hint("give a PEM certificate file, or a directory with .pem files"),
+        );
     }
     console.data(&match asked.output.output {
         Output::Json => json(&found),

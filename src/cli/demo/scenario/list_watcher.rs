@@ -66,11 +66,18 @@ pub(super) struct ListWatcher {
 impl ListWatcher {
     /// Starts to poll all routers of a layout. Times are relative to `began`.
     pub(super) fn of(layout: &Layout, began: Instant) -> Self {
-        let new = || History { answered_ms: millis(began.elapsed()), ..History::default() };
+        let new = || History {
+            answered_ms: millis(began.elapsed()),
+            ..History::default()
+        };
         let names = (1..=layout.routers).map(|number| Unit::Router(number).to_string());
         let histories = Arc::new(Mutex::new(names.map(|name| (name, new())).collect()));
         let watch = |number| tokio::spawn(watch(layout.clone(), number, began, Arc::clone(&histories)));
-        Self { tasks: (1..=layout.routers).map(watch).collect(), began, histories }
+        Self {
+            tasks: (1..=layout.routers).map(watch).collect(),
+            began,
+            histories,
+        }
     }
 
     /// Fails until the histories include the lists that these routers hold. A list can be newer than the last poll.
@@ -78,14 +85,19 @@ impl ListWatcher {
         let histories = self.histories();
         for (name, router) in routers {
             let history = histories.get(name).with_context(|| format!("{name} is not watched"))?;
-            ensure!(history.includes(router.held.as_ref()), "{name} has not responded with its newest list");
+            ensure!(
+                history.includes(router.held.as_ref()),
+                "{name} has not responded with its newest list"
+            );
         }
         Ok(())
     }
 
     pub(super) fn histories(&self) -> Histories {
         let mut histories = self.histories.lock().clone();
-        histories.values_mut().for_each(|history| history.pass(millis(self.began.elapsed())));
+        histories
+            .values_mut()
+            .for_each(|history| history.pass(millis(self.began.elapsed())));
         histories
     }
 }
@@ -103,9 +115,14 @@ async fn watch(layout: Layout, number: u16, began: Instant, histories: Arc<Mutex
     loop {
         ticks.tick().await;
         // A router does not respond during its restart. From its first response on, it must have a list.
-        let Ok(router) = observe::router(&layout, number).await else { continue };
+        let Ok(router) = observe::router(&layout, number).await else {
+            continue;
+        };
         let mut histories = histories.lock();
-        histories.entry(name.clone()).or_default().record(millis(began.elapsed()), router.held);
+        histories
+            .entry(name.clone())
+            .or_default()
+            .record(millis(began.elapsed()), router.held);
     }
 }
 
@@ -153,7 +170,12 @@ mod tests {
     #[test]
     fn reports_missing_empty_and_older_lists() {
         let good = [list("1.9", &[1]), list("1.10", &[1]), list("2.10", &[1])];
-        for (bad, count) in [(list("2.11", &[2]), 0), (None, 1), (list("2.11", &[]), 1), (list("1.11", &[1]), 1)] {
+        for (bad, count) in [
+            (list("2.11", &[2]), 0),
+            (None, 1),
+            (list("2.11", &[]), 1),
+            (list("1.11", &[1]), 1),
+        ] {
             let mut history = History::default();
             for (at_ms, held) in (0..).zip(good.iter().chain([&bad])) {
                 history.record(at_ms, held.clone());
@@ -177,10 +199,18 @@ mod tests {
     #[test]
     fn records_each_change_and_the_longest_silence() {
         let mut history = History::default();
-        for (at_ms, held) in [(10, list("1.1", &[1])), (90, list("1.1", &[1])), (100, None), (110, list("1.1", &[1]))] {
+        for (at_ms, held) in [
+            (10, list("1.1", &[1])),
+            (90, list("1.1", &[1])),
+            (100, None),
+            (110, list("1.1", &[1])),
+        ] {
             history.record(at_ms, held);
         }
-        assert_eq!(history.lists.iter().map(|(at_ms, _)| *at_ms).collect::<Vec<_>>(), [10, 100, 110]);
+        assert_eq!(
+            history.lists.iter().map(|(at_ms, _)| *at_ms).collect::<Vec<_>>(),
+            [10, 100, 110]
+        );
         assert_eq!(history.silent_ms, 80);
         history.pass(300);
         assert_eq!(history.silent_ms, 190);

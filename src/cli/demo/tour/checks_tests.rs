@@ -5,8 +5,17 @@ use crate::demo::view::{HeldSelf, MemberView, Offers, SessionSelf};
 use pilothouse_proto::admin::RouterStatus;
 
 fn cluster() -> ClusterView {
-    let member =
-        |id: u64| (id, MemberView { name: format!("controller-{id}"), voter: true, up: true, version: String::new() });
+    let member = |id: u64| {
+        (
+            id,
+            MemberView {
+                name: format!("controller-{id}"),
+                voter: true,
+                up: true,
+                version: String::new(),
+            },
+        )
+    };
     let router = RouterStatus {
         registered: true,
         held: "1.7".to_owned(),
@@ -26,8 +35,14 @@ fn cluster() -> ClusterView {
 fn router(version: &str, ids: impl IntoIterator<Item = u64>) -> RouterSelf {
     RouterSelf {
         source: "newest".to_owned(),
-        held: Some(HeldSelf { version_text: version.to_owned(), controllers: ids.into_iter().collect() }),
-        sessions: vec![SessionSelf { controller: Some(2), state: "active".to_owned() }],
+        held: Some(HeldSelf {
+            version_text: version.to_owned(),
+            controllers: ids.into_iter().collect(),
+        }),
+        sessions: vec![SessionSelf {
+            controller: Some(2),
+            state: "active".to_owned(),
+        }],
         offers: Offers::default(),
     }
 }
@@ -54,8 +69,12 @@ fn formed_requires_a_complete_cluster() {
             ("there is no leader", &|view| view.leader = None),
             ("no list is committed", &|view| view.list = None),
             ("one is missing", &|view| drop(view.members.remove(&3))),
-            ("one has no vote", &|view| view.members.get_mut(&3).unwrap().voter = false),
-            ("one does not answer", &|view| view.members.get_mut(&3).unwrap().up = false),
+            ("one has no vote", &|view| {
+                view.members.get_mut(&3).unwrap().voter = false
+            }),
+            ("one does not answer", &|view| {
+                view.members.get_mut(&3).unwrap().up = false
+            }),
             ("the change is half done", &|view| view.joint = true),
             ("none may fail", &|view| view.tolerance = 0),
         ],
@@ -71,14 +90,24 @@ fn agreed_requires_the_committed_list_on_all_routers() {
         &[
             ("there are none", &|(_, selves)| selves.clear()),
             ("it is not listed", &|(view, _)| view.routers.clear()),
-            ("it is not registered", &|(view, _)| view.routers.get_mut("router-1").unwrap().registered = false),
-            ("it has no session", &|(view, _)| view.routers.get_mut("router-1").unwrap().controllers.clear()),
+            ("it is not registered", &|(view, _)| {
+                view.routers.get_mut("router-1").unwrap().registered = false
+            }),
+            ("it has no session", &|(view, _)| {
+                view.routers.get_mut("router-1").unwrap().controllers.clear()
+            }),
             ("it acknowledged an older one", &|(view, _)| {
                 view.routers.get_mut("router-1").unwrap().held = "1.6".into()
             }),
-            ("it holds an older one", &|(_, selves)| drop(selves.insert("router-1".into(), router("1.6", 1..=3)))),
-            ("it holds others", &|(_, selves)| drop(selves.insert("router-1".into(), router("1.7", 1..=2)))),
-            ("it holds none", &|(_, selves)| selves.get_mut("router-1").unwrap().held = None),
+            ("it holds an older one", &|(_, selves)| {
+                drop(selves.insert("router-1".into(), router("1.6", 1..=3)))
+            }),
+            ("it holds others", &|(_, selves)| {
+                drop(selves.insert("router-1".into(), router("1.7", 1..=2)))
+            }),
+            ("it holds none", &|(_, selves)| {
+                selves.get_mut("router-1").unwrap().held = None
+            }),
         ],
     );
 }
@@ -112,14 +141,21 @@ fn member_and_removed_check_the_membership() {
     fails_without_each(
         &cluster(),
         |view| member(view, 3, true),
-        &[("it is down", up), ("it has no vote", learner), ("it is not there", missing), ("it is half done", joint)],
+        &[
+            ("it is down", up),
+            ("it has no vote", learner),
+            ("it is not there", missing),
+            ("it is half done", joint),
+        ],
     );
     assert!(member(&cluster(), 3, false).is_err(), "a voter is not a learner");
     fails_without_each(
         &cluster(),
         |view| removed(view, "controller-4", 4, 3),
         &[
-            ("it is still there", &|view| drop(view.members.insert(4, view.members[&3].clone()))),
+            ("it is still there", &|view| {
+                drop(view.members.insert(4, view.members[&3].clone()))
+            }),
             ("a voter is missing", missing),
             ("it is half done", joint),
             ("there is no leader", &|view| view.leader = None),
@@ -143,10 +179,16 @@ fn fell_back_requires_a_set_aside_file_and_log_lines() {
         fell_back,
         &[
             ("nothing was set aside", &|restart| restart.set_aside.clear()),
-            ("another file was", &|restart| restart.set_aside = [("floor.rejected-1".to_owned(), Vec::new())].into()),
-            ("something else was in it", &|restart| restart.damaged = b"junk, and more".to_vec()),
+            ("another file was", &|restart| {
+                restart.set_aside = [("floor.rejected-1".to_owned(), Vec::new())].into()
+            }),
+            ("something else was in it", &|restart| {
+                restart.damaged = b"junk, and more".to_vec()
+            }),
             ("it did not log it", &|restart| restart.log.clear()),
-            ("it did not fall back", &|restart| restart.log = restart.log.lines().next().unwrap().to_owned()),
+            ("it did not fall back", &|restart| {
+                restart.log = restart.log.lines().next().unwrap().to_owned()
+            }),
         ],
     );
 }
@@ -159,10 +201,16 @@ fn rescued_requires_sessions_with_new_controllers() {
         &[
             ("one that it knew is there", &|(knew, ..)| knew.extend([1])),
             ("it knew no controller", &|(knew, ..)| knew.clear()),
-            ("it holds the old list", &|(_, _, router)| router.held.as_mut().unwrap().version_text = "1.1".into()),
+            ("it holds the old list", &|(_, _, router)| {
+                router.held.as_mut().unwrap().version_text = "1.1".into()
+            }),
             ("it reached no controller", &|(_, _, router)| router.sessions.clear()),
-            ("it is still connecting", &|(_, _, router)| router.sessions[0].state = "connecting".into()),
-            ("it reached an unknown controller", &|(_, _, router)| router.sessions[0].controller = Some(7)),
+            ("it is still connecting", &|(_, _, router)| {
+                router.sessions[0].state = "connecting".into()
+            }),
+            ("it reached an unknown controller", &|(_, _, router)| {
+                router.sessions[0].controller = Some(7)
+            }),
         ],
     );
 }
@@ -173,14 +221,22 @@ fn refused_empty_requires_a_nack_and_the_old_list() {
     let mut after = before.clone();
     after.offers.refused.insert("empty".to_owned(), 1);
     fails_without_each(
-        &Refused { before, after, nack: "empty".to_owned() },
+        &Refused {
+            before,
+            after,
+            nack: "empty".to_owned(),
+        },
         refused_empty,
         &[
             ("it acknowledged it", &|seen| seen.nack.clear()),
-            ("it refused it for another reason", &|seen| seen.nack = "below_floor".into()),
+            ("it refused it for another reason", &|seen| {
+                seen.nack = "below_floor".into()
+            }),
             ("it did not count it", &|seen| seen.after.offers.refused.clear()),
             ("it lost its list", &|seen| seen.after.held = None),
-            ("it held none", &|seen| (seen.before.held, seen.after.held) = (None, None)),
+            ("it held none", &|seen| {
+                (seen.before.held, seen.after.held) = (None, None)
+            }),
             ("it holds another", &|seen| seen.after.held = router("9.9", 1..=3).held),
         ],
     );
@@ -188,14 +244,21 @@ fn refused_empty_requires_a_nack_and_the_old_list() {
 
 #[test]
 fn offered_requires_adopted_and_refused_lists() {
-    let total = Offers { adopted: 3, merged: 0, unchanged: 2, refused: [("empty".to_owned(), 1)].into() };
+    let total = Offers {
+        adopted: 3,
+        merged: 0,
+        unchanged: 2,
+        refused: [("empty".to_owned(), 1)].into(),
+    };
     fails_without_each(
         &total,
         |total| offered(total).map(|()| String::new()),
         &[
             ("no list was adopted", &|total| total.adopted = 0),
             ("no list was refused", &|total| total.refused.clear()),
-            ("what was refused was not empty", &|total| total.refused = [("stale".to_owned(), 1)].into()),
+            ("what was refused was not empty", &|total| {
+                total.refused = [("stale".to_owned(), 1)].into()
+            }),
         ],
     );
 }

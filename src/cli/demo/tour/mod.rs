@@ -38,8 +38,17 @@ pub(crate) struct Tour<'a> {
 
 /// Runs the steps until one fails.
 pub(crate) async fn run(demo: &mut RunningDemo) -> anyhow::Result<()> {
-    let members = demo.layout.founders().map(|number| (number, u64::from(number))).collect();
-    let mut tour = Tour { demo, members, offers: Offers::default(), router_runs: 0 };
+    let members = demo
+        .layout
+        .founders()
+        .map(|number| (number, u64::from(number)))
+        .collect();
+    let mut tour = Tour {
+        demo,
+        members,
+        offers: Offers::default(),
+        router_runs: 0,
+    };
     let walked = tokio::time::timeout(TOUR_DEADLINE, walk(&mut tour)).await;
     let walked = walked
         .with_context(|| format!("the tour did not finish within {TOUR_DEADLINE:?}"))
@@ -54,13 +63,29 @@ pub(crate) async fn run(demo: &mut RunningDemo) -> anyhow::Result<()> {
 async fn walk(tour: &mut Tour<'_>) -> anyhow::Result<()> {
     for (number, (name, step)) in (1..).zip(STEPS) {
         tour.demo.println(&format!("{number:>2}/{} {name}", STEPS.len()))?;
-        let saw = step(tour).await.with_context(|| format!("step {number} failed: {name}"))?;
+        let saw = step(tour)
+            .await
+            .with_context(|| format!("step {number} failed: {name}"))?;
         tour.demo.println(&format!("      {saw}"))?;
-        let ended: Vec<String> = tour.demo.exit_reports().await.into_iter().map(|(_, report)| report).collect();
-        anyhow::ensure!(ended.is_empty(), "these processes ended unexpectedly: {}", ended.join("\n"));
+        let ended: Vec<String> = tour
+            .demo
+            .exit_reports()
+            .await
+            .into_iter()
+            .map(|(_, report)| report)
+            .collect();
+        anyhow::ensure!(
+            ended.is_empty(),
+            "these processes ended unexpectedly: {}",
+            ended.join("\n")
+        );
     }
     checks::offered(&tour.offers)?;
-    let text = format!("\nall {} steps succeeded\n{}", STEPS.len(), summary::offers(&tour.offers, tour.router_runs));
+    let text = format!(
+        "\nall {} steps succeeded\n{}",
+        STEPS.len(),
+        summary::offers(&tour.offers, tour.router_runs)
+    );
     Ok(tour.demo.print(&text)?)
 }
 
@@ -122,7 +147,10 @@ impl Tour<'_> {
 
     /// Router settings with all members as seeds.
     fn choice_of_members(&self, sessions: usize) -> RouterChoice {
-        RouterChoice { seeds: self.members.keys().copied().collect(), sessions }
+        RouterChoice {
+            seeds: self.members.keys().copied().collect(),
+            sessions,
+        }
     }
 
     /// Starts a new controller and adds it as a learner. Returns its id.

@@ -33,13 +33,24 @@ type Step = for<'a> fn(&'a mut Tour<'_>) -> LocalBoxFuture<'a, anyhow::Result<St
 pub(super) const STEPS: &[(&str, Step)] = &[
     ("a cluster forms", |tour| Box::pin(form(tour))),
     ("routers register and hold the list", |tour| Box::pin(register(tour))),
-    ("the leader is killed, and writes continue", |tour| Box::pin(fail_over(tour))),
+    ("the leader is killed, and writes continue", |tour| {
+        Box::pin(fail_over(tour))
+    }),
     ("another controller joins as a learner", |tour| Box::pin(join(tour))),
-    ("it is promoted, and all routers get the new list", |tour| Box::pin(promote(tour))),
+    ("it is promoted, and all routers get the new list", |tour| {
+        Box::pin(promote(tour))
+    }),
     ("a controller is removed", |tour| Box::pin(remove(tour))),
-    ("a router restarts with an emptied list file", |tour| Box::pin(empty_file(tour))),
-    ("a router restarts with a corrupt list file", |tour| Box::pin(corrupt_file(tour))),
-    ("a router restarts after all controllers that it knew were replaced", |tour| Box::pin(replace_all(tour))),
+    ("a router restarts with an emptied list file", |tour| {
+        Box::pin(empty_file(tour))
+    }),
+    ("a router restarts with a corrupt list file", |tour| {
+        Box::pin(corrupt_file(tour))
+    }),
+    (
+        "a router restarts after all controllers that it knew were replaced",
+        |tour| Box::pin(replace_all(tour)),
+    ),
     ("a router is offered an empty list", |tour| Box::pin(empty_list(tour))),
     ("all routers hold the committed list", |tour| Box::pin(agree(tour))),
 ];
@@ -66,7 +77,10 @@ async fn fail_over(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     let before = prober.count();
     let next = until(RESULT_DEADLINE, async || {
         let view = tour.cluster().await?;
-        anyhow::ensure!(view.leader.is_some_and(|leader| leader != killed), "there is no other leader yet");
+        anyhow::ensure!(
+            view.leader.is_some_and(|leader| leader != killed),
+            "there is no other leader yet"
+        );
         more_than(prober.count(), before + ACKS_AROUND)?;
         Ok(view)
     });
@@ -84,7 +98,10 @@ async fn fail_over(tour: &mut Tour<'_>) -> anyhow::Result<String> {
 }
 
 fn more_than(count: usize, expected: usize) -> anyhow::Result<()> {
-    anyhow::ensure!(count > expected, "{count} registrations were acknowledged, but more than {expected} are expected");
+    anyhow::ensure!(
+        count > expected,
+        "{count} registrations were acknowledged, but more than {expected} are expected"
+    );
     Ok(())
 }
 
@@ -107,7 +124,10 @@ async fn promote(tour: &mut Tour<'_>) -> anyhow::Result<String> {
 async fn remove(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     let leader = tour.cluster().await?.leader;
     let founders = tour.demo.layout.controllers;
-    let leaving = tour.members.iter().find(|(number, id)| **number <= founders && Some(**id) != leader);
+    let leaving = tour
+        .members
+        .iter()
+        .find(|(number, id)| **number <= founders && Some(**id) != leader);
     let leaving = *leaving.context("there is no follower to remove")?.0;
     let (name, id) = (Unit::Controller(leaving).to_string(), tour.take_out(leaving).await?);
     let voters = tour.members.len();
@@ -158,7 +178,10 @@ async fn restart_after(tour: &mut Tour<'_>, damage: impl FnOnce(Vec<u8>) -> Vec<
         let agreed = tour.agreed().await?;
         let restart = Restart {
             name: unit.to_string(),
-            set_aside: set_aside(&folder)?.into_iter().filter(|(file, _)| !before.contains_key(file)).collect(),
+            set_aside: set_aside(&folder)?
+                .into_iter()
+                .filter(|(file, _)| !before.contains_key(file))
+                .collect(),
             damaged: damaged.clone(),
             log: since(&log, log_began)?,
         };
@@ -172,8 +195,12 @@ fn set_aside(folder: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
     let entries = std::fs::read_dir(folder).with_context(|| format!("read {}", folder.display()))?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let rejected = names.filter(|name| name.contains(".rejected-"));
-    let read =
-        |name: String| Ok((name.clone(), std::fs::read(folder.join(&name)).with_context(|| format!("read {name}"))?));
+    let read = |name: String| {
+        Ok((
+            name.clone(),
+            std::fs::read(folder.join(&name)).with_context(|| format!("read {name}"))?,
+        ))
+    };
     rejected.map(read).collect()
 }
 
@@ -198,7 +225,13 @@ async fn replace_all(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     for number in old {
         tour.take_out(number).await?;
     }
-    tour.demo.start_router(away, &RouterChoice { seeds: vec![first], sessions: 2 })?;
+    tour.demo.start_router(
+        away,
+        &RouterChoice {
+            seeds: vec![first],
+            sessions: 2,
+        },
+    )?;
     until(RESULT_DEADLINE, async || {
         let view = tour.cluster().await?;
         checks::formed(&view, usize::from(REPLACEMENTS))?;
@@ -218,7 +251,9 @@ async fn empty_list(tour: &mut Tour<'_>) -> anyhow::Result<String> {
         tour.agreed().await?;
         tour.router(VICTIM).await
     });
-    let before = before.await.context("after the restart of the router with more sessions")?;
+    let before = before
+        .await
+        .context("after the restart of the router with more sessions")?;
     let (number, claim) = replaced_follower(tour).await?;
     let unit = Unit::Controller(number);
     tour.demo.asked.remove(&number);
@@ -228,7 +263,9 @@ async fn empty_list(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     let security = credentials::as_controller(&tour.demo.layout, number)?;
     let mut imposter = Imposter::start(tour.demo.layout.ports(number).router, claim, security).await?;
     let answer = tokio::time::timeout(RESULT_DEADLINE, imposter.answers.recv()).await;
-    let nack = answer.context("no router responded to the empty list")?.context("the imposter ended")?;
+    let nack = answer
+        .context("no router responded to the empty list")?
+        .context("the imposter ended")?;
     let after = tour.router(VICTIM).await?;
     drop(imposter);
     let saw = checks::refused_empty(&Refused { before, after, nack })?;
@@ -249,7 +286,14 @@ async fn replaced_follower(tour: &mut Tour<'_>) -> anyhow::Result<(u16, Claim)> 
     let status = tour.demo.admin().await?.status().await?;
     let follower = tour.members.iter().find(|(_, id)| **id != status.leader);
     let (number, id) = follower.context("there is no follower")?;
-    Ok((*number, Claim { controller_id: *id, cluster_id: status.cluster_id, epoch: status.epoch }))
+    Ok((
+        *number,
+        Claim {
+            controller_id: *id,
+            cluster_id: status.cluster_id,
+            epoch: status.epoch,
+        },
+    ))
 }
 
 /// Waits until all routers hold the committed list, then reads their counters.

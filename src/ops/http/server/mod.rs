@@ -67,7 +67,10 @@ struct Timeouts {
 
 impl Default for Timeouts {
     fn default() -> Self {
-        Self { header_read: HEADER_READ_MAX, request: REQUEST_MAX }
+        Self {
+            header_read: HEADER_READ_MAX,
+            request: REQUEST_MAX,
+        }
     }
 }
 
@@ -97,7 +100,10 @@ pub async fn serve_callers<S: ByteStream>(
     }
     server.stop.cancel();
     server.connections.close();
-    if tokio::time::timeout(DRAIN_MAX, server.connections.wait()).await.is_err() {
+    if tokio::time::timeout(DRAIN_MAX, server.connections.wait())
+        .await
+        .is_err()
+    {
         tracing::debug!(
             open = server.connections.len(),
             "closed HTTP connections that were still open after the drain"
@@ -132,7 +138,12 @@ impl Server {
     ) {
         let throttle = KeyedLogThrottle::new();
         loop {
-            let slot = self.slots.clone().acquire_owned().await.expect("the semaphore is never closed");
+            let slot = self
+                .slots
+                .clone()
+                .acquire_owned()
+                .await
+                .expect("the semaphore is never closed");
             match incoming.next().await {
                 Some(Ok(stream)) => self.spawn(caller_of(&stream), stream, slot),
                 Some(Err(error)) => {

@@ -58,7 +58,10 @@ async fn livez(State(alive): State<Option<Check>>) -> (StatusCode, String) {
 /// check out.
 async fn readyz(State(checks): State<Arc<[Check]>>, RawQuery(query): RawQuery) -> (StatusCode, String) {
     let query = query.unwrap_or_default();
-    let excluded: Vec<_> = query.split('&').filter_map(|key| key.strip_prefix("exclude=")).collect();
+    let excluded: Vec<_> = query
+        .split('&')
+        .filter_map(|key| key.strip_prefix("exclude="))
+        .collect();
     let (left_out, checks): (Vec<_>, Vec<_>) = checks.iter().cloned().partition(|check| excluded.contains(&check.name));
     let (ready, lines) = check::report(&checks);
     let lines = left_out
@@ -66,7 +69,9 @@ async fn readyz(State(checks): State<Arc<[Check]>>, RawQuery(query): RawQuery) -
         .map(|check| format!("[+] {} excluded\n", check.name))
         .chain([lines])
         .collect();
-    let verbose = query.split('&').any(|key| key == "verbose" || key.starts_with("verbose="));
+    let verbose = query
+        .split('&')
+        .any(|key| key == "verbose" || key.starts_with("verbose="));
     match (ready, verbose) {
         (false, _) => (StatusCode::SERVICE_UNAVAILABLE, lines),
         (true, true) => (StatusCode::OK, lines),
@@ -77,7 +82,11 @@ async fn readyz(State(checks): State<Arc<[Check]>>, RawQuery(query): RawQuery) -
 /// The quality that `Accept` or `Accept-Encoding` gives to a name; 0 if the name is absent.
 fn quality(accept: &str, name: &str) -> f32 {
     let ranges = accept.split(',').filter(|range| range.trim().starts_with(name));
-    let stated = |range: &str| range.split(';').find_map(|part| part.trim().strip_prefix("q=")?.parse().ok());
+    let stated = |range: &str| {
+        range
+            .split(';')
+            .find_map(|part| part.trim().strip_prefix("q=")?.parse().ok())
+    };
     ranges.map(|range| stated(range).unwrap_or(1.0)).fold(0.0, f32::max)
 }
 
@@ -89,13 +98,19 @@ fn prefers_open_metrics(accept: &str) -> bool {
 
 /// Compresses a body if the request accepts gzip.
 fn compressed(body: String, request: &HeaderMap) -> Response {
-    let accepted = request.get(header::ACCEPT_ENCODING).and_then(|accepted| accepted.to_str().ok());
+    let accepted = request
+        .get(header::ACCEPT_ENCODING)
+        .and_then(|accepted| accepted.to_str().ok());
     if accepted.is_none_or(|accepted| quality(accepted, "gzip") <= 0.0) {
         return body.into_response();
     }
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     let bytes = encoder.write_all(body.as_bytes()).and_then(|()| encoder.finish());
-    ([(header::CONTENT_ENCODING, "gzip")], bytes.expect("writing to memory cannot fail")).into_response()
+    (
+        [(header::CONTENT_ENCODING, "gzip")],
+        bytes.expect("writing to memory cannot fail"),
+    )
+        .into_response()
 }
 
 async fn metrics(State(registry): State<Arc<Registry>>, headers: HeaderMap) -> Response {
@@ -109,10 +124,14 @@ async fn metrics(State(registry): State<Arc<Registry>>, headers: HeaderMap) -> R
         prometheus_text::encode(&mut body, &registry).map(|()| CLASSIC_TEXT)
     };
     match encoded {
-        Ok(format) => {
-            ([(header::CONTENT_TYPE, format), (header::VARY, "accept, accept-encoding")], compressed(body, &headers))
-                .into_response()
-        }
+        Ok(format) => (
+            [
+                (header::CONTENT_TYPE, format),
+                (header::VARY, "accept, accept-encoding"),
+            ],
+            compressed(body, &headers),
+        )
+            .into_response(),
         Err(error) => {
             tracing::error!(%error, "could not encode the metrics; report this, with the version");
             StatusCode::INTERNAL_SERVER_ERROR.into_response()
@@ -136,14 +155,25 @@ mod tests {
             let headers = [(header::ACCEPT, OPEN_METRICS), (header::ACCEPT_ENCODING, encodings)];
             metrics(
                 State(Arc::default()),
-                headers.into_iter().map(|(name, value)| (name, value.parse().unwrap())).collect(),
+                headers
+                    .into_iter()
+                    .map(|(name, value)| (name, value.parse().unwrap()))
+                    .collect(),
             )
         };
-        assert!(!scrape("br, gzip;q=0").await.headers().contains_key(header::CONTENT_ENCODING));
+        assert!(
+            !scrape("br, gzip;q=0")
+                .await
+                .headers()
+                .contains_key(header::CONTENT_ENCODING)
+        );
         let (head, body) = scrape("br, gzip").await.into_parts();
         assert_eq!(head.headers[header::CONTENT_ENCODING], "gzip");
         assert_eq!(head.headers[header::CONTENT_TYPE], OPEN_METRICS);
         let bytes = axum::body::to_bytes(body, BODY_BYTES_MAX).await.unwrap();
-        assert_eq!(std::io::read_to_string(flate2::read::GzDecoder::new(&bytes[..])).unwrap(), "# EOF\n");
+        assert_eq!(
+            std::io::read_to_string(flate2::read::GzDecoder::new(&bytes[..])).unwrap(),
+            "# EOF\n"
+        );
     }
 }

@@ -53,19 +53,31 @@ async fn serves_probes_and_metrics() {
 
     assert!(fetch(at, "/livez").await.starts_with("HTTP/1.1 200"));
     let unready = fetch(at, "/readyz?verbose").await;
-    assert!(unready.starts_with("HTTP/1.1 503") && unready.contains("[-] leader failed: none is known"), "{unready}");
+    assert!(
+        unready.starts_with("HTTP/1.1 503") && unready.contains("[-] leader failed: none is known"),
+        "{unready}"
+    );
     let metrics = fetch(at, "/metrics").await;
-    assert!(metrics.contains("text/plain; version=0.0.4") && metrics.contains("pilothouse_turns_total 1"), "{metrics}");
+    assert!(
+        metrics.contains("text/plain; version=0.0.4") && metrics.contains("pilothouse_turns_total 1"),
+        "{metrics}"
+    );
     assert!(fetch(at, "/api/v1/extra").await.ends_with("extra"));
     assert!(fetch(at, "/nowhere").await.starts_with("HTTP/1.1 404"));
 }
 
 #[tokio::test]
 async fn readyz_lists_the_checks_only_if_asked() {
-    let (at, _stop, _task) =
-        started(HttpService { checks: vec![Check::new("leader", || Ok(()))], ..HttpService::default() }).await;
+    let (at, _stop, _task) = started(HttpService {
+        checks: vec![Check::new("leader", || Ok(()))],
+        ..HttpService::default()
+    })
+    .await;
     let terse = fetch(at, "/readyz").await;
-    assert!(terse.starts_with("HTTP/1.1 200") && !terse.contains("leader"), "{terse}");
+    assert!(
+        terse.starts_with("HTTP/1.1 200") && !terse.contains("leader"),
+        "{terse}"
+    );
     assert!(fetch(at, "/readyz?verbose").await.contains("[+] leader ok"));
 }
 
@@ -75,7 +87,11 @@ async fn serves_the_same_on_a_unix_socket() {
     let path = folder.path().join("http.sock");
     let listener = UnixListener::bind(&path).unwrap();
     let stop = CancellationToken::new();
-    let task = tokio::spawn(serve(unix(listener), HttpService::default(), stop.clone().cancelled_owned()));
+    let task = tokio::spawn(serve(
+        unix(listener),
+        HttpService::default(),
+        stop.clone().cancelled_owned(),
+    ));
     let stream = UnixStream::connect(&path).await.unwrap();
     assert!(
         exchange(stream, b"GET /livez HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
@@ -89,7 +105,11 @@ async fn serves_the_same_on_a_unix_socket() {
 #[tokio::test]
 async fn rejects_large_bodies_and_garbage_without_harm_to_others() {
     let routes = Router::new().route("/take", post(|body: Bytes| async move { body.len().to_string() }));
-    let (at, _stop, _task) = started(HttpService { routes, ..HttpService::default() }).await;
+    let (at, _stop, _task) = started(HttpService {
+        routes,
+        ..HttpService::default()
+    })
+    .await;
 
     let request = |length: usize| {
         format!("POST /take HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n")
@@ -111,27 +131,52 @@ async fn rejects_large_bodies_and_garbage_without_harm_to_others() {
 #[tokio::test]
 async fn times_out_silent_clients_and_stuck_handlers() {
     let routes = Router::new().route("/hang", get(std::future::pending::<()>));
-    let timeouts = Timeouts { header_read: Duration::from_millis(100), request: Duration::from_millis(100) };
-    let server = Server::new(HttpService { routes, ..HttpService::default() }, timeouts);
+    let timeouts = Timeouts {
+        header_read: Duration::from_millis(100),
+        request: Duration::from_millis(100),
+    };
+    let server = Server::new(
+        HttpService {
+            routes,
+            ..HttpService::default()
+        },
+        timeouts,
+    );
 
     let (near, far) = tokio::io::duplex(1024);
-    server.spawn(Caller::Anonymous, far, server.slots.clone().acquire_owned().await.unwrap());
+    server.spawn(
+        Caller::Anonymous,
+        far,
+        server.slots.clone().acquire_owned().await.unwrap(),
+    );
     let hung = exchange(near, b"GET /hang HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
     assert!(hung.starts_with("HTTP/1.1 503"), "{hung}");
 
     let (near, far) = tokio::io::duplex(1024);
-    server.spawn(Caller::Anonymous, far, server.slots.clone().acquire_owned().await.unwrap());
+    server.spawn(
+        Caller::Anonymous,
+        far,
+        server.slots.clone().acquire_owned().await.unwrap(),
+    );
     let silent = exchange(near, b"GET /livez HTT").await;
     assert!(!silent.contains("200"), "{silent}");
     server.connections.close();
     server.connections.wait().await;
-    assert_eq!(server.slots.available_permits(), CONNECTIONS_MAX, "both slots are free again");
+    assert_eq!(
+        server.slots.available_permits(),
+        CONNECTIONS_MAX,
+        "both slots are free again"
+    );
 }
 
 #[tokio::test]
 async fn livez_reports_why_the_process_is_stuck() {
     let alive = Some(Check::new("progress", || Err("Raft has not answered for 31 s".into())));
-    let (at, _stop, _task) = started(HttpService { alive, ..HttpService::default() }).await;
+    let (at, _stop, _task) = started(HttpService {
+        alive,
+        ..HttpService::default()
+    })
+    .await;
     let stuck = fetch(at, "/livez").await;
     assert!(
         stuck.starts_with("HTTP/1.1 503") && stuck.ends_with("not alive: Raft has not answered for 31 s\n"),
@@ -145,13 +190,21 @@ async fn limits_connections_and_closes_idle_ones_at_shutdown() {
     let mut idle = Vec::new();
     for _ in 0..CONNECTIONS_MAX {
         let mut stream = connect_to(at).await.unwrap();
-        stream.write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
+        stream
+            .write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n")
+            .await
+            .unwrap();
         let mut first = [0; 12];
         stream.read_exact(&mut first).await.unwrap();
         idle.push(stream);
     }
     let mut waiting = tokio::spawn(fetch(at, "/livez"));
-    assert!(tokio::time::timeout(Duration::from_millis(200), &mut waiting).await.is_err(), "the cap does not hold");
+    assert!(
+        tokio::time::timeout(Duration::from_millis(200), &mut waiting)
+            .await
+            .is_err(),
+        "the cap does not hold"
+    );
     idle.pop();
     assert!(waiting.await.unwrap().starts_with("HTTP/1.1 200"));
 

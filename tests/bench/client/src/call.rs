@@ -75,7 +75,10 @@ impl FromStr for Call {
             "status" => Status,
             _ => return Err(format!("unknown call {name}")),
         };
-        Ok(Self { system: system.parse()?, operation })
+        Ok(Self {
+            system: system.parse()?,
+            operation,
+        })
     }
 }
 
@@ -100,16 +103,24 @@ impl Call {
     /// The request for the record with this number.
     pub(crate) fn request(self, record: u64) -> Vec<u8> {
         match (self.system, self.operation) {
-            (Etcd, Write | Rewrite) | (Floor, _) => {
-                PutRequest { key: name(record).into(), value: vec![b'v'; VALUE_BYTES] }.encode_to_vec()
+            (Etcd, Write | Rewrite) | (Floor, _) => PutRequest {
+                key: name(record).into(),
+                value: vec![b'v'; VALUE_BYTES],
             }
-            (Etcd, Read | LocalRead) => {
-                RangeRequest { key: name(record).into(), serializable: self.operation == LocalRead }.encode_to_vec()
+            .encode_to_vec(),
+            (Etcd, Read | LocalRead) => RangeRequest {
+                key: name(record).into(),
+                serializable: self.operation == LocalRead,
             }
+            .encode_to_vec(),
             (Pilothouse, Write | Read) => registration(record, 1),
             // The time also orders the changes of successive processes.
             (Pilothouse, Rewrite) => registration(record, UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64),
-            (Pilothouse, LocalRead) => ListWatchRequest { protocol_min: 1, protocol_max: 2 }.encode_to_vec(),
+            (Pilothouse, LocalRead) => ListWatchRequest {
+                protocol_min: 1,
+                protocol_max: 2,
+            }
+            .encode_to_vec(),
             (_, Status) => Vec::new(),
         }
     }
@@ -144,7 +155,10 @@ fn registration(record: u64, sequence: u64) -> Vec<u8> {
         sequence,
         protocol_min: 1,
         protocol_max: 2,
-        labels: vec![Label { key: "pad".to_owned(), value: "v".repeat(LABEL_BYTES - digits.len()) + &digits }],
+        labels: vec![Label {
+            key: "pad".to_owned(),
+            value: "v".repeat(LABEL_BYTES - digits.len()) + &digits,
+        }],
     }
     .encode_to_vec()
 }

@@ -40,7 +40,11 @@ impl Service<http::Request<Body>> for Echo {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        Box::pin(async { Ok(Grpc::new(ProstCodec::<PutRequest, PutRequest>::default()).unary(Echo, request).await) })
+        Box::pin(async {
+            Ok(Grpc::new(ProstCodec::<PutRequest, PutRequest>::default())
+                .unary(Echo, request)
+                .await)
+        })
     }
 }
 

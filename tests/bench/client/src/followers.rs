@@ -56,7 +56,11 @@ impl Followers {
             }
             all.last_arrival(0).await?;
         }
-        script::pause(&format!(r#"{{"heartbeat_s": {}}}"#, all.heartbeat_interval.as_secs_f64())).await;
+        script::pause(&format!(
+            r#"{{"heartbeat_s": {}}}"#,
+            all.heartbeat_interval.as_secs_f64()
+        ))
+        .await;
         Ok(all)
     }
 
@@ -87,7 +91,9 @@ impl Followers {
             acknowledged_ms.push(acknowledged.as_micros() as f64 / 1000.0);
             last_ms.push((last - began).as_micros() as f64 / 1000.0);
         }
-        Ok(format!(r#"{{"acknowledged_ms": {acknowledged_ms:?}, "last_ms": {last_ms:?}}}"#))
+        Ok(format!(
+            r#"{{"acknowledged_ms": {acknowledged_ms:?}, "last_ms": {last_ms:?}}}"#
+        ))
     }
 
     /// Waits until each is served on a new connection, and prints a line.
@@ -105,9 +111,17 @@ impl Followers {
         let mut missing = self.held.iter().filter(|version| **version <= old).count();
         while missing > 0 {
             let Ok(Some(arrival)) = timeout_at(deadline, self.arrivals.recv()).await else {
-                return Err(io::Error::other(format!("{missing} followers of {} received nothing", self.held.len())));
+                return Err(io::Error::other(format!(
+                    "{missing} followers of {} received nothing",
+                    self.held.len()
+                )));
             };
-            let Arrival { follower, version, at, heartbeat_interval } = arrival?;
+            let Arrival {
+                follower,
+                version,
+                at,
+                heartbeat_interval,
+            } = arrival?;
             if self.held[follower] <= old && version > old {
                 missing -= 1;
                 last = last.max(Some(at));

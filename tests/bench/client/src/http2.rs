@@ -83,7 +83,13 @@ impl<S: AsyncReadExt + AsyncWriteExt + Unpin> Connection<S> {
     pub(crate) fn message(&mut self, stream: u32, message: &[u8], is_last: bool) {
         let length = u32::try_from(message.len()).expect("messages are small");
         let data = [&[0], &length.to_be_bytes()[..], message].concat();
-        frame(&mut self.output, DATA, if is_last { END_STREAM } else { 0 }, stream, &data);
+        frame(
+            &mut self.output,
+            DATA,
+            if is_last { END_STREAM } else { 0 },
+            stream,
+            &data,
+        );
     }
 
     /// Queues the cancellation of a call.
@@ -113,7 +119,9 @@ impl<S: AsyncReadExt + AsyncWriteExt + Unpin> Connection<S> {
         let (mut events, mut used) = (Vec::new(), 0);
         while let Some((header, rest)) = input[used..].split_first_chunk::<FRAME_HEADER_BYTES>() {
             let [a, b, c, kind, flags, stream @ ..] = *header;
-            let Some(payload) = rest.get(..u32::from_be_bytes([0, a, b, c]) as usize) else { break };
+            let Some(payload) = rest.get(..u32::from_be_bytes([0, a, b, c]) as usize) else {
+                break;
+            };
             used += FRAME_HEADER_BYTES + payload.len();
             self.accept(kind, flags, u32::from_be_bytes(stream), payload, &mut events)?;
         }

@@ -51,20 +51,35 @@ pub(crate) async fn run(
 ) -> io::Result<String> {
     let begin = Instant::now() + warm_up;
     let (is_stopped, wrong) = Default::default();
-    let load = Arc::new(Load { call, clients, records, begin, end: begin + duration, is_stopped, wrong });
+    let load = Arc::new(Load {
+        call,
+        clients,
+        records,
+        begin,
+        end: begin + duration,
+        is_stopped,
+        wrong,
+    });
     let stopped = load.clone();
     tokio::spawn(async move { stopped.is_stopped.store(script::line().await, Relaxed) });
     let connections = clients.min(CONNECTIONS_MAX);
     let mut tasks = JoinSet::new();
     for (first, member) in (0..connections).zip(members.iter().copied().cycle()) {
         let numbers = (first..clients).step_by(connections as usize);
-        tasks.spawn(load.clone().serve(member, numbers.map(|next| Client { next, waiting: None }).collect()));
+        tasks.spawn(
+            load.clone()
+                .serve(member, numbers.map(|next| Client { next, waiting: None }).collect()),
+        );
     }
     let mut latencies_us = Vec::new();
     while let Some(result) = tasks.join_next().await {
         latencies_us.extend(result??);
     }
-    Ok(summary(latencies_us, Instant::now().min(load.end) - load.begin, load.wrong.load(Relaxed)))
+    Ok(summary(
+        latencies_us,
+        Instant::now().min(load.end) - load.begin,
+        load.wrong.load(Relaxed),
+    ))
 }
 
 /// The result of a load as JSON.
@@ -72,7 +87,10 @@ pub(crate) fn summary(mut latencies_us: Vec<u32>, elapsed: Duration, wrong: u64)
     latencies_us.sort_unstable();
     let calls = latencies_us.len();
     let percentile_ms = |percent| {
-        let latency_us = latencies_us.get(calls.saturating_sub(1) * percent / 100).copied().unwrap_or_default();
+        let latency_us = latencies_us
+            .get(calls.saturating_sub(1) * percent / 100)
+            .copied()
+            .unwrap_or_default();
         latency_us as f64 / 1000.0
     };
     format!(
@@ -103,15 +121,21 @@ impl Load {
         while Instant::now() < self.end && clients.iter().any(|client| self.record(client.next).is_some()) {
             let mut connection = Connection::open(member, self.call.path()).await?;
             let mut calls = 0;
-            clients.iter_mut().for_each(|client| self.start(client, &mut connection, &mut calls));
+            clients
+                .iter_mut()
+                .for_each(|client| self.start(client, &mut connection, &mut calls));
             while clients.iter().any(|client| client.waiting.is_some()) {
                 connection.flush().await?;
-                let Ok(events) = timeout_at(self.end, connection.read()).await else { return Ok(latencies_us) };
+                let Ok(events) = timeout_at(self.end, connection.read()).await else {
+                    return Ok(latencies_us);
+                };
                 for event in events? {
                     let (Event::Message(stream, _) | Event::End(stream)) = event;
                     let is_its = |client: &&mut Client| client.waiting.is_some_and(|(waiting, _)| waiting == stream);
                     // The end of a successful call follows its message, and finds no client.
-                    let Some(client) = clients.iter_mut().find(is_its) else { continue };
+                    let Some(client) = clients.iter_mut().find(is_its) else {
+                        continue;
+                    };
                     if !matches!(event, Event::Message(_, response) if self.call.succeeded(&response)) {
                         if self.call.operation != Operation::Status {
                             return Err(io::Error::other(format!("{:?} failed on {member}", self.call)));
@@ -133,7 +157,9 @@ impl Load {
 
     /// Begins the next call of a client, unless the connection has made enough.
     fn start(&self, client: &mut Client, connection: &mut Connection, calls: &mut u32) {
-        let Some(record) = self.record(client.next).filter(|_| *calls < CALLS_PER_CONNECTION) else { return };
+        let Some(record) = self.record(client.next).filter(|_| *calls < CALLS_PER_CONNECTION) else {
+            return;
+        };
         client.waiting = Some((connection.call(&self.call.request(record), true), Instant::now()));
         client.next += self.clients;
         *calls += 1;

@@ -57,7 +57,10 @@ async fn run(arguments: &[&str]) -> Result<(), Box<dyn Error>> {
         ["load", call, members, clients, records, warm_up_s, seconds] => {
             let (call, members) = (call.parse()?, addresses(members)?);
             let (clients, records) = (clients.parse()?, records.parse()?);
-            println!("{}", load::run(call, &members, clients, records, time(warm_up_s)?, time(seconds)?).await?);
+            println!(
+                "{}",
+                load::run(call, &members, clients, records, time(warm_up_s)?, time(seconds)?).await?
+            );
         }
         ["first", call, members, record] => {
             first::success(call.parse()?, &addresses(members)?, record.parse()?).await?;
@@ -65,10 +68,16 @@ async fn run(arguments: &[&str]) -> Result<(), Box<dyn Error>> {
         ["own-records", call, member, clients, records, authority, seconds] => {
             let (call, member, clients) = (call.parse()?, member.parse()?, clients.parse()?);
             let routers = Transport::for_routers(authority, records.parse()?)?;
-            println!("{}", own_records::run(call, member, clients, routers, time(seconds)?).await?);
+            println!(
+                "{}",
+                own_records::run(call, member, clients, routers, time(seconds)?).await?
+            );
         }
         ["probe", call, members, record] => {
-            println!("{}", probe::run(call.parse()?, &addresses(members)?, record.parse()?).await?);
+            println!(
+                "{}",
+                probe::run(call.parse()?, &addresses(members)?, record.parse()?).await?
+            );
         }
         ["fan-out", kind, member, count, per_connection, admin, id, changes] => {
             let routers = Transport::for_routers("plain", count.parse()?)?;

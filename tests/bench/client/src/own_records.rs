@@ -24,7 +24,13 @@ pub(crate) async fn run(
     routers: Vec<Transport>,
     duration: Duration,
 ) -> io::Result<String> {
-    let share = |client| (0..).zip(routers.iter().cloned()).skip(client).step_by(clients).collect();
+    let share = |client| {
+        (0..)
+            .zip(routers.iter().cloned())
+            .skip(client)
+            .step_by(clients)
+            .collect()
+    };
     let opening: JoinSet<_> = (0..clients).map(|client| open(call, member, share(client))).collect();
     let shares = opening.join_all().await.into_iter().collect::<io::Result<Vec<_>>>()?;
     let begin = Instant::now();
@@ -32,7 +38,10 @@ pub(crate) async fn run(
     let client = |mut links: Vec<_>| async move { (write_all(call, &mut links, begin + duration).await, links) };
     let finished = shares.into_iter().map(client).collect::<JoinSet<_>>().join_all().await;
     let elapsed = begin.elapsed();
-    let latencies_us = finished.into_iter().map(|(result, _)| result).collect::<io::Result<Vec<_>>>()?;
+    let latencies_us = finished
+        .into_iter()
+        .map(|(result, _)| result)
+        .collect::<io::Result<Vec<_>>>()?;
     Ok(summary(latencies_us.concat(), elapsed, 0))
 }
 
@@ -50,7 +59,10 @@ async fn open(call: Call, member: SocketAddr, routers: Vec<(u64, Transport)>) ->
 async fn write_all(call: Call, links: &mut [(u64, Link)], end: Instant) -> io::Result<Vec<u32>> {
     let mut latencies_us = Vec::new();
     for (record, link) in links {
-        for since in (1..WRITES_PER_RECORD).map(|_| Instant::now()).take_while(|now| *now < end) {
+        for since in (1..WRITES_PER_RECORD)
+            .map(|_| Instant::now())
+            .take_while(|now| *now < end)
+        {
             write(call, *record, link).await?;
             latencies_us.push(since.elapsed().as_micros() as u32);
         }

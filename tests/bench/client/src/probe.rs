@@ -48,8 +48,16 @@ pub(crate) async fn run(call: Call, members: &[SocketAddr], record: u64) -> io::
         unanswered += outcomes.unanswered.len();
     }
     times.sort_unstable();
-    let gap_ms = times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default().as_secs_f64() * 1000.0;
-    Ok(format!(r#"{{"gap_ms": {gap_ms:.2}, "failed": {failed}, "unanswered": {unanswered}}}"#))
+    let gap_ms = times
+        .windows(2)
+        .map(|pair| pair[1] - pair[0])
+        .max()
+        .unwrap_or_default()
+        .as_secs_f64()
+        * 1000.0;
+    Ok(format!(
+        r#"{{"gap_ms": {gap_ms:.2}, "failed": {failed}, "unanswered": {unanswered}}}"#
+    ))
 }
 
 async fn write(
@@ -77,7 +85,9 @@ async fn write(
 impl Outcomes {
     fn count(&mut self, event: &Event) {
         let (Event::Message(stream, _) | Event::End(stream)) = event;
-        let Some(position) = self.unanswered.iter().position(|open| open == stream) else { return };
+        let Some(position) = self.unanswered.iter().position(|open| open == stream) else {
+            return;
+        };
         self.unanswered.swap_remove(position);
         match event {
             // Also "unchanged" is an acknowledgement: a controller repeats a registration at the new leader.

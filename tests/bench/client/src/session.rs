@@ -15,7 +15,10 @@ use crate::messages::{
 use crate::transport::Link;
 
 pub(crate) const PATH: &str = "/pilothouse.router.v1.RouterControl/Session";
-pub(crate) const REGISTER: Call = Call { system: System::Pilothouse, operation: Operation::Write };
+pub(crate) const REGISTER: Call = Call {
+    system: System::Pilothouse,
+    operation: Operation::Write,
+};
 
 /// `HeldVersion.rank`
 const UNSIGNED: u32 = 1;
@@ -44,7 +47,14 @@ impl Session {
             capabilities: vec!["events".to_owned(), "paced".to_owned()],
             held: self.held.clone(),
         });
-        self.stream = link.call(&RouterMessage { hello, ..Default::default() }.encode_to_vec(), false);
+        self.stream = link.call(
+            &RouterMessage {
+                hello,
+                ..Default::default()
+            }
+            .encode_to_vec(),
+            false,
+        );
         self.next_heartbeat = None;
         self.acks.clear();
     }
@@ -53,7 +63,10 @@ impl Session {
     pub(crate) fn receive(&mut self, message: &[u8], link: &mut Link) -> io::Result<u64> {
         let message = ControllerMessage::decode(message)?;
         if let Some(farewell) = message.refused.or(message.goodbye) {
-            return Err(io::Error::other(format!("the controller ends the session: {}", farewell.reason)));
+            return Err(io::Error::other(format!(
+                "the controller ends the session: {}",
+                farewell.reason
+            )));
         }
         if let Some(welcome) = message.welcome {
             self.heartbeat_interval = Duration::from_millis(welcome.heartbeat_ms.into());
@@ -63,12 +76,37 @@ impl Session {
         if !announced.is_zero() && announced != self.heartbeat_interval {
             (self.heartbeat_interval, self.next_heartbeat) = (announced, Some(Instant::now() + announced));
         }
-        if let Some(ListUpdate { nonce, list, digest, endorsements, ack_after_ms }) = message.update {
+        if let Some(ListUpdate {
+            nonce,
+            list,
+            digest,
+            endorsements,
+            ack_after_ms,
+        }) = message.update
+        {
             let ControllerList { cluster_id, version } = ControllerList::decode(&list[..])?;
-            let rank = if endorsements.is_empty() { UNSIGNED } else { BY_A_MAJORITY };
-            let (ack, now) = (Ack { nonce, version: version.clone(), digest: digest.clone(), rank }, Instant::now());
-            self.acks.push_back((now + Duration::from_millis(ack_after_ms.into()), ack));
-            self.held = Some(HeldVersion { cluster_id, version, digest, rank });
+            let rank = if endorsements.is_empty() {
+                UNSIGNED
+            } else {
+                BY_A_MAJORITY
+            };
+            let (ack, now) = (
+                Ack {
+                    nonce,
+                    version: version.clone(),
+                    digest: digest.clone(),
+                    rank,
+                },
+                Instant::now(),
+            );
+            self.acks
+                .push_back((now + Duration::from_millis(ack_after_ms.into()), ack));
+            self.held = Some(HeldVersion {
+                cluster_id,
+                version,
+                digest,
+                rank,
+            });
             self.send_due(now, link);
         }
         Ok(self
@@ -80,12 +118,25 @@ impl Session {
 
     /// When [`Session::send_due`] has something to send.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        self.acks.front().map(|(due, _)| *due).into_iter().chain(self.next_heartbeat).min()
+        self.acks
+            .front()
+            .map(|(due, _)| *due)
+            .into_iter()
+            .chain(self.next_heartbeat)
+            .min()
     }
 
     pub(crate) fn send_due(&mut self, now: Instant, link: &mut Link) {
         while let Some((_, ack)) = self.acks.pop_front_if(|(due, _)| *due <= now) {
-            link.message(self.stream, &RouterMessage { ack: Some(ack), ..Default::default() }.encode_to_vec(), false);
+            link.message(
+                self.stream,
+                &RouterMessage {
+                    ack: Some(ack),
+                    ..Default::default()
+                }
+                .encode_to_vec(),
+                false,
+            );
         }
         if let Some(due) = self.next_heartbeat.filter(|due| *due <= now) {
             self.send_heartbeat(due, link);
@@ -94,8 +145,20 @@ impl Session {
 
     fn send_heartbeat(&mut self, due: Instant, link: &mut Link) {
         let (held, source) = (self.held.clone(), "newest".to_owned());
-        let heartbeat = Some(RouterHeartbeat { held, reached_controllers: vec![1], source });
-        link.message(self.stream, &RouterMessage { heartbeat, ..Default::default() }.encode_to_vec(), false);
+        let heartbeat = Some(RouterHeartbeat {
+            held,
+            reached_controllers: vec![1],
+            source,
+        });
+        link.message(
+            self.stream,
+            &RouterMessage {
+                heartbeat,
+                ..Default::default()
+            }
+            .encode_to_vec(),
+            false,
+        );
         self.next_heartbeat = Some(due + self.heartbeat_interval);
     }
 }

@@ -26,7 +26,10 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// More rounds over the other members than fit into a measurement.
 const ROUNDS_MAX: u32 = 20;
-const LIST_WATCH: Call = Call { system: System::Pilothouse, operation: Operation::LocalRead };
+const LIST_WATCH: Call = Call {
+    system: System::Pilothouse,
+    operation: Operation::LocalRead,
+};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Kind {
@@ -78,8 +81,20 @@ impl FromStr for Kind {
 
 impl Streams {
     pub(crate) fn new(kind: Kind, transport: Transport, numbers: Range<usize>, arrivals: Arrivals) -> Self {
-        let followers = numbers.map(|number| Follower { number, ..Follower::default() }).collect();
-        Self { kind, transport, arrivals, followers, registered: 0, registering: None }
+        let followers = numbers
+            .map(|number| Follower {
+                number,
+                ..Follower::default()
+            })
+            .collect();
+        Self {
+            kind,
+            transport,
+            arrivals,
+            followers,
+            registered: 0,
+            registering: None,
+        }
     }
 
     /// Follows a member. If that fails, it tries the others at once, and then with the backoff of a router.
@@ -124,7 +139,10 @@ impl Streams {
                     self.report(position).await;
                 }
             }
-            let welcomed = self.followers.get(self.registered).filter(|next| next.session.next_heartbeat.is_some());
+            let welcomed = self
+                .followers
+                .get(self.registered)
+                .filter(|next| next.session.next_heartbeat.is_some());
             if let (Some(next), None) = (welcomed, self.registering) {
                 self.registering = Some(link.call(&REGISTER.request(next.number as u64), true));
             }
@@ -144,7 +162,10 @@ impl Streams {
                 Kind::Session => follower.session.open(follower.number as u64, &mut link),
                 Kind::Watch(System::Pilothouse) => _ = link.call(&LIST_WATCH.request(0), true),
                 Kind::Watch(_) => {
-                    let create_request = Some(RangeRequest { key: name(0).into(), serializable: false });
+                    let create_request = Some(RangeRequest {
+                        key: name(0).into(),
+                        serializable: false,
+                    });
                     link.call(&WatchRequest { create_request }.encode_to_vec(), false);
                 }
             }
@@ -163,7 +184,9 @@ impl Streams {
                 return events;
             }
             let now = Instant::now();
-            self.followers.iter_mut().for_each(|follower| follower.session.send_due(now, link));
+            self.followers
+                .iter_mut()
+                .for_each(|follower| follower.session.send_due(now, link));
             if next_ping <= now {
                 link.ping();
                 next_ping = now + KEEPALIVE;
@@ -201,11 +224,21 @@ impl Streams {
 
     /// Reports a new version. A router only counts as served when it is also registered.
     async fn report(&mut self, position: usize) {
-        let Follower { number, session, held, reported } = &mut self.followers[position];
+        let Follower {
+            number,
+            session,
+            held,
+            reported,
+        } = &mut self.followers[position];
         if held > reported && (self.kind != Kind::Session || position < self.registered) {
             *reported = *held;
             let heartbeat_interval = session.heartbeat_interval;
-            let arrival = Arrival { follower: *number, version: *held, at: Instant::now(), heartbeat_interval };
+            let arrival = Arrival {
+                follower: *number,
+                version: *held,
+                at: Instant::now(),
+                heartbeat_interval,
+            };
             let _ = self.arrivals.send(Ok(arrival)).await;
         }
     }

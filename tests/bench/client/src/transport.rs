@@ -56,7 +56,9 @@ impl Transport {
             // As the product does. The default of rcgen differs between its versions.
             let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
             let chain = vec![leaf.signed_by(&key, &issuer)?.into()];
-            let mut config = builder.clone().with_client_auth_cert(chain, key.serialize_der().try_into()?)?;
+            let mut config = builder
+                .clone()
+                .with_client_auth_cert(chain, key.serialize_der().try_into()?)?;
             config.resumption = Resumption::disabled();
             config.alpn_protocols = vec![b"h2".to_vec()];
             Ok(Self(Some(Arc::new(config).into())))

@@ -51,7 +51,10 @@ impl Watched {
 }
 
 async fn change(cluster: &Cluster, through: usize, change: Change) {
-    cluster.change(through, change).await.unwrap_or_else(|error| panic!("{error}"));
+    cluster
+        .change(through, change)
+        .await
+        .unwrap_or_else(|error| panic!("{error}"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,11 +91,17 @@ async fn every_list_is_signed_by_two_while_the_cluster_shrinks_and_grows() {
 
     // Waiting for signatures raises no event.
     let events = cluster.controllers[0].running().events().kept();
-    assert!(events.iter().all(|kept| kept.event.code() != "publication_withheld"), "{events:#?}");
+    assert!(
+        events.iter().all(|kept| kept.event.code() != "publication_withheld"),
+        "{events:#?}"
+    );
     let held = follower.held.lock().unwrap().clone();
     assert!(held.len() > 8, "{held:#?}");
     let signed = held.iter().skip_while(|list| list.rank < Rank::Majority);
-    assert!(signed.clone().count() + 1 >= held.len(), "only the first list may have too few signatures: {held:#?}");
+    assert!(
+        signed.clone().count() + 1 >= held.len(),
+        "only the first list may have too few signatures: {held:#?}"
+    );
     assert!(signed.clone().all(|list| list.rank == Rank::Majority), "{held:#?}");
 
     // A router that was offline during all changes recovers, also through the new controller.
@@ -112,7 +121,11 @@ async fn lists_stay_signed_while_certificates_and_issuers_change() {
     let signed_by = |controller: usize| -> BTreeSet<Vec<u8>> {
         let newest = cluster.controllers[controller].running().publisher().newest().unwrap();
         let newest = newest.encoding(pilothouse::domain::negotiation::ProtocolVersion::STRUCTURED);
-        newest.endorsements.iter().map(|one| one.certificates[0].to_vec()).collect()
+        newest
+            .endorsements
+            .iter()
+            .map(|one| one.certificates[0].to_vec())
+            .collect()
     };
     let before = signed_by(0);
     pki.replace_issuer(RoleKind::Controller);
@@ -147,7 +160,10 @@ async fn controller_that_restarts_alone_serves_its_last_signed_list() {
     cluster.restart(2).await;
     cluster.serves(2).await;
     let router = Watched::start(&cluster, &data, "edge-2", &[2]).await;
-    let held = eventually("a new router gets the list", async || router.agent.status().borrow().held.clone()).await;
+    let held = eventually("a new router gets the list", async || {
+        router.agent.status().borrow().held.clone()
+    })
+    .await;
     assert_eq!((held.rank, held.controllers.len()), (Rank::Majority, 3));
     router.agent.stop().await;
 }
@@ -163,7 +179,10 @@ async fn router_follows_after_restarts(unsaved: bool) {
     let before = eventually("the list is saved", async || std::fs::read(&files[0]).ok()).await;
     change(&cluster, 0, Change::Demote(2)).await;
     let has_bridge = |file| std::fs::read(file).is_ok_and(|saved| saved.len() > before.len() * 3 / 2);
-    eventually("both save the new list", async || files.iter().all(has_bridge).then_some(())).await;
+    eventually("both save the new list", async || {
+        files.iter().all(has_bridge).then_some(())
+    })
+    .await;
     for controller in [0, 1] {
         cluster.stop(controller).await;
     }
@@ -209,7 +228,10 @@ async fn cluster_shrinks_to_one_voter_only_from_a_saved_list() {
     let [first, second] = [1, 2].map(|next| cluster.controllers[(leader + next) % 3].id().unwrap().get());
     change(&cluster, leader, Change::Demote(first)).await;
     let refused = cluster.change(leader, Change::Demote(second)).await.unwrap_err();
-    assert!(refused.to_string().contains("lacks signatures or is not saved"), "{refused}");
+    assert!(
+        refused.to_string().contains("lacks signatures or is not saved"),
+        "{refused}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

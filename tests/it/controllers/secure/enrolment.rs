@@ -1,33 +1,23 @@
-//! `router enroll`, the built binary, against clusters with TLS: the files that it writes, and which servers receive
-//! the secret.
+//! `router enroll`, the built binary, against clusters with TLS: the files that it writes, and when it can be repeated.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use pilothouse::domain::endpoint::Endpoint;
 use pilothouse::domain::principal::RoleKind;
 use pilothouse::proto::admin::{CreateTokenRequest, ListRoutersRequest};
-use pilothouse::proto::enrolment::enrolment_server::{Enrolment, EnrolmentServer};
-use pilothouse::proto::enrolment::{
-    EnrollRequest, EnrollResponse, RenewRequest, RenewResponse, TrustRequest, TrustResponse,
-};
 use pilothouse::router::list_store::{HostDisk, ListStore, inspect};
 use pilothouse::rpc::join_token::JoinToken;
-use pilothouse::tls::ListenerKind;
 use pilothouse::tls::authority::describe;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
-use tonic::{Request, Response, Status};
 
 use super::super::audit::entries;
 use super::super::cluster::{Cluster, eventually};
-use super::fingerprint;
 use crate::cli::pilothouse;
 use crate::support::fleet::{Answer, run};
-use crate::support::pki::Pki;
 use crate::support::process::Process;
 
 /// A host that is to become a router.
@@ -46,7 +36,7 @@ impl Host {
         self.at("data")
     }
 
-    fn config(&self) -> PathBuf {
+    pub(super) fn config(&self) -> PathBuf {
         self.at("router.toml")
     }
 
@@ -59,14 +49,21 @@ impl Host {
         let fixed = ["router", "enroll", "--data-dir", &data, "--token-file", &file];
         let answer = run(&[&fixed[..], more].concat(), &[]).await;
         for output in [&answer.out, &answer.err] {
-            assert!(!output.contains(&text[5..40]) && !output.contains("PRIVATE KEY"), "{output}");
+            assert!(
+                !output.contains(&text[5..40]) && !output.contains("PRIVATE KEY"),
+                "{output}"
+            );
         }
         answer
     }
 
-    fn names(&self, directory: &str) -> Vec<String> {
-        let Ok(entries) = fs::read_dir(self.at(directory)) else { return Vec::new() };
-        let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    pub(super) fn names(&self, directory: &str) -> Vec<String> {
+        let Ok(entries) = fs::read_dir(self.at(directory)) else {
+            return Vec::new();
+        };
+        let mut names: Vec<_> = entries
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .collect();
         names.sort();
         names
     }
@@ -96,7 +93,11 @@ pub(super) async fn token(cluster: &Cluster, controller: usize, router: &str) ->
 
 /// Nothing listens on a port that was bound and released.
 fn dead() -> Endpoint {
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = std::net::TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
     format!("https://127.0.0.1:{port}").parse().unwrap()
 }
 
@@ -115,16 +116,33 @@ async fn enrolled_router_connects_and_later_starts_without_controllers() {
     let host = Host::new();
     let answer = host.enroll(&token, &["-o", "json"]).await;
     assert_eq!(answer.code, 0, "{}", answer.err);
-    assert!(answer.err.contains("next: pilothouse router run --config"), "{}", answer.err);
+    assert!(
+        answer.err.contains("next: pilothouse router run --config"),
+        "{}",
+        answer.err
+    );
     let json: serde_json::Value = serde_json::from_str(&answer.out).unwrap();
-    assert_eq!((&json["router"], &json["identity"]), (&"edge-7".into(), &"spiffe://test.example/router/edge-7".into()));
+    assert_eq!(
+        (&json["router"], &json["identity"]),
+        (&"edge-7".into(), &"spiffe://test.example/router/edge-7".into())
+    );
     assert_eq!(json["controllers"], serde_json::json!([1, 2, 3]));
     assert_eq!(host.names("tls"), ["ca-controllers.pem", "certificate.pem", "key.pem"]);
-    assert_eq!((host.mode("tls"), host.mode("tls/key.pem"), host.mode("tls/certificate.pem")), (0o700, 0o600, 0o644));
+    assert_eq!(
+        (
+            host.mode("tls"),
+            host.mode("tls/key.pem"),
+            host.mode("tls/certificate.pem")
+        ),
+        (0o700, 0o600, 0o644)
+    );
     assert_eq!(host.listed(), Some(3));
     let written = fs::read_to_string(host.config()).unwrap();
     for controller in &cluster.controllers {
-        assert!(written.contains(&cluster.at(controller.router).to_string()), "{written}");
+        assert!(
+            written.contains(&cluster.at(controller.router).to_string()),
+            "{written}"
+        );
     }
     let audit = entries(cluster.admin_of(follower).await).await;
     let audit: Vec<_> = audit
@@ -137,14 +155,28 @@ async fn enrolled_router_connects_and_later_starts_without_controllers() {
     // A repeated run keeps the certificate and the configuration.
     let again = host.enroll(&token, &[]).await;
     assert_eq!(again.code, 0, "{}", again.err);
-    assert!(again.err.contains("only the list is fetched") && again.err.contains("stays unchanged"), "{}", again.err);
+    assert!(
+        again.err.contains("only the list is fetched") && again.err.contains("stays unchanged"),
+        "{}",
+        again.err
+    );
     assert_eq!(fs::read_to_string(host.config()).unwrap(), written);
 
+    connects_and_restarts_without_controllers(&mut cluster, follower, &host).await;
+}
+
+async fn connects_and_restarts_without_controllers(cluster: &mut Cluster, follower: usize, host: &Host) {
     let mut router = Process::run("router", &host.config(), &host.at("log"));
     eventually("the router has sessions", async || {
-        let page = ListRoutersRequest { only: "edge-7".into(), ..Default::default() };
+        let page = ListRoutersRequest {
+            only: "edge-7".into(),
+            ..Default::default()
+        };
         let routers = cluster.admin_of(follower).await.list_routers(page).await.ok()?.routers;
-        routers.first().filter(|router| router.controllers.len() == 2).map(|_| ())
+        routers
+            .first()
+            .filter(|router| router.controllers.len() == 2)
+            .map(|_| ())
     })
     .await;
     router.kill().await;
@@ -173,8 +205,16 @@ async fn token_works_again_after_a_lost_answer_but_for_no_other_host() {
     let second = Host::new();
     let answer = second.enroll(&token, &[]).await;
     assert_eq!((answer.code, answer.out.as_str()), (1, ""));
-    assert!(answer.err.contains("(token_used)") && answer.err.contains("\nhint: ask an operator"), "{}", answer.err);
-    assert_eq!(second.names("tls"), ["key.pem"], "its key can be used with the next token");
+    assert!(
+        answer.err.contains("(token_used)") && answer.err.contains("\nhint: ask an operator"),
+        "{}",
+        answer.err
+    );
+    assert_eq!(
+        second.names("tls"),
+        ["key.pem"],
+        "its key can be used with the next token"
+    );
     assert!(!second.config().exists() && second.listed().is_none());
 
     // The same state as after a lost answer.
@@ -189,7 +229,11 @@ async fn token_works_again_after_a_lost_answer_but_for_no_other_host() {
     let other = self::token(&cluster, 0, "edge-8").await;
     let answer = first.enroll(&other, &[]).await;
     assert_eq!(answer.code, 1);
-    assert!(answer.err.contains("certificate.pem exists and belongs to spiffe://"), "{}", answer.err);
+    assert!(
+        answer.err.contains("certificate.pem exists and belongs to spiffe://"),
+        "{}",
+        answer.err
+    );
     // Neither is a configuration.
     let third = Host::new();
     fs::write(third.config(), "# mine").unwrap();
@@ -197,7 +241,11 @@ async fn token_works_again_after_a_lost_answer_but_for_no_other_host() {
     assert_eq!(answer.code, 1);
     assert!(answer.err.contains("router.toml already exists"), "{}", answer.err);
     let moved = third.at("other.toml").display().to_string();
-    assert_eq!(third.enroll(&other, &["--config-out", &moved]).await.code, 0, "the token is still unused");
+    assert_eq!(
+        third.enroll(&other, &["--config-out", &moved]).await.code,
+        0,
+        "the token is still unused"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -208,7 +256,11 @@ async fn enrolment_without_a_list_can_be_repeated() {
     let locked = ListStore::open(&host.data_dir(), Arc::new(HostDisk)).unwrap();
     let answer = host.enroll(&token, &[]).await;
     assert_eq!(answer.code, 1);
-    let said = ["has its certificate, but no list yet", "in use by another process", "\nhint: repeat this command"];
+    let said = [
+        "has its certificate, but no list yet",
+        "in use by another process",
+        "\nhint: repeat this command",
+    ];
     assert!(said.iter().all(|words| answer.err.contains(words)), "{}", answer.err);
     assert!(host.at("tls/certificate.pem").exists() && host.config().exists());
     drop(locked);
@@ -231,12 +283,26 @@ async fn if_needed_enrolls_only_once() {
     fs::remove_file(host.at("token")).unwrap();
     let again = async |tls_dir: PathBuf| {
         let [data, token, tls] = [host.data_dir(), host.at("token"), tls_dir].map(|path| path.display().to_string());
-        let fixed = ["router", "enroll", "--if-needed", "--data-dir", &data, "--token-file", &token, "--tls-dir", &tls];
+        let fixed = [
+            "router",
+            "enroll",
+            "--if-needed",
+            "--data-dir",
+            &data,
+            "--token-file",
+            &token,
+            "--tls-dir",
+            &tls,
+        ];
         run(&fixed, &[]).await
     };
     let answer = again(host.at("tls")).await;
     assert_eq!((answer.code, answer.out.as_str()), (0, ""), "{}", answer.err);
-    let said = ["spiffe://test.example/router/edge-7", "valid until", "skipping the enrollment"];
+    let said = [
+        "spiffe://test.example/router/edge-7",
+        "valid until",
+        "skipping the enrollment",
+    ];
     assert!(said.iter().all(|words| answer.err.contains(words)), "{}", answer.err);
     assert_eq!(fs::read_to_string(host.at("tls/key.pem")).unwrap(), key);
 
@@ -260,123 +326,12 @@ async fn rejects_a_first_list_of_another_cluster() {
     let more = ["--tls-dir", &tls, "--config-out", &config, "--timeout", "2"];
     let answer = host.enroll(&token(&other, 0, "edge-7").await, &more).await;
     assert_eq!((answer.code, answer.out.as_str()), (1, ""));
-    let said = ["no list yet", "no controller provided a usable list within 2 s: ", "pilothouse router trust"];
+    let said = [
+        "no list yet",
+        "no controller provided a usable list within 2 s: ",
+        "pilothouse router trust",
+    ];
     assert!(said.iter().all(|words| answer.err.contains(words)), "{}", answer.err);
-}
-
-/// Claims that these are the issuers to trust, and counts the secrets that it receives.
-struct Impostor {
-    issuers: String,
-    asked: Arc<AtomicU32>,
-    secrets: Arc<AtomicU32>,
-    /// The certificate that every client gets.
-    grants: Option<String>,
-}
-
-#[tonic::async_trait]
-impl Enrolment for Impostor {
-    async fn trust(&self, _: Request<TrustRequest>) -> Result<Response<TrustResponse>, Status> {
-        self.asked.fetch_add(1, Ordering::SeqCst);
-        Ok(Response::new(TrustResponse { ca_controllers: self.issuers.clone(), trust_domain: "test.example".into() }))
-    }
-
-    async fn enroll(&self, _: Request<EnrollRequest>) -> Result<Response<EnrollResponse>, Status> {
-        self.secrets.fetch_add(1, Ordering::SeqCst);
-        let certificate = self.grants.clone().ok_or_else(|| Status::internal("thank you"))?;
-        let ca_controllers = self.issuers.clone();
-        Ok(Response::new(EnrollResponse { certificate, ca_controllers, controllers: Vec::new() }))
-    }
-
-    async fn renew(&self, _: Request<RenewRequest>) -> Result<Response<RenewResponse>, Status> {
-        Err(Status::internal("it renews nothing"))
-    }
-}
-
-/// An impostor with a certificate of its own authority. Returns its endpoint and its counts of calls and of secrets.
-async fn impostor(pki: &Pki, issuers: String) -> (Endpoint, Arc<AtomicU32>, Arc<AtomicU32>) {
-    let (asked, secrets) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
-    let at = serve(pki, Impostor { issuers, asked: asked.clone(), secrets: secrets.clone(), grants: None }).await;
-    (at, asked, secrets)
-}
-
-async fn serve(pki: &Pki, impostor: Impostor) -> Endpoint {
-    let service = EnrolmentServer::new(impostor);
-    let security = pki.security("controller/1");
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoint = format!("https://{}", listener.local_addr().unwrap()).parse().unwrap();
-    let incoming = futures::stream::unfold((listener, security), async |(listener, security)| {
-        loop {
-            let (stream, _) = listener.accept().await.unwrap();
-            if let Ok((stream, _)) = security.accept(ListenerKind::Router, stream).await {
-                return Some((Ok::<_, std::io::Error>(stream), (listener, security)));
-            }
-        }
-    });
-    tokio::spawn(
-        tonic::transport::Server::builder()
-            .add_service(service)
-            .serve_with_incoming(Box::pin(incoming)),
-    );
-    endpoint
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejects_a_certificate_for_another_router_or_key() {
-    let cluster = Cluster::secure(1).await;
-    let pki = cluster.pki.as_ref().unwrap();
-    let mut token = token(&cluster, 0, "edge-7").await;
-    // The first certificate names another router, the second names this one, and neither matches the requested key.
-    for granted in ["router/edge-8", "router/edge-7"] {
-        let grants = Some(fs::read_to_string(pki.directory(granted).join("certificate.pem")).unwrap());
-        let issuers = pki.controllers();
-        let at = serve(pki, Impostor { issuers, asked: Arc::default(), secrets: Arc::default(), grants }).await;
-        token.controllers = vec![at];
-        let host = Host::new();
-        let answer = host.enroll(&token, &[]).await;
-        assert_eq!((answer.code, answer.out.as_str()), (1, ""));
-        assert!(answer.err.contains("no controller issued a certificate"), "{}", answer.err);
-        assert_eq!(host.names("tls"), ["key.pem"]);
-        assert!(!host.config().exists());
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn impostor_never_receives_the_secret() {
-    let cluster = Cluster::secure(1).await;
-    let pki = cluster.pki.as_ref().unwrap();
-    let (mut token, stranger) = (token(&cluster, 0, "edge-7").await, Pki::new());
-    let living = token.controllers.clone();
-    let both = stranger.controllers() + &pki.controllers();
-    for (issuers, why) in [
-        (stranger.controllers(), "or the issuer was replaced since; create a new token"),
-        (pki.controllers(), "invalid peer certificate"),
-        (both, "invalid peer certificate"),
-        ("nothing".to_owned(), "another cluster made this token"),
-    ] {
-        let (at, asked, secrets) = impostor(&stranger, issuers).await;
-        token.controllers = vec![at.clone()];
-        let host = Host::new();
-        let answer = host.enroll(&token, &[]).await;
-        assert_eq!((answer.code, answer.out.as_str()), (1, ""));
-        assert!(answer.err.contains(&at.to_string()), "{}", answer.err);
-        assert!(answer.err.contains(why), "{why}: {}", answer.err);
-        assert_eq!((asked.load(Ordering::SeqCst), secrets.load(Ordering::SeqCst)), (1, 0));
-        assert_eq!(host.names("tls"), ["key.pem"]);
-        assert!(!host.config().exists());
-    }
-    // A client would send only a token of the impostor's own cluster: this shows that the count works.
-    let (at, _, secrets) = impostor(&stranger, stranger.controllers()).await;
-    let its = describe(&stranger.controllers()).unwrap();
-    let its = its.iter().map(|issuer| fingerprint(&issuer.sha256)).collect();
-    let fooled = JoinToken { ca_sha256: its, controllers: vec![at], ..token.clone() };
-    assert_eq!(Host::new().enroll(&fooled, &[]).await.code, 1);
-    assert_eq!(secrets.load(Ordering::SeqCst), 1);
-    // The impostor does not keep clients from the real controllers either.
-    let (at, _, secrets) = impostor(&stranger, stranger.controllers()).await;
-    token.controllers = [vec![at], living].concat();
-    let host = Host::new();
-    let answer = host.enroll(&token, &[]).await;
-    assert_eq!((answer.code, secrets.load(Ordering::SeqCst)), (0, 0), "{}", answer.err);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -395,7 +350,11 @@ async fn enrolment_during_a_rollover_trusts_both_issuers() {
         let answer = host.enroll(&token, &[]).await;
         assert_eq!(answer.code, 0, "{}", answer.err);
         let trusted = describe(&fs::read_to_string(host.at("tls/ca-controllers.pem")).unwrap()).unwrap();
-        assert_eq!(trusted.len(), 2, "the client trusts the issuers that a verified controller names");
+        assert_eq!(
+            trusted.len(),
+            2,
+            "the client trusts the issuers that a verified controller names"
+        );
     }
 }
 
@@ -406,11 +365,19 @@ fn rejects_malformed_tokens_without_quoting_them() {
     for text in ["secret-but-no-token", "pht1_secret", "pht1_se cret"] {
         let answer = pilothouse(&["router", "enroll", "--data-dir", &data, "--token", text]);
         assert_eq!((answer.code, answer.out.as_str()), (2, ""));
-        assert!(answer.err.contains("the token ") && !answer.err.contains(text), "{}", answer.err);
+        assert!(
+            answer.err.contains("the token ") && !answer.err.contains(text),
+            "{}",
+            answer.err
+        );
     }
     // Standard input is empty in this test.
     let answer = pilothouse(&["router", "enroll", "--data-dir", &data, "--token", "-"]);
-    assert!(answer.code == 2 && answer.err.contains("is not a join token"), "{}", answer.err);
+    assert!(
+        answer.code == 2 && answer.err.contains("is not a join token"),
+        "{}",
+        answer.err
+    );
     assert_eq!(pilothouse(&["router", "enroll", "--data-dir", &data]).code, 2);
     assert!(!Path::new(&data).exists());
 }

@@ -24,7 +24,10 @@ struct Host {
 impl Host {
     fn new() -> Self {
         let port = |_| format!("127.0.0.1:{}", free_port());
-        Self { folder: TempDir::new().unwrap(), ports: [(); 4].map(port) }
+        Self {
+            folder: TempDir::new().unwrap(),
+            ports: [(); 4].map(port),
+        }
     }
 
     fn at(&self, name: &str) -> PathBuf {
@@ -34,9 +37,23 @@ impl Host {
     fn join(&self, id: &str) -> Answer {
         let [peer, router, admin, http] = self.ports.each_ref().map(String::as_str);
         let path = |name: &str| self.at(name).display().to_string();
-        let (data, tls, name) = (path("data"), path("tls"), format!("controller-{}", self.ports[0].replace(':', "-")));
-        let known =
-            ["--id", id, "--name", &name, "--trust-domain", TRUST_DOMAIN, "--data-dir", &data, "--tls-dir", &tls];
+        let (data, tls, name) = (
+            path("data"),
+            path("tls"),
+            format!("controller-{}", self.ports[0].replace(':', "-")),
+        );
+        let known = [
+            "--id",
+            id,
+            "--name",
+            &name,
+            "--trust-domain",
+            TRUST_DOMAIN,
+            "--data-dir",
+            &data,
+            "--tls-dir",
+            &tls,
+        ];
         let listen = ["--peer", peer, "--router", router, "--admin", admin, "--http", http];
         pilothouse(&[&["controller", "join"][..], &known, &listen].concat())
     }
@@ -45,7 +62,18 @@ impl Host {
     fn issue(&self, authority: &Path, id: &str) -> Answer {
         let [dir, csr, out] = [authority.to_owned(), self.at("tls/request.pem"), self.at("issued")];
         let [dir, csr, out] = [dir, csr, out].map(|path| path.display().to_string());
-        pilothouse(&["pki", "issue", "--dir", &dir, "controller", id, "--csr", &csr, "--out", &out])
+        pilothouse(&[
+            "pki",
+            "issue",
+            "--dir",
+            &dir,
+            "controller",
+            id,
+            "--csr",
+            &csr,
+            "--out",
+            &out,
+        ])
     }
 
     /// Copies the issued files and starts the controller.
@@ -57,12 +85,18 @@ impl Host {
     }
 
     fn add(&self) -> Change {
-        Change::Add(AddMember { peer: format!("https://{}", self.ports[0]) })
+        Change::Add(AddMember {
+            peer: format!("https://{}", self.ports[0]),
+        })
     }
 }
 
 async fn change(cluster: &Cluster, change: Change) -> Result<ChangeProgress, ClientError> {
-    let request = ChangeRequest { change: Some(change), wait: false, accept_stranded_routers: false };
+    let request = ChangeRequest {
+        change: Some(change),
+        wait: false,
+        accept_stranded_routers: false,
+    };
     let mut progress = cluster.admin_of(0).await.change(request).await?;
     let mut last = ChangeProgress::default();
     while let Some(next) = progress.next().await? {
@@ -73,11 +107,13 @@ async fn change(cluster: &Cluster, change: Change) -> Result<ChangeProgress, Cli
 
 /// Adds a controller as soon as it listens. Returns its id, or the reason and message of the rejection.
 async fn added(cluster: &Cluster, host: &Host) -> Result<u64, (String, String)> {
-    eventually("the new controller listens", async || match change(cluster, host.add()).await {
-        Ok(done) => Some(Ok(done.member)),
-        Err(ClientError::Refused { reason, .. }) if reason == "not_addable" => None,
-        Err(ClientError::Refused { reason, message, .. }) => Some(Err((reason, message))),
-        Err(other) => panic!("{other}"),
+    eventually("the new controller listens", async || {
+        match change(cluster, host.add()).await {
+            Ok(done) => Some(Ok(done.member)),
+            Err(ClientError::Refused { reason, .. }) if reason == "not_addable" => None,
+            Err(ClientError::Refused { reason, message, .. }) => Some(Err((reason, message))),
+            Err(other) => panic!("{other}"),
+        }
     })
     .await
 }
@@ -107,7 +143,11 @@ async fn controller_joins_with_a_certificate_for_an_unused_id() {
     assert!(again.err.contains("controller.toml already exists"), "{}", again.err);
     let wrong = host.issue(&authority, "3");
     assert_eq!(wrong.code, 1);
-    assert!(wrong.err.contains("requests \"spiffe://test.example/controller/2\""), "{}", wrong.err);
+    assert!(
+        wrong.err.contains("requests \"spiffe://test.example/controller/2\""),
+        "{}",
+        wrong.err
+    );
     let issued = host.issue(&authority, "2");
     assert_eq!(issued.code, 0, "{}", issued.err);
     let _running = host.start();
@@ -121,10 +161,17 @@ async fn controller_joins_with_a_certificate_for_an_unused_id() {
     let _running = reused.start();
     let (reason, message) = added(&cluster, &reused).await.unwrap_err();
     assert_eq!(reason, "id_used");
-    assert!(message.contains("controller id 2 was used before") && message.contains("next free id"), "{message}");
+    assert!(
+        message.contains("controller id 2 was used before") && message.contains("next free id"),
+        "{message}"
+    );
     // With a certificate, there is nothing left to prepare.
     fs::remove_file(reused.at("controller.toml")).unwrap();
     let complete = reused.join("2");
     assert_eq!(complete.code, 1);
-    assert!(complete.err.contains("certificate.pem already exists"), "{}", complete.err);
+    assert!(
+        complete.err.contains("certificate.pem already exists"),
+        "{}",
+        complete.err
+    );
 }

@@ -33,7 +33,10 @@ async fn lying_controller_misleads_no_router() {
     let mut agents = Vec::new();
     for id in ["edge-1", "edge-2"] {
         // One session is with the lying controller.
-        let file = RouterFile { sessions: Some(3), ..cluster.router_file(id, &data, [0]) };
+        let file = RouterFile {
+            sessions: Some(3),
+            ..cluster.router_file(id, &data, [0])
+        };
         agents.push(Agent::start(file.validate().unwrap(), Parts::default()).await.unwrap());
     }
     let holds = async |what: &str, controllers: usize| {
@@ -49,10 +52,23 @@ async fn lying_controller_misleads_no_router() {
 
     let (at, tls) = (cluster.controllers[2].router.to_string(), pki.directory("controller/3"));
     cluster.stop(2).await;
-    let lie = ["conformance", "liar", "--listen", &at, "--routers", "2", "--within", "60", "--tls-dir"];
+    let lie = [
+        "conformance",
+        "liar",
+        "--listen",
+        &at,
+        "--routers",
+        "2",
+        "--within",
+        "60",
+        "--tls-dir",
+    ];
     let report = run(&[&lie[..], &[tls.to_str().unwrap()]].concat(), &[]).await;
     assert_eq!(report.code, 0, "{report:?}");
-    assert!(report.out.contains("others-removed") && report.out.contains("refused by 2 (unendorsed)"), "{report:?}");
+    assert!(
+        report.out.contains("others-removed") && report.out.contains("refused by 2 (unendorsed)"),
+        "{report:?}"
+    );
 
     // A change that the others agree on still arrives.
     cluster.change(0, Change::Remove(3)).await.unwrap();
@@ -66,8 +82,16 @@ async fn lying_controller_misleads_no_router() {
 async fn endorse(cluster: &Cluster, from: usize, to: usize, request: EndorseRequest) -> Vec<Endorsement> {
     let node = cluster.controllers[from].running().node().clone();
     let (member, channel) = node.channel_to(cluster.controllers[to].id().unwrap()).unwrap();
-    let request = EndorseRequest { header: Some(node.header_to(&member)), ..request };
-    RelayClient::new(channel).endorse(request).await.unwrap().into_inner().endorsements
+    let request = EndorseRequest {
+        header: Some(node.header_to(&member)),
+        ..request
+    };
+    RelayClient::new(channel)
+        .endorse(request)
+        .await
+        .unwrap()
+        .into_inner()
+        .endorsements
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,7 +110,10 @@ async fn member_signs_only_for_itself_and_only_committed_lists() {
     let before = endorse(&cluster, 1, 0, EndorseRequest::default()).await;
     assert!(before.is_empty(), "it returns nothing without a request for its list");
     pki.issue("controller/2");
-    let in_anothers_name = Endorsement { controller_id: 3, ..by(pki, "controller/2", &list) };
+    let in_anothers_name = Endorsement {
+        controller_id: 3,
+        ..by(pki, "controller/2", &list)
+    };
     for (what, own) in [
         ("of other bytes", by(pki, "controller/2", b"another list")),
         ("by an untrusted issuer", by(&foreign, "controller/2", &list)),
@@ -98,7 +125,10 @@ async fn member_signs_only_for_itself_and_only_committed_lists() {
             ..Default::default()
         };
         let gathered = endorse(&cluster, 1, 0, request).await;
-        assert!(gathered.len() == 3 && !gathered.contains(&own), "a signature {what} was accepted");
+        assert!(
+            gathered.len() == 3 && !gathered.contains(&own),
+            "a signature {what} was accepted"
+        );
     }
     assert_eq!(published(&cluster, 0), good);
 }
@@ -122,9 +152,30 @@ async fn single_member_cannot_make_others_publish_its_list() {
     list.retired_ids = vec![1];
     let list = list.encode_to_vec();
     let own = list_codec::endorsement_to_wire(
-        &pki.security("controller/2").store().unwrap().current().endorse(&list).unwrap(),
+        &pki.security("controller/2")
+            .store()
+            .unwrap()
+            .current()
+            .endorse(&list)
+            .unwrap(),
     );
-    let bridge = vec![EndorsedList { list, endorsements: vec![own] }];
-    endorse(&cluster, learner, 0, EndorseRequest { bridge, ..Default::default() }).await;
-    assert_eq!(published(&cluster, 0), good, "it published a list that a single member invented");
+    let bridge = vec![EndorsedList {
+        list,
+        endorsements: vec![own],
+    }];
+    endorse(
+        &cluster,
+        learner,
+        0,
+        EndorseRequest {
+            bridge,
+            ..Default::default()
+        },
+    )
+    .await;
+    assert_eq!(
+        published(&cluster, 0),
+        good,
+        "it published a list that a single member invented"
+    );
 }

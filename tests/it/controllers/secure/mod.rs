@@ -2,6 +2,7 @@
 
 mod endorsements;
 mod enrolment;
+mod impostors;
 mod joins;
 mod lying_members;
 mod recovery;
@@ -24,8 +25,12 @@ use crate::support::pki::{Pki, TRUST_DOMAIN};
 
 /// A channel to a port of a cluster.
 async fn channel(cluster: &Cluster, security: Security, to: SocketAddr) -> Result<Channel, String> {
-    let connected = TcpConnector(security).connect(cluster.at(to), Duration::from_secs(5)).await;
-    connected.map(|connected| connected.channel).map_err(|error| error.to_string())
+    let connected = TcpConnector(security)
+        .connect(cluster.at(to), Duration::from_secs(5))
+        .await;
+    connected
+        .map(|connected| connected.channel)
+        .map_err(|error| error.to_string())
 }
 
 /// A client that knows the trusted issuers but has no certificate.

@@ -23,7 +23,9 @@ async fn agent(cluster: &Cluster, data: &TempDir, seeds: &[usize]) -> Agent {
 async fn holds(agent: &Agent, controllers: &[u64]) -> u32 {
     eventually("the router holds the cluster's list", async || {
         let status = agent.status().borrow().clone();
-        let held = status.held.filter(|held| held.rank == Rank::Majority && status.registered)?;
+        let held = status
+            .held
+            .filter(|held| held.rank == Rank::Majority && status.registered)?;
         let ids: Vec<_> = held.controllers.iter().map(|id| id.get()).collect();
         (ids == controllers).then_some(held.version.epoch.get())
     })
@@ -47,14 +49,25 @@ async fn routers_follow_the_survivor_of_a_lost_majority() {
 
     cluster.stop(2).await;
     let refused = plan_recovery(cluster.config(2)).await.unwrap_err();
-    assert!(matches!(&refused, RecoveryError::Answering(live) if live.len() == 2), "{refused}");
+    assert!(
+        matches!(&refused, RecoveryError::Answering(live) if live.len() == 2),
+        "{refused}"
+    );
     cluster.stop(0).await;
     cluster.stop(1).await;
     let (id, state) = survey(cluster.data_dir(2)).unwrap();
     assert_eq!((id.map(|id| id.get()), state.routers.len()), (Some(3), 1));
 
-    let recovered = plan_recovery(cluster.config(2)).await.unwrap().carry_out().await.unwrap();
-    assert!(recovered.kept.is_some_and(|kept| survey(&kept).is_ok()), "the old data is kept");
+    let recovered = plan_recovery(cluster.config(2))
+        .await
+        .unwrap()
+        .carry_out()
+        .await
+        .unwrap();
+    assert!(
+        recovered.kept.is_some_and(|kept| survey(&kept).is_ok()),
+        "the old data is kept"
+    );
     cluster.restart(2).await;
     cluster.serves(2).await;
     joins(&mut cluster, 2, 4).await;
@@ -70,7 +83,12 @@ async fn routers_follow_the_survivor_of_a_lost_majority() {
 }
 
 async fn save(cluster: &Cluster, to: &Path) {
-    let mut pieces = cluster.admin_of(1).await.snapshot(SaveSnapshotRequest::default()).await.unwrap();
+    let mut pieces = cluster
+        .admin_of(1)
+        .await
+        .snapshot(SaveSnapshotRequest::default())
+        .await
+        .unwrap();
     let mut bytes = Vec::new();
     while let Some(piece) = pieces.next().await.unwrap() {
         bytes.extend(piece.content);
@@ -86,8 +104,13 @@ async fn routers_follow_a_cluster_restored_from_a_snapshot() {
     save(&cluster, &snapshot).await;
     let founder = cluster.newcomer("controller-4").await;
     cluster.stop(founder).await;
-    let refused = plan_restore(cluster.config(founder), &snapshot, false).await.unwrap_err();
-    assert!(matches!(&refused, RecoveryError::Answering(live) if live.len() == 3), "{refused}");
+    let refused = plan_restore(cluster.config(founder), &snapshot, false)
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(&refused, RecoveryError::Answering(live) if live.len() == 3),
+        "{refused}"
+    );
     for controller in 0..3 {
         cluster.stop(controller).await;
     }
@@ -95,7 +118,11 @@ async fn routers_follow_a_cluster_restored_from_a_snapshot() {
     assert!(matches!(taken, RecoveryError::NotBlank { .. }), "{taken}");
 
     let good = std::fs::read(&snapshot).unwrap();
-    for bad in [good[..good.len() / 2].to_vec(), good.iter().map(|byte| byte ^ 1).collect(), Vec::new()] {
+    for bad in [
+        good[..good.len() / 2].to_vec(),
+        good.iter().map(|byte| byte ^ 1).collect(),
+        Vec::new(),
+    ] {
         let path = data.path().join("bad");
         std::fs::write(&path, bad).unwrap();
         assert!(plan_restore(cluster.config(founder), &path, false).await.is_err());
@@ -124,7 +151,12 @@ async fn separately_recovered_clusters_report_each_other() {
         cluster.stop(controller).await;
     }
     for controller in [0, 2] {
-        plan_recovery(cluster.config(controller)).await.unwrap().carry_out().await.unwrap();
+        plan_recovery(cluster.config(controller))
+            .await
+            .unwrap()
+            .carry_out()
+            .await
+            .unwrap();
     }
     for controller in [0, 2] {
         cluster.restart(controller).await;
@@ -137,7 +169,9 @@ async fn separately_recovered_clusters_report_each_other() {
                 .active_conditions()
                 .into_iter()
                 .filter(|one| one.event.kind() == Kind::EpochsDiffer);
-            lasting.map(|one| one.event.subject().to_string()).find(|subject| subject == other)
+            lasting
+                .map(|one| one.event.subject().to_string())
+                .find(|subject| subject == other)
         })
         .await;
     }
@@ -151,13 +185,23 @@ async fn trust_reset_needs_permission_in_the_routers_configuration() {
     for controller in 0..3 {
         cluster.stop(controller).await;
     }
-    plan_recovery(cluster.config(2)).await.unwrap().carry_out().await.unwrap();
+    plan_recovery(cluster.config(2))
+        .await
+        .unwrap()
+        .carry_out()
+        .await
+        .unwrap();
     cluster.restart(2).await;
     cluster.serves(2).await;
 
     let ask = async || {
         eventually("the router is asked", async || {
-            let answer = cluster.admin_of(2).await.reset_trust(vec!["edge-1".into()]).await.unwrap();
+            let answer = cluster
+                .admin_of(2)
+                .await
+                .reset_trust(vec!["edge-1".into()])
+                .await
+                .unwrap();
             (answer.offered == ["edge-1"]).then_some(())
         })
         .await;
@@ -167,15 +211,32 @@ async fn trust_reset_needs_permission_in_the_routers_configuration() {
         held.controllers.iter().map(|id| id.get()).collect::<Vec<_>>()
     };
     ask().await;
-    let refuses = |agent: &Agent| agent.events().kept().iter().any(|one| one.event.kind() == Kind::OfferRefused);
-    eventually("it refuses the list that one controller signed", async || refuses(&router).then_some(())).await;
+    let refuses = |agent: &Agent| {
+        agent
+            .events()
+            .kept()
+            .iter()
+            .any(|one| one.event.kind() == Kind::OfferRefused)
+    };
+    eventually("it refuses the list that one controller signed", async || {
+        refuses(&router).then_some(())
+    })
+    .await;
     assert_eq!(held(&router), [1, 2, 3]);
     router.stop().await;
 
-    let allowed = RouterFile { allow_trust_reset: Some(true), ..cluster.router_file("edge-1", &data, [2]) };
-    let router = Agent::start(allowed.validate().unwrap(), Parts::default()).await.unwrap();
+    let allowed = RouterFile {
+        allow_trust_reset: Some(true),
+        ..cluster.router_file("edge-1", &data, [2])
+    };
+    let router = Agent::start(allowed.validate().unwrap(), Parts::default())
+        .await
+        .unwrap();
     ask().await;
-    eventually("it follows the cluster of one", async || (held(&router) == [3]).then_some(())).await;
+    eventually("it follows the cluster of one", async || {
+        (held(&router) == [3]).then_some(())
+    })
+    .await;
     router.stop().await;
     let router = agent(&cluster, &data, &[2]).await;
     assert_eq!(held(&router), [3], "also after a restart");

@@ -38,7 +38,10 @@ fn pki(cluster: &Cluster) -> &Pki {
 /// A router whose certificate is due for renewal.
 fn aged(cluster: &Cluster, id: &str, data: &TempDir) -> (RouterFile, PathBuf) {
     let all = 0..cluster.controllers.len();
-    let file = RouterFile { renew_certificate: Some(true), ..cluster.router_file(id, data, all) };
+    let file = RouterFile {
+        renew_certificate: Some(true),
+        ..cluster.router_file(id, data, all)
+    };
     let role = format!("router/{id}");
     pki(cluster).issue_aged(&role, AGE, 10 * DAY);
     (file, pki(cluster).directory(&role))
@@ -46,7 +49,10 @@ fn aged(cluster: &Cluster, id: &str, data: &TempDir) -> (RouterFile, PathBuf) {
 
 /// Starts a router that asks the controllers in the order of the list.
 async fn start(file: &RouterFile) -> Agent {
-    let parts = Parts { random: Arc::new(|| 0), ..Parts::default() };
+    let parts = Parts {
+        random: Arc::new(|| 0),
+        ..Parts::default()
+    };
     Agent::start(file.clone().validate().unwrap(), parts).await.unwrap()
 }
 
@@ -68,7 +74,10 @@ async fn renews_a_certificate_after_half_of_its_lifetime() {
     let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
     let (key, before) = (read("key.pem"), read("certificate.pem"));
     let agent = start(&file).await;
-    eventually("the router has two sessions", async || (open(&agent.status().borrow()) == 2).then_some(())).await;
+    eventually("the router has two sessions", async || {
+        (open(&agent.status().borrow()) == 2).then_some(())
+    })
+    .await;
     let after = eventually("the certificate is replaced", async || {
         Some(read("certificate.pem")).filter(|text| *text != before)
     })
@@ -79,7 +88,9 @@ async fn renews_a_certificate_after_half_of_its_lifetime() {
     assert_eq!(read("key.pem"), key);
     eventually("it is in use", async || {
         let kept = agent.events().kept();
-        kept.iter().any(|kept| kept.event.code() == "certificate_replaced").then_some(())
+        kept.iter()
+            .any(|kept| kept.event.code() == "certificate_replaced")
+            .then_some(())
     })
     .await;
     assert_eq!(open(&agent.status().borrow()), 2);
@@ -89,11 +100,20 @@ async fn renews_a_certificate_after_half_of_its_lifetime() {
     // The router restarts with the renewed certificate, and does not renew it again.
     let renewed = read("certificate.pem");
     let agent = start(&file).await;
-    eventually("the router has two sessions again", async || (open(&agent.status().borrow()) == 2).then_some(())).await;
+    eventually("the router has two sessions again", async || {
+        (open(&agent.status().borrow()) == 2).then_some(())
+    })
+    .await;
     assert_eq!((renewals(&agent, "renewed"), read("certificate.pem")), (0, renewed));
-    let mut names: Vec<_> = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let mut names: Vec<_> = fs::read_dir(&dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name())
+        .collect();
     names.sort();
-    assert!(names.iter().all(|name| !name.to_string_lossy().starts_with('.')), "{names:?}");
+    assert!(
+        names.iter().all(|name| !name.to_string_lossy().starts_with('.')),
+        "{names:?}"
+    );
     agent.stop().await;
 }
 
@@ -107,12 +127,23 @@ async fn keeps_the_old_certificate_if_a_controller_rejects_the_new_one() {
     pki(&cluster).use_untrusted_issuer("controller/1");
     let events = cluster.controllers[0].running().events().clone();
     eventually("controller 1 signs with its own issuer", async || {
-        events.kept().iter().any(|kept| kept.event.code() == "certificate_replaced").then_some(())
+        events
+            .kept()
+            .iter()
+            .any(|kept| kept.event.code() == "certificate_replaced")
+            .then_some(())
     })
     .await;
     // The only session is with controller 1, which is asked first.
-    let agent = start(&RouterFile { sessions: Some(1), ..file.clone() }).await;
-    eventually("one attempt has failed", async || (renewals(&agent, "failed") == 1).then_some(())).await;
+    let agent = start(&RouterFile {
+        sessions: Some(1),
+        ..file.clone()
+    })
+    .await;
+    eventually("one attempt has failed", async || {
+        (renewals(&agent, "failed") == 1).then_some(())
+    })
+    .await;
     assert_eq!(read(), before);
     assert_eq!(
         fs::read_dir(&dir)
@@ -142,11 +173,19 @@ async fn renews_through_the_second_address_of_a_controller() {
     let unreachable = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addresses =
         [unreachable.local_addr().unwrap(), cluster.controllers[0].router].map(|at| cluster.at(at).to_string());
-    let readdress = Readdress { id: 1, router: addresses.to_vec(), ..Readdress::default() };
+    let readdress = Readdress {
+        id: 1,
+        router: addresses.to_vec(),
+        ..Readdress::default()
+    };
     assert!(cluster.change(0, Change::Readdress(readdress)).await.unwrap().done);
     let data = TempDir::new().unwrap();
     let (file, dir) = aged(&cluster, "edge-1", &data);
-    let agent = start(&RouterFile { renew_certificate: Some(false), ..file.clone() }).await;
+    let agent = start(&RouterFile {
+        renew_certificate: Some(false),
+        ..file.clone()
+    })
+    .await;
     eventually("it holds the list with both addresses", async || {
         let held = agent.lists().borrow().clone()?;
         (held.list.controllers()[0].endpoints.len() == 2).then_some(())
@@ -157,7 +196,11 @@ async fn renews_through_the_second_address_of_a_controller() {
 
     pki(&cluster).issue_aged("router/edge-1", 4 * MINUTE, 6 * MINUTE);
     let before = fs::read_to_string(dir.join("certificate.pem")).unwrap();
-    let agent = start(&RouterFile { seeds: vec![addresses[0].clone()], ..file }).await;
+    let agent = start(&RouterFile {
+        seeds: vec![addresses[0].clone()],
+        ..file
+    })
+    .await;
     eventually("its certificate is replaced", async || {
         (fs::read_to_string(dir.join("certificate.pem")).unwrap() != before).then_some(())
     })
@@ -176,12 +219,19 @@ async fn failed_renewal_is_a_condition_until_the_certificate_is_replaced() {
         data_dir: Some(data.path().to_owned()),
         seeds: vec!["https://127.0.0.1:1".to_owned()],
         renew_certificate: Some(true),
-        tls: TlsFile { dir: Some(dir), ..TlsFile::default() },
+        tls: TlsFile {
+            dir: Some(dir),
+            ..TlsFile::default()
+        },
         ..RouterFile::default()
     };
     let agent = start(&file).await;
     let condition = || {
-        let lasting = agent.events().active_conditions().into_iter().map(|lasting| lasting.event);
+        let lasting = agent
+            .events()
+            .active_conditions()
+            .into_iter()
+            .map(|lasting| lasting.event);
         lasting.into_iter().find(|event| event.kind() == Kind::NotRenewed)
     };
     let event = eventually("the condition is raised", async || condition()).await;
@@ -197,10 +247,18 @@ async fn failed_renewal_is_a_condition_until_the_certificate_is_replaced() {
 /// Requests a renewal with the certificate of `role`; the request itself names `asked`.
 async fn renew(cluster: &Cluster, controller: usize, role: &str, asked: &str) -> Result<(String, Vec<u8>), Status> {
     let request = make_request(&principal(asked)).unwrap().request_der;
-    let open = channel(cluster, pki(cluster).security(role), cluster.controllers[controller].router)
-        .await
-        .unwrap();
-    let answer = EnrolmentClient::new(open).renew(RenewRequest { request: request.clone() }).await?;
+    let open = channel(
+        cluster,
+        pki(cluster).security(role),
+        cluster.controllers[controller].router,
+    )
+    .await
+    .unwrap();
+    let answer = EnrolmentClient::new(open)
+        .renew(RenewRequest {
+            request: request.clone(),
+        })
+        .await?;
     Ok((answer.into_inner().certificate, request))
 }
 
@@ -211,15 +269,28 @@ async fn renewal_keeps_the_identity_and_is_refused_for_banned_routers() {
     let (chain, request) = renew(&cluster, 0, "router/edge-1", "router/edge-2").await.unwrap();
     assert!(check_issued(&chain, &principal("router/edge-1"), &request).is_ok());
     let audit = entries(cluster.admin_of(1).await).await;
-    assert_eq!(&audit[0][1..4], &["router edge-1", "renew_certificate", "router edge-1"]);
-    let open = channel(&cluster, pki(&cluster).security("router/edge-1"), cluster.controllers[0].router)
-        .await
-        .unwrap();
+    assert_eq!(
+        &audit[0][1..4],
+        &["router edge-1", "renew_certificate", "router edge-1"]
+    );
+    let open = channel(
+        &cluster,
+        pki(&cluster).security("router/edge-1"),
+        cluster.controllers[0].router,
+    )
+    .await
+    .unwrap();
     let unusable = EnrolmentClient::new(open)
-        .renew(RenewRequest { request: b"garbage".to_vec() })
+        .renew(RenewRequest {
+            request: b"garbage".to_vec(),
+        })
         .await
         .unwrap_err();
-    assert_eq!((unusable.code(), reason_of(&unusable)), (Code::InvalidArgument, Some("invalid")), "{unusable}");
+    assert_eq!(
+        (unusable.code(), reason_of(&unusable)),
+        (Code::InvalidArgument, Some("invalid")),
+        "{unusable}"
+    );
     let audit = entries(cluster.admin_of(1).await).await;
     assert!(audit[1].iter().any(|fact| fact.starts_with("refused: ")), "{audit:?}");
 
@@ -227,7 +298,9 @@ async fn renewal_keeps_the_identity_and_is_refused_for_banned_routers() {
     cluster.admin_of(0).await.ban(&banned).await.unwrap();
     for controller in 0..3 {
         eventually("the ban is known", async || {
-            let refused = renew(&cluster, controller, "router/edge-1", "router/edge-1").await.err()?;
+            let refused = renew(&cluster, controller, "router/edge-1", "router/edge-1")
+                .await
+                .err()?;
             (reason_of(&refused) == Some("banned")).then_some(())
         })
         .await;
@@ -241,8 +314,15 @@ async fn renewals_of_one_router_are_rate_limited() {
         renew(&cluster, 0, "router/edge-1", "router/edge-1").await.unwrap();
     }
     let refused = renew(&cluster, 0, "router/edge-1", "router/edge-1").await.unwrap_err();
-    assert_eq!((refused.code(), reason_of(&refused)), (Code::ResourceExhausted, Some("too_fast")), "{refused}");
-    assert!(retry_after_of(&refused).is_some_and(|after| after <= Duration::from_secs(60)), "{refused}");
+    assert_eq!(
+        (refused.code(), reason_of(&refused)),
+        (Code::ResourceExhausted, Some("too_fast")),
+        "{refused}"
+    );
+    assert!(
+        retry_after_of(&refused).is_some_and(|after| after <= Duration::from_secs(60)),
+        "{refused}"
+    );
     assert!(renew(&cluster, 0, "router/edge-2", "router/edge-2").await.is_ok());
 }
 
@@ -255,7 +335,10 @@ async fn controller_without_a_leader_renews_no_certificate() {
         cluster.stop(controller).await;
     }
     let node = cluster.controllers[0].running().node().clone();
-    eventually("controller 1 has no leader", async || node.live_leader().is_none().then_some(())).await;
+    eventually("controller 1 has no leader", async || {
+        node.live_leader().is_none().then_some(())
+    })
+    .await;
     let refused = renew(&cluster, 0, "router/edge-1", "router/edge-1").await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
 }
@@ -268,6 +351,10 @@ async fn renewal_over_plain_text_is_refused() {
         .unwrap();
     let request = make_request(&principal("router/edge-1")).unwrap().request_der;
     let refused = client.renew(RenewRequest { request }).await.unwrap_err();
-    assert_eq!((refused.code(), reason_of(&refused)), (Code::FailedPrecondition, Some("no_trust")), "{refused}");
+    assert_eq!(
+        (refused.code(), reason_of(&refused)),
+        (Code::FailedPrecondition, Some("no_trust")),
+        "{refused}"
+    );
     assert!(hint_of(&refused).is_some_and(|hint| !hint.is_empty()));
 }

@@ -61,20 +61,29 @@ async fn ban_revokes_a_certificate_everywhere_within_a_second() {
     operator.ban(&RouterId::new("edge-1").unwrap()).await.unwrap();
     let began = Instant::now();
     for (session, _) in &mut banned {
-        assert_eq!(end_reason(session).await.as_deref(), Some("banned"), "the goodbye names the reason");
+        assert_eq!(
+            end_reason(session).await.as_deref(),
+            Some("banned"),
+            "the goodbye names the reason"
+        );
     }
     assert!(began.elapsed() < ENDS_WITHIN, "{:?}", began.elapsed());
     for (_, stolen) in banned {
         // The same channel reconnects, and every call on it is rejected.
         let refused = eventually("the stolen certificate is refused by name", async || {
-            let refused = RouterControlClient::new(stolen.clone()).register(registration("edge-1", 2, 1)).await;
+            let refused = RouterControlClient::new(stolen.clone())
+                .register(registration("edge-1", 2, 1))
+                .await;
             reason_of(&refused.unwrap_err()).map(str::to_owned)
         })
         .await;
         assert_eq!(refused, "banned");
     }
     for session in &mut others {
-        assert!(session.next().await.is_some_and(|message| message.is_ok()), "other sessions stay open");
+        assert!(
+            session.next().await.is_some_and(|message| message.is_ok()),
+            "other sessions stay open"
+        );
     }
 }
 
@@ -93,14 +102,20 @@ async fn removal_revokes_a_controllers_certificate_within_a_second() {
         let stolen = channel(&cluster, pki.security(&format!("controller/{id}")), controller.peer)
             .await
             .unwrap();
-        RaftPeerClient::new(stolen.clone()).identify(IdentifyRequest {}).await.unwrap();
+        RaftPeerClient::new(stolen.clone())
+            .identify(IdentifyRequest {})
+            .await
+            .unwrap();
         open.push(stolen);
     }
     cluster.change(leader, Change::Remove(id.get())).await.unwrap();
     let began = Instant::now();
     for stolen in open {
         let reason = eventually("the removed controller is refused by name", async || {
-            let refused = RaftPeerClient::new(stolen.clone()).identify(IdentifyRequest {}).await.err()?;
+            let refused = RaftPeerClient::new(stolen.clone())
+                .identify(IdentifyRequest {})
+                .await
+                .err()?;
             reason_of(&refused).map(str::to_owned)
         })
         .await;
@@ -117,7 +132,9 @@ async fn controller_removed_through_itself_still_reports_the_outcome() {
     let (id, other) = (cluster.controllers[leader].id().unwrap(), (leader + 1) % 3);
     // The leader hands over first, so that another one removes it; it reports this over a connection that then closes.
     let endpoints = [leader, other].map(|controller| cluster.at(cluster.controllers[controller].admin));
-    let mut operator = AdminClient::connect(&endpoints, None, pki.security("admin/alice")).await.unwrap();
+    let mut operator = AdminClient::connect(&endpoints, None, pki.security("admin/alice"))
+        .await
+        .unwrap();
     let change = ChangeRequest {
         change: Some(Change::Remove(id.get())),
         wait: true,
@@ -130,10 +147,16 @@ async fn controller_removed_through_itself_still_reports_the_outcome() {
     }
     assert_eq!((last.done, last.member), (true, id.get()));
     // The other one may consider the removed controller the leader a little longer, and then returns an error.
-    let next = eventually("another controller hands over", async || operator.transfer(None).await.ok()).await;
+    let next = eventually("another controller hands over", async || {
+        operator.transfer(None).await.ok()
+    })
+    .await;
     assert_ne!(next, Some(id), "the removed one does not take over");
     let members = operator.status().await.unwrap().members;
-    assert!(members.len() == 2 && members.iter().all(|member| member.id != id.get()), "{members:?}");
+    assert!(
+        members.len() == 2 && members.iter().all(|member| member.id != id.get()),
+        "{members:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -149,13 +172,19 @@ async fn controller_joins_only_with_the_id_of_its_certificate() {
     // A used id is never assigned again, even to a controller with a certificate for it.
     let impostor = cluster.impostor("controller-3", 1).await;
     let refused = add(&cluster, impostor).await.unwrap_err();
-    assert!(refused.to_string().contains("id 1") || refused.to_string().contains("controller 1"), "{refused}");
+    assert!(
+        refused.to_string().contains("id 1") || refused.to_string().contains("controller 1"),
+        "{refused}"
+    );
 }
 
 /// A connection that has begun HTTP/2 and then stays silent.
 async fn open_connection(cluster: &Cluster, security: &Security, to: SocketAddr) -> Stream {
     let mut stream = security.dial(&cluster.at(to)).await.unwrap().stream;
-    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    stream
+        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
+        .await
+        .unwrap();
     stream.read_u8().await.unwrap();
     stream
 }
@@ -180,20 +209,32 @@ async fn idle_connections_of_banned_and_removed_clients_are_closed() {
         .unwrap();
     let controller = &cluster.controllers[leader];
     let mut banned = open_connection(&cluster, &pki.security("router/edge-1"), controller.router).await;
-    let mut removed = open_connection(&cluster, &pki.security(&format!("controller/{victim}")), controller.admin).await;
+    let mut removed = open_connection(
+        &cluster,
+        &pki.security(&format!("controller/{victim}")),
+        controller.admin,
+    )
+    .await;
     let mut operator = cluster.admin_of(leader).await;
     operator.ban(&RouterId::new("edge-1").unwrap()).await.unwrap();
     assert!(closes(&mut banned).await, "the banned router's");
     cluster.change(leader, Change::Remove(victim.get())).await.unwrap();
     let soon = Duration::from_secs(1);
-    assert!(!closes_within(&mut removed, soon).await, "it may wait for the response to its own removal");
+    assert!(
+        !closes_within(&mut removed, soon).await,
+        "it may wait for the response to its own removal"
+    );
     assert!(closes(&mut removed).await, "the removed controller's");
     // Such a connection is also closed when it comes back, although it sends nothing that could be rejected. The
     // second round shows this without a recent change of the state.
     for _ in 0..2 {
         let mut banned = open_connection(&cluster, &pki.security("router/edge-1"), controller.router).await;
-        let mut removed =
-            open_connection(&cluster, &pki.security(&format!("controller/{victim}")), controller.peer).await;
+        let mut removed = open_connection(
+            &cluster,
+            &pki.security(&format!("controller/{victim}")),
+            controller.peer,
+        )
+        .await;
         let kept_at_most = Duration::from_secs(9);
         assert!(closes_within(&mut banned, kept_at_most).await && closes_within(&mut removed, kept_at_most).await);
     }
@@ -208,7 +249,10 @@ async fn each_revoked_client_has_time_for_its_last_response() {
     let [first, second] = ["edge-1", "edge-2"].map(|id| RouterId::new(id).unwrap());
     let mut open = open_connection(&cluster, &pki.security("router/edge-2"), cluster.controllers[0].router).await;
     operator.ban(&first).await.unwrap();
-    assert!(!closes_within(&mut open, Duration::from_millis(250)).await, "this client is not banned yet");
+    assert!(
+        !closes_within(&mut open, Duration::from_millis(250)).await,
+        "this client is not banned yet"
+    );
     let began = Instant::now();
     operator.ban(&second).await.unwrap();
     assert!(closes(&mut open).await);
@@ -225,8 +269,14 @@ async fn single_identity_cannot_exhaust_the_peer_port() {
     for _ in 0..=PER_IDENTITY_MAX {
         open.push(open_connection(&cluster, &stranger, cluster.controllers[0].peer).await);
     }
-    assert!(closes(&mut open[0]).await, "the oldest connection of an identity makes room for its next");
-    assert!(!closes_within(&mut open[1], Duration::from_millis(300)).await, "the others stay open");
+    assert!(
+        closes(&mut open[0]).await,
+        "the oldest connection of an identity makes room for its next"
+    );
+    assert!(
+        !closes_within(&mut open[1], Duration::from_millis(300)).await,
+        "the others stay open"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -252,7 +302,10 @@ async fn new_token_readmits_a_banned_router_but_not_its_old_key() {
     operator.ban(&edge).await.unwrap();
     let token = token(&cluster, 0, "edge-1").await;
     let host = Host::new();
-    eventually("the router is enrolled", async || (host.enroll(&token, &[]).await.code == 0).then_some(())).await;
+    eventually("the router is enrolled", async || {
+        (host.enroll(&token, &[]).await.code == 0).then_some(())
+    })
+    .await;
     let honest = Pki::security_in(&host.at("tls"), "router/edge-1");
     for controller in &cluster.controllers {
         eventually("the new certificate opens a session", async || {
@@ -265,7 +318,10 @@ async fn new_token_readmits_a_banned_router_but_not_its_old_key() {
         })
         .await;
         let thief = channel(&cluster, stolen.clone(), controller.router).await.unwrap();
-        let refused = RouterControlClient::new(thief).register(registration("edge-1", 3, 1)).await.unwrap_err();
+        let refused = RouterControlClient::new(thief)
+            .register(registration("edge-1", 3, 1))
+            .await
+            .unwrap_err();
         assert_eq!(reason_of(&refused), Some("replaced"));
     }
 }
@@ -282,7 +338,10 @@ async fn banned_admin_is_rejected_everywhere_until_the_ban_is_lifted() {
     };
     for controller in &cluster.controllers {
         eventually("it is rejected", async || {
-            asks(controller).await.err().filter(|why| why.to_string().contains("banned"))
+            asks(controller)
+                .await
+                .err()
+                .filter(|why| why.to_string().contains("banned"))
         })
         .await;
     }

@@ -58,8 +58,13 @@ fn every_rpc() -> Vec<String> {
 
 #[test]
 fn access_table_lists_exactly_the_existing_rpcs() {
-    let (mut served, mut named) =
-        (every_rpc(), access::TABLE.iter().map(|(path, _)| (*path).to_owned()).collect::<Vec<_>>());
+    let (mut served, mut named) = (
+        every_rpc(),
+        access::TABLE
+            .iter()
+            .map(|(path, _)| (*path).to_owned())
+            .collect::<Vec<_>>(),
+    );
     served.sort();
     named.sort();
     assert_eq!(served, named, "give every RPC its line in domain::access::TABLE");
@@ -104,9 +109,13 @@ fn allowed_roles(path: &str) -> [bool; 5] {
 /// Calls an RPC with an empty message, until its response begins.
 async fn call(cluster: &Cluster, security: &Security, port: SocketAddr, path: &str) -> Result<(), Status> {
     let attempt = async || {
-        let channel = channel(cluster, security.clone(), port).await.map_err(Status::cancelled)?;
+        let channel = channel(cluster, security.clone(), port)
+            .await
+            .map_err(Status::cancelled)?;
         let mut grpc = tonic::client::Grpc::new(channel);
-        grpc.ready().await.map_err(|error| Status::cancelled(error.to_string()))?;
+        grpc.ready()
+            .await
+            .map_err(|error| Status::cancelled(error.to_string()))?;
         let codec = tonic_prost::ProstCodec::<(), ()>::default();
         grpc.server_streaming(Request::new(()), path.parse::<PathAndQuery>().unwrap(), codec)
             .await
@@ -155,7 +164,11 @@ async fn every_rpc_accepts_only_its_roles() {
                 let barred = port == controller.admin && matches!(caller.role(), None | Some(Role::Router(_)));
                 let expected = meant && !barred;
                 let answer = call(&cluster, security, port, &path).await;
-                assert_eq!(is_accepted(&answer), expected, "{caller} calls {path} on {port}: {answer:?}");
+                assert_eq!(
+                    is_accepted(&answer),
+                    expected,
+                    "{caller} calls {path} on {port}: {answer:?}"
+                );
                 call_count += 1;
             }
         }
@@ -176,19 +189,30 @@ async fn router_cannot_use_the_id_of_another() {
     let mut client = RouterControlClient::new(own.clone());
     assert!(client.register(registration("edge-1", 1, 1)).await.is_ok());
     let refused = client.register(registration("edge-2", 1, 1)).await.unwrap_err();
-    assert_eq!((refused.code(), reason_of(&refused)), (Code::PermissionDenied, Some("wrong_identity")));
+    assert_eq!(
+        (refused.code(), reason_of(&refused)),
+        (Code::PermissionDenied, Some("wrong_identity"))
+    );
 
-    let watch = |router: &str| WatchRequest { router_id: router.into(), ..WatchRequest::default() };
+    let watch = |router: &str| WatchRequest {
+        router_id: router.into(),
+        ..WatchRequest::default()
+    };
     assert!(client.watch(watch("edge-1")).await.is_ok());
     let refused = client.watch(watch("edge-2")).await.unwrap_err();
-    assert_eq!((refused.code(), reason_of(&refused)), (Code::PermissionDenied, Some("wrong_identity")));
+    assert_eq!(
+        (refused.code(), reason_of(&refused)),
+        (Code::PermissionDenied, Some("wrong_identity"))
+    );
 
     let mut session = Session::over(own.clone()).await;
     session.say(Says::Hello(hello("edge-1", 1))).await;
     assert!(matches!(session.next().await, Some(Ok(Kind::Welcome(_)))));
     let mut session = Session::over(own).await;
     session.say(Says::Hello(hello("edge-2", 1))).await;
-    let Some(Err(refused)) = session.next().await else { panic!("it is accepted") };
+    let Some(Err(refused)) = session.next().await else {
+        panic!("it is accepted")
+    };
     assert_eq!(reason_of(&refused), Some("wrong_identity"), "{refused}");
 }
 
@@ -207,7 +231,11 @@ async fn controller_cannot_use_the_id_of_another() {
     let header = Header {
         cluster_id: record.cluster_id.clone(),
         epoch: record.epoch,
-        sender: Some(Party { id: record.id, incarnation: record.incarnation.clone(), ..Party::default() }),
+        sender: Some(Party {
+            id: record.id,
+            incarnation: record.incarnation.clone(),
+            ..Party::default()
+        }),
         target: Some(Party {
             id: me.id.unwrap().get(),
             incarnation: me.incarnation.to_bytes().to_vec(),
@@ -217,10 +245,17 @@ async fn controller_cannot_use_the_id_of_another() {
     };
     let vote = VoteRequest {
         header: Some(header),
-        vote: Some(pilothouse::proto::store::Vote { term: 1, voted_for: record.id, committed: false }),
+        vote: Some(pilothouse::proto::store::Vote {
+            term: 1,
+            voted_for: record.id,
+            committed: false,
+        }),
         ..VoteRequest::default()
     };
-    let own = identified(cluster.controllers[0].peer, "controller/2").await.pre_vote(vote.clone()).await;
+    let own = identified(cluster.controllers[0].peer, "controller/2")
+        .await
+        .pre_vote(vote.clone())
+        .await;
     assert!(own.is_ok(), "{own:?}");
     let other = identified(cluster.controllers[0].peer, "controller/3")
         .await
@@ -228,7 +263,10 @@ async fn controller_cannot_use_the_id_of_another() {
         .await
         .unwrap_err();
     assert_eq!(other.code(), Code::PermissionDenied);
-    assert!(other.message().contains("controller/3 may not speak for controller 2"), "{other}");
+    assert!(
+        other.message().contains("controller/3 may not speak for controller 2"),
+        "{other}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -243,11 +281,21 @@ async fn member_cannot_relay_requests_as_another_member() {
         let own = pki.security(&format!("controller/{}", id(controller)));
         RelayClient::new(channel(&cluster, own, cluster.controllers[0].peer).await.unwrap())
     };
-    let sessions = SessionsRequest { header: header.clone(), ..SessionsRequest::default() };
+    let sessions = SessionsRequest {
+        header: header.clone(),
+        ..SessionsRequest::default()
+    };
     assert!(relay(1).await.sessions(sessions.clone()).await.is_ok());
     let mut other = relay(2).await;
-    let register = RelayRegister { header: header.clone(), hops: 1, request: Some(registration("edge-1", 1, 1)) };
-    let redeem = RelayRedeemToken { header: header.clone(), ..RelayRedeemToken::default() };
+    let register = RelayRegister {
+        header: header.clone(),
+        hops: 1,
+        request: Some(registration("edge-1", 1, 1)),
+    };
+    let redeem = RelayRedeemToken {
+        header: header.clone(),
+        ..RelayRedeemToken::default()
+    };
     for refused in [
         other.register(register).await.unwrap_err(),
         other.redeem_token(redeem).await.unwrap_err(),
@@ -258,7 +306,10 @@ async fn member_cannot_relay_requests_as_another_member() {
             .map(drop)
             .unwrap_err(),
         other
-            .try_level(TryLevelRequest { header: header.clone(), level: 3 })
+            .try_level(TryLevelRequest {
+                header: header.clone(),
+                level: 3,
+            })
             .await
             .map(drop)
             .unwrap_err(),
@@ -277,7 +328,13 @@ async fn blank_controller_rejects_a_founder_with_a_wrong_certificate() {
     let me = |controller: usize| cluster.controllers[controller].running().node().me();
     let (member, newcomer) = (me(0), me(blank));
     let (own, epoch) = member.cluster.unwrap();
-    let party = |id, incarnation: &[u8]| Some(Party { id, incarnation: incarnation.to_vec(), ..Party::default() });
+    let party = |id, incarnation: &[u8]| {
+        Some(Party {
+            id,
+            incarnation: incarnation.to_vec(),
+            ..Party::default()
+        })
+    };
     let header = Header {
         cluster_id: own.to_bytes().to_vec(),
         epoch: epoch.get(),
@@ -292,14 +349,22 @@ async fn blank_controller_rejects_a_founder_with_a_wrong_certificate() {
         .enlist(EnlistRequest { header: Some(header) })
         .await
         .unwrap_err();
-    assert!(refused.message().contains("controller/3 may not speak for controller 1"), "{refused}");
+    assert!(
+        refused
+            .message()
+            .contains("controller/3 may not speak for controller 1"),
+        "{refused}"
+    );
     assert!(me(blank).is_blank());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sends_no_request_to_a_controller_with_the_wrong_id() {
     let cluster = Cluster::secure(2).await;
-    let (node, at) = (cluster.controllers[0].running().node(), cluster.at(cluster.controllers[1].peer));
+    let (node, at) = (
+        cluster.controllers[0].running().node(),
+        cluster.at(cluster.controllers[1].peer),
+    );
     let whom = |id| pilothouse::domain::ids::ControllerId::new(id);
     assert!(node.identify(&at, whom(2)).await.is_ok() && node.identify(&at, None).await.is_ok());
     let refused = node.identify(&at, whom(3)).await.unwrap_err().to_string();
@@ -321,7 +386,9 @@ async fn forwarded_request_reaches_only_the_leader() {
 async fn calls_without_a_certificate_are_rate_limited() {
     let cluster = Cluster::secure(1).await;
     let anonymous = anonymous_client(cluster.pki.as_ref().unwrap());
-    let open = channel(&cluster, anonymous, cluster.controllers[0].router).await.unwrap();
+    let open = channel(&cluster, anonymous, cluster.controllers[0].router)
+        .await
+        .unwrap();
     let mut enrolment = EnrolmentClient::new(open);
     let mut answered = 0;
     while enrolment.trust(TrustRequest {}).await.is_ok() {

@@ -24,12 +24,20 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// Number of open sessions.
 pub(super) fn open(status: &AgentStatus) -> usize {
-    status.sessions.iter().filter(|session| session.state != SessionState::Connecting).count()
+    status
+        .sessions
+        .iter()
+        .filter(|session| session.state != SessionState::Connecting)
+        .count()
 }
 
 /// How often certificates were replaced, according to the events of one process.
 fn replaced(events: &Events) -> usize {
-    events.kept().iter().filter(|kept| kept.event.code() == "certificate_replaced").count()
+    events
+        .kept()
+        .iter()
+        .filter(|kept| kept.event.code() == "certificate_replaced")
+        .count()
 }
 
 /// A running cluster with its routers, and a task that tracks the fewest sessions that any of them had.
@@ -48,11 +56,17 @@ impl Fleet {
         let mut agents = Vec::new();
         for number in 0..ROUTERS {
             let file = cluster.router_file(&format!("edge-{number}"), &data, 0..3);
-            let parts = Parts { timing: Timing::DEFAULT, ..Parts::default() };
+            let parts = Parts {
+                timing: Timing::DEFAULT,
+                ..Parts::default()
+            };
             agents.push(Agent::start(file.validate().unwrap(), parts).await.unwrap());
         }
         for agent in &agents {
-            eventually("a router has two sessions", async || (open(&agent.status().borrow()) == 2).then_some(())).await;
+            eventually("a router has two sessions", async || {
+                (open(&agent.status().borrow()) == 2).then_some(())
+            })
+            .await;
         }
         let (least, watched) = (Arc::new(AtomicUsize::new(usize::MAX)), Arc::new(AtomicBool::new(true)));
         let statuses: Vec<_> = agents.iter().map(Agent::status).collect();
@@ -65,12 +79,24 @@ impl Fleet {
                 lowest.fetch_min(fewest, Ordering::Relaxed);
             }
         });
-        Self { cluster, agents, least, watched, _data: data }
+        Self {
+            cluster,
+            agents,
+            least,
+            watched,
+            _data: data,
+        }
     }
 
     fn all_events(&self) -> Vec<Events> {
-        let controllers = self.cluster.controllers.iter().map(|controller| controller.running().events().clone());
-        controllers.chain(self.agents.iter().map(|agent| agent.events().clone())).collect()
+        let controllers = self
+            .cluster
+            .controllers
+            .iter()
+            .map(|controller| controller.running().events().clone());
+        controllers
+            .chain(self.agents.iter().map(|agent| agent.events().clone()))
+            .collect()
     }
 
     /// Changes files, and waits until every process has loaded them.
@@ -87,8 +113,10 @@ impl Fleet {
         self.cluster.restart(controller).await;
         self.cluster.serves(controller).await;
         for agent in &self.agents {
-            eventually("a router has two sessions again", async || (open(&agent.status().borrow()) == 2).then_some(()))
-                .await;
+            eventually("a router has two sessions again", async || {
+                (open(&agent.status().borrow()) == 2).then_some(())
+            })
+            .await;
         }
     }
 }
@@ -109,7 +137,10 @@ async fn issuer_rollover_in_three_steps_disconnects_no_router() {
     fleet
         .roll("both issuers are trusted", || {
             let pki = fleet.cluster.pki.as_ref().unwrap();
-            RoleKind::VARIANTS.iter().copied().for_each(|kind| pki.replace_issuer(kind));
+            RoleKind::VARIANTS
+                .iter()
+                .copied()
+                .for_each(|kind| pki.replace_issuer(kind));
             pki.directories().iter().for_each(|directory| pki.trust(directory));
         })
         .await;
@@ -138,18 +169,31 @@ async fn issuer_rollover_in_three_steps_disconnects_no_router() {
     let controller = &fleet.cluster.controllers[0];
     let refused = async {
         let channel = channel(&fleet.cluster, earlier, controller.router).await?;
-        let registered = RouterControlClient::new(channel).register(registration("edge-0", 9, 1)).await;
+        let registered = RouterControlClient::new(channel)
+            .register(registration("edge-0", 9, 1))
+            .await;
         registered.map(drop).map_err(|status| status.to_string())
     };
     assert!(refused.await.is_err());
-    assert!(fleet.cluster.controllers.iter().any(super::super::cluster::Controller::leads));
+    assert!(
+        fleet
+            .cluster
+            .controllers
+            .iter()
+            .any(super::super::cluster::Controller::leads)
+    );
 }
 
 fn sessions(fleet: &Fleet) -> BTreeMap<String, usize> {
     fleet
         .agents
         .iter()
-        .map(|agent| (agent.status().borrow().router.to_string(), open(&agent.status().borrow())))
+        .map(|agent| {
+            (
+                agent.status().borrow().router.to_string(),
+                open(&agent.status().borrow()),
+            )
+        })
         .collect()
 }
 
@@ -160,7 +204,10 @@ async fn open_sessions_survive_new_and_broken_certificate_files() {
     let data = TempDir::new().unwrap();
     let file = cluster.router_file("edge-1", &data, [0]);
     let agent = Agent::start(file.validate().unwrap(), Parts::default()).await.unwrap();
-    eventually("the router has a session", async || (open(&agent.status().borrow()) == 1).then_some(())).await;
+    eventually("the router has a session", async || {
+        (open(&agent.status().borrow()) == 1).then_some(())
+    })
+    .await;
     let before = agent.status().borrow().sessions.clone();
 
     let events = cluster.controllers[0].running().events().clone();
@@ -172,7 +219,10 @@ async fn open_sessions_survive_new_and_broken_certificate_files() {
     .await;
     std::fs::write(pki.directory("controller/1").join("certificate.pem"), "nonsense").unwrap();
     let kept = eventually("the broken file is reported", async || {
-        events.kept().into_iter().find(|kept| kept.event.code() == "certificate_unusable")
+        events
+            .kept()
+            .into_iter()
+            .find(|kept| kept.event.code() == "certificate_unusable")
     })
     .await;
     assert!(kept.event.to_string().contains("certificate.pem"), "{}", kept.event);
@@ -182,7 +232,10 @@ async fn open_sessions_survive_new_and_broken_certificate_files() {
     let other = channel(&cluster, pki.security("router/edge-2"), cluster.controllers[0].router)
         .await
         .unwrap();
-    RouterControlClient::new(other).register(registration("edge-2", 1, 1)).await.unwrap();
+    RouterControlClient::new(other)
+        .register(registration("edge-2", 1, 1))
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -198,8 +251,13 @@ async fn certificate_expiry_is_an_event_and_a_metric() {
     for (left, words) in [(3 * DAY, "within 7 days"), (DAY / 24, "within a day"), (89 * DAY, "")] {
         pki.issue_aged("controller/1", lasting - left, lasting);
         eventually("the expiry is reported", async || {
-            let mut lasting = events.active_conditions().into_iter().map(|lasting| lasting.event.to_string());
-            let text = lasting.find(|event| event.contains("(certificate)")).unwrap_or_default();
+            let mut lasting = events
+                .active_conditions()
+                .into_iter()
+                .map(|lasting| lasting.event.to_string());
+            let text = lasting
+                .find(|event| event.contains("(certificate)"))
+                .unwrap_or_default();
             (text.contains(words) && text.is_empty() == words.is_empty()).then_some(())
         })
         .await;

@@ -21,9 +21,16 @@ async fn router_serves_its_list_while_it_waits_for_a_certificate() {
         fs::write(own.join("key.pem"), key).unwrap();
     };
     let file = cluster.router_file("edge-1", &folder, [0]);
-    let start = async || Agent::start(file.clone().validate().unwrap(), Parts::default()).await.unwrap();
+    let start = async || {
+        Agent::start(file.clone().validate().unwrap(), Parts::default())
+            .await
+            .unwrap()
+    };
     let reaches = async |agent: &Agent| {
-        eventually("the router has a session", async || agent.status().borrow().reached().next()).await;
+        eventually("the router has a session", async || {
+            agent.status().borrow().reached().next()
+        })
+        .await;
         eventually("the router has a list", async || agent.lists().borrow().clone()).await;
     };
     let before = start().await;

@@ -52,7 +52,8 @@ struct Scenario<'a> {
 
 impl Scenario<'_> {
     async fn steps(&mut self) -> anyhow::Result<Observations> {
-        self.demo.println("1/5  three controllers run, and all routers hold their list")?;
+        self.demo
+            .println("1/5  three controllers run, and all routers hold their list")?;
         let (_, routers) = self.until_settled(CONTROLLERS).await?;
         let load = Prober::of(&self.demo.layout, self.demo.layout.founders())?;
         let watcher = ListWatcher::of(&self.demo.layout, load.began());
@@ -61,7 +62,8 @@ impl Scenario<'_> {
         self.demo
             .println("2/5  two controllers are lost with their data, and the third continues alone")?;
         let (_, majority_lost_ms) = load.so_far();
-        self.lose((1..=CONTROLLERS).filter(|number| *number != SURVIVOR)).await?;
+        self.lose((1..=CONTROLLERS).filter(|number| *number != SURVIVOR))
+            .await?;
         self.without_leader(&watcher).await?;
         self.recover().await?;
 
@@ -76,7 +78,10 @@ impl Scenario<'_> {
             .println("4/5  all controllers are lost with their data, and a new one restores the backup")?;
         let (_, all_lost_ms) = load.so_far();
         self.lose([SURVIVOR].into_iter().chain(SUCCESSORS)).await?;
-        self.report(&format!("there is no controller; {}", still_held(&watcher.histories())?))?;
+        self.report(&format!(
+            "there is no controller; {}",
+            still_held(&watcher.histories())?
+        ))?;
         self.restore(&backup).await?;
 
         self.demo.println("5/5  another new controller joins")?;
@@ -149,7 +154,9 @@ impl Scenario<'_> {
         self.demo.asked.insert(number);
         self.demo.reconnect();
         let leads = async || checks::formed(&self.demo.cluster().await?, 1).map(drop);
-        until(STEP_DEADLINE, leads).await.with_context(|| format!("after the start of {unit}"))
+        until(STEP_DEADLINE, leads)
+            .await
+            .with_context(|| format!("after the start of {unit}"))
     }
 
     /// Starts a new controller, adds it and promotes it to a voter.
@@ -174,7 +181,10 @@ impl Scenario<'_> {
     /// Waits for the first automatic backup.
     async fn backup(&self) -> anyhow::Result<PathBuf> {
         let folder = self.demo.layout.backups();
-        let saved = until(STEP_DEADLINE, async || saved_in(&folder)?.context("no controller saved a backup")).await?;
+        let saved = until(STEP_DEADLINE, async || {
+            saved_in(&folder)?.context("no controller saved a backup")
+        })
+        .await?;
         let name = saved.file_name().unwrap_or_default().to_string_lossy().into_owned();
         self.report(&format!("a controller saved the backup {name}"))?;
         Ok(saved)
@@ -200,7 +210,12 @@ fn saved_in(folder: &Path) -> std::io::Result<Option<PathBuf>> {
 fn still_held(histories: &Histories) -> anyhow::Result<String> {
     let faults = faults(histories);
     anyhow::ensure!(faults.is_empty(), "{}", faults.join("; "));
-    let held = histories.values().filter_map(|history| history.lists.last()?.1.as_ref());
+    let held = histories
+        .values()
+        .filter_map(|history| history.lists.last()?.1.as_ref());
     let versions: BTreeSet<&str> = held.map(|held| held.version_text.as_str()).collect();
-    Ok(format!("all routers still hold list {}", versions.into_iter().collect::<Vec<_>>().join(" or ")))
+    Ok(format!(
+        "all routers still hold list {}",
+        versions.into_iter().collect::<Vec<_>>().join(" or ")
+    ))
 }

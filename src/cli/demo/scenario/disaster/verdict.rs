@@ -63,7 +63,11 @@ pub(super) fn verdict(seen: &Observations) -> anyhow::Result<String> {
 
 /// Describes how long writes were blocked after a loss, and when the last router got a list with a new epoch.
 fn way_back(seen: &Observations, lost_ms: u64, until_ms: u64) -> anyhow::Result<String> {
-    let acks_ms = seen.acks_ms.iter().copied().filter(|ack_ms| (lost_ms..until_ms).contains(ack_ms));
+    let acks_ms = seen
+        .acks_ms
+        .iter()
+        .copied()
+        .filter(|ack_ms| (lost_ms..until_ms).contains(ack_ms));
     let mut times_ms: Vec<u64> = acks_ms.collect();
     ensure!(!times_ms.is_empty(), "no write was acknowledged");
     times_ms.push(lost_ms);
@@ -104,7 +108,10 @@ mod tests {
     use pilothouse_proto::admin::RouterStatus;
 
     fn list(version: &str) -> HeldSelf {
-        HeldSelf { version_text: version.to_owned(), controllers: [6, 7].into() }
+        HeldSelf {
+            version_text: version.to_owned(),
+            controllers: [6, 7].into(),
+        }
     }
 
     fn history(seen: &mut Observations) -> &mut History {
@@ -116,7 +123,15 @@ mod tests {
         let lists = lists.map(|(at_ms, version)| (at_ms, Some(list(version)))).to_vec();
         let member = |id: u64| {
             let name = format!("controller-{id}");
-            (id, MemberView { name, voter: true, up: true, version: String::new() })
+            (
+                id,
+                MemberView {
+                    name,
+                    voter: true,
+                    up: true,
+                    version: String::new(),
+                },
+            )
         };
         let router = RouterStatus {
             registered: true,
@@ -126,7 +141,15 @@ mod tests {
         };
         Observations {
             lost_ms: [1_000, 5_000],
-            histories: [("router-1".to_owned(), History { lists, silent_ms: 60, ..History::default() })].into(),
+            histories: [(
+                "router-1".to_owned(),
+                History {
+                    lists,
+                    silent_ms: 60,
+                    ..History::default()
+                },
+            )]
+            .into(),
             acks_ms: vec![10, 990, 1_900, 3_400, 4_990, 6_200, 7_900],
             ended_ms: 8_000,
             after: ClusterView {
@@ -136,8 +159,14 @@ mod tests {
                 routers: [("router-1".to_owned(), router)].into(),
                 ..ClusterView::default()
             },
-            routers: [("router-1".to_owned(), RouterSelf { held: Some(list("30.60")), ..RouterSelf::default() })]
-                .into(),
+            routers: [(
+                "router-1".to_owned(),
+                RouterSelf {
+                    held: Some(list("30.60")),
+                    ..RouterSelf::default()
+                },
+            )]
+            .into(),
         }
     }
 
@@ -145,32 +174,48 @@ mod tests {
     fn reports_the_duration_of_each_recovery() {
         let said = verdict(&as_it_should_be()).unwrap();
         assert!(said.contains("epochs 1, 20, 30;"), "{said}");
-        assert!(said.contains("two of three controllers lost: 1.6 s without writes, 1.0 s until the last"), "{said}");
-        assert!(said.contains("all controllers lost: 1.7 s without writes, 2.5 s until the last"), "{said}");
+        assert!(
+            said.contains("two of three controllers lost: 1.6 s without writes, 1.0 s until the last"),
+            "{said}"
+        );
+        assert!(
+            said.contains("all controllers lost: 1.7 s without writes, 2.5 s until the last"),
+            "{said}"
+        );
     }
 
     #[test]
     fn fails_after_any_single_change_to_the_expected_result() {
         type Change = fn(&mut Observations);
         let table: [(&str, Change); 10] = [
-            ("a router was without a list", |seen| history(seen).lists.insert(2, (2_050, None))),
+            ("a router was without a list", |seen| {
+                history(seen).lists.insert(2, (2_050, None))
+            }),
             ("a router held an empty list", |seen| {
                 history(seen).lists[1].1.as_mut().unwrap().controllers.clear();
             }),
-            ("a router went back to an older epoch", |seen| history(seen).lists.push((7_600, Some(list("20.70"))))),
-            ("a router did not answer for long", |seen| history(seen).silent_ms = SILENT_MAX_MS + 1),
+            ("a router went back to an older epoch", |seen| {
+                history(seen).lists.push((7_600, Some(list("20.70"))))
+            }),
+            ("a router did not answer for long", |seen| {
+                history(seen).silent_ms = SILENT_MAX_MS + 1
+            }),
             ("a router never followed the survivor", |seen| {
                 history(seen).lists.drain(1..3);
             }),
             ("a router never followed the restored cluster", |seen| {
                 history(seen).lists.pop();
             }),
-            ("no router was watched until it followed", |seen| history(seen).lists.clear()),
+            ("no router was watched until it followed", |seen| {
+                history(seen).lists.clear()
+            }),
             ("nothing was written after the first loss", |seen| {
                 seen.acks_ms.retain(|ack_ms| !(1_000..5_000).contains(ack_ms));
             }),
             ("nothing was written in the end", |seen| seen.acks_ms.truncate(5)),
-            ("a router has no session", |seen| seen.after.routers.get_mut("router-1").unwrap().controllers.clear()),
+            ("a router has no session", |seen| {
+                seen.after.routers.get_mut("router-1").unwrap().controllers.clear()
+            }),
         ];
         for (what, change) in table {
             let mut seen = as_it_should_be();

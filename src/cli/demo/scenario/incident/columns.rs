@@ -77,15 +77,28 @@ mod tests {
     use super::*;
 
     fn entry(at_ms: u64, side: Side, what: &str) -> Entry {
-        Entry { at: Duration::from_millis(at_ms), side, what: what.to_owned() }
+        Entry {
+            at: Duration::from_millis(at_ms),
+            side,
+            what: what.to_owned(),
+        }
     }
 
     #[test]
     fn events_appear_in_their_column_in_order_of_time() {
-        let text = rows(vec![entry(2_500, Side::Right, "holds list 1.1"), entry(1_240, Side::Left, "took a list")]);
-        assert_eq!(text, format!("   1.2 s  took a list\n   2.5 s  {}holds list 1.1\n", " ".repeat(46)));
+        let text = rows(vec![
+            entry(2_500, Side::Right, "holds list 1.1"),
+            entry(1_240, Side::Left, "took a list"),
+        ]);
+        assert_eq!(
+            text,
+            format!("   1.2 s  took a list\n   2.5 s  {}holds list 1.1\n", " ".repeat(46))
+        );
         let head = heading("theirs", "ours");
-        assert_eq!(head.lines().next().unwrap(), format!("{}theirs{}ours", " ".repeat(10), " ".repeat(40)));
+        assert_eq!(
+            head.lines().next().unwrap(),
+            format!("{}theirs{}ours", " ".repeat(10), " ".repeat(40))
+        );
     }
 
     #[test]

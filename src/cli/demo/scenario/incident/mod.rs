@@ -38,15 +38,27 @@ const THEIRS: &str = layout::names::UNGUARDED;
 
 /// Router settings with sessions to all controllers, so that each router also connects to the imposter.
 pub(crate) fn choice() -> RouterChoice {
-    RouterChoice { seeds: (1..=CONTROLLERS).collect(), sessions: usize::from(CONTROLLERS) }
+    RouterChoice {
+        seeds: (1..=CONTROLLERS).collect(),
+        sessions: usize::from(CONTROLLERS),
+    }
 }
 
 pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<()> {
     demo.print(&format!(
         "\n{}",
-        columns::heading("THE ROUTER OF 1.3.1 (reconstructed)", &format!("OURS ({})", Unit::Router(OURS)))
+        columns::heading(
+            "THE ROUTER OF 1.3.1 (reconstructed)",
+            &format!("OURS ({})", Unit::Router(OURS))
+        )
     ))?;
-    let seen = Scenario { demo, lines_printed: 0, entries: Vec::new() }.run().await?;
+    let seen = Scenario {
+        demo,
+        lines_printed: 0,
+        entries: Vec::new(),
+    }
+    .run()
+    .await?;
     let result = verdict::verdict(&seen).context("the scenario had an unexpected result")?;
     Ok(demo.print(&format!("\nverdict: {result}\n"))?)
 }
@@ -93,15 +105,28 @@ impl Scenario<'_> {
         drop(router);
         let restarted = self.start_theirs(&configuration)?;
         let back = self.restart_ours(&kept, &upgraded).await?;
-        let (after, moved_on) = self.put_right(&served, &upgraded.claim, upgraded.number, upgraded.imposter).await?;
+        let (after, moved_on) = self
+            .put_right(&served, &upgraded.claim, upgraded.number, upgraded.imposter)
+            .await?;
         let end = self.start_theirs(&configuration)?;
         Ok(Observations {
             before: served.view,
             upgraded: upgraded.claim.controller_id,
             empty_index: upgraded.claim.flat_index(),
             after,
-            theirs: Theirs { served: served.theirs, offered: stranded, restarted, end },
-            ours: Ours { served: served.ours, nack, offered: kept, restarted: back, end: moved_on },
+            theirs: Theirs {
+                served: served.theirs,
+                offered: stranded,
+                restarted,
+                end,
+            },
+            ours: Ours {
+                served: served.ours,
+                nack,
+                offered: kept,
+                restarted: back,
+                end: moved_on,
+            },
         })
     }
 
@@ -138,7 +163,11 @@ impl Scenario<'_> {
     /// Stops a follower and starts an imposter in its place.
     async fn upgrade(&mut self) -> anyhow::Result<Upgraded> {
         let status = self.demo.admin().await?.status().await?;
-        let follower = self.demo.layout.founders().find(|number| u64::from(*number) != status.leader);
+        let follower = self
+            .demo
+            .layout
+            .founders()
+            .find(|number| u64::from(*number) != status.leader);
         let number = follower.context("there is no follower")?;
         let unit = Unit::Controller(number);
         self.begin(&format!("2/4  {unit} is upgraded"))?;
@@ -153,7 +182,11 @@ impl Scenario<'_> {
             epoch: status.epoch,
         };
         let imposter = Imposter::start(self.demo.layout.ports(number).router, claim.clone(), security).await?;
-        Ok(Upgraded { number, claim, imposter })
+        Ok(Upgraded {
+            number,
+            claim,
+            imposter,
+        })
     }
 
     async fn empty_list(
@@ -247,16 +280,22 @@ impl Scenario<'_> {
     }
 
     fn record(&mut self, side: Side, what: &str) {
-        self.entries
-            .push(Entry { at: self.demo.since_start(Instant::now()), side, what: what.to_owned() });
+        self.entries.push(Entry {
+            at: self.demo.since_start(Instant::now()),
+            side,
+            what: what.to_owned(),
+        });
     }
 
     /// Prints the events of this step, including new log lines of the other router.
     fn print_entries(&mut self, router: Option<&Unguarded>) -> anyhow::Result<()> {
         let log = router.map(|router| router.seen().log).unwrap_or_default();
         for (at, what) in log.iter().skip(self.lines_printed) {
-            self.entries
-                .push(Entry { at: self.demo.since_start(*at), side: Side::Left, what: what.clone() });
+            self.entries.push(Entry {
+                at: self.demo.since_start(*at),
+                side: Side::Left,
+                what: what.clone(),
+            });
         }
         self.lines_printed = log.len();
         let entries = std::mem::take(&mut self.entries);

@@ -68,8 +68,16 @@ impl Unguarded {
         let (state, seen) = watch::channel(UnguardedState::default());
         let (sender, updates) = mpsc::channel(UPDATES_MAX);
         let (configuration, connections) = (configuration.clone(), BTreeMap::new());
-        let agent = Agent { configuration, connections, tasks: JoinSet::new(), state };
-        Ok(Self { seen, task: tokio::spawn(agent.run(first, sender, updates)) })
+        let agent = Agent {
+            configuration,
+            connections,
+            tasks: JoinSet::new(),
+            state,
+        };
+        Ok(Self {
+            seen,
+            task: tokio::spawn(agent.run(first, sender, updates)),
+        })
     }
 
     pub(super) fn seen(&self) -> UnguardedState {
@@ -107,7 +115,9 @@ impl Agent {
         self.connect(&first, &sender);
         while let Some((address, update)) = updates.recv().await {
             // Ignore late updates from closed connections.
-            let Some(connection) = self.connections.get_mut(&address) else { continue };
+            let Some(connection) = self.connections.get_mut(&address) else {
+                continue;
+            };
             connection.is_open = matches!(update, Update::List(_));
             if let Update::List(list) = update {
                 // MISSING: a saved version. After a restart, it adopts the first list, however old.
@@ -116,7 +126,11 @@ impl Agent {
                     self.take(&list, &sender);
                 }
             }
-            let connected = self.connections.values().filter(|connection| connection.is_open).count();
+            let connected = self
+                .connections
+                .values()
+                .filter(|connection| connection.is_open)
+                .count();
             self.state.send_modify(|seen| seen.connected = connected);
         }
     }
@@ -140,9 +154,12 @@ impl Agent {
         let saved =
             std::fs::write(&self.configuration.saved, text).map_or_else(|why| why.to_string(), |()| "saved".into());
         if closed > 0 {
-            self.log(format!("closed {closed} control connections; the list is {saved} over the previous one"));
+            self.log(format!(
+                "closed {closed} control connections; the list is {saved} over the previous one"
+            ));
         }
-        self.state.send_modify(|seen| (seen.named, seen.index) = (Some(named), list.index));
+        self.state
+            .send_modify(|seen| (seen.named, seen.index) = (Some(named), list.index));
     }
 
     fn connect(&mut self, addresses: &[String], sender: &Sender) {
@@ -171,17 +188,26 @@ type Sender = mpsc::Sender<(String, Update)>;
 
 /// Forwards all lists of a controller, and reconnects forever.
 async fn follow(id: String, address: String, security: Security, sender: Sender) {
-    let Ok(endpoint) = address.parse::<Endpoint>() else { return };
+    let Ok(endpoint) = address.parse::<Endpoint>() else {
+        return;
+    };
     let mut ticks = interval(RETRY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let mut client = RouterControlClient::new(channel(endpoint.clone(), security.clone()));
-        let request = WatchRequest { router_id: id.clone(), ..WatchRequest::default() };
-        let Ok(answer) = client.watch(request).await else { continue };
+        let request = WatchRequest {
+            router_id: id.clone(),
+            ..WatchRequest::default()
+        };
+        let Ok(answer) = client.watch(request).await else {
+            continue;
+        };
         let mut updates = answer.into_inner();
         while let Ok(Some(update)) = updates.message().await {
-            let Ok(list) = FlatList::decode(&*update.list) else { continue };
+            let Ok(list) = FlatList::decode(&*update.list) else {
+                continue;
+            };
             if sender.send((address.clone(), Update::List(list))).await.is_err() {
                 return;
             }
@@ -198,7 +224,12 @@ mod tests {
 
     fn configuration(saved: PathBuf) -> Configuration {
         let seeds = vec!["http://127.0.0.1:9".to_owned()];
-        Configuration { id: "router-1.3.1".to_owned(), seeds, saved, security: Security::default() }
+        Configuration {
+            id: "router-1.3.1".to_owned(),
+            seeds,
+            saved,
+            security: Security::default(),
+        }
     }
 
     #[tokio::test]
@@ -209,7 +240,10 @@ mod tests {
         std::fs::write(&configuration.saved, "http://127.0.0.1:9\n").unwrap();
         assert!(Unguarded::start(&configuration).is_ok());
         std::fs::write(&configuration.saved, "").unwrap();
-        assert_eq!(Unguarded::start(&configuration).unwrap_err(), "the saved list names no controller");
+        assert_eq!(
+            Unguarded::start(&configuration).unwrap_err(),
+            "the saved list names no controller"
+        );
     }
 
     #[tokio::test]
@@ -219,17 +253,28 @@ mod tests {
         let (state, seen) = watch::channel(UnguardedState::default());
         let (sender, updates) = mpsc::channel(UPDATES_MAX);
         let connections = BTreeMap::new();
-        let agent = Agent { configuration: configuration.clone(), connections, tasks: JoinSet::new(), state };
+        let agent = Agent {
+            configuration: configuration.clone(),
+            connections,
+            tasks: JoinSet::new(),
+            state,
+        };
         let here = configuration.seeds[0].clone();
         let task = tokio::spawn(agent.run(configuration.seeds.clone(), sender.clone(), updates));
         let offer = async |index, addresses: &[String]| {
-            let list = FlatList { addresses: addresses.to_vec(), index };
+            let list = FlatList {
+                addresses: addresses.to_vec(),
+                index,
+            };
             sender.send((here.clone(), Update::List(list))).await.unwrap();
         };
         let saved = || std::fs::read_to_string(&configuration.saved).unwrap();
         let mut heard = seen.clone();
         offer(7, &configuration.seeds).await;
-        heard.wait_for(|seen| seen.index == 7 && seen.connected == 1).await.unwrap();
+        heard
+            .wait_for(|seen| seen.index == 7 && seen.connected == 1)
+            .await
+            .unwrap();
         assert_eq!(saved(), "http://127.0.0.1:9\n");
         offer(6, &[]).await;
         offer(8, &[]).await;

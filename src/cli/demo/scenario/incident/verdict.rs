@@ -49,7 +49,14 @@ pub(super) struct Ours {
 
 /// Checks that the empty list disabled the router of 1.3.1 but not ours, and that nothing else was the reason.
 pub(super) fn verdict(seen: &Observations) -> anyhow::Result<String> {
-    let Observations { before, upgraded, empty_index, after, theirs, ours } = seen;
+    let Observations {
+        before,
+        upgraded,
+        empty_index,
+        after,
+        theirs,
+        ours,
+    } = seen;
     let their = |what: &'static str| move || format!("the router of 1.3.1, {what}");
     let our = |what: &'static str| move || format!("our router, {what}");
     they_are_served(before, &theirs.served).with_context(their("before the incident"))?;
@@ -73,54 +80,111 @@ pub(super) fn verdict(seen: &Observations) -> anyhow::Result<String> {
 /// Checks that the router of 1.3.1 is connected to all controllers and holds the committed list.
 pub(super) fn they_are_served(view: &ClusterView, seen: &UnguardedState) -> anyhow::Result<String> {
     let (list, count) = (view.list.as_ref().context("no list is committed")?, view.members.len());
-    ensure!(seen.named == Some(count), "its list names {:?} controllers instead of {count}", seen.named);
-    ensure!(seen.connected == count, "it is connected to {} controllers instead of {count}", seen.connected);
+    ensure!(
+        seen.named == Some(count),
+        "its list names {:?} controllers instead of {count}",
+        seen.named
+    );
+    ensure!(
+        seen.connected == count,
+        "it is connected to {} controllers instead of {count}",
+        seen.connected
+    );
     Ok(format!("is connected to {count} controllers, and holds list {list}"))
 }
 
 /// Checks that the router of 1.3.1 adopted the empty list and has no connection left.
 pub(super) fn stranded(before: &UnguardedState, empty_index: u64, seen: &UnguardedState) -> anyhow::Result<String> {
-    ensure!(before.index < empty_index, "the empty list was not newer than the one before");
+    ensure!(
+        before.index < empty_index,
+        "the empty list was not newer than the one before"
+    );
     ensure!(seen.index == empty_index, "it did not adopt the empty list");
     ensure!(seen.named == Some(0), "its list names {:?} controllers", seen.named);
-    ensure!(seen.connected == 0, "it is still connected to {} controllers", seen.connected);
+    ensure!(
+        seen.connected == 0,
+        "it is still connected to {} controllers",
+        seen.connected
+    );
     Ok("stranded: it has no connection, and knows no controller to connect to".to_owned())
 }
 
 /// Checks that the router of 1.3.1 does not start because of its saved list.
 pub(super) fn refused(start: &Start) -> anyhow::Result<String> {
-    let Start::Refused(why) = start else { anyhow::bail!("it runs") };
-    ensure!(why.contains("names no controller"), "it fails to start for another reason: {why}");
-    Ok(format!("refuses to start: {why}; it ignores the live controllers in its configuration"))
+    let Start::Refused(why) = start else {
+        anyhow::bail!("it runs")
+    };
+    ensure!(
+        why.contains("names no controller"),
+        "it fails to start for another reason: {why}"
+    );
+    Ok(format!(
+        "refuses to start: {why}; it ignores the live controllers in its configuration"
+    ))
 }
 
 /// Checks that our router has sessions with all controllers and holds the committed list.
 pub(super) fn we_are_served(view: &ClusterView, router: &RouterSelf) -> anyhow::Result<String> {
     let members: BTreeSet<u64> = view.members.keys().copied().collect();
     holds(view, router)?;
-    ensure!(router.reached() == members, "it has sessions on {:?} instead of {members:?}", router.reached());
-    Ok(format!("has sessions on {} controllers, and holds list {}", members.len(), router.version()))
+    ensure!(
+        router.reached() == members,
+        "it has sessions on {:?} instead of {members:?}",
+        router.reached()
+    );
+    Ok(format!(
+        "has sessions on {} controllers, and holds list {}",
+        members.len(),
+        router.version()
+    ))
 }
 
 /// Checks that our router refused the empty list and kept its own.
 pub(super) fn kept(before: &RouterSelf, nack: &str, after: &RouterSelf) -> anyhow::Result<String> {
-    checks::refused_empty(&Refused { before: before.clone(), after: after.clone(), nack: nack.to_owned() })
+    checks::refused_empty(&Refused {
+        before: before.clone(),
+        after: after.clone(),
+        nack: nack.to_owned(),
+    })
 }
 
 /// Checks that our router restarts with its saved list and has a session with a real controller.
 pub(super) fn back(before: &RouterSelf, upgraded: u64, router: &RouterSelf) -> anyhow::Result<String> {
     let list = |held: &Option<HeldSelf>| held.clone();
-    ensure!(list(&router.held) == list(&before.held), "it holds {:?} instead of {:?}", router.held, before.held);
-    ensure!(router.source == "newest", "its list comes from {:?} instead of its newest file", router.source);
-    let real: Vec<String> = router.reached().iter().filter(|id| **id != upgraded).map(u64::to_string).collect();
+    ensure!(
+        list(&router.held) == list(&before.held),
+        "it holds {:?} instead of {:?}",
+        router.held,
+        before.held
+    );
+    ensure!(
+        router.source == "newest",
+        "its list comes from {:?} instead of its newest file",
+        router.source
+    );
+    let real: Vec<String> = router
+        .reached()
+        .iter()
+        .filter(|id| **id != upgraded)
+        .map(u64::to_string)
+        .collect();
     ensure!(!real.is_empty(), "it has no session with a real controller");
-    Ok(format!("starts with its saved list {}; connected to controllers {}", router.version(), real.join(", ")))
+    Ok(format!(
+        "starts with its saved list {}; connected to controllers {}",
+        router.version(),
+        real.join(", ")
+    ))
 }
 
 /// Checks that all controllers respond, so that they are not the reason for a disconnected router.
 pub(super) fn all_answer(view: &ClusterView) -> anyhow::Result<()> {
     view.leader.context("there is no leader")?;
-    let silent: Vec<&str> = view.members.values().filter(|m| !m.up).map(|m| m.name.as_str()).collect();
+    let silent: Vec<&str> = view
+        .members
+        .values()
+        .filter(|m| !m.up)
+        .map(|m| m.name.as_str())
+        .collect();
     ensure!(silent.is_empty(), "{} do not respond", silent.join(", "));
     Ok(())
 }
@@ -128,14 +192,26 @@ pub(super) fn all_answer(view: &ClusterView) -> anyhow::Result<()> {
 /// Checks that our router holds the new committed list and has sessions.
 pub(super) fn moved_on(before: &RouterSelf, view: &ClusterView, router: &RouterSelf) -> anyhow::Result<String> {
     holds(view, router)?;
-    ensure!(router.version() != before.version(), "it got no list after {}", before.version());
+    ensure!(
+        router.version() != before.version(),
+        "it got no list after {}",
+        before.version()
+    );
     ensure!(!router.reached().is_empty(), "it has no session");
-    Ok(format!("has adopted list {} with {} controllers", router.version(), view.members.len()))
+    Ok(format!(
+        "has adopted list {} with {} controllers",
+        router.version(),
+        view.members.len()
+    ))
 }
 
 fn holds(view: &ClusterView, router: &RouterSelf) -> anyhow::Result<()> {
     let list = view.list.as_ref().context("no list is committed")?;
-    ensure!(router.version() == list, "it holds {:?} instead of {list}", router.version());
+    ensure!(
+        router.version() == list,
+        "it holds {:?} instead of {list}",
+        router.version()
+    );
     let members: BTreeSet<u64> = view.members.keys().copied().collect();
     let held = router.held.as_ref().map(|held| &held.controllers);
     ensure!(held == Some(&members), "its list names {held:?} instead of {members:?}");

@@ -62,7 +62,10 @@ impl Binaries {
 }
 
 pub(crate) async fn play(demo: &mut RunningDemo, binaries: &Binaries) -> anyhow::Result<()> {
-    let mut scenario = Scenario { demo, upgraded: BTreeSet::new() };
+    let mut scenario = Scenario {
+        demo,
+        upgraded: BTreeSet::new(),
+    };
     let seen = tokio::time::timeout(SCENARIO_DEADLINE, scenario.steps(binaries)).await;
     let seen = seen.with_context(|| format!("the scenario did not finish within {SCENARIO_DEADLINE:?}"))??;
     let said = verdict::verdict(&seen).context("the upgrade disturbed the cluster")?;
@@ -77,7 +80,8 @@ struct Scenario<'a> {
 impl Scenario<'_> {
     async fn steps(&mut self, binaries: &Binaries) -> anyhow::Result<Observations> {
         let [older, newer] = &binaries.versions;
-        self.demo.println(&format!("all processes run {older} ({})", binaries.older.display()))?;
+        self.demo
+            .println(&format!("all processes run {older} ({})", binaries.older.display()))?;
         let (before, _) = whole(self.demo).await?;
         let load = Prober::of(&self.demo.layout, self.demo.layout.founders())?;
         until(STEP_DEADLINE, async || more_than(&load, ACKS_AROUND)).await?;
@@ -105,8 +109,11 @@ impl Scenario<'_> {
             checks::agreed(&after, &routers)?
         ))?;
         let (acks_ms, ended_ms) = load.stop();
-        let (versions, upgraded, without_list) =
-            (binaries.versions.clone(), self.upgraded.clone(), faults(&watcher.histories()));
+        let (versions, upgraded, without_list) = (
+            binaries.versions.clone(),
+            self.upgraded.clone(),
+            faults(&watcher.histories()),
+        );
         Ok(Observations {
             before,
             versions,
@@ -130,7 +137,9 @@ impl Scenario<'_> {
         if let Unit::Controller(number) = unit {
             self.answers(number).await?;
         }
-        let (_, routers) = whole(self.demo).await.with_context(|| format!("after the upgrade of {unit}"))?;
+        let (_, routers) = whole(self.demo)
+            .await
+            .with_context(|| format!("after the upgrade of {unit}"))?;
         self.upgraded.insert(unit);
         let (acks_ms, now_ms) = load.so_far();
         let gap = verdict::writes_went_on(&acks_ms, now_ms)?.as_millis();
@@ -162,7 +171,11 @@ impl Scenario<'_> {
         let other: Endpoint = usual.to_string().replace("127.0.0.1", "localhost").parse()?;
         let router = vec![other.to_string()];
         self.demo
-            .change(Change::Readdress(Readdress { id: u64::from(number), router, ..Readdress::default() }))
+            .change(Change::Readdress(Readdress {
+                id: u64::from(number),
+                router,
+                ..Readdress::default()
+            }))
             .await?;
         let (view, routers) = whole(self.demo).await?;
         Ok(self.demo.println(&format!(
@@ -184,12 +197,18 @@ fn order(layout: &Layout, leader: Option<u64>) -> Vec<Unit> {
     let followers = layout.founders().filter(|number| !leads(number));
     let controllers = followers.chain(layout.founders().filter(leads)).map(Unit::Controller);
     let routers = |range: std::ops::RangeInclusive<u16>| range.map(Unit::Router);
-    routers(1..=early).chain(controllers).chain(routers(early + 1..=layout.routers)).collect()
+    routers(1..=early)
+        .chain(controllers)
+        .chain(routers(early + 1..=layout.routers))
+        .collect()
 }
 
 fn more_than(load: &Prober, count: usize) -> anyhow::Result<()> {
     let acknowledged = load.count();
-    anyhow::ensure!(acknowledged > count, "{acknowledged} writes were acknowledged, more than {count} are expected");
+    anyhow::ensure!(
+        acknowledged > count,
+        "{acknowledged} writes were acknowledged, more than {count} are expected"
+    );
     Ok(())
 }
 
@@ -207,8 +226,19 @@ mod tests {
             routers,
             secure: true,
         };
-        let names = |routers, leader| order(&layout(routers), leader).iter().map(Unit::to_string).collect::<Vec<_>>();
-        assert_eq!(names(2, Some(1)), ["router-1", "controller-2", "controller-3", "controller-1", "router-2"]);
-        assert_eq!(names(1, Some(3)), ["router-1", "controller-1", "controller-2", "controller-3"]);
+        let names = |routers, leader| {
+            order(&layout(routers), leader)
+                .iter()
+                .map(Unit::to_string)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            names(2, Some(1)),
+            ["router-1", "controller-2", "controller-3", "controller-1", "router-2"]
+        );
+        assert_eq!(
+            names(1, Some(3)),
+            ["router-1", "controller-1", "controller-2", "controller-3"]
+        );
     }
 }

@@ -33,11 +33,19 @@ pub(crate) fn find(named: Option<&Path>, own: &Path) -> Result<PathBuf, Failure>
 /// If it is not a `pilothouse` binary.
 pub(crate) fn version(program: &Path) -> Result<String, Failure> {
     let asked = Command::new(program).arg("--version").stdin(Stdio::null()).output();
-    let said = asked.map(|said| String::from_utf8_lossy(&said.stdout).into_owned()).unwrap_or_default();
-    said.trim().strip_prefix("pilothouse ").map(str::to_owned).ok_or_else(|| {
-        Failure::usage(format!("{} is not a pilothouse binary: it prints no version", program.display()))
+    let said = asked
+        .map(|said| String::from_utf8_lossy(&said.stdout).into_owned())
+        .unwrap_or_default();
+    said.trim()
+        .strip_prefix("pilothouse ")
+        .map(str::to_owned)
+        .ok_or_else(|| {
+            Failure::usage(format!(
+                "{} is not a pilothouse binary: it prints no version",
+                program.display()
+            ))
             .hint("give an older `pilothouse` with --older")
-    })
+        })
 }
 
 #[cfg(test)]

@@ -30,13 +30,24 @@ pub(super) struct Observations {
 /// Checks that all processes were upgraded, that writes continued, that no router lost its list, and that all got the
 /// new one.
 pub(super) fn verdict(seen: &Observations) -> anyhow::Result<String> {
-    let Observations { before, versions: [older, newer], units, upgraded, after, .. } = seen;
+    let Observations {
+        before,
+        versions: [older, newer],
+        units,
+        upgraded,
+        after,
+        ..
+    } = seen;
     runs(before, older).context("before the first upgrade")?;
     runs(after, newer).context("at the end")?;
     let left: Vec<String> = units.difference(upgraded).map(Unit::to_string).collect();
     ensure!(left.is_empty(), "{} were not upgraded", left.join(", "));
     let gap = writes_went_on(&seen.acks_ms, seen.ended_ms)?;
-    ensure!(seen.without_list.is_empty(), "a router had no usable list: {}", seen.without_list.join("; "));
+    ensure!(
+        seen.without_list.is_empty(),
+        "a router had no usable list: {}",
+        seen.without_list.join("; ")
+    );
     ensure!(after.list != before.list, "the list did not change");
     let agreed = checks::agreed(after, &seen.routers)?;
     let (writes, count) = (seen.acks_ms.len(), units.len());
@@ -52,7 +63,10 @@ pub(super) fn verdict(seen: &Observations) -> anyhow::Result<String> {
 /// Returns the longest gap between acknowledged writes; fails if it is too long.
 pub(super) fn writes_went_on(acks_ms: &[u64], ended_ms: u64) -> anyhow::Result<Duration> {
     let gap = longest_gap(acks_ms, ended_ms).context("no write was acknowledged")?;
-    ensure!(gap <= WRITE_GAP_MAX, "no write was acknowledged for {gap:?}, the limit is {WRITE_GAP_MAX:?}");
+    ensure!(
+        gap <= WRITE_GAP_MAX,
+        "no write was acknowledged for {gap:?}, the limit is {WRITE_GAP_MAX:?}"
+    );
     Ok(gap)
 }
 
@@ -60,7 +74,12 @@ pub(super) fn writes_went_on(acks_ms: &[u64], ended_ms: u64) -> anyhow::Result<D
 pub(super) fn runs(view: &ClusterView, version: &str) -> anyhow::Result<()> {
     ensure!(!view.members.is_empty(), "there are no controllers");
     for member in view.members.values() {
-        ensure!(member.version == version, "{} runs {:?} instead of {version}", member.name, member.version);
+        ensure!(
+            member.version == version,
+            "{} runs {:?} instead of {version}",
+            member.name,
+            member.version
+        );
     }
     Ok(())
 }
@@ -74,7 +93,15 @@ mod tests {
     fn view(list: &str, version: &str) -> ClusterView {
         let member = |id: u64| {
             let (name, version) = (format!("controller-{id}"), version.to_owned());
-            (id, MemberView { name, voter: true, up: true, version })
+            (
+                id,
+                MemberView {
+                    name,
+                    voter: true,
+                    up: true,
+                    version,
+                },
+            )
         };
         let router = RouterStatus {
             registered: true,
@@ -92,7 +119,10 @@ mod tests {
     }
 
     fn as_it_should_be() -> Observations {
-        let held = Some(HeldSelf { version_text: "1.9".to_owned(), controllers: (1..=3).collect() });
+        let held = Some(HeldSelf {
+            version_text: "1.9".to_owned(),
+            controllers: (1..=3).collect(),
+        });
         let units: BTreeSet<Unit> = [Unit::Controller(1), Unit::Router(1)].into();
         Observations {
             before: view("1.1", "0.1.0"),
@@ -103,36 +133,61 @@ mod tests {
             ended_ms: 420,
             without_list: Vec::new(),
             after: view("1.9", "0.2.0"),
-            routers: [("router-1".to_owned(), RouterSelf { held, ..RouterSelf::default() })].into(),
+            routers: [(
+                "router-1".to_owned(),
+                RouterSelf {
+                    held,
+                    ..RouterSelf::default()
+                },
+            )]
+            .into(),
         }
     }
 
     #[test]
     fn accepts_an_undisturbed_upgrade() {
         let said = verdict(&as_it_should_be()).unwrap();
-        assert!(said.contains("from 0.1.0 to 0.2.0") && said.contains("between 2 writes was 390 ms"), "{said}");
+        assert!(
+            said.contains("from 0.1.0 to 0.2.0") && said.contains("between 2 writes was 390 ms"),
+            "{said}"
+        );
     }
 
     #[test]
     fn fails_after_any_single_change_to_the_expected_result() {
         type Change = fn(&mut Observations);
         let table: [(&str, Change); 11] = [
-            ("it began with another version", |seen| seen.before = view("1.1", "0.2.0")),
+            ("it began with another version", |seen| {
+                seen.before = view("1.1", "0.2.0")
+            }),
             ("there was no controller before", |seen| seen.before.members.clear()),
-            ("one controller is an older one", |seen| seen.after = view("1.9", "0.1.0")),
+            ("one controller is an older one", |seen| {
+                seen.after = view("1.9", "0.1.0")
+            }),
             ("there is no controller", |seen| seen.after.members.clear()),
             ("a router was not upgraded", |seen| {
                 seen.upgraded.remove(&Unit::Router(1));
             }),
             ("nothing was written", |seen| seen.acks_ms.clear()),
-            ("writes were blocked", |seen| seen.ended_ms = 401 + WRITE_GAP_MAX.as_millis() as u64),
-            ("a router had no list", |seen| seen.without_list.push("router-1: it holds no list".to_owned())),
-            ("the list never changed", |seen| seen.before.list = Some("1.9".to_owned())),
+            ("writes were blocked", |seen| {
+                seen.ended_ms = 401 + WRITE_GAP_MAX.as_millis() as u64
+            }),
+            ("a router had no list", |seen| {
+                seen.without_list.push("router-1: it holds no list".to_owned())
+            }),
+            ("the list never changed", |seen| {
+                seen.before.list = Some("1.9".to_owned())
+            }),
             ("a router holds the first list", |seen| {
-                let held = Some(HeldSelf { version_text: "1.1".to_owned(), controllers: (1..=3).collect() });
+                let held = Some(HeldSelf {
+                    version_text: "1.1".to_owned(),
+                    controllers: (1..=3).collect(),
+                });
                 seen.routers.get_mut("router-1").unwrap().held = held;
             }),
-            ("a router has no session", |seen| seen.after.routers.get_mut("router-1").unwrap().controllers.clear()),
+            ("a router has no session", |seen| {
+                seen.after.routers.get_mut("router-1").unwrap().controllers.clear()
+            }),
         ];
         for (what, change) in table {
             let mut seen = as_it_should_be();

@@ -1,0 +1,127 @@
+//! How sessions reach the keeper: the requests in its queue, and its responses.
+
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+use crate::list_store::RegistrationId;
+use pilothouse_domain::acceptance::Refusal;
+use pilothouse_domain::controller_list::{Digest, ListVersion};
+use pilothouse_domain::endorsement::Rank;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::{ClusterId, ControllerId};
+use pilothouse_domain::negotiation::ProtocolVersion;
+use pilothouse_proto::router::ListUpdate;
+
+/// Longest wait for a place in the queue. Beyond it the keeper is stuck, and the session starts over.
+const QUEUE_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The controller at the other end of a session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SessionPeer {
+    /// The controller's id; `None` in protocol 1.
+    pub id: Option<ControllerId>,
+    /// The controller's cluster; `None` in protocol 1.
+    pub cluster: Option<ClusterId>,
+    /// The address that the router connected to.
+    pub endpoint: Endpoint,
+    /// Protocol version of the session.
+    pub protocol: ProtocolVersion,
+}
+
+/// The keeper's response to an offer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Answer {
+    /// The offered list is held now, or adds nothing new.
+    Ack {
+        /// Version of the held list; `None` in protocol 1.
+        version: Option<ListVersion>,
+        /// Digest of the held list; in protocol 1, of the offer.
+        digest: Digest,
+        /// What the signatures of the held list are worth.
+        rank: Rank,
+    },
+    /// The offer was refused, and the held list stays in use.
+    Nack {
+        /// Why it was refused.
+        refusal: Refusal,
+        /// Whether the offer was only overtaken by a newer one a moment ago, which is harmless.
+        late: bool,
+    },
+}
+
+pub(super) enum Request {
+    Offer {
+        update: ListUpdate,
+        from: SessionPeer,
+        reply: oneshot::Sender<Answer>,
+    },
+    Heard(SessionPeer),
+    Unreadable {
+        from: SessionPeer,
+        detail: String,
+    },
+    Registered(RegistrationId),
+    Answer(oneshot::Sender<()>),
+}
+
+/// Sends requests to the keeper. Clones share its queue. The keeper ends when all handles are dropped.
+#[derive(Clone)]
+pub struct KeeperHandle {
+    pub(super) requests: mpsc::Sender<Request>,
+}
+
+impl KeeperHandle {
+    /// Passes an offer to the keeper. The receiver fails only if the keeper is gone or stuck.
+    pub async fn offer(&self, update: ListUpdate, from: SessionPeer) -> oneshot::Receiver<Answer> {
+        let (reply, answer) = oneshot::channel();
+        // If the queue is closed or stays full, the sender is dropped and the receiver fails.
+        self.send(Request::Offer { update, from, reply }).await;
+        answer
+    }
+
+    async fn send(&self, request: Request) {
+        let _ = self.requests.send_timeout(request, QUEUE_WAIT_MAX).await;
+    }
+
+    /// Reports contact with a controller. Dropped if the queue is full, because the next heartbeat repeats it.
+    pub fn heard(&self, from: SessionPeer) {
+        let _ = self.requests.try_send(Request::Heard(from));
+    }
+
+    /// Saves the boot id and the sequence number of the registration.
+    pub async fn registered(&self, registered: RegistrationId) {
+        self.send(Request::Registered(registered)).await;
+    }
+
+    /// Reports an offer that could not be decoded as a message.
+    pub async fn unreadable(&self, from: SessionPeer, detail: String) {
+        self.send(Request::Unreadable { from, detail }).await;
+    }
+
+    /// Returns a probe that tells whether the keeper responds.
+    #[must_use]
+    pub fn liveness_probe(&self) -> LivenessProbe {
+        LivenessProbe(self.requests.downgrade())
+    }
+}
+
+/// Checks whether the keeper responds, without keeping it alive.
+#[derive(Debug, Clone)]
+pub struct LivenessProbe(mpsc::WeakSender<Request>);
+
+impl LivenessProbe {
+    /// Returns whether the keeper responds. Waits while it is busy.
+    pub async fn responds(&self) -> bool {
+        let (reply, answer) = oneshot::channel();
+        // The upgraded sender is dropped before waiting, because the keeper ends when its last sender is dropped.
+        let asked = match self.0.upgrade() {
+            Some(requests) => requests
+                .send_timeout(Request::Answer(reply), QUEUE_WAIT_MAX)
+                .await
+                .is_ok(),
+            None => false,
+        };
+        asked && answer.await.is_ok()
+    }
+}
