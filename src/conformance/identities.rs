@@ -47,7 +47,7 @@ impl Identities {
     /// Issues the certificates. The further controllers get the ids after that of `own`.
     ///
     /// # Errors
-    /// A sentence, if the authority refuses to sign or is not the one that `own` trusts.
+    /// Returns a message if the authority refuses to sign or is not the one that `own` trusts.
     pub fn issue(own: &CredentialStore, authority: &Issuer, now: SystemTime) -> Result<Self, String> {
         let Principal { domain, role } = own.current().leaf().principal.clone();
         let Role::Controller(id) = role else {

@@ -90,13 +90,13 @@ pub struct InitialMemberFile {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ListenFile {
-    /// For other controllers.
+    /// Listen address for other controllers.
     pub peer: Option<String>,
-    /// For routers.
+    /// Listen address for routers.
     pub router: Option<String>,
-    /// For operators.
+    /// Listen address for operators.
     pub admin: Option<String>,
-    /// For probes and metrics.
+    /// Listen address for probes and metrics.
     pub http: Option<String>,
 }
 

@@ -50,7 +50,7 @@ use pilothouse_storage::SideFile;
 use pilothouse_tls::Security;
 use pilothouse_tls::enrol::EnrolmentAuthority;
 
-/// What the services are made of.
+/// The components that the services use.
 pub(super) struct Foundation {
     pub(super) node: Node,
     pub(super) events: Events,

@@ -64,7 +64,7 @@ impl Default for Patience {
     }
 }
 
-/// What the checks look at.
+/// The input of the checks.
 pub(super) struct Checks {
     pub(super) serving: Serving,
     pub(super) sessions: Sessions,

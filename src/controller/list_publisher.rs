@@ -262,7 +262,7 @@ impl ListPublisher {
         }
     }
 
-    /// Subscribes a session from an earlier start of the router's process, only to tell the router that it is
+    /// Subscribes a session from an earlier start of the router's process, only to notify the router that it is
     /// superseded. The session of the later start stays.
     ///
     /// # Errors

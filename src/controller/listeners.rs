@@ -121,7 +121,7 @@ impl AdminSocket {
         })
     }
 
-    /// The listener, once.
+    /// Returns the listener on the first call, and `None` afterwards.
     pub(super) fn take(&mut self) -> Option<UnixListener> {
         self.listener.take()
     }

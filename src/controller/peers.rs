@@ -51,7 +51,7 @@ async fn ask<T, F: Future<Output = Result<T, Status>>>(
     answer.unwrap_or_else(|_| Err(unreachable(member, &"no response in time")))
 }
 
-/// Forwards a registration.
+/// Forwards a router's registration to controller `to`.
 pub(super) async fn register(
     node: &Node,
     to: ControllerId,

@@ -105,7 +105,7 @@ pub fn survey(data_dir: &Path) -> Result<(Option<ControllerId>, ClusterState), R
 /// Plans to continue alone with everything that this controller has.
 ///
 /// # Errors
-/// [`RecoveryError`]; [`RecoveryError::Answering`] while a majority of the voters responds.
+/// Among others, [`RecoveryError::Answering`] while a majority of the voters responds.
 pub async fn plan_recovery(config: &ControllerConfig) -> Result<Plan, RecoveryError> {
     let data_dir = config.data_dir.clone();
     if !data_dir.exists() {
@@ -148,7 +148,7 @@ pub async fn plan_recovery(config: &ControllerConfig) -> Result<Plan, RecoveryEr
 /// Plans to start a new epoch from a snapshot, on a controller without data.
 ///
 /// # Errors
-/// [`RecoveryError`]; [`RecoveryError::Answering`] while any member in the snapshot responds, unless `despite_answers`.
+/// Among others, [`RecoveryError::Answering`] while any member in the snapshot responds, unless `despite_answers`.
 pub async fn plan_restore(
     config: &ControllerConfig,
     snapshot: &Path,
@@ -190,7 +190,7 @@ impl Plan {
     /// Creates the new data directory and replaces the old one with it.
     ///
     /// # Errors
-    /// [`RecoveryError`]; the old one is then still in its place.
+    /// After an error, the old directory is still in place.
     pub async fn carry_out(self) -> Result<Recovered, RecoveryError> {
         let Self {
             from,

@@ -45,7 +45,7 @@ impl Default for SessionTimeouts {
     }
 }
 
-/// What `Register`, `Session` and `Watch` work with.
+/// The state that `Register`, `Session` and `Watch` share.
 pub(super) struct Routers {
     pub(super) serving: Serving,
     pub(super) registrar: Registrar,

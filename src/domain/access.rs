@@ -276,17 +276,11 @@ pub struct IdentityStatus {
 }
 
 /// Decides whether a caller may call an RPC.
-///
-/// # Errors
-/// Returns [`Denied`] with the reason.
 pub fn judge(path: &str, caller: &Caller, status: IdentityStatus) -> Result<Access, Denied> {
     grant(access(path).ok_or(Denied::Unknown)?, caller, status)
 }
 
 /// Decides whether a caller meets an access rule.
-///
-/// # Errors
-/// Returns [`Denied`] with the reason.
 pub fn grant(access: Access, caller: &Caller, status: IdentityStatus) -> Result<Access, Denied> {
     if status.retired {
         return Err(Denied::Retired);

@@ -31,7 +31,7 @@ pub const BANNED_ADMINS_MAX: usize = 1_000;
 pub struct Command {
     /// The leader's time when it proposed the command, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The requested change.
+    /// The change that applying the command makes, unless it is rejected.
     pub change: Change,
 }
 
@@ -68,14 +68,14 @@ pub enum Change {
     },
     /// Bans an operator, whatever certificate it presents, or lifts that ban.
     BanAdmin {
-        /// The operator.
+        /// The operator that is banned or unbanned.
         admin: AdminId,
         /// `true` lifts the ban.
         lift: bool,
     },
     /// Begins the maintenance of a controller, or ends it.
     Drain {
-        /// The controller.
+        /// The controller whose maintenance begins or ends.
         controller: ControllerId,
         /// `true` ends the maintenance.
         lift: bool,
@@ -105,7 +105,7 @@ impl Change {
 /// A router's description of itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Registration {
-    /// The router's id.
+    /// The router that registers.
     pub router: RouterId,
     /// The current start of the router's process.
     pub boot: BootId,
@@ -247,7 +247,7 @@ pub enum CommandRefusal {
     /// A member has not announced a build that reads the feature level.
     #[error("controller {controller} has not announced a version that reads feature level {level}")]
     CannotRead {
-        /// The member.
+        /// The member that lacks the announcement.
         controller: ControllerId,
         /// The required feature level.
         level: FeatureLevel,

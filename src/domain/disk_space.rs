@@ -25,7 +25,7 @@ pub const fn is_low(before: bool, free_bytes: u64) -> bool {
 /// A member whose disk is nearly full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shortage {
-    /// The member's id.
+    /// The member that is short of space.
     pub controller: ControllerId,
     /// Its free space in MiB.
     pub free_mib: u64,

@@ -31,7 +31,7 @@ pub enum Rank {
 }
 
 impl Rank {
-    /// Stable code.
+    /// Returns the stable name of the rank.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()

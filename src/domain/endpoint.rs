@@ -109,7 +109,7 @@ pub enum InvalidEndpoint {
     /// The host ends in a number but is not an IPv4 address.
     #[error("has {host:?} as its host, which is not an IPv4 address: write all four numbers")]
     NotAnAddress {
-        /// The host.
+        /// The rejected host.
         host: String,
     },
     /// The port is missing, malformed, or not between 1 and 65535.

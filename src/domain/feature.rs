@@ -68,7 +68,7 @@ impl fmt::Display for FeatureLevel {
 /// A controller's announcement at its start: its build, and what that build can read and write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
-    /// The announcing controller.
+    /// The controller that runs the build.
     pub controller: ControllerId,
     /// Incarnation of its data directory.
     pub incarnation: Incarnation,

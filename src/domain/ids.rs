@@ -26,7 +26,7 @@ pub enum InvalidId {
     /// Longer than [`NAME_BYTES_MAX`].
     #[error("{kind} has {length} bytes, the limit is {NAME_BYTES_MAX}: choose a shorter one")]
     TooLong {
-        /// Kind of identifier.
+        /// Name of the identifier in the message.
         kind: &'static str,
         /// Length of the text in bytes.
         length: usize,
@@ -34,7 +34,7 @@ pub enum InvalidId {
     /// A character outside of `[A-Za-z0-9._-]`.
     #[error("{kind} contains {character:?}: only A-Z a-z 0-9 . _ - are allowed")]
     Character {
-        /// Kind of identifier.
+        /// Name of the identifier in the message.
         kind: &'static str,
         /// The first disallowed character.
         character: char,
@@ -48,7 +48,7 @@ pub enum InvalidId {
     /// The text is not 32 hexadecimal digits with optional hyphens.
     #[error("{kind} {text:?} is not a UUID (32 hexadecimal digits, hyphens allowed)")]
     NotAUuid {
-        /// Kind of identifier.
+        /// Name of the identifier in the message, such as `cluster id`.
         kind: &'static str,
         /// The text, truncated for display.
         text: String,
@@ -104,9 +104,6 @@ macro_rules! name {
 
         impl $name {
             /// Checks `text` against `[A-Za-z0-9._-]{1,63}`.
-            ///
-            /// # Errors
-            /// Returns [`InvalidId`] if it does not match.
             pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidId> {
                 let text = text.as_ref();
                 check_name($kind, text)?;

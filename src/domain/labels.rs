@@ -43,7 +43,6 @@ impl FromIterator<(String, String)> for Labels {
     }
 }
 
-/// For messages.
 impl From<&Labels> for BTreeMap<String, String> {
     fn from(labels: &Labels) -> Self {
         labels

@@ -177,7 +177,7 @@ pub enum Incompatible {
     )]
     #[strum(serialize = "missing_capability")]
     Capability {
-        /// The missing features.
+        /// Features that the router requires and the cluster lacks.
         missing: BTreeSet<String>,
         /// Features that the cluster supports.
         ours: BTreeSet<String>,

@@ -28,7 +28,7 @@ pub fn strands(reached: &BTreeSet<ControllerId>, leaving: ControllerId, serving:
 /// The members that stay `present` when one is drained, whose host is then expected to go down.
 ///
 /// # Errors
-/// Returns [`Refusal::LosesQuorum`] if they are no majority of the voters.
+/// Returns [`Refusal::LosesQuorum`] if they are not a majority of the voters.
 pub fn without(
     membership: &Membership,
     present: &BTreeSet<ControllerId>,
@@ -77,7 +77,7 @@ pub struct Move {
     pub from: ControllerId,
     /// The one with the fewest.
     pub to: ControllerId,
-    /// At least one.
+    /// Number of sessions to move; at least one.
     pub sessions: u64,
 }
 

@@ -168,7 +168,7 @@ impl fmt::Display for Role {
 /// The identity in a certificate: its owner within a trust domain.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Principal {
-    /// The trust domain.
+    /// The trust domain in which `role` is valid.
     pub domain: TrustDomain,
     /// The owner within the trust domain.
     pub role: Role,

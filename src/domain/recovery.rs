@@ -35,9 +35,9 @@ pub enum NotRecoverable {
          give this controller the id {next}, and a certificate for it"
     )]
     IdUsed {
-        /// The requested id.
+        /// The id that the survivor asked for.
         id: ControllerId,
-        /// An unused id.
+        /// An unused id that the survivor can take instead.
         next: ControllerId,
     },
     /// The epoch, term or log index has reached its maximum.
@@ -46,9 +46,6 @@ pub enum NotRecoverable {
 }
 
 /// The state with which the survivor continues alone. It keeps routers, bans and tokens.
-///
-/// # Errors
-/// Returns [`NotRecoverable`] with the reason.
 pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<ClusterState, NotRecoverable> {
     let Survivor {
         member,

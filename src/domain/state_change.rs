@@ -13,7 +13,7 @@ pub const CHANGES_KEPT_MAX: usize = 64;
 pub struct StateChange {
     /// Index of the log entry.
     pub index: u64,
-    /// What changed.
+    /// The change that the entry made.
     pub what: Changed,
 }
 
@@ -22,9 +22,9 @@ pub struct StateChange {
 pub enum Changed {
     /// A member changed.
     Member {
-        /// The member.
+        /// The member that changed.
         controller: ControllerId,
-        /// Its name.
+        /// The name of that member.
         name: ControllerName,
         /// How it changed.
         how: MemberChange,
@@ -42,7 +42,7 @@ pub enum MemberChange {
     Promoted,
     /// It became a learner.
     Demoted,
-    /// It was removed.
+    /// It is no longer a member.
     Removed,
     /// Its addresses changed.
     Readdressed {

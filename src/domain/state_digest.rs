@@ -16,7 +16,7 @@ pub const CHECKPOINTS_KEPT_MAX: usize = 32;
 pub struct StateHash {
     /// How the state is encoded and hashed: 1 is SHA-256 over the records of its snapshot.
     pub scheme: u32,
-    /// The hash.
+    /// The hash value that `scheme` produced.
     pub sha256: [u8; 32],
 }
 

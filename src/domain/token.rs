@@ -23,10 +23,10 @@ pub const TOKEN_TTL_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
 /// A SHA-256 hash.
 pub type Sha256 = [u8; 32];
 
-/// A new token.
+/// A join token that is to be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
-    /// The token's id.
+    /// Identifies the token when it is redeemed or revoked.
     pub id: TokenId,
     /// Hash of its secret.
     pub secret_sha256: Sha256,
@@ -60,7 +60,7 @@ pub struct TokenRecord {
 /// The use of a token for several routers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SharedUse {
-    /// Most routers.
+    /// Maximum number of routers that can redeem the token.
     pub uses: NonZeroU32,
     /// Hash of the public key with which each router used the token.
     pub users: BTreeMap<RouterId, Sha256>,
@@ -69,7 +69,7 @@ pub struct SharedUse {
 /// A request for a certificate with a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Redemption {
-    /// The token's id.
+    /// The token that the router presents.
     pub id: TokenId,
     /// Hash of the presented secret.
     pub secret_sha256: Sha256,
@@ -244,9 +244,6 @@ impl TokenRecord {
 
     /// Checks whether the token can be redeemed at this time. The secret is checked first, so that the result reveals
     /// nothing without it.
-    ///
-    /// # Errors
-    /// Returns [`TokenRefusal`] with the reason.
     pub fn judge(&self, redemption: &Redemption, now_ms: u64) -> Result<Redeemed, TokenRefusal> {
         if !same(&self.secret_sha256, &redemption.secret_sha256) {
             return Err(TokenRefusal::WrongSecret);

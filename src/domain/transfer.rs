@@ -9,7 +9,7 @@ pub struct Transfer {
     pub received_bytes: u64,
     /// Size of the whole snapshot.
     pub total_bytes: u64,
-    /// Current rate.
+    /// Average rate of this attempt, without the bytes that earlier attempts sent.
     pub bytes_per_second: u64,
 }
 

@@ -13,7 +13,7 @@ use pilothouse_domain::command::Command;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedCommand {
     pub(super) command: Arc<Command>,
-    /// As in `proto/store.proto`.
+    /// The command, encoded as `proto/store.proto` defines it.
     pub(super) bytes: Bytes,
 }
 

@@ -87,7 +87,7 @@ impl Entry {
 }
 
 impl SessionRegistry {
-    /// Starts without sessions.
+    /// Creates an empty registry.
     #[must_use]
     pub fn new(telemetry: Telemetry) -> Arc<Self> {
         Arc::new(Self {

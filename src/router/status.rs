@@ -36,7 +36,7 @@ impl Source {
 /// State of a router at one moment. It is also the response of `/api/v1/status`.
 #[derive(Debug, Clone, Serialize)]
 pub struct AgentStatus {
-    /// The router's id.
+    /// The router that the status describes.
     pub router: RouterId,
     /// Version of the router's build.
     pub software_version: &'static str,
@@ -67,7 +67,7 @@ pub struct AgentStatus {
 /// Identity of the list in use, without the controllers' addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct HeldStatus {
-    /// The list's cluster.
+    /// The cluster that published the list.
     pub cluster: ClusterId,
     /// Version, for comparisons.
     pub version: ListVersion,

@@ -26,7 +26,6 @@ const LOCK_FILE: &str = "LOCK";
 const LOG_DIRECTORY: &str = "log";
 const SNAPSHOT_DIRECTORY: &str = "snapshots";
 
-/// Options of [`Directory::open_with`].
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub on_fatal: OnFatal,

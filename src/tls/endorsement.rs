@@ -82,7 +82,7 @@ impl Credentials {
     /// Signs the canonical bytes of a list as the controller that owns these credentials.
     ///
     /// # Errors
-    /// A sentence, if the certificate does not belong to a controller or its key cannot sign.
+    /// Returns a message if the certificate does not belong to a controller or its key cannot sign.
     pub fn endorse(&self, list: &[u8]) -> Result<Endorsement, String> {
         let Role::Controller(controller) = self.leaf().principal.role else {
             return Err(format!(

@@ -92,9 +92,7 @@ pub struct RouterConformance {
 /// A value of `--case`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CaseSelection {
-    /// Every case.
     All,
-    /// A single case.
     One(Case),
 }
 

@@ -27,7 +27,7 @@ const ROUTER_CONFIG: &str = "/etc/pilothouse/router.toml";
 /// Longest wait for one of several controllers, so that one that hangs leaves time to show the others.
 const EACH_WITHIN: Duration = Duration::from_secs(6);
 
-/// `status`.
+/// Runs `status`: shows the router or controller on this host, or the cluster if the arguments ask for it.
 pub(super) async fn of_host(asked: Status, console: Console) -> Result<ExitStatus, Failure> {
     let packaged = Some(Path::new(ROUTER_CONFIG)).filter(|file| file.exists() && !Path::new(ADMIN_SOCKET).exists());
     let (reach, file) = (&asked.reach, asked.reach.config.as_deref().or(packaged));

@@ -64,7 +64,7 @@ pub struct Layers {
     pub flags: Vec<FlagValue>,
 }
 
-/// One effective value.
+/// The effective value of one configuration key, with its origin.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Setting {
     /// Key with its tables, as in `log.level`.
@@ -74,7 +74,6 @@ pub struct Setting {
     pub origin: Origin,
 }
 
-/// The merged configuration.
 #[derive(Debug, Clone)]
 pub struct Loaded<T> {
     /// The merged values, not yet validated.

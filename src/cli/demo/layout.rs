@@ -49,7 +49,7 @@ pub(crate) struct Layout {
     pub(crate) secure: bool,
 }
 
-/// A child process.
+/// A process that the demo starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Unit {
     /// A controller, by number from 1.

@@ -29,7 +29,7 @@ pub(super) struct Open {
 struct Registry {
     next: u64,
     handles: BTreeMap<u64, Handle>,
-    /// By [`Stage`].
+    /// One entry for each [`Stage`], which is the index.
     stages: [Displaceable; 3],
     anonymous: BTreeSet<u64>,
     identities: BTreeMap<Bearer, BTreeSet<u64>>,

@@ -19,7 +19,7 @@ pub struct TracesFile {
     pub percent: Option<u8>,
 }
 
-/// The validated table.
+/// The validated configuration of traces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TracesConfig {
     pub to: Endpoint,

@@ -1,4 +1,4 @@
-//! What a router holds: the list in use, the floor below which it accepts none, and what it tells others about them.
+//! What a router holds: the list in use, the floor below which it rejects lists, and what it reports about both.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -71,7 +71,7 @@ impl Held {
 /// A valid list with its digest and its signers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldList {
-    /// The list.
+    /// The decoded list, which has passed validation.
     pub list: Arc<ControllerList>,
     /// Digest of its canonical bytes.
     pub digest: Digest,

@@ -50,10 +50,10 @@ impl fmt::Display for Offerer {
     }
 }
 
-/// A decoded offer.
+/// A list that a router was offered, before the router accepts or rejects it.
 #[derive(Debug, Clone)]
 pub struct Offer {
-    /// The sender.
+    /// The controller that sent the offer, if it identified itself.
     pub from: Offerer,
     /// Size of the encoded list, in bytes.
     pub encoded_bytes: usize,

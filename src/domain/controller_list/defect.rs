@@ -14,10 +14,7 @@ pub enum Defect {
     Empty,
     /// The list has more than [`CONTROLLERS_MAX`] controllers.
     #[error("the list names {count} controllers, the limit is {CONTROLLERS_MAX}")]
-    TooManyControllers {
-        /// Number of controllers.
-        count: usize,
-    },
+    TooManyControllers { count: usize },
     /// The cluster id or the epoch is missing.
     #[error("the list has no cluster id or no epoch")]
     NoIdentity,
@@ -51,11 +48,7 @@ pub enum Defect {
     NoEndpoints { id: ControllerId },
     /// A controller has more than [`ENDPOINTS_PER_CONTROLLER_MAX`] endpoints.
     #[error("controller {id} has {count} endpoints, the limit is {ENDPOINTS_PER_CONTROLLER_MAX}")]
-    TooManyEndpoints {
-        id: ControllerId,
-        /// Number of endpoints.
-        count: usize,
-    },
+    TooManyEndpoints { id: ControllerId, count: usize },
     /// An endpoint is malformed.
     #[error("an endpoint of controller {id} {reason}")]
     BadEndpoint {

@@ -70,9 +70,9 @@ impl ListedController {
 /// Identifies a cluster and its epoch. It comes from the log only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterIdentity {
-    /// The cluster's id.
+    /// Generated when the cluster is bootstrapped.
     pub cluster: ClusterId,
-    /// The current epoch.
+    /// Increases with each recovery of the cluster.
     pub epoch: Epoch,
     /// The recovery that began the epoch; `None` if the cluster was never recovered.
     pub recovery: Option<RecoveryId>,

@@ -20,7 +20,7 @@ pub struct OfferedList {
     pub term: u64,
     /// The controllers in the order of the sender.
     pub controllers: Vec<OfferedController>,
-    /// Raft's voter sets.
+    /// Ids of the voters: one set, or two during a joint change.
     pub voter_sets: Vec<Vec<u64>>,
     /// Ids of removed controllers.
     pub retired: Vec<u64>,

@@ -98,7 +98,7 @@ impl fmt::Display for ListVersion {
 pub struct Digest {
     /// How the digest was computed. Digests of different schemes cannot be compared.
     pub scheme: DigestScheme,
-    /// The hash.
+    /// The hash value that `scheme` produced.
     pub bytes: [u8; 32],
 }
 

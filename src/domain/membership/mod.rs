@@ -15,7 +15,7 @@ use super::ids::{ControllerId, ControllerName, Incarnation, Zone};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Has a vote.
+    /// Votes in elections and counts towards the quorum.
     Voter,
     /// Receives the log and serves routers, but has no vote.
     Learner,

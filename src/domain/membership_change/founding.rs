@@ -20,7 +20,7 @@ use crate::membership::{Member, Membership};
 pub struct Unfoundable {
     /// The controller with the invalid record; `None` if the records are invalid together.
     pub about: Option<ControllerId>,
-    /// What is wrong.
+    /// The rule that the records violate.
     pub reason: Refusal,
 }
 

@@ -38,7 +38,7 @@ pub enum Request {
     Remove(ControllerId),
     /// Changes a member's addresses. Addresses that are `None` stay.
     Readdress {
-        /// The member.
+        /// The member whose addresses change.
         id: ControllerId,
         /// New peer addresses.
         peer: Option<Vec<Endpoint>>,
@@ -56,7 +56,7 @@ pub enum Request {
 pub enum Step {
     /// Transfer the leadership to this voter, which is live and has caught up.
     HandOver {
-        /// The next leader.
+        /// The voter that becomes the leader.
         to: ControllerId,
     },
     /// Add this learner with one membership entry.
@@ -71,7 +71,7 @@ pub enum Step {
     /// Check that the member responds at all of these addresses, before the ones that they replace are removed. If it
     /// does not, the plan ends here, and the record keeps the old and the new addresses.
     ConfirmAddresses {
-        /// The member.
+        /// The member that must respond.
         id: ControllerId,
         /// Incarnation that must respond.
         incarnation: Incarnation,
@@ -90,7 +90,7 @@ pub enum Step {
 /// is at least one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
-    /// The steps.
+    /// The steps in the order of execution; never empty.
     pub steps: Vec<Step>,
     /// Position of the current membership entry. If there is a later one when the plan starts, nothing is proposed.
     pub precondition: LogPosition,

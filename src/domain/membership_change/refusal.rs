@@ -54,7 +54,6 @@ pub enum Refusal {
         id: ControllerId,
         /// `peer`, `router` or `admin`.
         kind: &'static str,
-        /// Number of addresses.
         count: usize,
     },
     /// The controller is already a voter.
@@ -86,10 +85,7 @@ pub enum Refusal {
     },
     /// The change requires another leader, and no other voter can take over.
     #[error("controller {id} is the leader, and no other voter is live and caught up")]
-    NoSuccessor {
-        /// The current leader.
-        id: ControllerId,
-    },
+    NoSuccessor { id: ControllerId },
     /// Another change is in progress.
     #[error("another membership change is in progress")]
     ChangeInProgress,

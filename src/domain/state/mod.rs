@@ -43,7 +43,7 @@ pub struct AppliedMembership {
     pub position: LogPosition,
     /// Index of the previous membership entry.
     pub previous_log_index: Option<u64>,
-    /// Voters and learners.
+    /// The voters and learners that the entry sets.
     pub membership: Membership,
 }
 
@@ -165,9 +165,6 @@ impl ClusterState {
     }
 
     /// Checks whether [`Change::Ban`] would be accepted now.
-    ///
-    /// # Errors
-    /// Returns [`CommandRefusal`] with the reason.
     pub fn judge_ban(&self, router: &RouterId) -> Result<(), CommandRefusal> {
         if !self.all_read(FeatureLevel::TWO) {
             return Err(CommandRefusal::NotAllUpgraded);
@@ -179,7 +176,7 @@ impl ClusterState {
     /// Checks that the cluster has finalized a feature level. An entry of a higher one would stop older builds.
     ///
     /// # Errors
-    /// Returns [`CommandRefusal::BelowLevel`].
+    /// Returns [`CommandRefusal::BelowLevel`] if the finalized level is below `needs`.
     pub fn require_level(&self, needs: FeatureLevel) -> Result<(), CommandRefusal> {
         if self.level < Some(needs) {
             Err(CommandRefusal::BelowLevel { needs })
@@ -189,9 +186,6 @@ impl ClusterState {
     }
 
     /// Checks whether [`Change::BanAdmin`] would be accepted now.
-    ///
-    /// # Errors
-    /// Returns [`CommandRefusal`] with the reason.
     pub fn judge_ban_of_admin(&self, admin: &AdminId, lift: bool) -> Result<(), CommandRefusal> {
         self.require_level(FeatureLevel::FIVE)?;
         let full = self.banned_admins.len() >= BANNED_ADMINS_MAX && !self.banned_admins.contains(admin);

@@ -8,9 +8,6 @@ use crate::token::TOKEN_TTL_MS_MAX;
 
 impl ClusterState {
     /// Checks whether [`Change::ResetTime`](crate::command::Change::ResetTime) would be accepted now.
-    ///
-    /// # Errors
-    /// Returns [`CommandRefusal`] with the reason.
     pub fn judge_time_reset(&self) -> Result<(), CommandRefusal> {
         let needs = FeatureLevel::FOUR;
         if self.level >= Some(needs) {

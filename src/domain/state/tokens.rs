@@ -11,9 +11,6 @@ use crate::token::{
 
 impl ClusterState {
     /// Checks whether [`Change::CreateToken`](crate::command::Change::CreateToken) would be accepted at this time.
-    ///
-    /// # Errors
-    /// Returns [`TokenRefusal`] with the reason.
     pub fn judge_token(&self, token: &Token, now_ms: u64) -> Result<(), TokenRefusal> {
         if token.role != RoleKind::Router {
             return Err(TokenRefusal::WrongRole);
@@ -38,9 +35,6 @@ impl ClusterState {
 
     /// Checks whether [`Change::RedeemToken`](crate::command::Change::RedeemToken) would be accepted at this time. The
     /// leader checks this before it proposes an entry, so that invalid and repeated requests do not need one.
-    ///
-    /// # Errors
-    /// Returns [`TokenRefusal`] with the reason.
     pub fn judge_redemption(&self, redemption: &Redemption, now_ms: u64) -> Result<Redeemed, TokenRefusal> {
         let token = self.tokens.get(&redemption.id).ok_or(TokenRefusal::Unknown)?;
         let (redeemed, router) = (token.judge(redemption, now_ms)?, &redemption.subject);

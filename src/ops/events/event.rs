@@ -416,7 +416,7 @@ pub enum Event {
     /// This controller knows no leader.
     #[error("controller {by} knows no leader{}", unanswered(.silent))]
     NoLeader {
-        /// This controller.
+        /// The controller that has no leader.
         by: ControllerId,
         /// The members that do not answer it.
         silent: Vec<ControllerId>,

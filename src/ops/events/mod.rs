@@ -54,7 +54,7 @@ struct EventLabels {
 /// Receives the events of a process. Clones share one ring.
 #[derive(Debug, Clone)]
 pub struct Events {
-    /// A random number that tells subscribers of a restart, after which event numbers begin again.
+    /// A random number by which subscribers detect a restart, after which event numbers begin again.
     instance: u64,
     ring: Arc<Mutex<EventRing>>,
     newest: Arc<watch::Sender<u64>>,

@@ -42,7 +42,7 @@ impl Phase {
 pub struct NumberedEvent {
     /// Counts the events since the start of the process, from 1.
     pub number: u64,
-    /// Time since 1970.
+    /// Time of the event since the Unix epoch.
     pub at: Duration,
     pub phase: Phase,
     pub event: Event,

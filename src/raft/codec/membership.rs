@@ -29,7 +29,7 @@ pub fn membership_to_raft(membership: &Membership) -> Result<RaftMembership, Cod
     RaftMembership::new(voter_sets, nodes).map_err(|error| CodecError::invalid("the membership")(&error))
 }
 
-/// As the file `FORMER` holds it.
+/// Encodes a membership in the format of the file `FORMER`.
 #[must_use]
 pub fn membership_to_bytes(membership: &Membership) -> Vec<u8> {
     encode(membership).encode_to_vec()

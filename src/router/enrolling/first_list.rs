@@ -17,7 +17,7 @@ pub enum FirstListError {
     /// The time ran out.
     #[error("no controller provided a usable list within {} s{why}", within.as_secs())]
     Late {
-        /// The time limit.
+        /// How long the router waited.
         within: Duration,
         /// The last problem that was reported, as text that continues the message; empty if there was none.
         why: String,

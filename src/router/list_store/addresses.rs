@@ -58,7 +58,7 @@ impl Record for LastGoodAddresses {
 /// The file with the last good addresses of host names.
 #[derive(Debug, Clone)]
 pub struct SavedAddresses {
-    /// The data directory.
+    /// The data directory, which contains the file.
     pub dir: PathBuf,
     /// File operations in it.
     pub disk: Arc<dyn Disk>,

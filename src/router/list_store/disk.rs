@@ -36,9 +36,6 @@ pub trait Disk: std::fmt::Debug + Send + Sync + 'static {
 
     /// Creates or overwrites a file and returns when its content is durable. A new file is accessible to its owner
     /// only; an existing one keeps its permissions. Never writes through a symbolic link.
-    ///
-    /// # Errors
-    /// The error of the operating system.
     fn write_synced(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let mut options = File::options();
         options.write(true).create(true).truncate(true).mode(FILE_MODE);
@@ -48,33 +45,21 @@ pub trait Disk: std::fmt::Debug + Send + Sync + 'static {
     }
 
     /// Renames a file within its directory and replaces an existing file of the new name.
-    ///
-    /// # Errors
-    /// The error of the operating system.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
     }
 
     /// Removes a file.
-    ///
-    /// # Errors
-    /// The error of the operating system.
     fn remove(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
     }
 
     /// Returns when the directory's entries are durable.
-    ///
-    /// # Errors
-    /// The error of the operating system.
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         File::open(dir)?.sync_all()
     }
 
     /// Returns the names in a directory, in no particular order.
-    ///
-    /// # Errors
-    /// The error of the operating system.
     fn names(&self, dir: &Path) -> io::Result<Vec<String>> {
         fs::read_dir(dir)?
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))

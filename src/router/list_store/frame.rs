@@ -24,7 +24,6 @@ pub(super) const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// The kind of a file. The numbers are stored on disks: add new ones, never change any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FileKind {
-    /// A saved list.
     List = 1,
     /// The router's cluster and the highest version that it ever adopted.
     Floor = 2,

@@ -16,7 +16,7 @@ use pilothouse_domain::ids::{ClusterId, ControllerId};
 /// The content of a data directory.
 #[derive(Debug, Clone, Serialize)]
 pub struct Inspection {
-    /// The directory.
+    /// The directory that was inspected.
     pub data_dir: PathBuf,
     /// The router's cluster; `None` before the first list.
     pub cluster: Option<ClusterId>,
@@ -39,7 +39,7 @@ pub struct Inspection {
 pub struct FileView<T> {
     /// Name within the directory.
     pub name: &'static str,
-    /// State and content.
+    /// Whether the file is usable, and its content if it is.
     #[serde(flatten)]
     pub state: FileState<T>,
 }
@@ -56,7 +56,7 @@ pub enum FileState<T> {
     Unusable(String),
 }
 
-/// A saved list.
+/// A saved list as [`inspect`] reports it.
 #[derive(Debug, Clone, Serialize)]
 pub struct ListView {
     /// The controllers and the version.

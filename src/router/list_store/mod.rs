@@ -65,7 +65,7 @@ pub enum OpenError {
     /// The directory does not exist and cannot be created.
     #[error("cannot create the data directory {}: check the path and its permissions", path.display())]
     Create {
-        /// The data directory.
+        /// The directory that cannot be created.
         path: PathBuf,
         /// The error of the operating system.
         #[source]
@@ -77,7 +77,7 @@ pub enum OpenError {
         path.display()
     )]
     ReadOnly {
-        /// The data directory.
+        /// The directory that is not writable.
         path: PathBuf,
         /// The error of the operating system.
         #[source]
@@ -90,7 +90,7 @@ pub enum OpenError {
         path.display(), holder.as_ref().map_or_else(String::new, |pid| format!(" ({pid})"))
     )]
     Locked {
-        /// The data directory.
+        /// The directory that is locked.
         path: PathBuf,
         /// The process that holds the lock, as in `process 123`, if the lock file names it.
         holder: Option<String>,

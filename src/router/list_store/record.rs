@@ -19,7 +19,7 @@ use pilothouse_rpc::list_codec;
 /// Most controllers in the reserve: four lists at their size limit. Beyond it the oldest are dropped.
 pub const RESERVE_MAX: usize = 256;
 
-/// A saved list.
+/// An accepted list together with its encoding, as the router saves it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Generation {
     /// The decoded and accepted list.
@@ -49,7 +49,7 @@ pub struct Trust {
 /// A former controller that may still be alive, as a fallback.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct ReserveController {
-    /// Its id.
+    /// Its id in the list that named it.
     pub id: ControllerId,
     /// Last known addresses of its router service.
     pub endpoints: Vec<Endpoint>,
@@ -127,9 +127,7 @@ struct RegistrationRecord {
 pub(super) trait Record: Sized {
     /// Kind of its file.
     const KIND: FileKind;
-    /// Encodes the payload.
     fn payload(&self) -> Vec<u8>;
-    /// Decodes the payload.
     fn from_payload(payload: &[u8]) -> Result<Self, FileDefect>;
 
     /// The content of its file.

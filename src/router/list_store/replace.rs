@@ -71,9 +71,6 @@ impl ListStore {
     }
 
     /// Saves only the reserve.
-    ///
-    /// # Errors
-    /// [`SaveError`] if a step fails.
     pub fn save_reserve(&self, reserve: &[ReserveController]) -> Result<(), SaveError> {
         let bytes = reserve.to_vec().seal();
         let path = self.dir.join(RESERVE);
@@ -88,9 +85,6 @@ impl ListStore {
     }
 
     /// Saves the boot id and the sequence number of the last registration.
-    ///
-    /// # Errors
-    /// [`SaveError`] if a step fails.
     pub fn save_registration(&self, registered: RegistrationId) -> Result<(), SaveError> {
         self.replace(REGISTRATION, &registered.seal())
     }

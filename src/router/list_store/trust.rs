@@ -34,7 +34,7 @@ pub struct TrustChange {
     pub kept: Vec<PathBuf>,
 }
 
-/// Why nothing was changed.
+/// Why a router could not be assigned to a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
     /// The directory cannot be opened, for example because a router is running.
@@ -46,7 +46,7 @@ pub enum TrustError {
          refuses every later one, add --reset-floor"
     )]
     AlreadyTrusted {
-        /// The cluster.
+        /// The cluster that the router already trusts.
         cluster: ClusterId,
     },
     /// The new floor could not be saved.
@@ -58,7 +58,7 @@ pub enum TrustError {
 /// others.
 ///
 /// # Errors
-/// [`TrustError`]; then nothing was changed.
+/// After an error, the router still belongs to its former cluster. A reset of the floor may be incomplete: repeat it.
 pub fn trust(dir: &Path, cluster: ClusterId, floors: FloorPolicy) -> Result<TrustChange, TrustError> {
     trust_on(dir, Arc::new(HostDisk), cluster, floors)
 }

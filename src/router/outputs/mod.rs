@@ -32,7 +32,7 @@ const AGAIN: Backoff = Backoff {
 /// existing ones never change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ListView {
-    /// The list's cluster.
+    /// The cluster that published the list.
     pub cluster: ClusterId,
     /// Version as `EPOCH.INDEX`.
     pub version: String,

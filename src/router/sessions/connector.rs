@@ -20,7 +20,7 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(12);
 /// fleet, which would otherwise return with a handshake for each router.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(18);
 
-/// Connects to controllers.
+/// Opens the connections of a router to controllers.
 pub trait Connector: Send + Sync + 'static {
     /// Connects to an endpoint. `within` limits the attempt for each of its addresses, not the name resolution.
     fn connect(&self, endpoint: Endpoint, within: Duration) -> BoxFuture<'static, Result<Connected, ConnectError>>;

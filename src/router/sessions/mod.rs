@@ -54,7 +54,7 @@ use pilothouse_rpc::errors::{BadHello, NotServing};
 
 /// What all sessions of a router share.
 pub struct Context {
-    /// The router's id.
+    /// The router that opens the sessions.
     pub router: RouterId,
     /// The zone whose controllers the router prefers.
     pub zone: Option<Zone>,
@@ -64,7 +64,7 @@ pub struct Context {
     pub timing: Timing,
     /// Source of randomness, uniform over all of `u32`.
     pub random: Arc<dyn Fn() -> u32 + Send + Sync>,
-    /// Judges the offers.
+    /// Accepts or rejects the lists that controllers offer.
     pub keeper: KeeperHandle,
     /// Every known controller address.
     pub known: watch::Receiver<Arc<KnownControllers>>,
@@ -72,7 +72,7 @@ pub struct Context {
     pub lists: watch::Receiver<Option<HeldList>>,
     /// Tracks which controllers the sessions use.
     pub registry: Arc<SessionRegistry>,
-    /// The router's registration.
+    /// Holds the registration that the sessions send.
     pub registrar: Registrar,
     /// Events, metrics and status.
     pub telemetry: Telemetry,

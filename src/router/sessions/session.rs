@@ -45,7 +45,7 @@ pub(super) enum End {
     Moved(Box<OpenSession>),
     /// Another router with the same id opened a session.
     Superseded,
-    /// Any other reason.
+    /// The session ended for any other reason.
     Over {
         /// How long the controller asks the router to wait.
         retry_after: Duration,

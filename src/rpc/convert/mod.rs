@@ -31,7 +31,7 @@ pub enum InvalidRequest {
     Endpoint { text: String, reason: InvalidEndpoint },
     #[error("more than 64 capabilities are required, or one has a name of more than 64 bytes")]
     Capabilities,
-    /// 0 means "absent".
+    /// The feature level is missing: 0 means "absent" on the wire.
     #[error("the feature level is 0")]
     Level,
     #[error("the controller id is 0")]

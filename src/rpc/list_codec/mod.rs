@@ -90,7 +90,7 @@ pub fn offer(update: &ListUpdate, from: Offerer, signers: BTreeSet<ControllerId>
 /// encoding is decoded again and passed to [`acceptance::decide`], which routers use as well.
 ///
 /// # Errors
-/// Returns the reason of a router, or [`Refusal::Undecodable`] if an encoding differs from the list.
+/// Returns why a router would reject the list, or [`Refusal::Undecodable`] if an encoding differs from it.
 pub fn judge(list: &ControllerList, published: Option<&HeldList>) -> Result<(), Refusal> {
     let signers = published
         .into_iter()
@@ -220,7 +220,7 @@ impl Codec {
     /// published list.
     ///
     /// # Errors
-    /// Returns the reason of a router, or [`Refusal::Undecodable`] if an encoding differs from the list.
+    /// Returns why a router would reject the list, or [`Refusal::Undecodable`] if an encoding differs from it.
     pub fn prepare(
         &self,
         list: &ControllerList,

@@ -30,7 +30,7 @@ struct Case {
     controller_id: u64,
     scheme: u16,
     signature: String,
-    /// File names.
+    /// Names of the files that hold the certificates.
     certificates: Vec<String>,
 }
 

@@ -12,7 +12,7 @@ const TIME: usize = 10;
 pub(super) enum Side {
     /// The router of 1.3.1.
     Left,
-    /// Our router.
+    /// The Pilothouse router.
     Right,
 }
 

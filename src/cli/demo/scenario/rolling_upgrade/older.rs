@@ -11,7 +11,7 @@ const NEWEST: &str = "compat/newest/pilothouse";
 /// Returns the given binary, or the one that was built in this checkout.
 ///
 /// # Errors
-/// If there is none, with a hint how to get one.
+/// If the binary is missing. The error has a hint on how to get one.
 pub(crate) fn find(named: Option<&Path>, own: &Path) -> Result<PathBuf, Failure> {
     if let Some(named) = named {
         let found = named.canonicalize();
