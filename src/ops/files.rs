@@ -3,7 +3,7 @@
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -60,6 +60,42 @@ pub fn create_durably(path: &Path) -> io::Result<()> {
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     // Unlike its parent, this is never an empty path.
     File::open(path.with_file_name("."))?.sync_all()
+}
+
+/// The step of [`rename_durably`] that failed.
+#[derive(Debug)]
+pub struct RenameError {
+    /// The step, as a verb whose object is the new path.
+    pub doing: &'static str,
+    pub why: io::Error,
+}
+
+/// Renames a synced file and syncs its directory. After a crash, `to` has either its old content or the new one.
+pub fn rename_durably(from: &Path, to: &Path) -> Result<(), RenameError> {
+    let failed = |doing| move |why| RenameError { doing, why };
+    fs::rename(from, to).map_err(failed("replace"))?;
+    sync_parent(to).map_err(failed("sync the directory of"))
+}
+
+/// A temporary file that is to replace `path`. Dropping it deletes the temporary file, which may contain secrets.
+#[derive(Debug)]
+pub struct StagedFile {
+    pub temporary: PathBuf,
+    pub path: PathBuf,
+}
+
+impl StagedFile {
+    /// Replaces `path`. The caller must have synced the temporary file.
+    pub fn commit(&self) -> Result<(), RenameError> {
+        rename_durably(&self.temporary, &self.path)
+    }
+}
+
+impl Drop for StagedFile {
+    fn drop(&mut self) {
+        // After a commit, this finds nothing.
+        let _ = fs::remove_file(&self.temporary);
+    }
 }
 
 /// Locks a file until it is closed. Blocks for a moment if another process holds the lock.

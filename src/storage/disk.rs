@@ -1,9 +1,10 @@
 //! File operations that several storage files need: atomic replacement, free space.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
+use pilothouse_ops::files::rename_durably;
 pub use pilothouse_ops::files::sync_parent;
 
 /// Replaces `path` with `content` atomically: after a crash or an error it has either the old content or the new one.
@@ -12,8 +13,7 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = File::create(&temporary)?;
     file.write_all(content)?;
     file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    sync_parent(path)
+    rename_durably(&temporary, path).map_err(|error| error.why)
 }
 
 /// Free space, in bytes, of the file system that contains `path`.

@@ -1,13 +1,14 @@
 //! Saves a snapshot under a temporary name first, so that an incomplete one never has the final name.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::{Copy, Error, state_in};
 use pilothouse_domain::state::ClusterState;
-use pilothouse_storage::{SnapshotFile, disk, replacement};
+use pilothouse_ops::files::StagedFile;
+use pilothouse_storage::{SnapshotFile, replacement};
 
 /// Snapshots are readable by their owner only: they contain every router, and hashes of tokens.
 const MODE: u32 = 0o600;
@@ -17,8 +18,7 @@ pub const UNFINISHED: &str = ".part";
 /// An incomplete snapshot file. It is deleted when this is dropped.
 #[derive(Debug)]
 pub struct Saving {
-    target: PathBuf,
-    part: PathBuf,
+    staged: StagedFile,
     file: File,
 }
 
@@ -36,23 +36,22 @@ impl Saving {
             path: part.clone(),
             source,
         })?;
-        Ok(Self {
-            target: target.to_path_buf(),
-            part,
-            file,
-        })
+        let staged = StagedFile {
+            temporary: part,
+            path: target.to_path_buf(),
+        };
+        Ok(Self { staged, file })
     }
 
     /// Checks the whole file, then replaces `target` with it. After an error `target` is unchanged.
     pub fn complete(self) -> Result<(SnapshotFile, ClusterState), Error> {
         let failed = |source| Error::Write {
-            path: self.target.clone(),
+            path: self.staged.path.clone(),
             source,
         };
         self.file.sync_all().map_err(failed)?;
-        let read = state_in(&self.part)?;
-        fs::rename(&self.part, &self.target).map_err(failed)?;
-        disk::sync_parent(&self.target).map_err(failed)?;
+        let read = state_in(&self.staged.temporary)?;
+        self.staged.commit().map_err(|error| failed(error.why))?;
         Ok(read)
     }
 }
@@ -64,13 +63,6 @@ impl Write for Saving {
 
     fn flush(&mut self) -> io::Result<()> {
         self.file.flush()
-    }
-}
-
-impl Drop for Saving {
-    fn drop(&mut self) {
-        // A complete snapshot was renamed, so this finds nothing.
-        let _ = fs::remove_file(&self.part);
     }
 }
 

@@ -93,9 +93,7 @@ impl SavedAddresses {
 
     fn write(&self, bytes: &[u8]) -> std::io::Result<()> {
         let temporary = self.dir.join(format!("{ADDRESSES}{TEMPORARY}"));
-        self.disk.write_synced(&temporary, bytes)?;
-        self.disk.rename(&temporary, &self.dir.join(ADDRESSES))?;
-        self.disk.sync_dir(&self.dir)
+        self.disk.replace(&self.dir.join(ADDRESSES), &temporary, bytes)
     }
 }
 

@@ -72,6 +72,15 @@ pub trait Disk: std::fmt::Debug + Send + Sync + 'static {
     }
 }
 
+impl dyn Disk {
+    /// Replaces `path` atomically, through a `temporary` file in the same directory.
+    pub(crate) fn replace(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
+        self.write_synced(temporary, bytes)?;
+        self.rename(temporary, path)?;
+        self.sync_dir(&path.with_file_name("."))
+    }
+}
+
 /// The file system of this host.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HostDisk;

@@ -152,9 +152,7 @@ fn write(path: &Path, view: &ListView, disk: &dyn Disk) -> std::io::Result<()> {
     // directory. It must be new, because another user may have put a symbolic link there.
     let _ = std::fs::remove_file(made);
     std::fs::File::create_new(made)?;
-    disk.write_synced(made, &bytes)?;
-    disk.rename(made, path)?;
-    disk.sync_dir(&path.with_file_name("."))
+    disk.replace(path, made, &bytes)
 }
 
 #[cfg(test)]

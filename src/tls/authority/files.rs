@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use super::PrivateKey;
-use pilothouse_ops::files::sync_parent;
+use pilothouse_ops::files::StagedFile;
 
 /// Largest key or certificate file that is read, in bytes: room for some hundred certificates.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -67,12 +67,12 @@ pub fn read_key(path: &Path) -> Result<PrivateKey, FileError> {
 
 /// Writes or replaces a key file, which only its owner can read.
 pub fn write_key(path: &Path, key: &PrivateKey) -> Result<(), FileError> {
-    StagedFile::write(path, KEY_MODE, key.pem())?.switch()
+    switch(stage(path, KEY_MODE, key.pem())?)
 }
 
 /// Writes or replaces a certificate file, which everyone can read.
 pub fn write_certificates(path: &Path, pem: &str) -> Result<(), FileError> {
-    StagedFile::write(path, CERTIFICATES_MODE, pem)?.switch()
+    switch(stage(path, CERTIFICATES_MODE, pem)?)
 }
 
 /// A certificate file that is on disk under a temporary name. Dropping it deletes the file.
@@ -81,7 +81,7 @@ pub struct StagedCertificateFile(StagedFile);
 
 /// Writes certificates under a temporary name beside the file that they are to replace.
 pub fn stage_certificates(path: &Path, pem: &str) -> Result<StagedCertificateFile, FileError> {
-    StagedFile::write(path, CERTIFICATES_MODE, pem).map(StagedCertificateFile)
+    stage(path, CERTIFICATES_MODE, pem).map(StagedCertificateFile)
 }
 
 impl StagedCertificateFile {
@@ -91,7 +91,7 @@ impl StagedCertificateFile {
 
     /// Renames the file to its final name.
     pub fn switch(self) -> Result<(), FileError> {
-        self.0.switch()
+        switch(self.0)
     }
 }
 
@@ -99,56 +99,42 @@ impl StagedCertificateFile {
 /// mismatched pair short. The key is renamed first: a reader that waits for the new certificate then finds its key, and
 /// after a crash between the renames the old certificate still names the identity that needs a new pair.
 pub fn write_pair(key_path: &Path, key: &PrivateKey, certificate_path: &Path, chain: &str) -> Result<(), FileError> {
-    let staged_key = StagedFile::write(key_path, KEY_MODE, key.pem())?;
-    let staged_certificate = StagedFile::write(certificate_path, CERTIFICATES_MODE, chain)?;
-    staged_key.switch()?;
-    staged_certificate.switch()
+    let staged_key = stage(key_path, KEY_MODE, key.pem())?;
+    let staged_certificate = stage(certificate_path, CERTIFICATES_MODE, chain)?;
+    switch(staged_key)?;
+    switch(staged_certificate)
 }
 
-#[derive(Debug)]
-struct StagedFile {
-    temporary: PathBuf,
-    path: PathBuf,
-}
-
-impl StagedFile {
-    fn write(path: &Path, mode: u32, text: &str) -> Result<Self, FileError> {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let staged = Self {
-            temporary: path.with_file_name(format!(".{name}.new")),
-            path: path.to_owned(),
-        };
-        // A leftover of an earlier attempt may have any mode, so it is not reused.
-        match fs::remove_file(&staged.temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(failed("remove", &staged.temporary)(error));
-            }
-            _ => {}
+fn stage(path: &Path, mode: u32, text: &str) -> Result<StagedFile, FileError> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let staged = StagedFile {
+        temporary: path.with_file_name(format!(".{name}.new")),
+        path: path.to_owned(),
+    };
+    // A leftover of an earlier attempt may have any mode, so it is not reused.
+    match fs::remove_file(&staged.temporary) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(failed("remove", &staged.temporary)(error));
         }
-        let mut file = created(&staged.temporary, mode).map_err(failed("create", &staged.temporary))?;
-        keep_owner(&file, path).map_err(|why| FileError::Owner {
-            path: path.to_owned(),
-            why,
-        })?;
-        // The umask may have removed permissions from a file that everyone may read.
-        file.set_permissions(Permissions::from_mode(mode))
-            .map_err(failed("set the mode of", &staged.temporary))?;
-        let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-        written.map_err(failed("write", &staged.temporary))?;
-        Ok(staged)
+        _ => {}
     }
-
-    fn switch(self) -> Result<(), FileError> {
-        fs::rename(&self.temporary, &self.path).map_err(failed("replace", &self.path))?;
-        sync_parent(&self.path).map_err(failed("sync the directory of", &self.path))
-    }
+    let mut file = created(&staged.temporary, mode).map_err(failed("create", &staged.temporary))?;
+    keep_owner(&file, path).map_err(|why| FileError::Owner {
+        path: path.to_owned(),
+        why,
+    })?;
+    // The umask may have removed permissions from a file that everyone may read.
+    file.set_permissions(Permissions::from_mode(mode))
+        .map_err(failed("set the mode of", &staged.temporary))?;
+    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+    written.map_err(failed("write", &staged.temporary))?;
+    Ok(staged)
 }
 
-/// Deletes a file that was never renamed, because it may be a key.
-impl Drop for StagedFile {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.temporary);
-    }
+fn switch(staged: StagedFile) -> Result<(), FileError> {
+    staged
+        .commit()
+        .map_err(|error| failed(error.doing, &staged.path)(error.why))
 }
 
 /// Creates a file that has its mode from the start.
