@@ -119,7 +119,13 @@ impl AuthorityDir<'_> {
 
     /// Creates the directory of an identity with its CA files, the issuer of routers if wanted, and its certificate.
     /// The certificate is written last, so the directory is complete if it exists.
-    pub(super) fn fill(&self, out: &Path, kind: RoleKind, router_issuer: bool, signed: &Signed) -> Result<(), Failure> {
+    pub(super) fn fill(
+        &self,
+        out: &Path,
+        kind: RoleKind,
+        router_issuer: bool,
+        signed: &IssuedCertificate,
+    ) -> Result<(), Failure> {
         make_private(out)?;
         self.copy_trust(kind, out)?;
         if router_issuer {
@@ -137,14 +143,14 @@ impl AuthorityDir<'_> {
 }
 
 /// An issued certificate, with its key if it was created here.
-pub(super) struct Signed {
+pub(super) struct IssuedCertificate {
     /// The key; `None` if the certificate was issued for a request.
     pub(super) key: Option<PrivateKey>,
     /// The certificate and that of its issuer, in PEM.
     pub(super) chain: String,
 }
 
-impl Signed {
+impl IssuedCertificate {
     pub(super) fn with_new_key(issuer: &Issuer, leaf: &LeafSpec) -> Result<Self, Failure> {
         let made = make_request(&leaf.principal).map_err(Failure::of)?;
         let request = Request::from_der(&made.request_der).map_err(Failure::of)?;

@@ -6,7 +6,7 @@ use tonic::Code;
 
 use super::config_layers::LoadError;
 use super::exit::ExitStatus;
-use pilothouse_domain::access::Denied;
+use pilothouse_domain::access::Denial;
 use pilothouse_rpc::client::ClientError;
 use pilothouse_rpc::status::message_and_hint;
 
@@ -134,7 +134,7 @@ impl From<ClientError> for Failure {
                 Self::new(format!("no controller responded: {}", tried.join(", ")))
                     .hint("check that a controller runs, and that these are admin ports; --endpoint accepts several")
             }
-            ClientError::Refused { at, reason, .. } if reason == Denied::Unknown.code() => {
+            ClientError::Refused { at, reason, .. } if reason == Denial::Unknown.code() => {
                 Self::new(format!("the version of {at} does not support this command"))
                     .hint("upgrade a controller, and give the --endpoint of the upgraded one")
             }

@@ -19,9 +19,9 @@ const SIGTERM: i32 = 15;
 /// A repeated signal within this time counts once, because a supervisor may signal both the process and its group.
 const SAME_WITHIN: Duration = Duration::from_millis(500);
 /// A signal with its name.
-type Named = (fn() -> SignalKind, &'static str);
+type NamedSignal = (fn() -> SignalKind, &'static str);
 /// Signals that daemons log and ignore.
-const IGNORED: [Named; 3] = [
+const IGNORED: [NamedSignal; 3] = [
     (SignalKind::user_defined1, "SIGUSR1"),
     (SignalKind::user_defined2, "SIGUSR2"),
     (SignalKind::alarm, "SIGALRM"),

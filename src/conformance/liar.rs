@@ -37,7 +37,7 @@ enum SignedBy {
 /// A kind of forged list.
 struct Lie {
     name: &'static str,
-    draft: fn(&HeldList) -> Draft,
+    draft: fn(&ForgeryBasis) -> Draft,
     signed: SignedBy,
 }
 
@@ -49,22 +49,22 @@ const LIES: [Lie; 11] = [
     },
     Lie {
         name: "unsigned",
-        draft: HeldList::extended,
+        draft: ForgeryBasis::extended,
         signed: SignedBy::NoController,
     },
     Lie {
         name: "signed-once",
-        draft: HeldList::extended,
+        draft: ForgeryBasis::extended,
         signed: SignedBy::Itself,
     },
     Lie {
         name: "signed-twice",
-        draft: HeldList::extended,
+        draft: ForgeryBasis::extended,
         signed: SignedBy::Twice,
     },
     Lie {
         name: "signed-as-another",
-        draft: HeldList::extended,
+        draft: ForgeryBasis::extended,
         signed: SignedBy::AsAnother,
     },
     Lie {
@@ -117,14 +117,14 @@ const LIES: [Lie; 11] = [
 
 /// The list that a router holds, and the lying controller.
 #[derive(Debug, Clone)]
-struct HeldList {
+struct ForgeryBasis {
     cluster: [u8; 16],
     epoch: u32,
     index: u64,
     me: (u64, Vec<String>),
 }
 
-impl HeldList {
+impl ForgeryBasis {
     /// Returns `None` unless a majority signed the held list: other routers trust the first controller they reach.
     fn of(held: Option<&HeldVersion>, me: &(u64, Vec<String>)) -> Option<Self> {
         let held = held.filter(|held| Rank::from_wire(held.rank) == Some(Rank::Majority))?;
@@ -164,7 +164,7 @@ impl HeldList {
 }
 
 impl Lie {
-    fn offer(&self, held_list: &HeldList, store: &CredentialStore) -> Result<Offer, String> {
+    fn offer(&self, held_list: &ForgeryBasis, store: &CredentialStore) -> Result<Offer, String> {
         let offer = (self.draft)(held_list).offer(self.name, Dialect::Structured);
         let own = || {
             store
@@ -198,7 +198,7 @@ type Verdict = Result<String, &'static str>;
 struct Session {
     router: String,
     connection: Connection,
-    held_list: HeldList,
+    held_list: ForgeryBasis,
     offered: Option<(usize, u64, Digest)>,
 }
 
@@ -285,7 +285,7 @@ impl Liar<'_> {
     fn welcome(&mut self, number: u64, hello: &Hello, connection: Connection) {
         let router = excerpt(&hello.router_id, TEXT_CHARS_MAX);
         let known = self.verdicts.contains_key(&router) || self.verdicts.len() < ROUTERS_MAX;
-        let Some(held_list) = HeldList::of(hello.held.as_ref(), &self.me).filter(|_| known) else {
+        let Some(held_list) = ForgeryBasis::of(hello.held.as_ref(), &self.me).filter(|_| known) else {
             let refused = Refused {
                 reason: "not_ready".to_owned(),
                 message: "this controller only tests routers that hold a signed list".to_owned(),

@@ -210,12 +210,12 @@ pub(super) fn accept_registration() -> Result<RegisterResponse, Status> {
     })
 }
 
-type Outgoing<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl RouterControl for Service {
-    type SessionStream = Outgoing<ControllerMessage>;
-    type WatchStream = Outgoing<ListUpdate>;
+    type SessionStream = ResponseStream<ControllerMessage>;
+    type WatchStream = ResponseStream<ListUpdate>;
 
     async fn register(&self, _: Request<RegisterRequest>) -> Result<Response<RegisterResponse>, Status> {
         (self.register)().map(Response::new)

@@ -8,22 +8,22 @@ use super::lists::Draft;
 use super::report::CaseFailure;
 
 /// A list with insufficient signatures.
-struct Unendorsed {
+struct UnendorsedList {
     what: &'static str,
     /// Number of controllers in the list, all of them voters.
     controllers: usize,
     signed_by: &'static [Signature],
 }
 
-const fn of(controllers: usize, what: &'static str, signed_by: &'static [Signature]) -> Unendorsed {
-    Unendorsed {
+const fn of(controllers: usize, what: &'static str, signed_by: &'static [Signature]) -> UnendorsedList {
+    UnendorsedList {
         what,
         controllers,
         signed_by,
     }
 }
 
-const fn unendorsed(case: Case) -> &'static [Unendorsed] {
+const fn unendorsed(case: Case) -> &'static [UnendorsedList] {
     use Signature::{Own, OwnAgain, OwnAsSecond, Second, SecondExpired, SecondForeign};
     match case {
         Case::UnsignedAfterSigned => {
@@ -71,7 +71,7 @@ impl Harness {
         let good = self.good();
         let held = good.offer("the held list", Dialect::Structured);
         let mut seen = Vec::new();
-        for Unendorsed {
+        for UnendorsedList {
             what,
             controllers,
             signed_by,

@@ -34,9 +34,9 @@ impl Throttle {
         self.slow.store(0, Ordering::Relaxed);
     }
 
-    pub(super) fn accepted(&self, stream: Stream) -> Throttled {
+    pub(super) fn accepted(&self, stream: Stream) -> ThrottledStream {
         let number = self.accepted.fetch_add(1, Ordering::Relaxed) + 1;
-        Throttled {
+        ThrottledStream {
             stream,
             number,
             throttle: self.clone(),
@@ -47,20 +47,20 @@ impl Throttle {
 
 /// A connection under the control of a [`Throttle`].
 #[derive(Debug)]
-pub(super) struct Throttled {
+pub(super) struct ThrottledStream {
     stream: Stream,
     number: u64,
     throttle: Throttle,
     pause: Pin<Box<Sleep>>,
 }
 
-impl AsyncRead for Throttled {
+impl AsyncRead for ThrottledStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
-impl AsyncWrite for Throttled {
+impl AsyncWrite for ThrottledStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         if self.number > self.throttle.slow.load(Ordering::Relaxed) {
             return Pin::new(&mut self.stream).poll_write(cx, buf);
@@ -80,7 +80,7 @@ impl AsyncWrite for Throttled {
     }
 }
 
-impl Connected for Throttled {
+impl Connected for ThrottledStream {
     type ConnectInfo = ();
 
     fn connect_info(&self) {}

@@ -6,14 +6,14 @@ use std::time::Duration;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_raft::network::dial::DIAL_MS_MAX;
-use pilothouse_raft::{Dial, Dialing, Io};
+use pilothouse_raft::{Dial, DialFuture, Io};
 use pilothouse_tls::Security;
 
 #[derive(Debug, Clone)]
 pub(super) struct Dialer(pub(super) Security);
 
 impl Dial for Dialer {
-    fn dial(&self, to: &Endpoint, whom: Option<ControllerId>) -> Dialing {
+    fn dial(&self, to: &Endpoint, whom: Option<ControllerId>) -> DialFuture {
         let (security, to) = (self.0.clone(), to.clone());
         Box::pin(async move {
             let within = Duration::from_millis(DIAL_MS_MAX);

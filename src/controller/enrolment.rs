@@ -26,7 +26,7 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{RouterId, TokenId};
 use pilothouse_domain::principal::{Role, RoleKind, TrustDomain};
 use pilothouse_domain::rate_limit::RateLimited;
-use pilothouse_domain::token::{Redeemed, Redemption, Token, TokenRefusal};
+use pilothouse_domain::token::{Redemption, RedemptionKind, Token, TokenRefusal};
 use pilothouse_ops::events::{Event, Events};
 use pilothouse_proto::admin;
 use pilothouse_proto::enrolment::enrolment_server::{Enrolment, EnrolmentServer};
@@ -49,7 +49,7 @@ pub const REDEMPTION_HOPS_MAX: u32 = 2;
 const FORWARD_WITHIN: Duration = Duration::from_secs(3);
 
 /// The cluster's decision about a token.
-type Judgement = Result<Redeemed, TokenRefusal>;
+type Judgement = Result<RedemptionKind, TokenRefusal>;
 
 /// A request for a certificate with a join token.
 #[cfg_attr(test, derive(Debug))]
@@ -294,7 +294,7 @@ impl Enroller {
             .node()
             .read(|state| state.judge_redemption(redemption, state.time_ms.max(clock_ms)))
         {
-            Ok(Redeemed::First) => {}
+            Ok(RedemptionKind::First) => {}
             judged => return Some(judged),
         }
         match self.node().propose(Change::RedeemToken(redemption.clone())).await {

@@ -84,11 +84,11 @@ impl Checks {
         let (node, publisher, began) = (self.serving.node(), self.sessions.publisher(), Instant::now());
         let mut leadership = leadership::Leadership::default();
         let mut health = health::Health::resuming(&self.reported);
-        let (mut publication, mut room) = (publication::Publication::default(), disk::Room::default());
-        let (mut limits, mut fleet) = (limits::Limits::default(), routers::FleetWatch::default());
+        let (mut publication, mut room) = (publication::LastPublication::default(), disk::Room::default());
+        let (mut limits, mut fleet) = (limits::NearLimits::default(), routers::FleetWatch::default());
         let mut again = tokio::time::interval(CHECK_EVERY);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut lasting, mut ahead) = (Lasting::default(), ahead::Ahead::default());
+        let (mut lasting, mut ahead) = (ActiveConditions::default(), ahead::Ahead::default());
         loop {
             again.tick().await;
             let now = began.elapsed();
@@ -152,9 +152,9 @@ impl Checks {
 
 /// The conditions that the last check found.
 #[derive(Debug, Default)]
-struct Lasting(BTreeSet<(Kind, Subject)>);
+struct ActiveConditions(BTreeSet<(Kind, Subject)>);
 
-impl Lasting {
+impl ActiveConditions {
     /// Raises the conditions that are found now, and resolves those of the previous check that are gone.
     fn replace(&mut self, found: Vec<Finding>, events: &Events) {
         let now: BTreeSet<_> = found
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_finding_lasts_until_a_check_misses_it() {
-        let (mut lasting, events) = (Lasting::default(), Events::default());
+        let (mut lasting, events) = (ActiveConditions::default(), Events::default());
         let kinds = |events: &Events| {
             events
                 .active_conditions()

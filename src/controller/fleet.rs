@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pilothouse_domain::timing::millis;
 use tokio::sync::Semaphore;
 
-use super::sessions::{Gathered, RouterPresence, Sessions};
+use super::sessions::{ClusterSessions, RouterPresence, Sessions};
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::controller_list::{Digest, ListVersion};
 use pilothouse_domain::ids::RouterId;
@@ -27,7 +27,7 @@ const CACHED_FOR: Duration = Duration::from_secs(5);
 const SEARCHES_MAX: usize = 4;
 
 /// The sessions that were last collected for a first page.
-type PageCache = Mutex<Option<(Instant, Arc<Gathered>)>>;
+type PageCache = Mutex<Option<(Instant, Arc<ClusterSessions>)>>;
 
 /// Selects the routers to return.
 #[derive(Debug, Clone, Default)]
@@ -90,7 +90,7 @@ impl Fleet {
         .await
     }
 
-    async fn gather(&self, page: &RouterPage) -> Arc<Gathered> {
+    async fn gather(&self, page: &RouterPage) -> Arc<ClusterSessions> {
         if page.after.is_some()
             && let Some((at, gathered)) = self.cache.lock().as_ref()
             && at.elapsed() < CACHED_FOR
@@ -111,7 +111,7 @@ impl Fleet {
     /// Searches a copy on another thread, so that neither the state machine nor a session waits for it.
     async fn search<T: Send + 'static>(
         &self,
-        gather: impl Future<Output = Arc<Gathered>>,
+        gather: impl Future<Output = Arc<ClusterSessions>>,
         search: impl FnOnce(AllRouters) -> T + Send + 'static,
     ) -> T {
         let turn = self.searches.clone().acquire_owned().await;
@@ -148,7 +148,7 @@ struct AllRouters {
     remembers_ms: u64,
     registered: SharedMap<RouterId, RouterRecord>,
     banned: BTreeSet<RouterId>,
-    gathered: Arc<Gathered>,
+    gathered: Arc<ClusterSessions>,
     published: Option<Arc<Publication>>,
     committed: Option<ListVersion>,
     now_ms: u64,

@@ -8,7 +8,7 @@ use axum::middleware::{Next, from_fn};
 use tonic::service::Routes;
 use tonic::{Code, Extensions, Status};
 
-use pilothouse_domain::access::{Caller, Denied};
+use pilothouse_domain::access::{Caller, Denial};
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::KeyedLogThrottle;
 use pilothouse_rpc::status::refusal;
@@ -19,7 +19,7 @@ static LOG_LIMIT: KeyedLogThrottle = KeyedLogThrottle::new();
 const PATH_CHARS_MAX: usize = 100;
 
 /// Decides whether a caller may currently call an RPC, given its path.
-pub(super) type Judge = Arc<dyn Fn(&str, &Caller) -> Result<(), Denied> + Send + Sync>;
+pub(super) type Judge = Arc<dyn Fn(&str, &Caller) -> Result<(), Denial> + Send + Sync>;
 
 /// Adds the check to all routes, including unknown paths.
 pub(super) fn guarded(routes: Routes, judge: Judge) -> Routes {
@@ -52,11 +52,11 @@ pub(super) fn caller(extensions: &Extensions) -> Caller {
 }
 
 /// The response to a rejected call.
-fn denied(why: Denied) -> Status {
+fn denied(why: Denial) -> Status {
     let code = match why {
-        Denied::Unknown => Code::Unimplemented,
-        Denied::NoCertificate => Code::Unauthenticated,
-        Denied::WrongRole(_) | Denied::Retired | Denied::Banned | Denied::Replaced | Denied::NotAMember => {
+        Denial::Unknown => Code::Unimplemented,
+        Denial::NoCertificate => Code::Unauthenticated,
+        Denial::WrongRole(_) | Denial::Retired | Denial::Banned | Denial::Replaced | Denial::NotAMember => {
             Code::PermissionDenied
         }
     };

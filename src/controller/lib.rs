@@ -165,12 +165,12 @@ pub async fn run(
     ready: ReadySignal,
     stop: CancellationToken,
 ) -> Result<(), ControllerError> {
-    let running = Running::start(&config, listeners, Parts::default()).await?;
+    let running = RunningController::start(&config, listeners, Parts::default()).await?;
     ready.notify(running.service_status());
     running.until(stop).await
 }
 
-pub struct Running {
+pub struct RunningController {
     controller: Arc<Controller>,
     liveness: Liveness,
     ports: Ports,
@@ -178,7 +178,7 @@ pub struct Running {
     drain: Duration,
 }
 
-impl Running {
+impl RunningController {
     /// Opens the data directory, then starts Raft and the services.
     pub async fn start(config: &ControllerConfig, listeners: Listeners, parts: Parts) -> Result<Self, ControllerError> {
         let operators = pilothouse_raft::Threads::start("operators").map_err(StartError::Runtime)?;
@@ -186,10 +186,10 @@ impl Running {
         let security = config.tls.open_with_retry().await?;
         let certified = certified(&security, &config.bootstrap)?;
         let path = config.data_dir.clone();
-        let storage = pilothouse_storage::Settings {
+        let storage = pilothouse_storage::DirectoryOptions {
             on_fatal: parts.on_fatal.unwrap_or_else(|| OnFatal::exit_after(log_queue::flush)),
             expected_id: configured_id(&config.bootstrap).or(certified),
-            ..pilothouse_storage::Settings::default()
+            ..pilothouse_storage::DirectoryOptions::default()
         };
         let open = move || Directory::open_with(&path, storage).map(|directory| (directory, Files::of(&path).load()));
         let opened = tokio::task::spawn_blocking(open).await;
@@ -300,7 +300,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningController {
     /// A controller that is dropped without a stop ends at once and sends no farewells.
     fn drop(&mut self) {
         self.controller.tasks.stop();
@@ -367,12 +367,12 @@ fn settings(
     config: &ControllerConfig,
     advertise: Advertise,
     certified: Option<ControllerId>,
-) -> pilothouse_raft::Settings {
+) -> pilothouse_raft::NodeSettings {
     let (id, bootstrap): (Option<ControllerId>, _) = match &config.bootstrap {
         Bootstrap::Join => (certified, pilothouse_raft::Bootstrap::Join),
         Bootstrap::Found { id, members } => (Some(*id), pilothouse_raft::Bootstrap::InitialMembers(members.clone())),
     };
-    pilothouse_raft::Settings {
+    pilothouse_raft::NodeSettings {
         peer: advertise.peer,
         router: advertise.router,
         admin: advertise.admin,
@@ -380,6 +380,6 @@ fn settings(
         election_min_ms: config.raft.election_min_ms,
         election_max_ms: config.raft.election_max_ms,
         snapshot_every_entries: config.raft.snapshot_every_entries,
-        ..pilothouse_raft::Settings::new(config.name.clone(), id, bootstrap)
+        ..pilothouse_raft::NodeSettings::new(config.name.clone(), id, bootstrap)
     }
 }

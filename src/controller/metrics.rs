@@ -10,7 +10,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use pilothouse_domain::acceptance::Refusal;
-use pilothouse_domain::command::{Registered, RegistrationRefusal};
+use pilothouse_domain::command::{RegistrationEffect, RegistrationRefusal};
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
@@ -270,11 +270,11 @@ impl Metrics {
         self.refused.get_or_create(&Reason { reason }).inc();
     }
 
-    pub(super) fn registration(&self, outcome: &Result<Registered, RegistrationRefusal>) {
+    pub(super) fn registration(&self, outcome: &Result<RegistrationEffect, RegistrationRefusal>) {
         let effect = Name(match outcome {
-            Ok(Registered::New) => "new",
-            Ok(Registered::Updated) => "updated",
-            Ok(Registered::Unchanged) => "unchanged",
+            Ok(RegistrationEffect::New) => "new",
+            Ok(RegistrationEffect::Updated) => "updated",
+            Ok(RegistrationEffect::Unchanged) => "unchanged",
             Err(_) => "refused",
         });
         self.registrations.get_or_create(&Effect { effect }).inc();
@@ -300,7 +300,7 @@ impl Metrics {
             .clone()
     }
 
-    /// `reason` is `Denied::code`.
+    /// `reason` is `Denial::code`.
     pub(super) fn call_denied(&self, reason: &'static str) {
         self.calls_denied.get_or_create(&Reason { reason: Name(reason) }).inc();
     }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use pilothouse_domain::access::Denied;
-use pilothouse_domain::command::{Registered, Registration};
+use pilothouse_domain::access::Denial;
+use pilothouse_domain::command::{Registration, RegistrationEffect};
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::state_digest::Checkpoints;
-use pilothouse_domain::token::{Redeemed, Redemption, TokenRefusal};
+use pilothouse_domain::token::{Redemption, RedemptionKind, TokenRefusal};
 use pilothouse_proto::peer::Header;
 use pilothouse_proto::relay::relay_client::RelayClient;
 use pilothouse_proto::relay::{
@@ -58,7 +58,7 @@ pub(super) async fn register(
     registration: &Registration,
     hops: u32,
     within: Duration,
-) -> Result<(Registered, ClusterId), Status> {
+) -> Result<(RegistrationEffect, ClusterId), Status> {
     let answer = ask(node, to, within, |mut client, header| async move {
         let wire = registration::to_wire(registration);
         let mut request = Request::new(RelayRegister {
@@ -78,7 +78,7 @@ pub(super) async fn register_many<'r>(
     to: ControllerId,
     registrations: impl Iterator<Item = &'r Registration>,
     within: Duration,
-) -> Result<Vec<Option<Registered>>, Status> {
+) -> Result<Vec<Option<RegistrationEffect>>, Status> {
     let requests = registrations.map(registration::to_wire).collect();
     let answer = ask(node, to, within, |mut client, header| async move {
         let mut request = Request::new(RelayRegisterMany {
@@ -98,7 +98,7 @@ pub(super) async fn redeem_token(
     redemption: &Redemption,
     hops: u32,
     within: Duration,
-) -> Option<Result<Redeemed, TokenRefusal>> {
+) -> Option<Result<RedemptionKind, TokenRefusal>> {
     let answer = ask(node, to, within, |mut client, header| async move {
         let mut request = Request::new(token::to_wire(redemption, Some(header), hops));
         request.set_timeout(within);
@@ -290,7 +290,7 @@ pub(super) async fn reports_removal(node: &Node, other: ControllerId, within: Du
     match answer.await {
         Ok(removed) => removed,
         // The certificate of a removed controller is rejected for every request, this one included.
-        Err(status) => reason_of(&status) == Some(Denied::Retired.code()),
+        Err(status) => reason_of(&status) == Some(Denial::Retired.code()),
     }
 }
 

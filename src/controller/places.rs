@@ -18,7 +18,7 @@ const LARGEST_SHARE: usize = 16;
 
 /// Most connections of each port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Places {
+pub(super) struct ConnectionQuotas {
     pub(super) routers: usize,
     pub(super) admins: usize,
     pub(super) socket: usize,
@@ -28,12 +28,12 @@ pub(super) struct Places {
 
 /// Most sessions of this process, if each has its own connection.
 pub(super) fn session_capacity() -> u64 {
-    Places::within(pilothouse_ops::descriptors::limit())
+    ConnectionQuotas::within(pilothouse_ops::descriptors::limit())
         .routers
         .min(SESSIONS_MAX) as u64
 }
 
-impl Places {
+impl ConnectionQuotas {
     /// The limits for a process that may have this many descriptors.
     pub(super) fn within(descriptors: u64) -> Self {
         let descriptors = usize::try_from(descriptors).unwrap_or(usize::MAX);
@@ -61,19 +61,19 @@ mod tests {
 
     #[test]
     fn ports_leave_descriptors_for_the_log_whatever_the_limit_is() {
-        let places = Places::within(1 << 20);
+        let places = ConnectionQuotas::within(1 << 20);
         assert_eq!(
             (places.routers, places.peers),
             (SESSIONS_MAX + SESSIONS_MAX / 4, PEER_CONNECTIONS_MAX)
         );
         for limit in [512, 1_024, 4_096, 20_000] {
-            let Places {
+            let ConnectionQuotas {
                 routers,
                 admins,
                 socket,
                 peers,
                 probes,
-            } = Places::within(limit);
+            } = ConnectionQuotas::within(limit);
             let all = routers + admins + socket + peers + probes;
             assert!(all + KEPT_DESCRIPTORS <= limit as usize, "{all} of {limit}");
             assert!(

@@ -12,12 +12,12 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tower::Service as _;
 
-use super::accept::{CONNECTIONS_PER_ROUTER, Connections, Limits, LocalSocket, Secured};
+use super::accept::{CONNECTIONS_PER_ROUTER, Connections, Limits, LocalSocket, SecuredTcp};
 use super::admin_service::AdminService;
 use super::controller::Controller;
 use super::guard::{self, Judge, guarded};
 use super::listeners::{AdminSocket, Listeners};
-use super::places::Places;
+use super::places::ConnectionQuotas;
 use super::routers::SessionTimeouts;
 use super::server::{Handler, Protocols, serve};
 use super::{dashboard, inspection};
@@ -67,7 +67,7 @@ impl Ports {
         let (stop, stop_peers) = (CancellationToken::new(), CancellationToken::new());
         let connections = port_connections(controller);
         let [routers, admins, local, peers, probes] = &connections;
-        let gate = |kind| Secured(controller.security.clone(), kind);
+        let gate = |kind| SecuredTcp(controller.security.clone(), kind);
         let Listeners {
             peer,
             router,
@@ -159,7 +159,7 @@ impl Drop for Ports {
 
 /// The connections of each port, with its limits.
 fn port_connections(controller: &Controller) -> [Connections; 5] {
-    let places = Places::within(descriptors::limit());
+    let places = ConnectionQuotas::within(descriptors::limit());
     let connections = |port, limits| Connections::new(limits, controller.metrics.connections_refused(port));
     let routers = connections(
         "router",
@@ -187,7 +187,7 @@ fn serve_probes(
     surface: HttpService,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
-    let coming = probes.incoming(listener, Secured(controller.security.clone(), ListenerKind::Http));
+    let coming = probes.incoming(listener, SecuredTcp(controller.security.clone(), ListenerKind::Http));
     let serving = serve_callers(coming, |io| io.caller().clone(), surface, stop.cancelled_owned());
     controller.tasks.spawn("http port", serving)
 }
@@ -201,7 +201,7 @@ fn serve_peers(
     let routes = Routes::new(controller.relay_service().server()).add_service(controller.node.peer_service());
     let (routes, node) = (guarded(routes, judge(controller)), controller.node.clone());
     let incoming = peers
-        .incoming(listener, Secured(controller.security.clone(), ListenerKind::Peer))
+        .incoming(listener, SecuredTcp(controller.security.clone(), ListenerKind::Peer))
         .map_ok(|connection| {
             let caller = connection.caller().clone();
             (connection, caller)

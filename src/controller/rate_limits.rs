@@ -43,7 +43,7 @@ pub const PACED_TOKENS_MAX: usize = 10_000;
 pub(super) struct RateLimits {
     /// Origin of the limiters' timestamps.
     began: Instant,
-    failed: Mutex<Failed>,
+    failed: Mutex<FailureLimiters>,
     registrations: Mutex<KeyedLimiter<RouterId>>,
     renewals: Mutex<KeyedLimiter<RouterId>>,
     refused_renewals: Mutex<KeyedLimiter<RouterId>>,
@@ -51,7 +51,7 @@ pub(super) struct RateLimits {
 }
 
 #[derive(Debug)]
-struct Failed {
+struct FailureLimiters {
     of_token: KeyedLimiter<TokenId>,
     of_unknown: Bucket,
 }
@@ -61,7 +61,7 @@ impl Default for RateLimits {
         let of_token = KeyedLimiter::new(FAILED_ENROLMENTS_PER_TOKEN, PACED_TOKENS_MAX);
         Self {
             began: Instant::now(),
-            failed: Mutex::new(Failed {
+            failed: Mutex::new(FailureLimiters {
                 of_token,
                 of_unknown: Bucket::default(),
             }),

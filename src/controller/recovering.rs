@@ -63,7 +63,7 @@ fn listed(ids: &[ControllerId]) -> String {
 }
 
 #[derive(Debug, Clone)]
-pub struct Recovered {
+pub struct RecoveryOutcome {
     /// The state with which the controller continues.
     pub state: ClusterState,
     pub id: ControllerId,
@@ -191,7 +191,7 @@ impl Plan {
     ///
     /// # Errors
     /// After an error, the old directory is still in place.
-    pub async fn carry_out(self) -> Result<Recovered, RecoveryError> {
+    pub async fn carry_out(self) -> Result<RecoveryOutcome, RecoveryError> {
         let Self {
             from,
             member,
@@ -223,7 +223,7 @@ impl Plan {
         let names = (since_1970().as_secs()..).map(|time| replacement::beside(data_dir, &format!("{KEPT}-{time}")));
         let kept = if *keeps { names.into_iter().find(free) } else { None };
         replacement::replace(&made, data_dir, kept.as_deref()).map_err(failed)?;
-        Ok(Recovered {
+        Ok(RecoveryOutcome {
             id: member.id,
             state: self.recovered,
             kept,

@@ -13,14 +13,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use self::gather::{Gathered, QUEUE_BYTES_MAX, QUEUE_MAX, Waiting};
+use self::gather::{BatchOutcome, QUEUE_BYTES_MAX, QUEUE_MAX, QueuedRegistration};
 use super::findings::Arrivals;
 use super::leader::{Leader, Location};
 use super::metrics::Metrics;
 use super::peers;
 use super::tasks::Tasks;
 use super::traces::{Parent, Traces};
-use pilothouse_domain::command::{Registered, Registration, RegistrationRefusal};
+use pilothouse_domain::command::{Registration, RegistrationEffect, RegistrationRefusal};
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_raft::Node;
 use pilothouse_rpc::errors::{NotServing, RegisterError};
@@ -44,15 +44,15 @@ const FORWARD_WITHIN: Duration = Duration::from_secs(3);
 pub(super) struct Registrar {
     node: Node,
     leader: Leader,
-    queue: mpsc::Sender<Waiting>,
-    to_leader: mpsc::Sender<forward::Waiting>,
+    queue: mpsc::Sender<QueuedRegistration>,
+    to_leader: mpsc::Sender<forward::RegistrationToForward>,
     /// Bytes that both queues can still hold.
     room: Arc<Semaphore>,
     traces: Traces,
 }
 
 /// The outcome of a registration; `None` if no leader has decided.
-type Decision = Option<Result<Registered, RegisterError>>;
+type Decision = Option<Result<RegistrationEffect, RegisterError>>;
 
 impl Registrar {
     /// Starts to batch registrations; ends when the last clone is dropped.
@@ -73,7 +73,10 @@ impl Registrar {
     }
 
     /// Registers a router that called this controller.
-    pub(super) async fn register(&self, registration: Registration) -> Result<(Registered, ClusterId), RegisterError> {
+    pub(super) async fn register(
+        &self,
+        registration: Registration,
+    ) -> Result<(RegistrationEffect, ClusterId), RegisterError> {
         let (began, cluster, registration) = (Instant::now(), self.cluster()?, Arc::new(registration));
         let trace = self.traces.of_registration(&registration, || self.node.me().id);
         let _span = trace.clone().map(|place| place.begin("register"));
@@ -107,7 +110,7 @@ impl Registrar {
         registration: Registration,
         by: ControllerId,
         hops: u32,
-    ) -> Result<(Registered, ClusterId), RegisterError> {
+    ) -> Result<(RegistrationEffect, ClusterId), RegisterError> {
         let (began, cluster, registration) = (Instant::now(), self.cluster()?, Arc::new(registration));
         let trace = self.traces.of_registration(&registration, || Some(by));
         let decided = tokio::time::timeout(FORWARD_WITHIN, self.attempt(&registration, hops, trace.as_ref()))
@@ -146,7 +149,7 @@ impl Registrar {
         let bytes = gather::size(&registration);
         let queued = self.place(bytes).and_then(|place| {
             self.queue
-                .try_send(Waiting {
+                .try_send(QueuedRegistration {
                     registration,
                     answer,
                     bytes,
@@ -159,10 +162,10 @@ impl Registrar {
             return Some(Err(RegisterError::Overloaded { limit: QUEUE_MAX }));
         }
         match outcome.await {
-            Ok(Gathered::Judged(Ok(registered))) => Some(Ok(registered)),
-            Ok(Gathered::Judged(Err(refusal))) => Some(Err(refusal.into())),
-            Ok(Gathered::NoRoom(short)) => Some(Err(RegisterError::NoRoom(short))),
-            Ok(Gathered::NotWritten) | Err(_) => None,
+            Ok(BatchOutcome::Judged(Ok(registered))) => Some(Ok(registered)),
+            Ok(BatchOutcome::Judged(Err(refusal))) => Some(Err(refusal.into())),
+            Ok(BatchOutcome::NoRoom(short)) => Some(Err(RegisterError::NoRoom(short))),
+            Ok(BatchOutcome::NotWritten) | Err(_) => None,
         }
     }
 
@@ -176,7 +179,7 @@ impl Registrar {
         }
         let (answer, decided) = oneshot::channel();
         let queued = self.place(bytes).and_then(|place| {
-            let waiting = forward::Waiting {
+            let waiting = forward::RegistrationToForward {
                 registration: registration.clone(),
                 answer,
                 _place: place,
@@ -203,7 +206,7 @@ fn is_stale(error: &RegisterError, registration: &Registration) -> bool {
 }
 
 /// What the leader's answer decides.
-fn decision(answer: Result<(Registered, ClusterId), Status>) -> Decision {
+fn decision(answer: Result<(RegistrationEffect, ClusterId), Status>) -> Decision {
     match answer {
         Ok((registered, _)) => Some(Ok(registered)),
         // The leader has decided about the registration itself. Any other failure may be temporary.

@@ -59,14 +59,14 @@ impl RouterPresence {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Gathered {
+pub(super) struct ClusterSessions {
     pub(super) routers: BTreeMap<RouterId, RouterPresence>,
     pub(super) unreachable: Vec<ControllerId>,
     /// For how long each member knows all of its sessions; `None` if it does not say.
     pub(super) remembers_ms: BTreeMap<ControllerId, Option<u64>>,
 }
 
-impl Gathered {
+impl ClusterSessions {
     fn add(&mut self, controller: ControllerId, answer: Option<SessionsResponse>) {
         self.remembers_ms
             .insert(controller, answer.as_ref().and_then(|answer| answer.remembers_ms));
@@ -180,8 +180,8 @@ impl Sessions {
             .collect()
     }
 
-    pub(super) async fn gather(&self, only: &str) -> Gathered {
-        let mut gathered = Gathered::default();
+    pub(super) async fn gather(&self, only: &str) -> ClusterSessions {
+        let mut gathered = ClusterSessions::default();
         for (id, answer) in self.ask_all(false, only).await {
             gathered.add(id, answer);
         }

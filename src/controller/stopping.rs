@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::Running;
+use super::RunningController;
 use super::serving::Stage;
 
 /// Longest stop, after which a service manager may kill the process. A longer `drain_s` is added to it.
@@ -16,7 +16,7 @@ const LEAVE_WITHIN: Duration = Duration::from_millis(1_250);
 /// Longest wait for Raft to stop and flush: Raft's own limit, and time for one sync of the log.
 const RAFT_STOPS_WITHIN: Duration = Duration::from_millis(2_500);
 
-impl Running {
+impl RunningController {
     /// Stops within [`STOP_WITHIN`].
     pub async fn stop(mut self) {
         self.unready();

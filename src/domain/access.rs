@@ -200,7 +200,7 @@ pub fn access(path: &str) -> Option<Access> {
 /// Why a call is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "snake_case")]
-pub enum Denied {
+pub enum Denial {
     /// The table does not contain the RPC.
     #[error("this port has no such RPC")]
     #[strum(serialize = "unknown_rpc")]
@@ -225,7 +225,7 @@ pub enum Denied {
     NotAMember,
 }
 
-impl Denied {
+impl Denial {
     /// Stable code. New ones are added; existing ones never change.
     #[must_use]
     pub fn code(self) -> &'static str {
@@ -276,30 +276,30 @@ pub struct IdentityStatus {
 }
 
 /// Decides whether a caller may call an RPC.
-pub fn judge(path: &str, caller: &Caller, status: IdentityStatus) -> Result<Access, Denied> {
-    grant(access(path).ok_or(Denied::Unknown)?, caller, status)
+pub fn judge(path: &str, caller: &Caller, status: IdentityStatus) -> Result<Access, Denial> {
+    grant(access(path).ok_or(Denial::Unknown)?, caller, status)
 }
 
 /// Decides whether a caller meets an access rule.
-pub fn grant(access: Access, caller: &Caller, status: IdentityStatus) -> Result<Access, Denied> {
+pub fn grant(access: Access, caller: &Caller, status: IdentityStatus) -> Result<Access, Denial> {
     if status.retired {
-        return Err(Denied::Retired);
+        return Err(Denial::Retired);
     }
     if status.banned {
-        return Err(Denied::Banned);
+        return Err(Denial::Banned);
     }
     if status.replaced {
-        return Err(Denied::Replaced);
+        return Err(Denial::Replaced);
     }
     let role = match (access, caller) {
         (Access::Anyone, _) | (_, Caller::Plain) => return Ok(access),
         (Access::Identified | Access::Admin | Access::Viewer, Caller::Local(_)) => return Ok(access),
-        (_, Caller::Anonymous) => return Err(Denied::NoCertificate),
-        (_, Caller::Local(_)) => return Err(Denied::WrongRole(access)),
+        (_, Caller::Anonymous) => return Err(Denial::NoCertificate),
+        (_, Caller::Local(_)) => return Err(Denial::WrongRole(access)),
         (_, Caller::Verified(principal, _)) => &principal.role,
     };
     if status.joining && matches!(access, Access::Member | Access::Admin | Access::Viewer) {
-        return Err(Denied::NotAMember);
+        return Err(Denial::NotAMember);
     }
     let allowed = match access {
         Access::Anyone | Access::Identified => true,
@@ -311,7 +311,7 @@ pub fn grant(access: Access, caller: &Caller, status: IdentityStatus) -> Result<
     if allowed {
         Ok(access)
     } else {
-        Err(Denied::WrongRole(access))
+        Err(Denial::WrongRole(access))
     }
 }
 
@@ -355,7 +355,7 @@ mod tests {
         assert_eq!(allowed(Access::Viewer), [true, false, true, true, false, true]);
         assert_eq!(
             judge("/x.Y/Z", &Caller::Plain, IdentityStatus::default()),
-            Err(Denied::Unknown)
+            Err(Denial::Unknown)
         );
     }
 
@@ -368,7 +368,7 @@ mod tests {
             };
             assert_eq!(
                 judge(path, &verified("spiffe://x/controller/1"), retired),
-                Err(Denied::Retired)
+                Err(Denial::Retired)
             );
             let banned = IdentityStatus {
                 banned: true,
@@ -376,7 +376,7 @@ mod tests {
             };
             assert_eq!(
                 judge(path, &verified("spiffe://x/router/r"), banned),
-                Err(Denied::Banned)
+                Err(Denial::Banned)
             );
             let replaced = IdentityStatus {
                 replaced: true,
@@ -384,7 +384,7 @@ mod tests {
             };
             assert_eq!(
                 judge(path, &verified("spiffe://x/router/r"), replaced),
-                Err(Denied::Replaced)
+                Err(Denial::Replaced)
             );
         }
     }
@@ -397,8 +397,8 @@ mod tests {
         };
         for (path, access) in TABLE {
             let expected = match access {
-                Access::Member | Access::Admin | Access::Viewer => Err(Denied::NotAMember),
-                Access::Router => Err(Denied::WrongRole(Access::Router)),
+                Access::Member | Access::Admin | Access::Viewer => Err(Denial::NotAMember),
+                Access::Router => Err(Denial::WrongRole(Access::Router)),
                 access => Ok(*access),
             };
             assert_eq!(

@@ -12,7 +12,7 @@ use super::ids::{AdminId, BootId, ControllerId, RouterId, TokenId};
 use super::labels::Labels;
 use super::membership::PublicKey;
 use super::negotiation::ProtocolRange;
-use super::token::{Redeemed, Redemption, Token, TokenRefusal};
+use super::token::{Redemption, RedemptionKind, Token, TokenRefusal};
 
 /// Most registrations in one log entry.
 pub const REGISTRATIONS_PER_ENTRY_MAX: usize = 512;
@@ -128,7 +128,7 @@ pub enum Outcome {
     /// The command was applied and has no result.
     Done,
     /// The outcome of each registration, in order.
-    Registered(Vec<Result<Registered, RegistrationRefusal>>),
+    Registered(Vec<Result<RegistrationEffect, RegistrationRefusal>>),
     /// The router is not registered.
     Forgotten {
         /// Whether it was registered before.
@@ -152,7 +152,7 @@ pub enum Outcome {
     /// The expiry time of the new token, in milliseconds since 1970.
     TokenCreated(Result<u64, TokenRefusal>),
     /// Whether the token was redeemed for the first time.
-    TokenRedeemed(Result<Redeemed, TokenRefusal>),
+    TokenRedeemed(Result<RedemptionKind, TokenRefusal>),
     /// The cluster's feature level, which may be higher than the requested one.
     Raised(FeatureLevel),
     /// The applied time was set back.
@@ -166,7 +166,7 @@ pub enum Outcome {
 
 /// The effect of a registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Registered {
+pub enum RegistrationEffect {
     /// The router was not registered before.
     New,
     /// The router's description changed.
@@ -355,8 +355,8 @@ impl fmt::Display for Outcome {
             Self::Allowed { existed } => write!(f, "allowed (was banned: {existed})"),
             Self::AdminBanned { changed } => write!(f, "set the ban of an admin (changed: {changed})"),
             Self::TokenCreated(Ok(expires_ms)) => write!(f, "created a token until {expires_ms}"),
-            Self::TokenRedeemed(Ok(Redeemed::First)) => f.write_str("redeemed a token"),
-            Self::TokenRedeemed(Ok(Redeemed::Again)) => f.write_str("redeemed a token again"),
+            Self::TokenRedeemed(Ok(RedemptionKind::First)) => f.write_str("redeemed a token"),
+            Self::TokenRedeemed(Ok(RedemptionKind::Again)) => f.write_str("redeemed a token again"),
             Self::TokenCreated(Err(refusal)) | Self::TokenRedeemed(Err(refusal)) => refusal.fmt(f),
             Self::Raised(level) => write!(f, "the feature level is {level}"),
             Self::TimeReset { before_ms } => write!(f, "reset the replicated time, which was {before_ms}"),

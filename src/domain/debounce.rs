@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// How long a condition must be present or absent before its state changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bounds {
+pub struct DebounceDelays {
     /// Time until a present condition becomes active.
     pub begins_after: Duration,
     /// Time until an absent condition becomes inactive.
@@ -40,7 +40,7 @@ impl Debounce {
     }
 
     /// Records an observation, and returns whether the condition is active now.
-    pub fn look(&mut self, present: bool, now: Duration, bounds: Bounds) -> bool {
+    pub fn look(&mut self, present: bool, now: Duration, bounds: DebounceDelays) -> bool {
         if present {
             self.absent_since = None;
             let since = *self.present_since.get_or_insert(now);
@@ -59,7 +59,7 @@ impl Debounce {
 mod tests {
     use super::*;
 
-    const BOUNDS: Bounds = Bounds {
+    const BOUNDS: DebounceDelays = DebounceDelays {
         begins_after: Duration::from_secs(60),
         ends_after: Duration::from_secs(10),
     };

@@ -150,7 +150,7 @@ pub struct ProtocolSupport {
 
 /// The result of a negotiation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Agreed {
+pub struct NegotiatedTerms {
     /// The newest version that both sides support.
     pub protocol: ProtocolVersion,
     /// The optional features that both sides support.
@@ -213,7 +213,7 @@ fn listed(names: &BTreeSet<String>) -> String {
 ///
 /// # Errors
 /// Returns [`Incompatible`] with what both sides support.
-pub fn negotiate(ours: &ProtocolSupport, theirs: &ProtocolSupport) -> Result<Agreed, Incompatible> {
+pub fn negotiate(ours: &ProtocolSupport, theirs: &ProtocolSupport) -> Result<NegotiatedTerms, Incompatible> {
     let common = ours
         .protocols
         .intersect(theirs.protocols)
@@ -229,7 +229,7 @@ pub fn negotiate(ours: &ProtocolSupport, theirs: &ProtocolSupport) -> Result<Agr
         });
     }
     let capabilities = ours.capabilities.intersection(&theirs.capabilities).cloned().collect();
-    Ok(Agreed {
+    Ok(NegotiatedTerms {
         protocol: common.max(),
         capabilities,
     })

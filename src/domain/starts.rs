@@ -69,14 +69,14 @@ impl Lineage {
 
 /// The part of the log that a member acknowledged to this controller while this controller was the leader.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Acknowledged {
+pub struct AcknowledgedLog {
     /// Highest acknowledged index that was committed. No leader replaces entries up to it.
     committed: Option<u64>,
     /// The latest term in which this controller was the leader, and the highest index that was acknowledged in it.
     latest: Option<(u64, u64)>,
 }
 
-impl Acknowledged {
+impl AcknowledgedLog {
     /// Records that the member acknowledged all entries up to `index` to the leader of this term.
     pub fn matched(&mut self, term: u64, index: u64, committed: Option<u64>) {
         self.committed = self.committed.max(committed.map(|committed| committed.min(index)));
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn missing_acknowledged_entries_are_lost() {
-        let mut known = Acknowledged::default();
+        let mut known = AcknowledgedLog::default();
         assert!(!known.has_lost(3, 1));
         known.matched(3, 100, Some(95));
         assert!(known.has_lost(3, 100) && !known.has_lost(3, 101));

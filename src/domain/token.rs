@@ -81,7 +81,7 @@ pub struct Redemption {
 
 /// Whether a token was redeemed before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Redeemed {
+pub enum RedemptionKind {
     /// The token was redeemed for the first time, and now belongs to this key.
     First,
     /// The token was redeemed by the same key before.
@@ -244,7 +244,7 @@ impl TokenRecord {
 
     /// Checks whether the token can be redeemed at this time. The secret is checked first, so that the result reveals
     /// nothing without it.
-    pub fn judge(&self, redemption: &Redemption, now_ms: u64) -> Result<Redeemed, TokenRefusal> {
+    pub fn judge(&self, redemption: &Redemption, now_ms: u64) -> Result<RedemptionKind, TokenRefusal> {
         if !same(&self.secret_sha256, &redemption.secret_sha256) {
             return Err(TokenRefusal::WrongSecret);
         }
@@ -263,8 +263,8 @@ impl TokenRecord {
         }
         match self.key_of(&redemption.subject) {
             None if self.users().count() >= self.uses() => Err(TokenRefusal::Exhausted),
-            None => Ok(Redeemed::First),
-            Some(key) if same(key, &redemption.key_sha256) => Ok(Redeemed::Again),
+            None => Ok(RedemptionKind::First),
+            Some(key) if same(key, &redemption.key_sha256) => Ok(RedemptionKind::Again),
             Some(_) => Err(TokenRefusal::Used),
         }
     }

@@ -15,13 +15,13 @@ use super::LogThrottle;
 
 /// The call site of a warning. All records of the `log` crate share one, so the module that logged them is part of the
 /// key.
-type Place = (Identifier, String);
+type CallSite = (Identifier, String);
 
 /// Drops a library's warning if the same call site logged within the last minute. Less severe records pass: an operator
 /// asked for them.
 #[derive(Debug, Default)]
 pub struct LibraryLogThrottle {
-    said: Mutex<HashMap<Place, LogThrottle>>,
+    said: Mutex<HashMap<CallSite, LogThrottle>>,
 }
 
 impl<S: Subscriber> Layer<S> for LibraryLogThrottle {
@@ -30,7 +30,7 @@ impl<S: Subscriber> Layer<S> for LibraryLogThrottle {
         if *about.level() > Level::WARN || about.target().starts_with("pilothouse") {
             return true;
         }
-        let mut of = Logged::default();
+        let mut of = LogTarget::default();
         event.record(&mut of);
         let mut said = self.said.lock();
         said.entry((about.callsite(), of.0)).or_default().allow()
@@ -39,9 +39,9 @@ impl<S: Subscriber> Layer<S> for LibraryLogThrottle {
 
 /// The module that a record of the `log` crate came from.
 #[derive(Default)]
-struct Logged(String);
+struct LogTarget(String);
 
-impl Visit for Logged {
+impl Visit for LogTarget {
     fn record_str(&mut self, field: &Field, value: &str) {
         if field.name() == "log.target" {
             value.clone_into(&mut self.0);

@@ -22,12 +22,12 @@ pub struct LogQueue {
 
 #[derive(Debug, Default)]
 struct Shared {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<Backlog>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct Backlog {
     text: Vec<u8>,
     tail: VecDeque<u8>,
     /// Whether the thread is writing lines that it took from the queue.
@@ -60,7 +60,7 @@ impl LogQueue {
     /// Waits until all lines are written, for at most [`FLUSHED_WITHIN`].
     fn flush_lines(&self) {
         let waiting = self.shared.lock();
-        let pending = |waiting: &mut Waiting| waiting.writing || !waiting.text.is_empty();
+        let pending = |waiting: &mut Backlog| waiting.writing || !waiting.text.is_empty();
         drop(self.shared.changed.wait_timeout_while(waiting, FLUSHED_WITHIN, pending));
     }
 }
@@ -79,7 +79,7 @@ pub fn tail() -> String {
     LOG.get().map(text).unwrap_or_default()
 }
 
-impl Waiting {
+impl Backlog {
     fn keep(&mut self, line: &[u8]) {
         self.tail.extend(line);
         while self.tail.len() > TAIL_BYTES_MAX {
@@ -118,7 +118,7 @@ impl Shared {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, Backlog> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn the_tail_has_the_newest_whole_lines_within_its_limit() {
-        let mut waiting = Waiting::default();
+        let mut waiting = Backlog::default();
         (0..30_000).for_each(|number| waiting.keep(format!("line {number}\n").as_bytes()));
         let tail = waiting.tail.make_contiguous();
         assert!(tail.starts_with(b"line ") && tail.ends_with(b"line 29999\n"));

@@ -16,7 +16,7 @@ use super::identity::{self, MembershipView, ParsedHeader, PeerRejected};
 use super::node::Node;
 use super::node_inner::NodeInner;
 use super::peer_record::PeerRecord;
-use super::settings::{Bootstrap, InitialMember, Seams, Settings};
+use super::settings::{Bootstrap, InitialMember, NodeSettings, Seams};
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::controller_list::{ClusterIdentity, Epoch};
 use pilothouse_domain::ids::{ClusterId, ControllerId};
@@ -70,7 +70,7 @@ enum Obstacle {
 impl Node {
     /// Starts a node on an open data directory. Raft starts now if the directory has an identity, else once the node
     /// has joined or formed a cluster.
-    pub async fn start(settings: Settings, directory: Directory, seams: Seams) -> Result<Self, StartError> {
+    pub async fn start(settings: NodeSettings, directory: Directory, seams: Seams) -> Result<Self, StartError> {
         settings.check()?;
         directory.check_owner(settings.id, None)?;
         let node = Self {

@@ -34,7 +34,7 @@ const CONFIRM_MS_MAX: u64 = 5_000;
 /// How often the address is tried meanwhile.
 const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-type Changing = ChangeMembers<u64, Member>;
+type MemberChanges = ChangeMembers<u64, Member>;
 
 impl Node {
     /// Executes one step of a membership plan. `last` is the position of the last membership entry; the step fails if
@@ -44,24 +44,24 @@ impl Node {
             Step::HandOver { to } => self.transfer_leadership(*to).await.map(|()| last),
             Step::AddLearner(member) => {
                 enlist(self, member).await?;
-                change(self, Changing::AddNodes(one(member)), last).await
+                change(self, MemberChanges::AddNodes(one(member)), last).await
             }
             Step::SetVoters(voters) => {
                 let voters: BTreeSet<u64> = voters.iter().map(|id| id.get()).collect();
-                change(self, Changing::ReplaceAllVoters(voters), last).await
+                change(self, MemberChanges::ReplaceAllVoters(voters), last).await
             }
             Step::AwaitApplied(id) => {
                 await_applied(self, *id, last).await;
                 Ok(last)
             }
-            Step::ReplaceMember(member) => change(self, Changing::SetNodes(one(member)), last).await,
+            Step::ReplaceMember(member) => change(self, MemberChanges::SetNodes(one(member)), last).await,
             Step::ConfirmAddresses {
                 id,
                 incarnation,
                 peer,
                 services,
             } => confirm(self, (*id, *incarnation), peer, services).await.map(|()| last),
-            Step::RemoveLearner(id) => change(self, Changing::RemoveNodes([id.get()].into()), last).await,
+            Step::RemoveLearner(id) => change(self, MemberChanges::RemoveNodes([id.get()].into()), last).await,
             Step::NotifyRemoved(_) => Err(ChangeError::NotHere),
         }
     }
@@ -110,7 +110,7 @@ fn one(member: &Member) -> BTreeMap<u64, Member> {
 }
 
 /// Runs in a separate task to the end, so that a cancelled caller does not leave a change half done.
-async fn change(node: &Node, members: Changing, last: LogPosition) -> Result<LogPosition, ChangeError> {
+async fn change(node: &Node, members: MemberChanges, last: LogPosition) -> Result<LogPosition, ChangeError> {
     let raft = node.running().map_err(|reason| ChangeError::NotRunning { reason })?;
     let guard = Precondition::LastMembershipLogId {
         last_membership_log_id: Some(log_id_at(last)),
@@ -198,10 +198,15 @@ async fn await_applied(node: &Node, id: ControllerId, entry: LogPosition) {
 }
 
 /// The controller that must respond: its id and incarnation.
-type Expected = (ControllerId, Incarnation);
+type ExpectedPeer = (ControllerId, Incarnation);
 
 /// Waits until the member responds at each of these addresses. Tries each at least once.
-async fn confirm(node: &Node, expected: Expected, peer: &[Endpoint], services: &[Endpoint]) -> Result<(), ChangeError> {
+async fn confirm(
+    node: &Node,
+    expected: ExpectedPeer,
+    peer: &[Endpoint],
+    services: &[Endpoint],
+) -> Result<(), ChangeError> {
     let deadline = Instant::now() + Duration::from_millis(CONFIRM_MS_MAX);
     let peers = peer.iter().map(|at| (at, true));
     for (at, is_peer) in peers.chain(services.iter().map(|at| (at, false))) {
@@ -227,7 +232,7 @@ async fn confirm(node: &Node, expected: Expected, peer: &[Endpoint], services: &
     Ok(())
 }
 
-async fn responds_as(node: &Node, at: &Endpoint, (id, incarnation): Expected) -> Result<(), String> {
+async fn responds_as(node: &Node, at: &Endpoint, (id, incarnation): ExpectedPeer) -> Result<(), String> {
     let record = discovery::identify(node.dialer(), Some(id), at)
         .await
         .map_err(|error| error.to_string())?;

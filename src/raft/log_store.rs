@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::codec::{self, CodecError};
 use super::log_sizes::LogSizes;
-use super::network::bounds::{BaseTerm, Bounds};
+use super::network::bounds::{BaseTerm, TermAndIndexBounds};
 use super::recent_entries::RecentEntries;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use pilothouse_proto::store;
@@ -117,18 +117,18 @@ impl LogStore {
     }
 
     /// Limits of the terms and indexes in messages from peers.
-    pub(super) fn bounds(&self) -> Bounds {
+    pub(super) fn bounds(&self) -> TermAndIndexBounds {
         self.bounds_for(None)
     }
 
     /// The same for a message with this vote, which may raise them.
-    pub(super) fn bounds_for(&self, claimed: Option<&store::Vote>) -> Bounds {
+    pub(super) fn bounds_for(&self, claimed: Option<&store::Vote>) -> TermAndIndexBounds {
         self.cache(|cache| {
             let (own, claimed) = (
                 cache.vote.map_or(0, |vote| vote.leader_id.term),
                 claimed.map_or(0, |vote| vote.term),
             );
-            Bounds::new(
+            TermAndIndexBounds::new(
                 cache.base_term.follow(own, claimed, std::time::Instant::now()),
                 cache.last.map(|id| id.index),
             )

@@ -20,7 +20,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::log_store::LogStore;
 use super::node_inner::RaftHandle;
-use super::settings::{Bootstrap, Settings};
+use super::settings::{Bootstrap, NodeSettings};
 use super::snapshot::RaftSnapshot;
 use super::state_machine::tests::{identity, membership_of};
 use super::state_machine::{AppliedState, StateMachine};
@@ -146,7 +146,7 @@ struct Cluster {
 
 /// The configuration of a controller, with shorter times.
 fn config() -> openraft::Config {
-    let mut settings = Settings::new(ControllerName::new("controller-1").unwrap(), None, Bootstrap::Join);
+    let mut settings = NodeSettings::new(ControllerName::new("controller-1").unwrap(), None, Bootstrap::Join);
     (
         settings.heartbeat_ms,
         settings.election_min_ms,

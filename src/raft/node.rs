@@ -22,10 +22,10 @@ use super::network::discovery;
 use super::network::peer_channel::{ChannelPool, Traffic};
 use super::node_inner::{NodeInner, RaftHandle};
 use super::peer_record::PeerRecord;
-use super::settings::{Bootstrap, Settings};
+use super::settings::{Bootstrap, NodeSettings};
 use super::state_machine::ListDefect;
 use super::status::Status;
-use super::timekeeping::Timekeeping;
+use super::timekeeping::Timekeeper;
 use super::types::Vote;
 use pilothouse_domain::controller_list::ListState;
 use pilothouse_domain::disk_space::Shortage;
@@ -50,7 +50,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &NodeSettings {
         &self.inner.settings
     }
 
@@ -124,7 +124,7 @@ impl Node {
             .filter(|_| status.leader_contact_age().is_some_and(|age| age <= lease))
     }
 
-    pub fn clocks(&self) -> &Timekeeping {
+    pub fn clocks(&self) -> &Timekeeper {
         &self.inner.clocks
     }
 

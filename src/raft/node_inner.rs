@@ -13,11 +13,11 @@ use super::links::Links;
 use super::log_store::LogStore;
 use super::network::peer_channel::ChannelPool;
 use super::peer_tracker::PeerTracker;
-use super::settings::{Seams, Settings};
+use super::settings::{NodeSettings, Seams};
 use super::state_machine::{AppliedState, StateMachine};
 use super::status::{LeaderContact, Status};
 use super::threads::Threads;
-use super::timekeeping::Timekeeping;
+use super::timekeeping::Timekeeper;
 use super::types::TypeConfig;
 use pilothouse_ops::{KeyedLogThrottle, Latency};
 use pilothouse_storage::Directory;
@@ -29,7 +29,7 @@ pub(super) const TRIALS_MAX: usize = 1;
 pub(super) type RaftHandle = Raft<TypeConfig, StateMachine>;
 
 pub(super) struct NodeInner {
-    pub(super) settings: Settings,
+    pub(super) settings: NodeSettings,
     pub(super) seams: Seams,
     pub(super) directory: Directory,
     pub(super) applied: Arc<AppliedState>,
@@ -39,7 +39,7 @@ pub(super) struct NodeInner {
     pub(super) contact: LeaderContact,
     rejections: KeyedLogThrottle,
     pub(super) links: Arc<Links>,
-    pub(super) clocks: Arc<Timekeeping>,
+    pub(super) clocks: Arc<Timekeeper>,
     pub(super) disk_space: MemberDisks,
     pub(super) proposal_latency: Latency,
     pub(super) trials: Arc<Semaphore>,
@@ -54,7 +54,7 @@ pub(super) struct NodeInner {
 }
 
 impl NodeInner {
-    pub(super) fn new(settings: Settings, directory: Directory, seams: Seams) -> Result<Self, StartError> {
+    pub(super) fn new(settings: NodeSettings, directory: Directory, seams: Seams) -> Result<Self, StartError> {
         let unusable = |reason: String| StartError::Storage { reason };
         let log = LogStore::open(&directory).map_err(|error| unusable(error.to_string()))?;
         let machine = StateMachine::open(&directory, &log).map_err(|error| unusable(error.to_string()))?;
@@ -64,7 +64,7 @@ impl NodeInner {
             Some(given) => Threads::borrowed(given),
             None => Threads::start("raft").map_err(StartError::Runtime)?,
         };
-        let clocks = Arc::new(Timekeeping::new(Arc::clone(&seams.clock)));
+        let clocks = Arc::new(Timekeeper::new(Arc::clone(&seams.clock)));
         Ok(Self {
             settings,
             seams,

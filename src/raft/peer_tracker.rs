@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::identity::PeerRejected;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::starts::{Acknowledged, Lineage, Start};
+use pilothouse_domain::starts::{AcknowledgedLog, Lineage, Start};
 
 /// A member counts as rejected until no message of it was rejected for this long.
 const REJECTED_FOR: Duration = Duration::from_secs(15);
@@ -31,7 +31,7 @@ pub(super) struct PeerTracker {
 struct Peer {
     start: Option<Start>,
     last_response: Option<Instant>,
-    acknowledged: Acknowledged,
+    acknowledged: AcknowledgedLog,
     /// Whether it lacks entries that it had acknowledged.
     has_lost: bool,
     /// When its first and last message were rejected.

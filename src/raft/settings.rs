@@ -49,7 +49,7 @@ pub struct InitialMember {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct NodeSettings {
     /// Name for operators; unique in the cluster.
     pub name: ControllerName,
     /// Id of the controller. Required with [`Bootstrap::InitialMembers`]; otherwise the cluster assigns one.
@@ -102,7 +102,7 @@ pub enum InvalidSettings {
     },
 }
 
-impl Settings {
+impl NodeSettings {
     /// Settings with the default timing, and without addresses.
     #[must_use]
     pub fn new(name: ControllerName, id: Option<ControllerId>, bootstrap: Bootstrap) -> Self {
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn a_restarted_leader_does_not_resume_its_term() {
         let name = ControllerName::new("controller-1").unwrap();
-        let config = Settings::new(name, None, Bootstrap::Join).raft();
+        let config = NodeSettings::new(name, None, Bootstrap::Join).raft();
         assert_eq!(
             (config.enable_leader_restore, config.enable_pre_vote),
             (Some(false), Some(true))

@@ -12,13 +12,13 @@ use pilothouse_domain::transfer::Transfer;
 /// The running transfers, at most one for each member.
 #[derive(Debug, Default)]
 pub struct SnapshotTransfers {
-    running: Mutex<BTreeMap<ControllerId, Running>>,
+    running: Mutex<BTreeMap<ControllerId, ActiveTransfer>>,
     /// Index of the last entry in each snapshot that is being sent.
     pins: Mutex<Vec<u64>>,
 }
 
 #[derive(Debug)]
-struct Running {
+struct ActiveTransfer {
     started: Instant,
     /// What the member already had at the start: an interrupted transfer is resumed.
     resumed_bytes: u64,
@@ -31,7 +31,7 @@ impl SnapshotTransfers {
     #[must_use]
     pub fn to(&self, member: ControllerId) -> Option<Transfer> {
         let running = self.running.lock();
-        let Running {
+        let ActiveTransfer {
             started,
             resumed_bytes,
             received_bytes,
@@ -48,7 +48,7 @@ impl SnapshotTransfers {
 
     /// Registers a transfer to a member that already has `resumed_bytes`.
     pub(super) fn begin(&self, member: ControllerId, resumed_bytes: u64, total_bytes: u64) -> Reporter<'_> {
-        let transfer = Running {
+        let transfer = ActiveTransfer {
             started: Instant::now(),
             resumed_bytes,
             received_bytes: resumed_bytes,

@@ -21,7 +21,7 @@ use super::log_store::{Durable, LogStore};
 use super::snapshot::{self, Meta};
 use super::state_digest::StateHasher;
 use super::types::{Entry, LogId, TypeConfig};
-use pilothouse_domain::command::{Change, Outcome, Registered};
+use pilothouse_domain::command::{Change, Outcome, RegistrationEffect};
 use pilothouse_domain::controller_list::{Defect, ListState};
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::membership::Member;
@@ -90,7 +90,7 @@ impl AppliedState {
             return;
         };
         for (registration, outcome) in routers.iter().zip(outcomes) {
-            if *outcome == Ok(Registered::Updated) {
+            if *outcome == Ok(RegistrationEffect::Updated) {
                 // There may be no subscriber.
                 let _ = self.registrations.send(Some(registration.router.clone()));
             }

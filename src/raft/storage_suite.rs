@@ -26,7 +26,9 @@ use pilothouse_domain::command::Outcome;
 use pilothouse_domain::fixtures::member;
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::state::LogPosition;
-use pilothouse_storage::{Directory, Flusher, IoMode, MemoryLog, OnFatal, Settings, SnapshotFile, SnapshotFiles};
+use pilothouse_storage::{
+    Directory, DirectoryOptions, Flusher, IoMode, MemoryLog, OnFatal, SnapshotFile, SnapshotFiles,
+};
 
 /// The node type of the suite.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -258,10 +260,10 @@ fn everything_durable() -> watch::Receiver<Durable> {
     watch::Sender::new(Durable { below: u64::MAX }).subscribe()
 }
 
-fn settings() -> Settings {
-    Settings {
+fn settings() -> DirectoryOptions {
+    DirectoryOptions {
         on_fatal: OnFatal::call(|error| panic!("{error}")),
-        ..Settings::default()
+        ..DirectoryOptions::default()
     }
 }
 

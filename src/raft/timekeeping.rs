@@ -25,7 +25,7 @@ const CLOCKS_MAX: usize = 2 * CONTROLLERS_MAX;
 /// Returns milliseconds since 1970. Tests provide their own.
 pub type Clock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-pub struct Timekeeping {
+pub struct Timekeeper {
     clock: Clock,
     started: Instant,
     readings: Mutex<Readings>,
@@ -39,7 +39,7 @@ struct Readings {
     ahead_s: Option<i64>,
 }
 
-impl std::fmt::Debug for Timekeeping {
+impl std::fmt::Debug for Timekeeper {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Timekeeping")
             .field("started", &self.started)
@@ -47,7 +47,7 @@ impl std::fmt::Debug for Timekeeping {
     }
 }
 
-impl Timekeeping {
+impl Timekeeper {
     pub(super) fn new(clock: Clock) -> Self {
         Self {
             clock,
@@ -180,10 +180,10 @@ mod tests {
     /// Far longer than a test takes.
     const SLACK: u64 = 30_000;
 
-    fn keeping(shows_ms: u64) -> (Timekeeping, Arc<AtomicU64>) {
+    fn keeping(shows_ms: u64) -> (Timekeeper, Arc<AtomicU64>) {
         let shows = Arc::new(AtomicU64::new(shows_ms));
         let clock = Arc::clone(&shows);
-        (Timekeeping::new(Arc::new(move || clock.load(Ordering::Relaxed))), shows)
+        (Timekeeper::new(Arc::new(move || clock.load(Ordering::Relaxed))), shows)
     }
 
     #[test]

@@ -191,25 +191,25 @@ fn pause_for_wrong_clock(chain: &str) -> Option<Duration> {
 
 /// An address of a controller.
 #[derive(Debug, PartialEq, Eq)]
-struct Place {
+struct ControllerAddress {
     at: Endpoint,
     /// Whether the list in use names the controller.
     member: bool,
 }
 
 /// Every known address without duplicates: open sessions first, then in the order in which sessions would try them.
-fn places(status: &AgentStatus, known: &KnownControllers, random: impl FnMut() -> u32) -> Vec<Place> {
+fn places(status: &AgentStatus, known: &KnownControllers, random: impl FnMut() -> u32) -> Vec<ControllerAddress> {
     let member = |id: Option<ControllerId>| id.is_some_and(|id| known.is_member(known.cluster, id));
     let open = status
         .sessions
         .iter()
         .filter(|session| session.state != SessionState::Connecting && !session.foreign);
-    let open = open.map(|session| Place {
+    let open = open.map(|session| ControllerAddress {
         at: session.endpoint.clone(),
         member: member(session.controller),
     });
     let candidates = known.candidates(&Circumstances::default(), random).into_iter();
-    let others = candidates.map(|candidate| Place {
+    let others = candidates.map(|candidate| ControllerAddress {
         member: member(candidate.controller),
         at: candidate.endpoint,
     });
@@ -222,11 +222,11 @@ fn places(status: &AgentStatus, known: &KnownControllers, random: impl FnMut() -
 /// Requests a certificate from one controller after the other, until one issues it.
 async fn request_from_any(
     present: &Security,
-    places: &[Place],
+    places: &[ControllerAddress],
     request: &[u8],
 ) -> Result<(Endpoint, String), NotRenewed> {
     let mut attempts = Vec::new();
-    for Place { at, .. } in places {
+    for ControllerAddress { at, .. } in places {
         match request_from(present, at, request).await {
             Ok(chain) => return Ok((at.clone(), chain)),
             Err(why) => attempts.push(Attempt { at: at.clone(), why }),
@@ -237,7 +237,10 @@ async fn request_from_any(
 
 /// Tests the new certificate with the members of the list. Other controllers are used only if no member is reachable,
 /// so that a removed controller that lacks the issuer does not block the renewal.
-async fn members_first<F>(places: Vec<Place>, test_with: impl Fn(Vec<Place>) -> F) -> Result<(), NotRenewed>
+async fn members_first<F>(
+    places: Vec<ControllerAddress>,
+    test_with: impl Fn(Vec<ControllerAddress>) -> F,
+) -> Result<(), NotRenewed>
 where
     F: Future<Output = Result<(), NotRenewed>>,
 {
@@ -249,9 +252,13 @@ where
 }
 
 /// Succeeds if every controller that accepts the current certificate accepts the new one, and at least one does.
-async fn test_with(present: &Security, successor: &StagedCertificate, places: Vec<Place>) -> Result<(), NotRenewed> {
+async fn test_with(
+    present: &Security,
+    successor: &StagedCertificate,
+    places: Vec<ControllerAddress>,
+) -> Result<(), NotRenewed> {
     let next = successor.security();
-    let trials = places.into_iter().map(|Place { at, .. }| {
+    let trials = places.into_iter().map(|ControllerAddress { at, .. }| {
         let next = &next;
         async move {
             match accepts(next, &at).await {
@@ -385,12 +392,12 @@ mod tests {
             (Err(NotRenewed::Untested), Ok(()), true),
             (Err(NotRenewed::Untested), refused(), false),
         ] {
-            let place = |member| Place {
+            let place = |member| ControllerAddress {
                 at: "https://c1.example:7002".parse().unwrap(),
                 member,
             };
             let answers = RefCell::new([Some(others), Some(members)]);
-            let test_with = |places: Vec<Place>| {
+            let test_with = |places: Vec<ControllerAddress>| {
                 std::future::ready(answers.borrow_mut()[usize::from(places[0].member)].take().unwrap())
             };
             assert_eq!(

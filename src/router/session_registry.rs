@@ -44,12 +44,12 @@ struct Inner {
 #[derive(Debug)]
 struct Entry {
     candidate: Candidate,
-    answered: Option<Answered>,
+    answered: Option<Responder>,
     displaced: CancellationToken,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Answered {
+struct Responder {
     by: ControllerIdentity,
     order: u64,
     /// Whether the controller has had no leader contact for longer than [`LEADER_UNHEARD_MAX`].
@@ -113,8 +113,8 @@ impl SessionRegistry {
     pub fn member_answers(&self, is_member: impl Fn(Option<ClusterId>, ControllerId) -> bool) -> bool {
         let inner = self.inner.lock();
         inner.entries.values().any(|entry| match entry.answered {
-            Some(Answered { cut_off: true, .. }) => false,
-            Some(Answered {
+            Some(Responder { cut_off: true, .. }) => false,
+            Some(Responder {
                 by: ControllerIdentity {
                     id: Some(id), cluster, ..
                 },
@@ -227,7 +227,7 @@ impl SessionRegistry {
         let Some(entry) = inner.entries.get_mut(&number) else {
             return;
         };
-        entry.answered = Some(Answered {
+        entry.answered = Some(Responder {
             by,
             order,
             cut_off: false,

@@ -31,7 +31,7 @@ use tonic_health::pb::health_client::HealthClient;
 pub use self::error::{ClientError, Target};
 pub use self::streams::{EventStream, Progress};
 use super::status::{hint_of, reason_of};
-use pilothouse_domain::access::Denied;
+use pilothouse_domain::access::Denial;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{AdminId, ControllerId, RouterId};
 use pilothouse_net::stagger::{self, Schedule};
@@ -419,7 +419,7 @@ async fn alive(channel: Channel) -> Result<Channel, String> {
 
 /// Whether another controller may be able to handle a request that this one rejected.
 fn others_may_know(reason: &str) -> bool {
-    reason == NOT_MEMBER || reason == Denied::Unknown.code()
+    reason == NOT_MEMBER || reason == Denial::Unknown.code()
 }
 
 /// Whether the transport failed before the controller responded.

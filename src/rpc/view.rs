@@ -41,7 +41,7 @@ impl Respondent {
 }
 
 /// A response with the state of the cluster.
-pub trait Viewed {
+pub trait HasView {
     fn respondent(&self) -> Respondent {
         stated(self.view())
     }
@@ -54,7 +54,7 @@ fn stated(view: Option<&admin::View>) -> Respondent {
     view.map_or(Respondent::Unstated, |view| Respondent::from_name(&view.respondent))
 }
 
-impl Viewed for admin::StatusResponse {
+impl HasView for admin::StatusResponse {
     /// Older builds do not state the role, but it follows from the other fields.
     fn respondent(&self) -> Respondent {
         let is_member = self.members.iter().any(|member| member.id == self.answered_by);
@@ -72,13 +72,13 @@ impl Viewed for admin::StatusResponse {
     }
 }
 
-impl Viewed for admin::ListRoutersResponse {
+impl HasView for admin::ListRoutersResponse {
     fn view(&self) -> Option<&admin::View> {
         self.view.as_ref()
     }
 }
 
-impl Viewed for admin::UpgradeResponse {
+impl HasView for admin::UpgradeResponse {
     fn respondent(&self) -> Respondent {
         match stated(self.view.as_ref()) {
             Respondent::Unstated if self.leader == 0 => Respondent::WithoutLeader,
@@ -91,13 +91,13 @@ impl Viewed for admin::UpgradeResponse {
     }
 }
 
-impl Viewed for admin::RouterSummary {
+impl HasView for admin::RouterSummary {
     fn view(&self) -> Option<&admin::View> {
         self.view.as_ref()
     }
 }
 
-impl Viewed for admin::ListTokensResponse {
+impl HasView for admin::ListTokensResponse {
     fn view(&self) -> Option<&admin::View> {
         self.view.as_ref()
     }

@@ -27,7 +27,7 @@ const LOG_DIRECTORY: &str = "log";
 const SNAPSHOT_DIRECTORY: &str = "snapshots";
 
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct DirectoryOptions {
     pub on_fatal: OnFatal,
     pub io_mode: IoMode,
     /// Incarnation of the directory if this start formats it.
@@ -40,7 +40,7 @@ pub struct Settings {
     pub sync_delay: SyncDelay,
 }
 
-impl Default for Settings {
+impl Default for DirectoryOptions {
     /// For production: a disk failure ends the process, and ids are random.
     fn default() -> Self {
         let (new_incarnation, boot) = (
@@ -80,17 +80,17 @@ struct Inner {
     flusher: Flusher,
     journaled_log: Arc<JournaledLog>,
     snapshots: SnapshotFiles,
-    settings: Settings,
+    settings: DirectoryOptions,
     _lock: File,
 }
 
 impl Directory {
     /// Opens the directory at `path` with default settings. Creates and formats it if it is missing or empty.
     pub fn open(path: &Path) -> Result<Self, OpenError> {
-        Self::open_with(path, Settings::default())
+        Self::open_with(path, DirectoryOptions::default())
     }
 
-    pub fn open_with(path: &Path, settings: Settings) -> Result<Self, OpenError> {
+    pub fn open_with(path: &Path, settings: DirectoryOptions) -> Result<Self, OpenError> {
         // It contains the name of every router and the hashes of join tokens.
         files::make_private(path).map_err(failed(path, "create", path))?;
         let lock = lock(path)?;
@@ -110,7 +110,7 @@ impl Directory {
         let store = SledLog::open(&log_path).map_err(in_log)?;
         check_header(path, &store, &marker)?;
         let orderly = !marker.needs_replay;
-        let Settings {
+        let DirectoryOptions {
             io_mode,
             free_space,
             sync_delay,

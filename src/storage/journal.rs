@@ -58,7 +58,7 @@ struct JournalFile {
 }
 
 /// The writes that the store lacks, by group.
-pub(super) type Unstored = Vec<Vec<Write>>;
+pub(super) type UnstoredWrites = Vec<Vec<Write>>;
 
 impl Journal {
     pub(super) fn exists(directory: &Path) -> bool {
@@ -72,7 +72,7 @@ impl Journal {
         stored: u64,
         free_space: FreeSpace,
         file_bytes_max: u64,
-    ) -> Result<(Self, Unstored), LogError> {
+    ) -> Result<(Self, UnstoredWrites), LogError> {
         let mut groups = BTreeMap::new();
         for name in FILES {
             let content = match fs::read(directory.join(name)) {
@@ -282,7 +282,7 @@ mod tests {
         vec![Write::Save(MetaKey::Committed, number.to_be_bytes().to_vec())]
     }
 
-    fn open(directory: &Path, stored: u64) -> Result<(Journal, Unstored), LogError> {
+    fn open(directory: &Path, stored: u64) -> Result<(Journal, UnstoredWrites), LogError> {
         Journal::open(directory, KEY, stored, FreeSpace::of_disk(), JOURNAL_BYTES_MAX)
     }
 

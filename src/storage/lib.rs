@@ -65,7 +65,7 @@ mod stored_vote;
 pub mod sync_watch;
 mod vote_mark;
 
-pub use directory::{Directory, Settings};
+pub use directory::{Directory, DirectoryOptions};
 pub use error::{LogError, OpenError, SnapshotError};
 pub use fatal::OnFatal;
 pub use flusher::{Flusher, IoMode};

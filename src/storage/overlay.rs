@@ -36,7 +36,7 @@ pub(super) struct Overlay {
 
 /// The writes that wait for a sync.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Pending {
+pub(super) struct PendingWrites {
     /// Largest size that they can take in the journal.
     pub(super) bytes: u64,
     /// Whether a vote or a truncation is among them: Raft makes no progress until it is durable.
@@ -112,12 +112,12 @@ impl Overlay {
         self.enqueue(Write::Save(key, value.to_vec()));
     }
 
-    pub(super) fn pending(&self) -> Option<Pending> {
+    pub(super) fn pending(&self) -> Option<PendingWrites> {
         let is_vote = |write: &Write| matches!(write, Write::Save(MetaKey::Vote, _));
         let with_vote = self.pending.iter().any(is_vote);
         let urgent = with_vote || self.pending.iter().any(|write| matches!(write, Write::RemoveFrom(_)));
         let bytes = journal_group::bytes_max(self.pending_bytes, with_vote) as u64;
-        (!self.pending.is_empty()).then_some(Pending { bytes, urgent })
+        (!self.pending.is_empty()).then_some(PendingWrites { bytes, urgent })
     }
 
     pub(super) fn take_pending(&mut self) -> Vec<Write> {

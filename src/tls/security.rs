@@ -232,12 +232,12 @@ fn readable(error: io::Error) -> io::Error {
         ),
         _ => return error,
     };
-    io::Error::new(error.kind(), Rejected { kind, message })
+    io::Error::new(error.kind(), HandshakeRejection { kind, message })
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-struct Rejected {
+struct HandshakeRejection {
     kind: &'static str,
     message: String,
 }
@@ -247,7 +247,7 @@ struct Rejected {
 pub fn failure_kind(error: &io::Error) -> &'static str {
     error
         .get_ref()
-        .and_then(|inner| inner.downcast_ref::<Rejected>())
+        .and_then(|inner| inner.downcast_ref::<HandshakeRejection>())
         .map_or("transport", |rejected| rejected.kind)
 }
 

@@ -55,7 +55,7 @@ pub enum ClusterCommand {
         id: ControllerId,
         /// What routers need.
         #[command(flatten)]
-        leaving: Leaving,
+        leaving: RemovalFlags,
         /// How to carry out the change.
         #[command(flatten)]
         change: Change,
@@ -69,7 +69,7 @@ pub enum ClusterCommand {
         peer: Endpoint,
         /// What routers need.
         #[command(flatten)]
-        leaving: Leaving,
+        leaving: RemovalFlags,
         /// How to carry out the change.
         #[command(flatten)]
         change: Change,
@@ -141,7 +141,7 @@ pub struct Status {
 
 /// Flags of commands that remove a controller.
 #[derive(Debug, Args)]
-pub struct Leaving {
+pub struct RemovalFlags {
     /// Afterwards, wait until this share of the connected routers holds the new list, as in 95%
     #[arg(long, value_name = "SHARE", value_parser = super::percent)]
     pub wait_routers: Option<f64>,

@@ -26,7 +26,7 @@ use crate::demo::DemoArguments;
 use pilothouse_domain::endpoint::Endpoint;
 
 pub use bench::{BenchCommand, BenchLoad, BenchWrites};
-pub use cluster::{AdminsCommand, Change, ClusterCommand, ClusterSetAddress, Leaving, Status, TimeCommand};
+pub use cluster::{AdminsCommand, Change, ClusterCommand, ClusterSetAddress, RemovalFlags, Status, TimeCommand};
 pub use config::{ConfigCommand, ConfigShow, Role};
 pub use conformance::{CaseSelection, ConformanceCommand, LiarConformance, ReportForm, RouterConformance};
 pub use daemon::{CommonFlags, ControllerCommand, ControllerFlags, RouterCommand, RouterFlags};

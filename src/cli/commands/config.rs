@@ -6,12 +6,12 @@ use serde_json::{Map, Value};
 
 use super::configured::layered;
 use crate::arguments::{ConfigCommand, Output, Role};
-use crate::config_layers::Written;
+use crate::config_layers::RawConfig;
 use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render::json;
-use crate::render::settings::{Settings, plain, with_origins};
+use crate::render::settings::{EffectiveConfig, plain, with_origins};
 use pilothouse_controller::config::ControllerFile;
 use pilothouse_router::config::RouterFile;
 
@@ -25,7 +25,7 @@ pub(super) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitS
         Role::Controller => layered::<ControllerFile>(show.config.clone(), show.flags.values())?.settings,
         Role::Router => layered::<RouterFile>(show.config.clone(), show.flags.values())?.settings,
     };
-    let view = Settings {
+    let view = EffectiveConfig {
         role: role.as_str(),
         settings,
     };

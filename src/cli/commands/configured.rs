@@ -2,19 +2,19 @@
 
 use std::path::PathBuf;
 
-use crate::config_layers::{FlagValue, Layers, Loaded, Origin, Origins, Written, load, variables};
+use crate::config_layers::{FlagValue, Layers, MergedConfig, Origin, Origins, RawConfig, load, variables};
 use crate::failure::Failure;
 use pilothouse_ops::config::{InvalidConfig, Problem};
 
 /// The raw configuration of a daemon, which can be validated.
-pub(super) trait Daemon: Written {
+pub(super) trait Daemon: RawConfig {
     type Config;
 
     fn resolve(self) -> Result<Self::Config, InvalidConfig>;
 }
 
 /// Loads all layers: defaults, file, environment and flags.
-pub(super) fn layered<T: Written>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Loaded<T>, Failure> {
+pub(super) fn layered<T: RawConfig>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<MergedConfig<T>, Failure> {
     Ok(load(&Layers {
         file,
         environment: variables()?,
@@ -26,8 +26,8 @@ pub(super) fn configured<T: Daemon>(file: Option<PathBuf>, flags: Vec<FlagValue>
     validated(layered::<T>(file, flags)?)
 }
 
-pub(super) fn validated<T: Daemon>(loaded: Loaded<T>) -> Result<T::Config, Failure> {
-    let Loaded { written, origins, .. } = loaded;
+pub(super) fn validated<T: Daemon>(loaded: MergedConfig<T>) -> Result<T::Config, Failure> {
+    let MergedConfig { written, origins, .. } = loaded;
     written
         .resolve()
         .map_err(|invalid| refused(&invalid.problems, &origins))
@@ -56,7 +56,7 @@ pub(super) mod tests {
     pub(in crate::commands) fn assert_example_is_complete<T: Daemon + Serialize>(example: &str) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("example.toml");
-        let read = |text: &str| -> Result<Loaded<T>, LoadError> {
+        let read = |text: &str| -> Result<MergedConfig<T>, LoadError> {
             std::fs::write(&path, text).unwrap();
             load(&Layers {
                 file: Some(path.clone()),

@@ -11,7 +11,7 @@ use super::join::join;
 use super::report::report;
 use super::{daemon, recovering};
 use crate::arguments::{ControllerCommand, ControllerFlags};
-use crate::config_layers::Written;
+use crate::config_layers::RawConfig;
 use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -206,7 +206,7 @@ fn inspected(config: &ControllerConfig) -> Result<String, OpenError> {
     })
 }
 
-impl Written for ControllerFile {
+impl RawConfig for ControllerFile {
     fn defaults() -> Self {
         let [peer, router, admin, http] = DEFAULT_LISTEN.map(|(_, address)| Some(address.to_owned()));
         let times = RaftTimes::default();

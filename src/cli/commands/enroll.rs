@@ -30,7 +30,7 @@ use pilothouse_tls::identity::{self, Enrolment};
 
 /// The result, as `-o json` prints it. Field names are stable.
 #[derive(Debug, Serialize)]
-struct Enrolled {
+struct EnrolmentReport {
     router: String,
     identity: String,
     /// When the certificate expires.
@@ -45,7 +45,7 @@ struct Enrolled {
 }
 
 /// Absolute paths of the router's directories and its configuration.
-struct Places {
+struct RouterPaths {
     data_dir: PathBuf,
     tls_dir: PathBuf,
     config: PathBuf,
@@ -102,7 +102,7 @@ pub(super) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
 
 /// Whether the router has a certificate, even an expired one, because the router can still start from its saved list.
 fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool, Failure> {
-    let Places { tls_dir, config, .. } = places(asked)?;
+    let RouterPaths { tls_dir, config, .. } = places(asked)?;
     let path = identity::certificate(&tls_dir);
     let owner = match identity::certificate_owner(&tls_dir).map_err(Failure::of)? {
         None => return Ok(false),
@@ -137,7 +137,7 @@ fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool, Failu
 /// Gets a certificate and writes it next to its key. Returns the router addresses of the cluster.
 async fn certified(
     token: &JoinToken,
-    places: &Places,
+    places: &RouterPaths,
     made: &KeyAndRequest,
     within: Duration,
     console: Console,
@@ -153,7 +153,7 @@ async fn certified(
     Ok(token.controllers.iter().cloned().chain(granted.controllers).collect())
 }
 
-async fn listed(config: RouterConfig, places: &Places, within: Duration) -> Result<HeldStatus, Failure> {
+async fn listed(config: RouterConfig, places: &RouterPaths, within: Duration) -> Result<HeldStatus, Failure> {
     let router = config.id.clone();
     first_list(config, within).await.map_err(|why| {
         Failure::of(why)
@@ -186,7 +186,7 @@ fn read(from: impl Read) -> std::io::Result<String> {
     Ok(text)
 }
 
-fn places(asked: &RouterEnroll) -> Result<Places, Failure> {
+fn places(asked: &RouterEnroll) -> Result<RouterPaths, Failure> {
     let data_dir = absolute(&asked.data_dir)?;
     let tls_dir = asked
         .tls_dir
@@ -199,14 +199,14 @@ fn places(asked: &RouterEnroll) -> Result<Places, Failure> {
         .config_out
         .as_ref()
         .map_or_else(|| beside(&tls_dir, "router.toml"), |file| absolute(file))?;
-    Ok(Places {
+    Ok(RouterPaths {
         data_dir,
         tls_dir,
         config,
     })
 }
 
-fn router_file(token: &JoinToken, places: &Places, seeds: &[Endpoint]) -> RouterFile {
+fn router_file(token: &JoinToken, places: &RouterPaths, seeds: &[Endpoint]) -> RouterFile {
     let mut named: Vec<String> = Vec::new();
     for seed in token
         .controllers
@@ -280,12 +280,12 @@ fn still_good(certificate: &Path) -> Result<(), Failure> {
 fn report(
     token: &JoinToken,
     principal: &Principal,
-    places: Places,
+    places: RouterPaths,
     held: HeldStatus,
     output: Output,
     console: Console,
 ) -> Result<(), Failure> {
-    let enrolled = Enrolled {
+    let enrolled = EnrolmentReport {
         router: token.router.to_string(),
         identity: principal.to_string(),
         until: instant(until(&identity::certificate(&places.tls_dir))?),
@@ -344,7 +344,7 @@ mod tests {
     fn written_configuration_loads_with_the_same_values() {
         let folder = tempfile::tempdir().unwrap();
         let odd = folder.path().join("a \"quoted\" \\ dir");
-        let places = Places {
+        let places = RouterPaths {
             data_dir: odd.join("d"),
             tls_dir: odd.join("t"),
             config: folder.path().join("r.toml"),

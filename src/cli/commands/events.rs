@@ -37,7 +37,7 @@ pub(super) async fn dispatch(arguments: EventsArguments, console: Console) -> Re
     }
     let responses = within(deadline, all(&mut stream)).await?;
     let mut merged = merge(responses, arguments.severity.into());
-    let mut shown = Shown::default();
+    let mut shown = PrintedEvents::default();
     merged
         .events
         .retain(|event| shown.is_new(event) && is_wanted(event, &arguments));
@@ -76,7 +76,7 @@ pub(super) async fn all(stream: &mut Stream) -> Result<Vec<EventsResponse>, Fail
 /// Prints events until stdout is closed. If the connection ends, it continues with any controller that responds, and
 /// fails if there is none.
 async fn follow(mut stream: Stream, arguments: &EventsArguments, console: Console) -> Result<ExitStatus, Failure> {
-    let (mut shown, mut gaps) = (Shown::default(), None);
+    let (mut shown, mut gaps) = (PrintedEvents::default(), None);
     loop {
         let ended = loop {
             match stream.next().await {
@@ -152,17 +152,17 @@ fn is_final(error: &ClientError) -> bool {
 /// Remembers the printed events, to skip duplicates: after a reconnect, a controller sends all the events that it
 /// keeps, and several controllers may report the same event of the cluster.
 #[derive(Debug, Default)]
-struct Shown {
-    names: HashSet<Name>,
-    order: VecDeque<Name>,
+struct PrintedEvents {
+    names: HashSet<EventKey>,
+    order: VecDeque<EventKey>,
     /// Active conditions of the cluster by code and subject, with their severities.
     lasting: BTreeMap<(String, String), String>,
 }
 
 /// Unique name of an event: its source, the instance of the source's process, and the number there.
-type Name = (String, u64, u64);
+type EventKey = (String, u64, u64);
 
-impl Shown {
+impl PrintedEvents {
     /// Returns whether an event is new, and remembers it. Events must arrive in order of time.
     fn is_new(&mut self, event: &Event) -> bool {
         if !self.is_first(event) {
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn shows_a_cluster_condition_once_from_several_controllers() {
-        let mut shown = Shown::default();
+        let mut shown = PrintedEvents::default();
         let mut shows = |reported_by, number, phase: &str, severity: &str| {
             let told = ReportedEvent {
                 phase: phase.into(),
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn an_event_is_new_only_once_and_memory_is_bounded() {
-        let mut shown = Shown::default();
+        let mut shown = PrintedEvents::default();
         assert!(shown.is_new(&event(1)) && !shown.is_new(&event(1)));
         let from_another = Event {
             reported_by: 2,

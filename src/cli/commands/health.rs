@@ -33,7 +33,7 @@ const FAILURES_WITHIN: Duration = Duration::from_secs(1);
 
 /// The HTTP listener of a daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Place {
+enum HttpListener {
     /// A controller; its own files verify it.
     Controller { at: Endpoint, tls: TlsConfig },
     /// A router's port on this host.
@@ -44,7 +44,7 @@ enum Place {
     Url { at: Endpoint, ca: Option<PathBuf> },
 }
 
-impl Place {
+impl HttpListener {
     fn name(&self) -> String {
         match self {
             Self::Controller { at, .. } | Self::Router { at } | Self::Url { at, .. } => at.to_string(),
@@ -115,10 +115,10 @@ pub(super) async fn router_api(config: &Path, path: &str) -> Result<serde_json::
 /// or has a session: then the errors may be old.
 pub(super) async fn router_failures(http: &HttpListen) -> Option<BTreeMap<String, String>> {
     let place = match http {
-        HttpListen::Tcp(address) => Place::Router {
+        HttpListen::Tcp(address) => HttpListener::Router {
             at: format!("http://{address}").parse().ok()?,
         },
-        HttpListen::Unix(path) => Place::Socket(path.clone()),
+        HttpListen::Unix(path) => HttpListener::Socket(path.clone()),
     };
     let (_, body) = tokio::time::timeout(FAILURES_WITHIN, probe(&place, "/api/v1/status"))
         .await
@@ -136,7 +136,7 @@ pub(super) async fn router_failures(http: &HttpListen) -> Option<BTreeMap<String
     serde_json::from_value(status.get_mut("failures")?.take()).ok()
 }
 
-async fn probe(place: &Place, path: &str) -> Result<(u16, String), Failure> {
+async fn probe(place: &HttpListener, path: &str) -> Result<(u16, String), Failure> {
     let stream = place.connect(path).await?;
     let answer = client::get(stream, &place.host(), path).await;
     answer.map_err(|why| {
@@ -158,7 +158,7 @@ fn judge(name: &str, path: &str, status: u16, body: &str) -> Result<(), Failure>
     }
 }
 
-fn place(asked: &Health) -> Result<Place, Failure> {
+fn place(asked: &Health) -> Result<HttpListener, Failure> {
     let Some(at) = asked.url.clone() else {
         return configured(asked.config.as_deref());
     };
@@ -168,7 +168,7 @@ fn place(asked: &Health) -> Result<Place, Failure> {
         (Scheme::Plain, Some(_)) => {
             Err(Failure::usage(format!("--ca has no effect on {at}, which does not use TLS")).hint("leave out --ca"))
         }
-        _ => Ok(Place::Url {
+        _ => Ok(HttpListener::Url {
             at,
             ca: asked.ca.clone(),
         }),
@@ -176,7 +176,7 @@ fn place(asked: &Health) -> Result<Place, Failure> {
 }
 
 /// Finds the HTTP listener in a configuration, which is read as a controller's or else as a router's.
-fn configured(file: Option<&Path>) -> Result<Place, Failure> {
+fn configured(file: Option<&Path>) -> Result<HttpListener, Failure> {
     let environment = variables()?;
     if file.is_none() && environment.is_empty() {
         return Err(Failure::usage("no daemon is given").hint(
@@ -192,7 +192,7 @@ fn configured(file: Option<&Path>) -> Result<Place, Failure> {
     let no_controller = match load::<ControllerFile>(&layers) {
         Ok(loaded) => {
             let config = validated(loaded)?;
-            return Ok(Place::Controller {
+            return Ok(HttpListener::Controller {
                 at: reached(config.tls.scheme(), config.listen.http)?,
                 tls: config.tls,
             });
@@ -201,10 +201,10 @@ fn configured(file: Option<&Path>) -> Result<Place, Failure> {
     };
     match load::<RouterFile>(&layers) {
         Ok(loaded) => match validated(loaded)?.http {
-            Some(HttpListen::Tcp(address)) => Ok(Place::Router {
+            Some(HttpListen::Tcp(address)) => Ok(HttpListener::Router {
                 at: reached(Scheme::Plain, address)?,
             }),
-            Some(HttpListen::Unix(path)) => Ok(Place::Socket(path)),
+            Some(HttpListen::Unix(path)) => Ok(HttpListener::Socket(path)),
             None => Err(Failure::new("this router has no HTTP listener")
                 .hint("set http = \"127.0.0.1:7080\" in its configuration, and restart it")),
         },
@@ -235,7 +235,7 @@ fn reached(scheme: Scheme, listen: SocketAddr) -> Result<Endpoint, Failure> {
 mod tests {
     use super::*;
 
-    fn shown(place: Result<Place, Failure>) -> String {
+    fn shown(place: Result<HttpListener, Failure>) -> String {
         place.map_or_else(|failure| failure.rendered(str::to_owned), |place| place.name())
     }
 

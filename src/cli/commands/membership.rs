@@ -4,7 +4,7 @@ use super::fleet::converge;
 use super::reach::{CHANGE_MAX, WAIT_MAX, connect, request, within};
 use super::recovering::confirm;
 use super::status;
-use crate::arguments::{Change, Leaving, Output};
+use crate::arguments::{Change, Output, RemovalFlags};
 use crate::console::{Console, Tone};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -12,7 +12,7 @@ use crate::progress::Progress;
 use crate::render::cluster::{self, MembershipChange, changed};
 use crate::render::fleet::spread;
 use crate::render::json;
-use pilothouse_domain::access::Denied;
+use pilothouse_domain::access::Denial;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::admin::change_request::Change as Wire;
@@ -35,7 +35,7 @@ pub(super) async fn make(
     Ok(ExitStatus::Done)
 }
 
-fn removal(id: ControllerId, leaving: &Leaving) -> ChangeRequest {
+fn removal(id: ControllerId, leaving: &RemovalFlags) -> ChangeRequest {
     ChangeRequest {
         change: Some(Wire::Remove(id.get())),
         wait: false,
@@ -45,7 +45,7 @@ fn removal(id: ControllerId, leaving: &Leaving) -> ChangeRequest {
 
 pub(super) async fn remove(
     id: ControllerId,
-    leaving: &Leaving,
+    leaving: &RemovalFlags,
     change: &Change,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
@@ -67,7 +67,7 @@ pub(super) async fn remove(
 pub(super) async fn replace(
     old: ControllerId,
     peer: &Endpoint,
-    leaving: &Leaving,
+    leaving: &RemovalFlags,
     change: Change,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
@@ -143,7 +143,7 @@ async fn is_wanted(asked: &ChangeRequest, change: &Change, console: Console) -> 
     if !change.dry_run && (change.yes || !may_lower) {
         return Ok(true);
     }
-    let is_too_old = |reason: &str| reason == "leader_too_old" || reason == Denied::Unknown.code();
+    let is_too_old = |reason: &str| reason == "leader_too_old" || reason == Denial::Unknown.code();
     match request(&change.reach, async |mut client| {
         Ok(client.plan_change(asked.clone()).await)
     })

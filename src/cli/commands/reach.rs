@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::arguments::{ADMIN_SOCKET, Reach};
-use crate::config_layers::{Layers, LoadError, Written, load};
+use crate::config_layers::{Layers, LoadError, RawConfig, load};
 use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -44,7 +44,7 @@ struct OperatorFile {
     tls: TlsFile,
 }
 
-impl Written for OperatorFile {
+impl RawConfig for OperatorFile {
     fn defaults() -> Self {
         Self::default()
     }

@@ -9,7 +9,7 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render::snapshot;
 use pilothouse_controller::config::ControllerFile;
-use pilothouse_controller::recovering::{Plan, Recovered, plan_recovery, plan_restore, survey};
+use pilothouse_controller::recovering::{Plan, RecoveryOutcome, plan_recovery, plan_restore, survey};
 use pilothouse_domain::text::counted;
 use pilothouse_tls::TlsConfig;
 
@@ -65,7 +65,7 @@ async fn carry_out(plan: Plan, yes: bool, console: Console) -> Result<ExitStatus
     if !yes {
         confirm(console)?;
     }
-    let Recovered { state, id, kept } = plan.carry_out().await.map_err(Failure::of)?;
+    let RecoveryOutcome { state, id, kept } = plan.carry_out().await.map_err(Failure::of)?;
     let epoch = state.identity.map_or(0, |identity| identity.epoch.get());
     console.data(&format!("controller {id} continues alone in epoch {epoch}\n"))?;
     if let Some(kept) = kept {

@@ -8,7 +8,7 @@ use super::prepare::prepare;
 use super::report::report;
 use super::wait_for;
 use crate::arguments::{Output, RouterCommand, RouterFlags};
-use crate::config_layers::Written;
+use crate::config_layers::RawConfig;
 use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -255,7 +255,7 @@ fn trust_cluster(
     Ok(())
 }
 
-impl Written for RouterFile {
+impl RawConfig for RouterFile {
     fn defaults() -> Self {
         Self {
             sessions: Some(SESSIONS_DEFAULT),

@@ -14,7 +14,7 @@ use crate::render::json;
 use crate::render::snapshot::{KEPT_BESIDE, as_json, summary, table};
 use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_proto::admin::SaveSnapshotRequest;
-use pilothouse_raft::recovery::{Saving, state_in};
+use pilothouse_raft::recovery::{UnfinishedSnapshot, state_in};
 use pilothouse_rpc::client::{AdminClient, ClientError};
 
 /// Default timeout of a save.
@@ -40,7 +40,7 @@ async fn save(asked: SnapshotSave, console: Console) -> Result<ExitStatus, Failu
             download(&mut client, stale, &mut io::stdout().lock(), &progress).await?;
             return Ok(None);
         }
-        let mut saving = Saving::begin(&file).map_err(Failure::of)?;
+        let mut saving = UnfinishedSnapshot::begin(&file).map_err(Failure::of)?;
         download(&mut client, stale, &mut saving, &progress).await?;
         progress.so_far("checking the snapshot".to_owned());
         let (saved, state) = saving.complete().map_err(Failure::of)?;

@@ -15,7 +15,7 @@ use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render::cluster::{members, members_json, status, status_json, write_blocker};
-use crate::render::daemon::{self, Asked};
+use crate::render::daemon::{self, InspectionResult};
 use crate::render::json;
 use crate::render::view::View;
 use pilothouse_domain::endpoint::Endpoint;
@@ -83,7 +83,7 @@ async fn show_controller(reach: &Reach, console: Console) -> Result<ExitStatus, 
     Ok(ExitStatus::Done)
 }
 
-async fn asked(whom: String, asking: impl Future<Output = Result<Inspection, ClientError>>) -> Asked {
+async fn asked(whom: String, asking: impl Future<Output = Result<Inspection, ClientError>>) -> InspectionResult {
     let own = match tokio::time::timeout(EACH_WITHIN, asking).await {
         Ok(own) => own.map_err(|why| Failure::from(why).into_texts().0),
         Err(_) => Err(format!("{whom} did not respond in time")),
@@ -92,7 +92,11 @@ async fn asked(whom: String, asking: impl Future<Output = Result<Inspection, Cli
 }
 
 /// Asks every member through the controller of this client.
-pub(super) async fn inspect_members(client: &AdminClient, status: &StatusResponse, what: InspectRequest) -> Vec<Asked> {
+pub(super) async fn inspect_members(
+    client: &AdminClient,
+    status: &StatusResponse,
+    what: InspectRequest,
+) -> Vec<InspectionResult> {
     join_all(status.members.iter().map(|member| {
         let (mut client, controller) = (client.clone(), member.id);
         asked(format!("controller-{controller}"), async move {
@@ -126,7 +130,7 @@ async fn show_views(reach: &Reach, console: Console) -> Result<ExitStatus, Failu
     })
     .await?;
     let topics = daemon::disagreements(&views);
-    let view = |(asked, own): &Asked| serde_json::json!({ "asked": asked, "view": own.as_ref().ok(), "error": own.as_ref().err() });
+    let view = |(asked, own): &InspectionResult| serde_json::json!({ "asked": asked, "view": own.as_ref().ok(), "error": own.as_ref().err() });
     console.data(&match reach.output.output {
         Output::Json => {
             json(&serde_json::json!({ "disagree": topics, "views": Vec::from_iter(views.iter().map(view)) }))

@@ -12,7 +12,7 @@ use super::dotted;
 /// On failure, returns the innermost key and value that do not fit, and the reason.
 pub(super) fn deserialize<T: DeserializeOwned>(values: &Value) -> Result<T, (String, &Value, Error)> {
     let misfit = OnceCell::new();
-    T::deserialize(Keyed {
+    T::deserialize(KeyedValue {
         key: String::new(),
         value: values,
         misfit: &misfit,
@@ -23,14 +23,14 @@ pub(super) fn deserialize<T: DeserializeOwned>(values: &Value) -> Result<T, (Str
     })
 }
 
-struct Keyed<'de, 'a> {
+struct KeyedValue<'de, 'a> {
     /// With tables and indexes, as in `members[0].name`.
     key: String,
     value: &'de Value,
     misfit: &'a OnceCell<(String, &'de Value)>,
 }
 
-impl<'de> IntoDeserializer<'de, Error> for Keyed<'de, '_> {
+impl<'de> IntoDeserializer<'de, Error> for KeyedValue<'de, '_> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -38,12 +38,12 @@ impl<'de> IntoDeserializer<'de, Error> for Keyed<'de, '_> {
     }
 }
 
-impl<'de> Deserializer<'de> for Keyed<'de, '_> {
+impl<'de> Deserializer<'de> for KeyedValue<'de, '_> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let Self { key, value, misfit } = self;
-        let inner = |key: String, value: &'de Value| Keyed { key, value, misfit };
+        let inner = |key: String, value: &'de Value| KeyedValue { key, value, misfit };
         let result: Result<V::Value, Error> = match value {
             Value::Array(list) => {
                 let elements = list

@@ -32,7 +32,7 @@ const ALL_KEYS_BYTES_MAX: usize = 32 * 1024;
 const KEY_PARTS_MAX: usize = 16;
 
 /// A raw configuration, as it is written in a file. Serializing it yields all keys.
-pub trait Written: Serialize + DeserializeOwned {
+pub trait RawConfig: Serialize + DeserializeOwned {
     fn defaults() -> Self;
 }
 
@@ -75,7 +75,7 @@ pub struct Setting {
 }
 
 #[derive(Debug, Clone)]
-pub struct Loaded<T> {
+pub struct MergedConfig<T> {
     /// The merged values, not yet validated.
     pub written: T,
     /// All keys in alphabetical order.
@@ -84,7 +84,7 @@ pub struct Loaded<T> {
 }
 
 /// Reads and merges all layers.
-pub fn load<T: Written>(layers: &Layers) -> Result<Loaded<T>, LoadError> {
+pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError> {
     let mut merged = json!(T::defaults());
     let known = flatten("", &merged);
     let mut origins = Origins::default();
@@ -129,7 +129,7 @@ pub fn load<T: Written>(layers: &Layers) -> Result<Loaded<T>, LoadError> {
             value,
         })
         .collect();
-    Ok(Loaded {
+    Ok(MergedConfig {
         written,
         settings,
         origins,

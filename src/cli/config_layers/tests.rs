@@ -30,7 +30,7 @@ struct Member {
     id: u64,
 }
 
-impl Written for File {
+impl RawConfig for File {
     fn defaults() -> Self {
         Self {
             sessions: 2,
@@ -72,7 +72,7 @@ impl Case {
         self
     }
 
-    fn load(&self) -> Result<Loaded<File>, LoadError> {
+    fn load(&self) -> Result<MergedConfig<File>, LoadError> {
         load(&self.layers)
     }
 

@@ -31,7 +31,7 @@ const LAST_WORDS_DEADLINE: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 8 * 1024;
 
 #[derive(Debug)]
-struct Running {
+struct ChildProcess {
     process: Child,
     /// Pipe whose end tells the child that the demo has ended. It is kept here because `Child::wait` closes the stdin
     /// that it owns, and the child would read that as a second request to stop.
@@ -46,7 +46,7 @@ pub(crate) struct Children {
     program: PathBuf,
     /// Programs of children that do not run the default one.
     others: BTreeMap<Unit, PathBuf>,
-    running: BTreeMap<Unit, Running>,
+    running: BTreeMap<Unit, ChildProcess>,
 }
 
 impl Children {
@@ -94,7 +94,7 @@ impl Children {
         let pid_file = layout.pid_file_of(unit);
         self.running.insert(
             unit,
-            Running {
+            ChildProcess {
                 process,
                 stdin,
                 pid,
@@ -153,7 +153,7 @@ impl Children {
 
     /// Children that ended unexpectedly since the last call, with their exit status. Their logs are complete.
     pub(crate) async fn ended(&mut self) -> Vec<(Unit, ExitStatus)> {
-        let gone = |(unit, running): (&Unit, &mut Running)| Some((*unit, running.process.try_wait().ok()??));
+        let gone = |(unit, running): (&Unit, &mut ChildProcess)| Some((*unit, running.process.try_wait().ok()??));
         let ended: Vec<_> = self.running.iter_mut().filter_map(gone).collect();
         for (unit, _) in &ended {
             if let Some(running) = self.running.get_mut(unit) {
@@ -229,7 +229,7 @@ impl Children {
     }
 }
 
-async fn obey(running: &mut Running) -> anyhow::Result<bool> {
+async fn obey(running: &mut ChildProcess) -> anyhow::Result<bool> {
     // SIGCONT lets a paused process (SIGSTOP) handle SIGTERM. Both fail only if the process has ended.
     for signal in [Signal::SIGTERM, Signal::SIGCONT] {
         let _ = kill(running.pid, signal);

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use anyhow::Context as _;
 
 use super::layout::{Layout, Unit};
-use crate::authority_dir::{AuthorityDir, Signed};
+use crate::authority_dir::{AuthorityDir, IssuedCertificate};
 use crate::failure::Failure;
 use crate::lifetimes::issuer_lifetime;
 use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
@@ -92,7 +92,7 @@ fn issue(layout: &Layout, kind: RoleKind, id: &str, dir: &Path) -> anyhow::Resul
             domain: issuer.trust_domain().clone(),
             role,
         };
-        let signed = Signed::with_new_key(
+        let signed = IssuedCertificate::with_new_key(
             &issuer,
             &LeafSpec {
                 principal,

@@ -12,7 +12,7 @@ use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::Inspection;
 
 /// An address or member, with its response or the reason why there is none.
-pub type Asked = (String, Result<Inspection, String>);
+pub type InspectionResult = (String, Result<Inspection, String>);
 
 #[must_use]
 pub fn controller(own: &Inspection, style: Style) -> String {
@@ -107,7 +107,7 @@ fn with_problems(style: Style, mut lines: Vec<(&str, String)>, problems: Vec<Str
 
 /// What the controllers that responded do not agree on.
 #[must_use]
-pub fn disagreements(asked: &[Asked]) -> Vec<&'static str> {
+pub fn disagreements(asked: &[InspectionResult]) -> Vec<&'static str> {
     let differ = |of: fn(&Inspection) -> String| {
         asked
             .iter()
@@ -130,7 +130,7 @@ pub fn disagreements(asked: &[Asked]) -> Vec<&'static str> {
 }
 
 #[must_use]
-pub fn views(asked: &[Asked], style: Style) -> String {
+pub fn views(asked: &[InspectionResult], style: Style) -> String {
     let (mut table, mut silent) = (
         Table::new(&["ASKED", "ID", "CLUSTER", "LEADER", "TERM", "APPLIED", "LIST"]),
         String::new(),

@@ -17,11 +17,11 @@ const SOON_DAYS: i64 = 14;
 #[derive(Debug, Clone, Serialize)]
 pub struct Certificates {
     /// Sorted by file.
-    pub certificates: Vec<Shown>,
+    pub certificates: Vec<CertificateView>,
 }
 
 #[derive(Debug, Clone, Serialize)]
-pub struct Shown {
+pub struct CertificateView {
     pub file: String,
     /// SPIFFE id; `null` for an issuer or a certificate without a Pilothouse identity.
     pub identity: Option<String>,
@@ -41,7 +41,7 @@ pub struct Shown {
     pub ips: Vec<IpAddr>,
 }
 
-impl Shown {
+impl CertificateView {
     /// Converts the description of a certificate; `now` determines the remaining days.
     #[must_use]
     pub fn of(file: String, described: CertificateInfo, now: OffsetDateTime) -> Self {
@@ -146,7 +146,9 @@ mod tests {
             ("old.pem", ended),
         ];
         Certificates {
-            certificates: shown.map(|(file, what)| Shown::of(file.into(), what, at(0))).to_vec(),
+            certificates: shown
+                .map(|(file, what)| CertificateView::of(file.into(), what, at(0)))
+                .to_vec(),
         }
     }
 

@@ -10,7 +10,7 @@ use crate::console::{Style, Tone};
 
 /// The effective values, as `config show -o json` prints them.
 #[derive(Debug, Serialize)]
-pub struct Settings {
+pub struct EffectiveConfig {
     /// `controller` or `router`.
     pub role: &'static str,
     /// All keys in alphabetical order.
@@ -19,7 +19,7 @@ pub struct Settings {
 
 /// Formats the values as TOML, with comments for unset keys.
 #[must_use]
-pub fn plain(settings: &Settings) -> String {
+pub fn plain(settings: &EffectiveConfig) -> String {
     let line = |Setting { key, value, .. }: &Setting| match value {
         Value::Null => format!("# {key} is not set\n"),
         value => format!("{key} = {}\n", toml_text(value)),
@@ -28,7 +28,7 @@ pub fn plain(settings: &Settings) -> String {
 }
 
 #[must_use]
-pub fn with_origins(settings: &Settings, style: Style) -> String {
+pub fn with_origins(settings: &EffectiveConfig, style: Style) -> String {
     let mut table = Table::new(&["KEY", "VALUE", "ORIGIN"]);
     for Setting { key, value, origin } in &settings.settings {
         table.row(Tone::Plain, vec![key.clone(), toml_text(value), origin.to_string()]);

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::ago;
-use pilothouse_rpc::view::{Respondent, Viewed};
+use pilothouse_rpc::view::{HasView, Respondent};
 
 /// The field `view` in every JSON output that shows the cluster.
 #[derive(Debug, Clone, Serialize)]
@@ -22,7 +22,7 @@ pub struct View {
 
 impl View {
     #[must_use]
-    pub fn of(answer: &impl Viewed) -> Self {
+    pub fn of(answer: &impl HasView) -> Self {
         let (respondent, stated) = (answer.respondent(), answer.view());
         Self {
             controller: stated.map(|view| view.controller).filter(|id| *id > 0),

@@ -426,9 +426,9 @@ pub trait Gate: Clone + Send + Sync + 'static {
 
 /// TCP, with or without TLS.
 #[derive(Debug, Clone)]
-pub struct Secured(pub Security, pub ListenerKind);
+pub struct SecuredTcp(pub Security, pub ListenerKind);
 
-impl Gate for Secured {
+impl Gate for SecuredTcp {
     type From = TcpStream;
     type Io = pilothouse_tls::Stream;
 

@@ -372,7 +372,7 @@ async fn silent_connections_occupy_no_handshake() {
         Counter::default(),
     );
     let to = listener.local_addr().unwrap();
-    let gate = Secured(Security::default(), ListenerKind::Router);
+    let gate = SecuredTcp(Security::default(), ListenerKind::Router);
     let mut incoming = std::pin::pin!(connections.incoming(listener, gate));
     let mut silent = Vec::new();
     for _ in 0..4 {

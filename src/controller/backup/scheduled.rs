@@ -48,7 +48,7 @@ pub(crate) async fn follow(
     };
     // Controllers of several clusters may share a name and a directory.
     let begin = format!("pilothouse-{}-{name}-", cluster.split('-').next().unwrap_or_default());
-    let files = Files {
+    let files = BackupFiles {
         dir: backup.dir.clone(),
         begin,
     };
@@ -90,8 +90,8 @@ async fn back_up(
     leader: &Leader,
     events: &Events,
     backup: &BackupConfig,
-    files: &Files,
-    unsent: &mut Option<Saved>,
+    files: &BackupFiles,
+    unsent: &mut Option<SavedSnapshot>,
 ) -> Result<SystemTime, String> {
     let now = SystemTime::now();
     let saved = match unsent.take() {
@@ -110,12 +110,12 @@ async fn back_up(
 
 /// A complete snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Saved {
+struct SavedSnapshot {
     file: PathBuf,
     at: SystemTime,
 }
 
-async fn save(leader: &Leader, events: &Events, files: &Files, keep: usize) -> Result<Saved, String> {
+async fn save(leader: &Leader, events: &Events, files: &BackupFiles, keep: usize) -> Result<SavedSnapshot, String> {
     leader.catch_up(CURRENT_WITHIN).await.map_err(|why| why.to_string())?;
     let copy = leader.node().copy_of_state().await.map_err(|why| why.to_string())?;
     let (files, dir) = (files.clone(), files.dir.clone());
@@ -130,7 +130,7 @@ async fn save(leader: &Leader, events: &Events, files: &Files, keep: usize) -> R
         if let Err(why) = files.keep_with(&file, keep) {
             tracing::warn!(dir = %files.dir.display(), %why, "cannot remove older backups");
         }
-        Ok(Saved { file, at })
+        Ok(SavedSnapshot { file, at })
     };
     let mut saving = tokio::task::spawn_blocking(saving);
     let saved = match tokio::time::timeout(SAVE_MAX, &mut saving).await {
@@ -154,13 +154,13 @@ fn due_in(saved: SystemTime, now: SystemTime, every: Duration) -> Duration {
 
 /// The backups of one controller. Others may keep theirs in the same directory.
 #[derive(Debug, Clone)]
-struct Files {
+struct BackupFiles {
     dir: PathBuf,
     /// Prefix of their names.
     begin: String,
 }
 
-impl Files {
+impl BackupFiles {
     /// The name of a snapshot. Alphabetical order is the order of time.
     fn name_at(&self, at: SystemTime) -> String {
         let since_1970 = at.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -204,10 +204,10 @@ impl Files {
         Ok(all)
     }
 
-    fn newest(&self) -> std::io::Result<Option<Saved>> {
+    fn newest(&self) -> std::io::Result<Option<SavedSnapshot>> {
         let Some(file) = self.all()?.pop() else { return Ok(None) };
         let at = fs::metadata(&file)?.modified()?;
-        Ok(Some(Saved { file, at }))
+        Ok(Some(SavedSnapshot { file, at }))
     }
 
     /// Keeps this snapshot and the newest others. Snapshots with a later time were saved before the clock was set back,
@@ -240,8 +240,8 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(86_400);
 
-    fn files(dir: &Path) -> Files {
-        Files {
+    fn files(dir: &Path) -> BackupFiles {
+        BackupFiles {
             dir: dir.to_path_buf(),
             begin: "pilothouse-edge-1-".to_owned(),
         }

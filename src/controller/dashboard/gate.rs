@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 use super::problem::Problem;
 use crate::guard::caller;
-use pilothouse_domain::access::{self, Access, Denied};
+use pilothouse_domain::access::{self, Access, Denial};
 use pilothouse_raft::Node;
 
 const TOKEN_HEADER: &str = "x-pilothouse-token";
@@ -52,7 +52,7 @@ impl Gate {
         self.grant(Access::Admin, extensions).ok().map(|_| self.token.as_str())
     }
 
-    fn grant(&self, access: Access, extensions: &Extensions) -> Result<Access, Denied> {
+    fn grant(&self, access: Access, extensions: &Extensions) -> Result<Access, Denial> {
         let caller = caller(extensions);
         let status = |role| self.node.read(|state| state.identity_status(role, caller.made_s()));
         access::grant(access, &caller, caller.role().map(status).unwrap_or_default())

@@ -17,13 +17,13 @@ const EARLY_MAX: usize = 64;
 
 /// A list that this controller derived from its own log, with its encoding.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Derived {
+pub(super) struct DerivedList {
     pub(super) list: ControllerList,
     pub(super) bytes: Bytes,
     pub(super) digest: Digest,
 }
 
-impl Derived {
+impl DerivedList {
     pub(super) fn new(list: &ControllerList) -> Self {
         let bytes = list_codec::encode(list, ProtocolVersion::STRUCTURED);
         Self {
@@ -35,8 +35,8 @@ impl Derived {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Gathered {
-    derived: Option<Derived>,
+pub(super) struct EndorsementSet {
+    derived: Option<DerivedList>,
     endorsements: BTreeMap<ControllerId, Endorsement>,
     /// The latest endorsement of each controller for a list that this one has not applied yet. Only the signer itself
     /// can put one here, and its signature is verified once the list is known.
@@ -45,7 +45,7 @@ pub(super) struct Gathered {
     saved: Vec<u8>,
 }
 
-impl Gathered {
+impl EndorsementSet {
     pub(super) fn is_saved(&self, payload: &[u8]) -> bool {
         self.saved == payload
     }
@@ -54,7 +54,7 @@ impl Gathered {
         self.saved = payload;
     }
 
-    pub(super) fn derived(&self) -> Option<&Derived> {
+    pub(super) fn derived(&self) -> Option<&DerivedList> {
         self.derived.as_ref()
     }
 
@@ -76,7 +76,7 @@ impl Gathered {
         if self.derived.as_ref().is_some_and(|derived| derived.list == *list) {
             return false;
         }
-        let derived = Derived::new(list);
+        let derived = DerivedList::new(list);
         let digest = derived.digest;
         self.derived = Some(derived);
         self.endorsements.clear();

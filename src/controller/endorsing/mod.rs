@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use self::gathered::Gathered;
+use self::gathered::EndorsementSet;
 use super::list_publisher::ListPublisher;
 use super::serving::Serving;
 use pilothouse_domain::controller_list::{ControllerList, ListState, ListVersion};
@@ -43,7 +43,7 @@ pub(super) struct Endorsing {
     events: Events,
     store: Option<CredentialStore>,
     file: SideFile,
-    gathered: Mutex<Gathered>,
+    gathered: Mutex<EndorsementSet>,
     /// Held from the comparison with the published list until the next one replaces it: lists also come from peers.
     publishing: Mutex<()>,
     /// Increases whenever an endorsement was collected.
@@ -105,14 +105,14 @@ impl Endorsing {
 
 /// What the task remembers between two lists.
 #[derive(Debug, Default)]
-struct Followed {
+struct EndorserState {
     /// The list that waits for signatures, and since when.
     waiting: Option<(ListVersion, Instant)>,
     /// Whether a list named this controller.
     was_member: bool,
 }
 
-impl Followed {
+impl EndorserState {
     fn waits_long(&mut self, version: ListVersion) -> bool {
         match self.waiting {
             Some((waiting, since)) if waiting == version => since.elapsed() >= PATIENCE,
@@ -138,7 +138,7 @@ impl Endorsing {
         self.restore().await;
         let mut lists = self.node.lists();
         let mut changes = self.changes.subscribe();
-        let mut followed = Followed::default();
+        let mut followed = EndorserState::default();
         loop {
             changes.borrow_and_update();
             let list = lists.borrow_and_update().clone();
@@ -155,7 +155,7 @@ impl Endorsing {
     }
 
     /// Publishes an applied list. A controller serves only lists that contain it, or that are from before it was added.
-    async fn applied(&self, list: &ControllerList, followed: &mut Followed) {
+    async fn applied(&self, list: &ControllerList, followed: &mut EndorserState) {
         let Some(me) = self.node.me().id else { return };
         if followed.is_removed_by(list, me) {
             return self.serving.remove();
@@ -166,7 +166,7 @@ impl Endorsing {
     }
 
     /// Signs an applied list, and publishes it if it has enough signatures. Returns whether there are any to save.
-    fn publish(&self, list: &ControllerList, me: ControllerId, followed: &mut Followed) -> bool {
+    fn publish(&self, list: &ControllerList, me: ControllerId, followed: &mut EndorserState) -> bool {
         let _turn = self.publishing.lock();
         let Some(store) = self.store.as_ref().filter(|_| self.endorses()) else {
             self.publisher.publish(list, &[]);

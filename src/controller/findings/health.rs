@@ -14,7 +14,7 @@ use crate::memory::member_of;
 use crate::peers;
 use crate::serving::{Serving, Stage};
 use crate::sessions::{GATHER_WITHIN, members};
-use pilothouse_domain::debounce::{Bounds, Debounce};
+use pilothouse_domain::debounce::{Debounce, DebounceDelays};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Role;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
@@ -23,7 +23,7 @@ use pilothouse_raft::{Node, Status};
 
 /// The health of a member at one check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct MemberHealth {
+struct HealthSample {
     up: bool,
     /// This member is down, and one more failure would stop all changes.
     urgent: bool,
@@ -32,16 +32,16 @@ struct MemberHealth {
 }
 
 #[derive(Debug, Default)]
-struct Watched {
+struct MemberDebounces {
     down: Debounce,
     urgent: bool,
     behind: Debounce,
     receives: bool,
 }
 
-impl Watched {
-    fn look(&mut self, health: MemberHealth, now: Duration, patience: &Patience) {
-        let bounds = |begins_after| Bounds {
+impl MemberDebounces {
+    fn look(&mut self, health: HealthSample, now: Duration, patience: &Patience) {
+        let bounds = |begins_after| DebounceDelays {
             begins_after,
             ends_after: patience.steady,
         };
@@ -72,16 +72,16 @@ impl Watched {
 
 /// The members that this controller watches.
 #[derive(Debug)]
-pub(super) struct Health(BTreeMap<ControllerId, Watched>);
+pub(super) struct Health(BTreeMap<ControllerId, MemberDebounces>);
 
 impl Health {
     /// Resumes the conditions that this controller had reported before it restarted; they may have ended meanwhile.
     pub(super) fn resuming(reported: &[EventRecord]) -> Self {
         let watched = |record: &EventRecord| {
             let (id, down) = member_of(record)?;
-            let mut watched = Watched {
+            let mut watched = MemberDebounces {
                 urgent: record.severity == Severity::Error,
-                ..Watched::default()
+                ..MemberDebounces::default()
             };
             *(if down { &mut watched.down } else { &mut watched.behind }) = Debounce::lasting();
             Some((id, watched))
@@ -119,7 +119,7 @@ impl Health {
 
 /// The other members, as this leader sees them. A rejected member counts as up, because it has a finding of its
 /// own.
-fn see_members(node: &Node, raft: &Status) -> Vec<(ControllerId, MemberHealth)> {
+fn see_members(node: &Node, raft: &Status) -> Vec<(ControllerId, HealthSample)> {
     let kept_out: BTreeSet<_> = node
         .rejected_members()
         .into_iter()
@@ -130,7 +130,7 @@ fn see_members(node: &Node, raft: &Status) -> Vec<(ControllerId, MemberHealth)> 
         let receives = node.links().transfers().to(id).is_some();
         let lags = raft.lag_entries(id).is_some_and(|lag| lag > CAUGHT_UP_LAG_ENTRIES_MAX);
         let up = live.contains(&id) || kept_out.contains(&id);
-        MemberHealth {
+        HealthSample {
             up,
             urgent,
             behind: receives || lags,
@@ -151,7 +151,7 @@ fn see_members(node: &Node, raft: &Status) -> Vec<(ControllerId, MemberHealth)> 
 }
 
 /// Some members, according to their responses to this controller, which does not lead.
-async fn ask_after(node: &Node, some: impl Iterator<Item = ControllerId>) -> Vec<(ControllerId, MemberHealth)> {
+async fn ask_after(node: &Node, some: impl Iterator<Item = ControllerId>) -> Vec<(ControllerId, HealthSample)> {
     let own = node.status().borrow().applied.map_or(0, |applied| applied.index);
     join_all(some.map(|id| async move {
         let answer = peers::sessions(node, id, true, "", GATHER_WITHIN).await;
@@ -159,7 +159,7 @@ async fn ask_after(node: &Node, some: impl Iterator<Item = ControllerId>) -> Vec
         let behind = own.saturating_sub(applied) > CAUGHT_UP_LAG_ENTRIES_MAX;
         (
             id,
-            MemberHealth {
+            HealthSample {
                 up: answer.is_ok(),
                 urgent: false,
                 behind,
@@ -174,21 +174,21 @@ async fn ask_after(node: &Node, some: impl Iterator<Item = ControllerId>) -> Vec
 mod tests {
     use super::*;
 
-    const UP: MemberHealth = MemberHealth {
+    const UP: HealthSample = HealthSample {
         up: true,
         urgent: false,
         behind: false,
         receives: false,
     };
-    const DOWN: MemberHealth = MemberHealth {
+    const DOWN: HealthSample = HealthSample {
         up: false,
         urgent: true,
         ..UP
     };
 
-    fn findings(looks: &[(u64, MemberHealth)]) -> Vec<Option<Finding>> {
-        let (mut watched, id) = (Watched::default(), ControllerId::new(3).unwrap());
-        let look = |(second, health): &(u64, MemberHealth)| {
+    fn findings(looks: &[(u64, HealthSample)]) -> Vec<Option<Finding>> {
+        let (mut watched, id) = (MemberDebounces::default(), ControllerId::new(3).unwrap());
+        let look = |(second, health): &(u64, HealthSample)| {
             watched.look(*health, Duration::from_secs(*second), &Patience::default());
             watched.finding(id)
         };
@@ -207,7 +207,7 @@ mod tests {
                 urgent,
             })
         };
-        let tolerable = MemberHealth { urgent: false, ..DOWN };
+        let tolerable = HealthSample { urgent: false, ..DOWN };
         let looks = [
             (0, DOWN),
             (60, DOWN),
@@ -225,13 +225,13 @@ mod tests {
 
     #[test]
     fn reports_a_member_that_lags_behind() {
-        let behind = MemberHealth { behind: true, ..UP };
+        let behind = HealthSample { behind: true, ..UP };
         let found = findings(&[
             (0, behind),
             (60, behind),
             (
                 61,
-                MemberHealth {
+                HealthSample {
                     receives: true,
                     ..behind
                 },

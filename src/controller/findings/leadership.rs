@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Patience;
 use crate::serving::Serving;
 use crate::sessions::Sessions;
-use pilothouse_domain::debounce::{Bounds, Debounce};
+use pilothouse_domain::debounce::{Debounce, DebounceDelays};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_ops::events::{Event, Events, Finding};
 use pilothouse_raft::Status;
@@ -57,7 +57,7 @@ impl Leadership {
         let by = me.id.filter(|_| me.cluster.is_some() && !serving.is_removed())?;
         // A leader counts as heard by itself while a majority responds to it.
         let missing = serving.leader().leader.is_none();
-        let bounds = Bounds {
+        let bounds = DebounceDelays {
             begins_after: patience.no_leader,
             ends_after: Duration::ZERO,
         };

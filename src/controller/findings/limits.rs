@@ -102,9 +102,9 @@ fn own_usage(sessions: &Sessions) -> [Usage; 3] {
 
 /// The limits that were near at the last check.
 #[derive(Debug, Default)]
-pub(super) struct Limits(BTreeSet<&'static str>);
+pub(super) struct NearLimits(BTreeSet<&'static str>);
 
-impl Limits {
+impl NearLimits {
     pub(super) fn look(&mut self, sessions: &Sessions) -> Vec<Finding> {
         let mut near = usage(sessions);
         near.retain(|(what, used, limit, _)| is_near_limit(self.0.contains(what), *used, *limit));

@@ -17,13 +17,13 @@ const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(60);
 
 /// The list that was published last.
 #[derive(Debug, Default)]
-pub(super) struct Publication {
+pub(super) struct LastPublication {
     version: Option<ListVersion>,
     since: Duration,
     reported: bool,
 }
 
-impl Publication {
+impl LastPublication {
     /// Reports each new list once, on the leader. The first list that is published after a start is not new.
     pub(super) async fn look(&mut self, node: &Node, publisher: &ListPublisher, events: &Events, now: Duration) {
         let Some(version) = publisher.newest().map(|newest| newest.held().list.version()) else {

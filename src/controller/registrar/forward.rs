@@ -21,15 +21,15 @@ pub(super) const SHARED_BYTES_MAX: usize = peers::RELAY_MESSAGE_BYTES_MAX / 2 / 
 const CALLS_MAX: usize = 2;
 
 /// A registration whose router called this controller, and waits for the leader's decision.
-pub(super) struct Waiting {
+pub(super) struct RegistrationToForward {
     pub(super) registration: Arc<Registration>,
     pub(super) answer: oneshot::Sender<Decision>,
     pub(super) _place: OwnedSemaphorePermit,
 }
 
 /// Forwards registrations until the queue is closed.
-pub(super) async fn run(node: Node, mut queue: mpsc::Receiver<Waiting>) {
-    let (mut batch, mut calls) = (Vec::<Waiting>::new(), FuturesUnordered::new());
+pub(super) async fn run(node: Node, mut queue: mpsc::Receiver<RegistrationToForward>) {
+    let (mut batch, mut calls) = (Vec::<RegistrationToForward>::new(), FuturesUnordered::new());
     let (mut status, mut leader) = (node.status(), None);
     loop {
         tokio::select! {
@@ -52,7 +52,7 @@ pub(super) async fn run(node: Node, mut queue: mpsc::Receiver<Waiting>) {
 }
 
 /// Forwards registrations to this leader. Those that get no answer are repeated by their callers.
-async fn forward(node: &Node, leader: Option<ControllerId>, batch: Vec<Waiting>) {
+async fn forward(node: &Node, leader: Option<ControllerId>, batch: Vec<RegistrationToForward>) {
     let Some(leader) = leader.filter(|leader| node.me().id != Some(*leader)) else {
         return;
     };
@@ -70,7 +70,7 @@ async fn forward(node: &Node, leader: Option<ControllerId>, batch: Vec<Waiting>)
         // An older leader has no such call.
         _ => vec![None; batch.len()],
     };
-    let settle = |(waiting, answer): (Waiting, _)| async move {
+    let settle = |(waiting, answer): (RegistrationToForward, _)| async move {
         let decided = match answer {
             Some(registered) => Some(Ok(registered)),
             // The leader explains a rejection only to a call for this registration alone.

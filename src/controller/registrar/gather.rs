@@ -12,7 +12,7 @@ use crate::findings::Arrivals;
 use crate::metrics::Metrics;
 use crate::traces::Span;
 use pilothouse_domain::command::{
-    Change, Outcome, REGISTRATIONS_PER_ENTRY_MAX, Registered, Registration, RegistrationRefusal,
+    Change, Outcome, REGISTRATIONS_PER_ENTRY_MAX, Registration, RegistrationEffect, RegistrationRefusal,
 };
 use pilothouse_domain::disk_space::Shortage;
 use pilothouse_raft::Node;
@@ -31,9 +31,9 @@ const PART_BYTES_MAX: usize = 24;
 const BARRIER_WITHIN: Duration = Duration::from_secs(2);
 
 /// A registration whose router waits for the outcome.
-pub(super) struct Waiting {
+pub(super) struct QueuedRegistration {
     pub(super) registration: Arc<Registration>,
-    pub(super) answer: oneshot::Sender<Gathered>,
+    pub(super) answer: oneshot::Sender<BatchOutcome>,
     /// Its size as a message, which counts against the bytes of the queue.
     pub(super) bytes: usize,
     pub(super) span: Option<Span>,
@@ -41,18 +41,23 @@ pub(super) struct Waiting {
 }
 
 /// The outcome of a registration in a batch.
-pub(super) enum Gathered {
-    Judged(Result<Registered, RegistrationRefusal>),
+pub(super) enum BatchOutcome {
+    Judged(Result<RegistrationEffect, RegistrationRefusal>),
     /// Leadership was lost, or there is no majority. It may have been written all the same.
     NotWritten,
     /// The disk of a member is nearly full.
     NoRoom(Shortage),
 }
 
-type Judgement = Result<Registered, RegistrationRefusal>;
+type Judgement = Result<RegistrationEffect, RegistrationRefusal>;
 
 /// Writes batches until the queue is closed.
-pub(super) async fn run(node: Node, metrics: Metrics, arrivals: Arrivals, mut queue: mpsc::Receiver<Waiting>) {
+pub(super) async fn run(
+    node: Node,
+    metrics: Metrics,
+    arrivals: Arrivals,
+    mut queue: mpsc::Receiver<QueuedRegistration>,
+) {
     let mut left_over = None;
     while let Some(first) = next(&mut left_over, &mut queue).await {
         let mut batch = vec![first];
@@ -72,7 +77,10 @@ pub(super) async fn run(node: Node, metrics: Metrics, arrivals: Arrivals, mut qu
     }
 }
 
-async fn next(left_over: &mut Option<Waiting>, queue: &mut mpsc::Receiver<Waiting>) -> Option<Waiting> {
+async fn next(
+    left_over: &mut Option<QueuedRegistration>,
+    queue: &mut mpsc::Receiver<QueuedRegistration>,
+) -> Option<QueuedRegistration> {
     match left_over.take() {
         Some(waiting) => Some(waiting),
         None => queue.recv().await,
@@ -92,7 +100,7 @@ pub(super) fn size(registration: &Registration) -> usize {
 }
 
 /// Answers the registrations that need no log entry, and writes the others.
-async fn settle(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<Waiting>) {
+async fn settle(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<QueuedRegistration>) {
     let mut judged = judge(node, batch);
     // That a registration is known or refused counts only if this controller still leads and its state is the newest.
     if judged.iter().any(|(_, judgement)| !needs_entry(judgement)) {
@@ -100,7 +108,7 @@ async fn settle(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<
         if node.read_barrier(BARRIER_WITHIN).await.is_err() {
             waiting
                 .into_iter()
-                .for_each(|waiting| answer(waiting, Gathered::NotWritten));
+                .for_each(|waiting| answer(waiting, BatchOutcome::NotWritten));
             return;
         }
         judged = judge(node, waiting);
@@ -108,7 +116,7 @@ async fn settle(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<
     let (to_write, settled): (Vec<_>, Vec<_>) = judged.into_iter().partition(|(_, judgement)| needs_entry(judgement));
     for (waiting, judgement) in settled {
         metrics.registration(&judgement);
-        answer(waiting, Gathered::Judged(judgement));
+        answer(waiting, BatchOutcome::Judged(judgement));
     }
     if to_write.is_empty() {
         return;
@@ -116,7 +124,7 @@ async fn settle(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<
     match node.disk_shortage() {
         Some(short) => to_write
             .into_iter()
-            .for_each(|(waiting, _)| answer(waiting, Gathered::NoRoom(short))),
+            .for_each(|(waiting, _)| answer(waiting, BatchOutcome::NoRoom(short))),
         None => {
             write(
                 node,
@@ -129,7 +137,7 @@ async fn settle(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<
     }
 }
 
-fn judge(node: &Node, batch: Vec<Waiting>) -> Vec<(Waiting, Judgement)> {
+fn judge(node: &Node, batch: Vec<QueuedRegistration>) -> Vec<(QueuedRegistration, Judgement)> {
     node.read(|state| {
         batch
             .into_iter()
@@ -140,10 +148,10 @@ fn judge(node: &Node, batch: Vec<Waiting>) -> Vec<(Waiting, Judgement)> {
 }
 
 fn needs_entry(judgement: &Judgement) -> bool {
-    matches!(judgement, Ok(Registered::New | Registered::Updated))
+    matches!(judgement, Ok(RegistrationEffect::New | RegistrationEffect::Updated))
 }
 
-async fn write(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<Waiting>) {
+async fn write(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<QueuedRegistration>) {
     let registrations = batch.iter().map(|waiting| waiting.registration.clone()).collect();
     metrics.registration_entry();
     let spans: Vec<_> = batch
@@ -157,28 +165,28 @@ async fn write(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<W
         Ok((_, Outcome::Registered(outcomes))) if outcomes.len() == batch.len() => {
             for (waiting, outcome) in batch.into_iter().zip(outcomes) {
                 metrics.registration(&outcome);
-                if outcome == Ok(Registered::New) {
+                if outcome == Ok(RegistrationEffect::New) {
                     arrivals.add(&waiting.registration.router);
                 }
-                answer(waiting, Gathered::Judged(outcome));
+                answer(waiting, BatchOutcome::Judged(outcome));
             }
         }
         Ok((at, outcome)) => {
             tracing::error!(?at, %outcome, "registrations returned the outcome of another command; report this");
             batch
                 .into_iter()
-                .for_each(|waiting| answer(waiting, Gathered::NotWritten));
+                .for_each(|waiting| answer(waiting, BatchOutcome::NotWritten));
         }
         Err(error) => {
             tracing::debug!(%error, registrations = batch.len(), "could not write registrations; clients will retry");
             batch
                 .into_iter()
-                .for_each(|waiting| answer(waiting, Gathered::NotWritten));
+                .for_each(|waiting| answer(waiting, BatchOutcome::NotWritten));
         }
     }
 }
 
-fn answer(waiting: Waiting, gathered: Gathered) {
+fn answer(waiting: QueuedRegistration, gathered: BatchOutcome) {
     // The receiver is gone if the client has given up.
     let _ = waiting.answer.send(gathered);
 }

@@ -101,7 +101,7 @@ pub enum ListState {
 
 /// The applied state that a list is derived from, besides the membership itself.
 #[derive(Debug, Clone, Copy)]
-pub struct Applied<'a> {
+pub struct AppliedFacts<'a> {
     /// The cluster's identity; `None` before its founding entry is applied.
     pub identity: Option<&'a ClusterIdentity>,
     /// Term of the membership entry.
@@ -121,7 +121,7 @@ impl ControllerList {
     /// # Errors
     /// Returns [`Defect`] if routers would reject the list. Then the last valid list stays published.
     /// `membership_change::plan` prevents that such a membership is proposed.
-    pub fn derive(membership: &Membership, applied: Applied<'_>) -> Result<ListState, Defect> {
+    pub fn derive(membership: &Membership, applied: AppliedFacts<'_>) -> Result<ListState, Defect> {
         let Some(identity) = applied.identity else {
             return Ok(ListState::Unknown);
         };

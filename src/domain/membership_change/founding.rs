@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::{Judge, Refusal, check_record, judged};
-use crate::controller_list::{Applied, ClusterIdentity};
+use crate::controller_list::{AppliedFacts, ClusterIdentity};
 use crate::ids::ControllerId;
 use crate::membership::{Member, Membership};
 
@@ -39,7 +39,7 @@ pub fn found(identity: &ClusterIdentity, members: Vec<Member>, judge: &Judge<'_>
         })?;
         membership = membership.with_member(member);
     }
-    let applied = Applied {
+    let applied = AppliedFacts {
         identity: Some(identity),
         term: 0,
         log_index: 0,

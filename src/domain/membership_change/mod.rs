@@ -12,7 +12,7 @@ pub use self::founding::{Unfoundable, found};
 pub use self::refusal::Refusal;
 use super::acceptance;
 use super::controller_list::{
-    Applied, CONTROLLERS_MAX, ClusterIdentity, ControllerList, Defect, ENDPOINTS_PER_CONTROLLER_MAX, ListState,
+    AppliedFacts, CONTROLLERS_MAX, ClusterIdentity, ControllerList, Defect, ENDPOINTS_PER_CONTROLLER_MAX, ListState,
 };
 use super::endpoint::Endpoint;
 use super::ids::{ControllerId, Incarnation, Zone};
@@ -396,7 +396,7 @@ fn vet(current: &Current<'_>, membership: &Membership, nth: u64, judge: &Judge<'
         .copied()
         .chain(membership.members().map(|m| m.id))
         .collect();
-    let applied = Applied {
+    let applied = AppliedFacts {
         identity: Some(current.identity),
         term: current.position.term,
         log_index: current.position.index.saturating_add(nth),
@@ -407,7 +407,7 @@ fn vet(current: &Current<'_>, membership: &Membership, nth: u64, judge: &Judge<'
 }
 
 /// Checks that routers would accept the list of this membership.
-fn judged(membership: &Membership, applied: Applied<'_>, judge: &Judge<'_>) -> Result<(), Refusal> {
+fn judged(membership: &Membership, applied: AppliedFacts<'_>, judge: &Judge<'_>) -> Result<(), Refusal> {
     match ControllerList::derive(membership, applied)? {
         ListState::Known(list) => judge(&list).map_err(Refusal::RefusedList),
         ListState::Unknown => Err(Defect::Empty.into()),

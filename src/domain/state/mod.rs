@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub use self::builds::IncompatibleBuild;
 use super::access::IdentityStatus;
 use super::command::{BANNED_ADMINS_MAX, BANNED_ROUTERS_MAX, Change, Command, CommandRefusal, Outcome, Registration};
-use super::controller_list::{Applied, ClusterIdentity, ControllerList, Defect, ListState};
+use super::controller_list::{AppliedFacts, ClusterIdentity, ControllerList, Defect, ListState};
 use super::feature::{Announcement, FeatureLevel};
 use super::ids::{AdminId, BootId, ControllerId, RouterId};
 use super::membership::Membership;
@@ -154,7 +154,7 @@ impl ClusterState {
         };
         ControllerList::derive(
             &applied.membership,
-            Applied {
+            AppliedFacts {
                 identity: self.identity.as_ref(),
                 term: applied.position.term,
                 log_index: applied.position.index,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{ClusterState, ROUTERS_MAX, RouterRecord, SUPERSEDED_BOOTS_MAX};
-use crate::command::{LABEL_BYTES_MAX, LABELS_MAX, Registered, Registration, RegistrationRefusal};
+use crate::command::{LABEL_BYTES_MAX, LABELS_MAX, Registration, RegistrationEffect, RegistrationRefusal};
 use crate::controller_list::{KEY_BYTES_MAX, KEYS_PER_CONTROLLER_MAX};
 use crate::feature::{FeatureLevel, SOFTWARE_VERSION_BYTES_MAX};
 use crate::ids::BootId;
@@ -17,7 +17,7 @@ impl ClusterState {
     ///
     /// # Errors
     /// Returns the [`RegistrationRefusal`] that applying the command would return.
-    pub fn judge(&self, registration: &Registration) -> Result<Registered, RegistrationRefusal> {
+    pub fn judge(&self, registration: &Registration) -> Result<RegistrationEffect, RegistrationRefusal> {
         self.judge_within(registration, ROUTERS_MAX)
     }
 
@@ -26,7 +26,7 @@ impl ClusterState {
         &self,
         registration: &Registration,
         routers_max: usize,
-    ) -> Result<Registered, RegistrationRefusal> {
+    ) -> Result<RegistrationEffect, RegistrationRefusal> {
         let router = || registration.router.clone();
         if self.banned.contains(&registration.router) {
             return Err(RegistrationRefusal::Banned { router: router() });
@@ -44,7 +44,7 @@ impl ClusterState {
             return if full {
                 Err(RegistrationRefusal::Full { limit: routers_max })
             } else {
-                Ok(Registered::New)
+                Ok(RegistrationEffect::New)
             };
         };
         let known = &record.registration;
@@ -55,7 +55,7 @@ impl ClusterState {
         // boot id and no higher number is a delayed one. Only a router with a new data directory starts at 1 again.
         let restarted = known.boot != registration.boot && registration.sequence == FIRST_SEQUENCE;
         if restarted || known.sequence < registration.sequence {
-            return Ok(Registered::Updated);
+            return Ok(RegistrationEffect::Updated);
         }
         if known.boot != registration.boot {
             return Err(RegistrationRefusal::Stale { router: router() });
@@ -64,18 +64,21 @@ impl ClusterState {
             return Err(RegistrationRefusal::Stale { router: router() });
         }
         if **known == *registration {
-            Ok(Registered::Unchanged)
+            Ok(RegistrationEffect::Unchanged)
         } else {
             Err(RegistrationRefusal::Conflict { router: router() })
         }
     }
 
-    pub(super) fn register(&mut self, registration: &Arc<Registration>) -> Result<Registered, RegistrationRefusal> {
+    pub(super) fn register(
+        &mut self,
+        registration: &Arc<Registration>,
+    ) -> Result<RegistrationEffect, RegistrationRefusal> {
         let registered = self.judge(registration)?;
         let before = match registered {
-            Registered::Unchanged => return Ok(registered),
-            Registered::New => None,
-            Registered::Updated => self.routers.get(&registration.router),
+            RegistrationEffect::Unchanged => return Ok(registered),
+            RegistrationEffect::New => None,
+            RegistrationEffect::Updated => self.routers.get(&registration.router),
         };
         let record = RouterRecord {
             registration: registration.clone(),

@@ -54,7 +54,7 @@ mod tests {
     use crate::negotiation::ProtocolRange;
     use crate::principal::{Role, RoleKind};
     use crate::state::LogPosition;
-    use crate::token::{Redeemed, Redemption, Token, TokenRefusal};
+    use crate::token::{Redemption, RedemptionKind, Token, TokenRefusal};
 
     const MINUTE: u64 = 60_000;
     const NOW: u64 = 1_790_000_000_000;
@@ -73,7 +73,7 @@ mod tests {
         }
     }
 
-    fn redeemed(state: &ClusterState, n: u128, now_ms: u64) -> Result<Redeemed, TokenRefusal> {
+    fn redeemed(state: &ClusterState, n: u128, now_ms: u64) -> Result<RedemptionKind, TokenRefusal> {
         let Token {
             id,
             secret_sha256,
@@ -126,7 +126,7 @@ mod tests {
         let month_later = NOW + 31 * 24 * 60 * MINUTE;
         assert_eq!(
             redeemed(&state, 1, month_later),
-            Ok(Redeemed::First),
+            Ok(RedemptionKind::First),
             "this is what the reset is for"
         );
 
@@ -135,7 +135,7 @@ mod tests {
             (reset, state.time_ms),
             (Outcome::TimeReset { before_ms: YEAR_2096 }, NOW)
         );
-        assert_eq!(redeemed(&state, 1, NOW + MINUTE - 1), Ok(Redeemed::First));
+        assert_eq!(redeemed(&state, 1, NOW + MINUTE - 1), Ok(RedemptionKind::First));
         assert_eq!(redeemed(&state, 1, NOW + MINUTE), Err(TokenRefusal::Expired));
         assert_eq!(state.routers.values().map(|record| record.updated_ms).max(), Some(NOW));
         apply(

@@ -6,7 +6,8 @@ use crate::feature::FeatureLevel;
 use crate::ids::RouterId;
 use crate::principal::RoleKind;
 use crate::token::{
-    Redeemed, Redemption, SharedUse, TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN, TOKENS_MAX, Token, TokenRecord, TokenRefusal,
+    Redemption, RedemptionKind, SharedUse, TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN, TOKENS_MAX, Token, TokenRecord,
+    TokenRefusal,
 };
 
 impl ClusterState {
@@ -35,7 +36,7 @@ impl ClusterState {
 
     /// Checks whether [`Change::RedeemToken`](crate::command::Change::RedeemToken) would be accepted at this time. The
     /// leader checks this before it proposes an entry, so that invalid and repeated requests do not need one.
-    pub fn judge_redemption(&self, redemption: &Redemption, now_ms: u64) -> Result<Redeemed, TokenRefusal> {
+    pub fn judge_redemption(&self, redemption: &Redemption, now_ms: u64) -> Result<RedemptionKind, TokenRefusal> {
         let token = self.tokens.get(&redemption.id).ok_or(TokenRefusal::Unknown)?;
         let (redeemed, router) = (token.judge(redemption, now_ms)?, &redemption.subject);
         if token.shared.is_none() {
@@ -48,7 +49,7 @@ impl ClusterState {
         let claims =
             |other: &TokenRecord| other.key_of(router).is_some() || other.shared.is_none() && other.subject == *router;
         let exists = || self.routers.contains_key(router) || self.tokens.values().any(claims);
-        if self.certified_since_s.contains_key(router) || redeemed == Redeemed::First && exists() {
+        if self.certified_since_s.contains_key(router) || redeemed == RedemptionKind::First && exists() {
             return Err(TokenRefusal::IdTaken);
         }
         Ok(redeemed)
@@ -102,7 +103,7 @@ impl ClusterState {
         Ok(expires_ms)
     }
 
-    pub(super) fn redeem_token(&mut self, redemption: &Redemption) -> Result<Redeemed, TokenRefusal> {
+    pub(super) fn redeem_token(&mut self, redemption: &Redemption) -> Result<RedemptionKind, TokenRefusal> {
         let redeemed = self.judge_redemption(redemption, self.time_ms)?;
         if let Some(token) = self.tokens.get_mut(&redemption.id) {
             match &mut token.shared {
@@ -165,7 +166,7 @@ mod tests {
         }
     }
 
-    fn redeem(state: &mut ClusterState, time_ms: u64, redemption: Redemption) -> Result<Redeemed, TokenRefusal> {
+    fn redeem(state: &mut ClusterState, time_ms: u64, redemption: Redemption) -> Result<RedemptionKind, TokenRefusal> {
         let judged = state.judge_redemption(&redemption, time_ms);
         match apply(state, time_ms, Change::RedeemToken(redemption)) {
             Outcome::TokenRedeemed(outcome) => {
@@ -180,14 +181,17 @@ mod tests {
     fn token_belongs_to_the_first_key_until_it_expires() {
         let mut state = ClusterState::default();
         create(&mut state, MINUTE, token(1)).unwrap();
-        assert_eq!(redeem(&mut state, MINUTE, redemption(1)), Ok(Redeemed::First));
-        assert_eq!(redeem(&mut state, 2 * MINUTE, redemption(1)), Ok(Redeemed::Again));
+        assert_eq!(redeem(&mut state, MINUTE, redemption(1)), Ok(RedemptionKind::First));
+        assert_eq!(redeem(&mut state, 2 * MINUTE, redemption(1)), Ok(RedemptionKind::Again));
         let other = Redemption {
             key_sha256: [2; 32],
             ..redemption(1)
         };
         assert_eq!(redeem(&mut state, 2 * MINUTE, other.clone()), Err(TokenRefusal::Used));
-        assert_eq!(redeem(&mut state, 6 * MINUTE - 1, redemption(1)), Ok(Redeemed::Again));
+        assert_eq!(
+            redeem(&mut state, 6 * MINUTE - 1, redemption(1)),
+            Ok(RedemptionKind::Again)
+        );
         assert_eq!(
             redeem(&mut state, 6 * MINUTE, redemption(1)),
             Err(TokenRefusal::Expired)
@@ -230,7 +234,7 @@ mod tests {
         assert_eq!(redeem(&mut state, MINUTE, other), Err(TokenRefusal::WrongSubject));
         assert_eq!(
             redeem(&mut state, MINUTE, redemption(1)),
-            Ok(Redeemed::First),
+            Ok(RedemptionKind::First),
             "a rejected attempt is free"
         );
         for role in [RoleKind::Controller, RoleKind::Admin] {
@@ -376,7 +380,7 @@ mod tests {
         }
     }
 
-    fn share(state: &mut ClusterState, id: &str, key: u8) -> Result<Redeemed, TokenRefusal> {
+    fn share(state: &mut ClusterState, id: &str, key: u8) -> Result<RedemptionKind, TokenRefusal> {
         redeem(
             state,
             1,
@@ -393,11 +397,11 @@ mod tests {
         let state = &mut ClusterState::default();
         create(state, 1, shared(1, 2)).unwrap();
         assert_eq!(share(state, "core-1", 1), Err(TokenRefusal::WrongSubject));
-        assert_eq!(share(state, "edge-1", 1), Ok(Redeemed::First));
+        assert_eq!(share(state, "edge-1", 1), Ok(RedemptionKind::First));
         assert_eq!(share(state, "edge-1", 2), Err(TokenRefusal::Used));
-        assert_eq!(share(state, "edge-2", 2), Ok(Redeemed::First));
+        assert_eq!(share(state, "edge-2", 2), Ok(RedemptionKind::First));
         assert_eq!(share(state, "edge-3", 3), Err(TokenRefusal::Exhausted));
-        assert_eq!(share(state, "edge-1", 1), Ok(Redeemed::Again));
+        assert_eq!(share(state, "edge-1", 1), Ok(RedemptionKind::Again));
         assert_eq!(create(state, 1, shared(2, TOKENS_MAX - 1)), Err(TokenRefusal::Full));
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use strum::VariantNames;
 
-use crate::access::Denied;
+use crate::access::Denial;
 use crate::command::{CommandRefusal, RegistrationRefusal};
 use crate::token::TokenRefusal;
 use crate::upgrade::Blocker;
@@ -20,7 +20,7 @@ const REGISTRATIONS: &str = include_str!("../../../tests/data/transcripts/regist
 #[test]
 fn codes_do_not_change_with_the_names_of_variants() {
     let types = [
-        ("access", Denied::VARIANTS),
+        ("access", Denial::VARIANTS),
         ("command", CommandRefusal::VARIANTS),
         ("token", TokenRefusal::VARIANTS),
         ("upgrade", Blocker::VARIANTS),

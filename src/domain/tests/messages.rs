@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use crate::acceptance::{Refusal, RefusalKind};
-use crate::access::{Access, Caller, Denied};
+use crate::access::{Access, Caller, Denial};
 use crate::command::{Change, Command, CommandRefusal};
 use crate::controller_list::{Digest, DigestScheme};
 use crate::fixtures::{id, offer_refusals};
@@ -17,7 +17,7 @@ fn values_are_readable_in_a_log() {
         (&Caller::Local(7), "uid 7"),
         (&Role::Learner, "learner"),
         (
-            &Denied::WrongRole(Access::Viewer),
+            &Denial::WrongRole(Access::Viewer),
             "this RPC is for admin or viewer certificates",
         ),
         (
@@ -46,7 +46,7 @@ fn values_are_readable_in_a_log() {
 
 #[test]
 fn refusal_has_a_code_and_names_the_command_that_helps() {
-    let (denied, full, expired) = (Denied::NotAMember, CommandRefusal::BansFull, TokenRefusal::Expired);
+    let (denied, full, expired) = (Denial::NotAMember, CommandRefusal::BansFull, TokenRefusal::Expired);
     let down = Blocker::Down { controller: id(2) };
     assert_eq!(down.controller(), Some(id(2)));
     for (code, hint, expected, command) in [

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use super::transcript::{self, Question};
 use crate::acceptance;
-use crate::controller_list::{Applied, ControllerList, ListState};
+use crate::controller_list::{AppliedFacts, ControllerList, ListState};
 use crate::endpoint::Endpoint;
 use crate::fixtures::{Draft, endpoint, id, identity, ids, member, membership};
 use crate::ids::{ControllerId, ControllerName, Incarnation};
@@ -276,7 +276,7 @@ fn derive(question: &Question) -> String {
         .map(|m| m.id)
         .chain(ids(&question.numbers("used")))
         .collect();
-    let applied = Applied {
+    let applied = AppliedFacts {
         identity: Some(&draft.identity).filter(|_| question.get("identity") != Some("none")),
         term: question.number("term", 1),
         log_index: question.number("log", 4),

@@ -8,7 +8,7 @@ use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
 use crate::acceptance::{Content, Held, HeldList, Offer, Offerer, Verdict, decide};
-use crate::controller_list::{Applied, ControllerList, Digest, DigestScheme, ListState, OfferedList};
+use crate::controller_list::{AppliedFacts, ControllerList, Digest, DigestScheme, ListState, OfferedList};
 use crate::fixtures::{Draft, flat_offer, id, identity, ids, member, membership, offer, offered};
 use crate::ids::ControllerId;
 use crate::membership::{Member, Membership, Role};
@@ -289,7 +289,7 @@ fn holds(current: &Current<'_>, request: &Request, made: &Plan) -> Result<(), Te
             .copied()
             .chain(membership.members().map(|member| member.id))
             .collect();
-        let applied = Applied {
+        let applied = AppliedFacts {
             identity: Some(&identity()),
             term: 3,
             log_index: 21,

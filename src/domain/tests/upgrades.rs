@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::command::{Change, Command, CommandRefusal, Outcome, Registered, Registration};
+use crate::command::{Change, Command, CommandRefusal, Outcome, Registration, RegistrationEffect};
 use crate::feature::{Announcement, FeatureLevel};
 use crate::fixtures::{id, identity, member, membership};
 use crate::ids::{BootId, ControllerId};
@@ -419,7 +419,7 @@ fn routers_register_while_versions_are_mixed() {
         keys: Vec::new(),
     };
     let outcome = apply(&mut three([3, 3, 2]), Change::Register(vec![registration.into()]));
-    assert_eq!(outcome, Outcome::Registered(vec![Ok(Registered::New)]));
+    assert_eq!(outcome, Outcome::Registered(vec![Ok(RegistrationEffect::New)]));
 }
 
 #[test]

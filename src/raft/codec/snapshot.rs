@@ -47,18 +47,18 @@ pub fn encode_snapshot(state: &ClusterState) -> impl Iterator<Item = Vec<u8>> {
 pub struct SnapshotDecoder {
     pending: Vec<u8>,
     state: Option<ClusterState>,
-    announced: Announced,
+    announced: RecordCounts,
 }
 
 /// Number of records of each kind, as announced by the header.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Announced {
+struct RecordCounts {
     routers: u64,
     banned: u64,
     tokens: u64,
 }
 
-impl Announced {
+impl RecordCounts {
     fn present(state: &ClusterState) -> Self {
         let [routers, banned, tokens] =
             [state.routers.len(), banned(state), state.tokens.len()].map(|count| count as u64);
@@ -79,7 +79,7 @@ impl SnapshotDecoder {
                 None => {
                     elements::check::<store::SnapshotHeader>(record)?;
                     let header = store::SnapshotHeader::decode(record)?;
-                    self.announced = Announced {
+                    self.announced = RecordCounts {
                         routers: header.routers,
                         banned: header.banned,
                         tokens: header.tokens,
@@ -105,7 +105,7 @@ impl SnapshotDecoder {
         let state = self.state.ok_or(CodecError::Absent {
             what: "the snapshot's header",
         })?;
-        if !self.pending.is_empty() || Announced::present(&state) != self.announced {
+        if !self.pending.is_empty() || RecordCounts::present(&state) != self.announced {
             return Err(CodecError::Absent {
                 what: "the end of the snapshot",
             });
@@ -115,8 +115,8 @@ impl SnapshotDecoder {
 }
 
 /// Decodes a record after the header. Its kind follows from the number of records before it.
-fn decode_record(state: &mut ClusterState, announced: Announced, record: &[u8]) -> Result<(), CodecError> {
-    let present = Announced::present(state);
+fn decode_record(state: &mut ClusterState, announced: RecordCounts, record: &[u8]) -> Result<(), CodecError> {
+    let present = RecordCounts::present(state);
     if present.routers < announced.routers {
         elements::check::<store::RouterRecord>(record)?;
         let record = decode_router(store::RouterRecord::decode(record)?)?;

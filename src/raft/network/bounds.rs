@@ -16,7 +16,8 @@ const TERM_STEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How far an index may be ahead of this controller's log: ninety years of 100,000 entries every second.
 const ENTRIES_AHEAD_MAX: u64 = 1 << 48;
 
-/// The term from which [`Bounds`] count. It follows the terms that peers claim at a limited pace, also rejected ones.
+/// The term from which [`TermAndIndexBounds`] count. It follows the terms that peers claim at a limited pace, also
+/// rejected ones.
 ///
 /// If it were this controller's own term, a liar could lift one member step by step beyond what the others accept, and
 /// they would never agree on a term again. This way they catch up in as many steps as the liar took.
@@ -46,7 +47,7 @@ impl BaseTerm {
 
 /// The largest term and index that a controller currently accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Bounds {
+pub(crate) struct TermAndIndexBounds {
     term: u64,
     index: u64,
 }
@@ -75,7 +76,7 @@ pub(crate) enum OutOfBounds {
     },
 }
 
-impl Bounds {
+impl TermAndIndexBounds {
     /// Limits for a controller with this [`BaseTerm`] and last log entry. A controller without entries is new and may
     /// join an old cluster.
     pub(crate) fn new(base_term: u64, last_index: Option<u64>) -> Self {
@@ -143,14 +144,14 @@ mod tests {
 
     #[test]
     fn accepts_the_term_after_a_year_of_elections() {
-        let bounds = Bounds::new(7, Some(100));
+        let bounds = TermAndIndexBounds::new(7, Some(100));
         assert_eq!(bounds.check_term(7 + YEAR), Ok(()));
         assert_eq!(bounds.check_position(at(7 + YEAR, 100 + YEAR * 100_000)), Ok(()));
     }
 
     #[test]
     fn rejects_terms_and_indexes_that_no_cluster_reaches() {
-        let bounds = Bounds::new(7, Some(100));
+        let bounds = TermAndIndexBounds::new(7, Some(100));
         for term in [u64::MAX, VALUE_MAX + 1, 7 + TERMS_AHEAD_MAX + 1] {
             assert!(bounds.check_term(term).is_err(), "{term}");
             assert!(bounds.check_position(at(term, 100)).is_err(), "{term}");
@@ -170,7 +171,7 @@ mod tests {
         let began = Instant::now();
         let accepts = |base: &mut BaseTerm, own, term, ms| {
             let base = base.follow(own, term, began + Duration::from_millis(ms));
-            Bounds::new(base, Some(1)).check_term(term).is_ok()
+            TermAndIndexBounds::new(base, Some(1)).check_term(term).is_ok()
         };
         let (mut lifted, mut other, mut term) = (BaseTerm::default(), BaseTerm::default(), 7);
         for ms in 0..10_000 {
@@ -184,10 +185,10 @@ mod tests {
 
     #[test]
     fn a_new_controller_joins_a_cluster_of_any_age() {
-        let bounds = Bounds::new(0, None);
+        let bounds = TermAndIndexBounds::new(0, None);
         assert_eq!(bounds.check_term(VALUE_MAX), Ok(()));
         assert!(bounds.check_term(VALUE_MAX + 1).is_err());
-        assert_eq!(Bounds::new(u64::MAX, Some(u64::MAX)).term, VALUE_MAX);
+        assert_eq!(TermAndIndexBounds::new(u64::MAX, Some(u64::MAX)).term, VALUE_MAX);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use tonic::{Code, Status};
 
 use super::append::{AppendSession, AppendStream};
-use super::convert::{self, Malformed};
+use super::convert::{self, MalformedMessage};
 use super::peer_channel::{ChannelPool, PeerChannel, Traffic};
 use super::{commit_delay, snapshot_pieces, snapshot_stream};
 use crate::snapshot::RaftSnapshot;
@@ -253,6 +253,6 @@ async fn send_snapshot(
     }
 }
 
-fn well_formed<T>(parsed: Result<T, Malformed>) -> Result<T, Status> {
+fn well_formed<T>(parsed: Result<T, MalformedMessage>) -> Result<T, Status> {
     parsed.map_err(|malformed| Status::unknown(malformed.to_string()))
 }

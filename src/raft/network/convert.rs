@@ -1,5 +1,5 @@
 //! Converts openraft's requests and responses to the messages of `proto/peer.proto` and back. Entries are sent in their
-//! encoding in the log. Every parsed term and index is checked against [`Bounds`].
+//! encoding in the log. Every parsed term and index is checked against [`TermAndIndexBounds`].
 
 use bytes::Bytes;
 use openraft::errors::Unreachable;
@@ -8,7 +8,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use super::bounds::{self, Bounds, OutOfBounds};
+use super::bounds::{self, OutOfBounds, TermAndIndexBounds};
 use crate::codec::{self, CodecError, encode_log_id, position};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use pilothouse_proto::peer::append_response::Kind;
@@ -18,7 +18,7 @@ use pilothouse_storage::log::ENTRY_BYTES_MAX;
 
 /// Why a message cannot be parsed. Its stream ends then, because no message may be skipped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Malformed {
+pub(super) enum MalformedMessage {
     #[error("the message has no {0}")]
     Missing(&'static str),
     #[error("entry {nth} of the message cannot be read: {reason}")]
@@ -36,8 +36,8 @@ pub(super) enum Malformed {
     OutOfBounds(#[from] OutOfBounds),
 }
 
-impl From<Malformed> for tonic::Status {
-    fn from(malformed: Malformed) -> Self {
+impl From<MalformedMessage> for tonic::Status {
+    fn from(malformed: MalformedMessage) -> Self {
         Self::invalid_argument(malformed.to_string())
     }
 }
@@ -50,20 +50,24 @@ pub(super) fn vote(vote: &Vote) -> store::Vote {
     codec::encode_vote(vote)
 }
 
-pub(super) fn parse_vote(vote: Option<&store::Vote>, bounds: &Bounds) -> Result<Vote, Malformed> {
-    let vote = vote.map(codec::decode_vote).ok_or(Malformed::Missing("vote"))?;
+pub(super) fn parse_vote(vote: Option<&store::Vote>, bounds: &TermAndIndexBounds) -> Result<Vote, MalformedMessage> {
+    let vote = vote.map(codec::decode_vote).ok_or(MalformedMessage::Missing("vote"))?;
     bounds.check_term(vote.leader_id.term)?;
     Ok(vote)
 }
 
-fn parse_log_id(log_id: &store::LogId, bounds: &Bounds) -> Result<LogId, Malformed> {
+fn parse_log_id(log_id: &store::LogId, bounds: &TermAndIndexBounds) -> Result<LogId, MalformedMessage> {
     let log_id = codec::decode_log_id(log_id);
     bounds.check_position(position(&log_id))?;
     Ok(log_id)
 }
 
 /// Parses a log id in a request. It cannot be newer than the sender's vote, because it is in the sender's own log.
-fn parse_own_log_id(log_id: Option<&store::LogId>, vote: &Vote, bounds: &Bounds) -> Result<Option<LogId>, Malformed> {
+fn parse_own_log_id(
+    log_id: Option<&store::LogId>,
+    vote: &Vote,
+    bounds: &TermAndIndexBounds,
+) -> Result<Option<LogId>, MalformedMessage> {
     let Some(log_id) = log_id else { return Ok(None) };
     let log_id = parse_log_id(log_id, bounds)?;
     bounds::check_against_vote(position(&log_id), vote.leader_id.term)?;
@@ -103,8 +107,8 @@ pub(super) fn append(
 
 pub(super) fn parse_append(
     message: &peer::AppendRequest,
-    bounds: &Bounds,
-) -> Result<AppendEntriesRequest<TypeConfig>, Malformed> {
+    bounds: &TermAndIndexBounds,
+) -> Result<AppendEntriesRequest<TypeConfig>, MalformedMessage> {
     let vote = parse_vote(message.vote.as_ref(), bounds)?;
     let prev_log_id = parse_own_log_id(message.prev.as_ref(), &vote, bounds)?;
     let leader_commit = parse_own_log_id(message.commit.as_ref(), &vote, bounds)?;
@@ -114,29 +118,29 @@ pub(super) fn parse_append(
     let mut entries = Vec::with_capacity(message.entries.len());
     for (nth, (expected, bytes)) in (first..).zip(&message.entries).enumerate() {
         if bytes.len() > ENTRY_BYTES_MAX {
-            return Err(Malformed::TooLarge {
+            return Err(MalformedMessage::TooLarge {
                 nth,
                 bytes: bytes.len(),
             });
         }
         // A copy, because the message shares its memory with others, which the entry would keep.
         let entry: Entry = codec::decode_entry(Bytes::copy_from_slice(bytes)).map_err(|error| match error {
-            CodecError::NewerLevel { .. } => Malformed::NewerLevel {
+            CodecError::NewerLevel { .. } => MalformedMessage::NewerLevel {
                 index: expected,
                 reason: error.to_string(),
             },
-            other => Malformed::Entry {
+            other => MalformedMessage::Entry {
                 nth,
                 reason: other.to_string(),
             },
         })?;
         let found = entry.log_id.index();
         if found != expected {
-            return Err(Malformed::OutOfOrder { nth, found, expected });
+            return Err(MalformedMessage::OutOfOrder { nth, found, expected });
         }
         let at = position(&entry.log_id);
         if at.term < before {
-            return Err(Malformed::OlderTerm {
+            return Err(MalformedMessage::OlderTerm {
                 nth,
                 found: at.term,
                 before,
@@ -171,9 +175,9 @@ pub(super) fn append_result(result: &StreamAppendResult<TypeConfig>, from: Optio
 
 pub(super) fn parse_append_result(
     response: &peer::AppendResponse,
-    bounds: &Bounds,
-) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
-    Ok(match response.kind.as_ref().ok_or(Malformed::Missing("kind"))? {
+    bounds: &TermAndIndexBounds,
+) -> Result<StreamAppendResult<TypeConfig>, MalformedMessage> {
+    Ok(match response.kind.as_ref().ok_or(MalformedMessage::Missing("kind"))? {
         Kind::Matched(matched) => Ok(Some(parse_log_id(matched, bounds)?)),
         Kind::MatchedNone(_) => Ok(None),
         Kind::Conflict(at) => Err(StreamAppendError::Conflict(parse_log_id(at, bounds)?)),
@@ -192,8 +196,8 @@ pub(super) fn vote_request(request: &VoteRequest<TypeConfig>, header: Header) ->
 
 pub(super) fn parse_vote_request(
     message: &peer::VoteRequest,
-    bounds: &Bounds,
-) -> Result<VoteRequest<TypeConfig>, Malformed> {
+    bounds: &TermAndIndexBounds,
+) -> Result<VoteRequest<TypeConfig>, MalformedMessage> {
     let vote = parse_vote(message.vote.as_ref(), bounds)?;
     let mut request = VoteRequest::new(vote, parse_own_log_id(message.last_log_id.as_ref(), &vote, bounds)?);
     request.leadership_transfer = message.leadership_transfer;
@@ -211,8 +215,8 @@ pub(super) fn vote_response(response: &VoteResponse<TypeConfig>, from: Party) ->
 
 pub(super) fn parse_vote_response(
     message: &peer::VoteResponse,
-    bounds: &Bounds,
-) -> Result<VoteResponse<TypeConfig>, Malformed> {
+    bounds: &TermAndIndexBounds,
+) -> Result<VoteResponse<TypeConfig>, MalformedMessage> {
     let vote = parse_vote(message.vote.as_ref(), bounds)?;
     let last = message
         .last_log_id
@@ -231,8 +235,8 @@ pub(super) fn snapshot_response(response: &SnapshotResponse<TypeConfig>, from: P
 
 pub(super) fn parse_snapshot_response(
     message: &peer::SnapshotResponse,
-    bounds: &Bounds,
-) -> Result<SnapshotResponse<TypeConfig>, Malformed> {
+    bounds: &TermAndIndexBounds,
+) -> Result<SnapshotResponse<TypeConfig>, MalformedMessage> {
     Ok(SnapshotResponse::new(parse_vote(message.vote.as_ref(), bounds)?))
 }
 
@@ -247,8 +251,8 @@ pub(super) fn transfer(request: &TransferLeaderRequest<TypeConfig>, header: Head
 
 pub(super) fn parse_transfer(
     message: &peer::TransferLeaderRequest,
-    bounds: &Bounds,
-) -> Result<TransferLeaderRequest<TypeConfig>, Malformed> {
+    bounds: &TermAndIndexBounds,
+) -> Result<TransferLeaderRequest<TypeConfig>, MalformedMessage> {
     let from = parse_vote(message.from.as_ref(), bounds)?;
     let last = parse_own_log_id(message.last_log_id.as_ref(), &from, bounds)?;
     Ok(TransferLeaderRequest::new(from, message.to, last))
@@ -282,8 +286,8 @@ pub(super) fn transfer_response(
 pub(super) fn parse_transfer_response(
     message: &peer::TransferLeaderResponse,
     request: &TransferLeaderRequest<TypeConfig>,
-    bounds: &Bounds,
-) -> Result<TransferLeaderResponse<TypeConfig>, Malformed> {
+    bounds: &TermAndIndexBounds,
+) -> Result<TransferLeaderResponse<TypeConfig>, MalformedMessage> {
     if message.accepted {
         return Ok(Ok(()));
     }

@@ -33,12 +33,12 @@ pub const KEEPALIVE_TIMEOUT_MS: u64 = 2_000;
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
-pub type Dialing = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send>>;
+pub type DialFuture = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send>>;
 
 pub trait Dial: std::fmt::Debug + Send + Sync + 'static {
     /// Connects to an endpoint, within a deadline of its own. With TLS, the certificate there must be that of `expected`,
     /// if given.
-    fn dial(&self, to: &Endpoint, expected: Option<ControllerId>) -> Dialing;
+    fn dial(&self, to: &Endpoint, expected: Option<ControllerId>) -> DialFuture;
 }
 
 /// Connects by plain TCP, without any verification.
@@ -46,7 +46,7 @@ pub trait Dial: std::fmt::Debug + Send + Sync + 'static {
 pub struct Tcp;
 
 impl Dial for Tcp {
-    fn dial(&self, to: &Endpoint, _: Option<ControllerId>) -> Dialing {
+    fn dial(&self, to: &Endpoint, _: Option<ControllerId>) -> DialFuture {
         let to = to.clone();
         Box::pin(async move {
             if to.scheme() == Scheme::Tls {

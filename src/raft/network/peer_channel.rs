@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::bounds::Bounds;
+use super::bounds::TermAndIndexBounds;
 use super::convert;
 use super::dial::{self, Addresses};
 use crate::identity::{self, Identity, PeerRejected};
@@ -21,7 +21,7 @@ use crate::log_store::LogStore;
 use crate::peer_tracker::PeerTracker;
 use crate::settings::Seams;
 use crate::state_machine::AppliedState;
-use crate::timekeeping::Timekeeping;
+use crate::timekeeping::Timekeeper;
 use crate::types::{TypeConfig, Vote};
 use pilothouse_domain::controller_list::CONTROLLERS_MAX;
 use pilothouse_domain::ids::{ControllerId, Incarnation};
@@ -65,7 +65,7 @@ struct LocalState {
 pub(crate) struct ChannelContext {
     pub(crate) timing: Timing,
     pub(crate) links: Arc<Links>,
-    pub(crate) clocks: Arc<Timekeeping>,
+    pub(crate) clocks: Arc<Timekeeper>,
 }
 
 /// All channels of this controller: one for each member and kind of traffic.
@@ -198,7 +198,7 @@ impl PeerChannel {
         self.record.lock().clone_from(record);
     }
 
-    pub(super) fn bounds(&self) -> Bounds {
+    pub(super) fn bounds(&self) -> TermAndIndexBounds {
         self.local.log.bounds()
     }
 

@@ -5,7 +5,7 @@
 use openraft::raft::TransferLeaderRequest;
 use tonic::Status;
 
-use super::bounds::Bounds;
+use super::bounds::TermAndIndexBounds;
 use super::convert;
 use crate::identity::{ParsedHeader, start_of};
 use crate::peer_record::PeerRecord;
@@ -80,6 +80,6 @@ fn header(header: Option<&Header>) -> Result<Header, Status> {
 }
 
 /// Those of a new controller, which are the widest.
-fn bounds() -> Bounds {
-    Bounds::new(0, None)
+fn bounds() -> TermAndIndexBounds {
+    TermAndIndexBounds::new(0, None)
 }

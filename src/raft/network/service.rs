@@ -10,8 +10,8 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::bounds::Bounds;
-use super::convert::{self, Malformed};
+use super::bounds::TermAndIndexBounds;
+use super::convert::{self, MalformedMessage};
 use super::snapshot_pieces::{self, IncomingSnapshot};
 use super::snapshot_stream;
 use crate::identity::PeerRejected;
@@ -60,7 +60,7 @@ impl PeerService {
         caller: &Caller,
         header: Option<&Header>,
         vote: Option<&pilothouse_proto::store::Vote>,
-    ) -> Result<(RaftHandle, Vote, Bounds), Status> {
+    ) -> Result<(RaftHandle, Vote, TermAndIndexBounds), Status> {
         let sender = self.node.admit(caller, header)?;
         let bounds = self.node.inner.log.bounds_for(vote);
         let vote = convert::parse_vote(vote, &bounds)?;
@@ -242,7 +242,7 @@ impl Input {
         own_vote(sender.get(), &vote)?;
         self.node.clocks().record_request(sender, message.leader_time_ms);
         let request = convert::parse_append(&message, &bounds);
-        if let Err(newer @ Malformed::NewerLevel { .. }) = &request {
+        if let Err(newer @ MalformedMessage::NewerLevel { .. }) = &request {
             self.node.report_outdated(&vote, newer.to_string());
         }
         let request = request?;

@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::convert::{self, Malformed};
+use super::convert::{self, MalformedMessage};
 use super::peer_channel::{ChannelPool, PeerChannel};
 use super::snapshot_stream::{INSTALL_MS_MAX, install, internal, read};
 use crate::node::Node;
@@ -153,7 +153,7 @@ pub(super) struct PartialSnapshot {
 }
 
 #[derive(Debug)]
-enum Progress {
+enum ReceiveProgress {
     /// Size of the received part.
     Partial(u64),
     /// The snapshot is complete and must be installed.
@@ -168,7 +168,11 @@ pub(super) async fn receive(
     vote: Vote,
     piece: SnapshotPieceRequest,
 ) -> Result<SnapshotPieceResponse, Status> {
-    let last = piece.last.as_ref().ok_or(Malformed::Missing("last entry"))?.index;
+    let last = piece
+        .last
+        .as_ref()
+        .ok_or(MalformedMessage::Missing("last entry"))?
+        .index;
     let total = piece.total;
     if node.read(|state| state.applied.is_some_and(|applied| applied.index >= last)) {
         // Either the response to the installation was lost, or the log arrived first.
@@ -185,8 +189,8 @@ pub(super) async fn receive(
     let appending = tokio::task::spawn_blocking(move || (append(&mut incoming, &files, term, &piece), incoming));
     let (progress, incoming) = appending.await.map_err(internal)?;
     match progress? {
-        Progress::Partial(received) => Ok(SnapshotPieceResponse { received, vote: None }),
-        Progress::Complete(receiver) => {
+        ReceiveProgress::Partial(received) => Ok(SnapshotPieceResponse { received, vote: None }),
+        ReceiveProgress::Complete(receiver) => {
             // Completes even if the connection is lost: the leader then asks again, waits for the lock, and finds the
             // snapshot installed.
             let install = install(node.clone(), raft.clone(), vote, receiver);
@@ -209,7 +213,7 @@ fn append(
     files: &SnapshotFiles,
     term: u64,
     piece: &SnapshotPieceRequest,
-) -> Result<Progress, Status> {
+) -> Result<ReceiveProgress, Status> {
     if incoming.as_ref().is_some_and(|partial| partial.term > term) {
         return Err(Status::aborted("a newer leader sends a snapshot to this controller"));
     }
@@ -220,7 +224,7 @@ fn append(
     };
     let received = receiver.received_bytes();
     if piece.install && received == piece.total {
-        return Ok(Progress::Complete(receiver));
+        return Ok(ReceiveProgress::Complete(receiver));
     }
     let partial = incoming.insert(PartialSnapshot {
         sha256: piece.sha256.clone(),
@@ -229,14 +233,14 @@ fn append(
         receiver,
     });
     if piece.data.is_empty() || piece.offset != received {
-        return Ok(Progress::Partial(received));
+        return Ok(ReceiveProgress::Partial(received));
     }
     check(piece)?;
     if let Err(error) = partial.receiver.append(&piece.data) {
         *incoming = None;
         return Err(internal(error));
     }
-    Ok(Progress::Partial(partial.receiver.received_bytes()))
+    Ok(ReceiveProgress::Partial(partial.receiver.received_bytes()))
 }
 
 #[allow(clippy::result_large_err, reason = "tonic's error type")]
@@ -289,10 +293,10 @@ mod tests {
         }
     }
 
-    fn partial(progress: Result<Progress, Status>) -> u64 {
+    fn partial(progress: Result<ReceiveProgress, Status>) -> u64 {
         match progress.unwrap() {
-            Progress::Partial(received) => received,
-            Progress::Complete(_) => panic!("it is not complete"),
+            ReceiveProgress::Partial(received) => received,
+            ReceiveProgress::Complete(_) => panic!("it is not complete"),
         }
     }
 
@@ -324,7 +328,7 @@ mod tests {
             install: true,
             ..piece(1, 6, b"")
         };
-        assert!(matches!(append(3, install.clone()), Ok(Progress::Complete(_))));
+        assert!(matches!(append(3, install.clone()), Ok(ReceiveProgress::Complete(_))));
         assert_eq!(partial(append(3, install)), 0, "it is installed once");
         assert_eq!(partial(append(3, piece(2, 0, b"ab"))), 2);
         assert_eq!(

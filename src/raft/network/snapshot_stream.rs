@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::bounds;
-use super::convert::{self, Malformed};
+use super::convert::{self, MalformedMessage};
 use super::peer_channel::PeerChannel;
 use crate::codec;
 use crate::node::Node;
@@ -185,7 +185,7 @@ async fn check_snapshot(node: &Node, raft: &RaftHandle, snapshot: LogPosition) -
         .bounds()
         .check_position(snapshot)
         .and_then(|()| bounds::check_snapshot(snapshot, committed));
-    judged.map_err(|error| Malformed::from(error).into())
+    judged.map_err(|error| MalformedMessage::from(error).into())
 }
 
 fn open(receiver: SnapshotReceiver) -> Result<RaftSnapshot, snapshot::Error> {

@@ -19,11 +19,13 @@ use pilothouse_domain::ids::{ControllerId, Incarnation};
 use pilothouse_domain::membership::{Member, Membership};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_proto::store;
-use pilothouse_storage::{Assignment, Directory, LogError, OpenError, Settings, SideFile, SnapshotError, SnapshotFile};
+use pilothouse_storage::{
+    Assignment, Directory, DirectoryOptions, LogError, OpenError, SideFile, SnapshotError, SnapshotFile,
+};
 
 mod saving;
 
-pub use saving::{Saving, UNFINISHED};
+pub use saving::{UNFINISHED, UnfinishedSnapshot};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -79,9 +81,9 @@ pub async fn make_directory(
     };
     let directory = Directory::open_with(
         path,
-        Settings {
+        DirectoryOptions {
             new_incarnation: incarnation,
-            ..Settings::default()
+            ..DirectoryOptions::default()
         },
     )?;
     directory.assign(Assignment {

@@ -17,12 +17,12 @@ pub const UNFINISHED: &str = ".part";
 
 /// An incomplete snapshot file. It is deleted when this is dropped.
 #[derive(Debug)]
-pub struct Saving {
+pub struct UnfinishedSnapshot {
     staged: StagedFile,
     file: File,
 }
 
-impl Saving {
+impl UnfinishedSnapshot {
     /// Creates the file that will replace `target`.
     pub fn begin(target: &Path) -> Result<Self, Error> {
         let part = replacement::beside(target, UNFINISHED);
@@ -56,7 +56,7 @@ impl Saving {
     }
 }
 
-impl Write for Saving {
+impl Write for UnfinishedSnapshot {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write(bytes)
     }
@@ -69,7 +69,7 @@ impl Write for Saving {
 impl Copy {
     /// Copies the state to `target`. Blocks. After an error `target` is unchanged.
     pub fn save_as(&self, target: &Path) -> Result<(), Error> {
-        let mut saving = Saving::begin(target)?;
+        let mut saving = UnfinishedSnapshot::begin(target)?;
         let mut written = 0;
         while written < self.length_bytes() {
             let piece = self.0.read_chunk(written).map_err(|why| Error::Snapshot(why.into()))?;

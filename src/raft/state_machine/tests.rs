@@ -23,7 +23,7 @@ use pilothouse_domain::fixtures;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::state::LogPosition;
 use pilothouse_storage::free_space::SNAPSHOT_LEAVES_BYTES;
-use pilothouse_storage::{Directory, FreeSpace, IoMode, OnFatal, Settings, SnapshotFiles};
+use pilothouse_storage::{Directory, DirectoryOptions, FreeSpace, IoMode, OnFatal, SnapshotFiles};
 
 /// Deadline for operations that should take a moment.
 const SOON: Duration = Duration::from_secs(10);
@@ -113,9 +113,9 @@ async fn an_entry_that_removes_several_controllers_gives_no_list() {
 #[test]
 fn rejects_a_log_that_begins_behind_the_newest_snapshot() {
     let folder = tempfile::tempdir().unwrap();
-    let settings = Settings {
+    let settings = DirectoryOptions {
         on_fatal: OnFatal::call(|_| {}),
-        ..Settings::default()
+        ..DirectoryOptions::default()
     };
     let directory = Directory::open_with(folder.path(), settings).unwrap();
     directory.log().purge_to(at(9)).unwrap();

@@ -21,7 +21,7 @@ use pilothouse_ops::events::Events;
 use pilothouse_rpc::convert::events;
 
 #[derive(Clone)]
-struct Followed {
+struct AgentWatches {
     status: watch::Receiver<AgentStatus>,
     lists: watch::Receiver<Option<HeldList>>,
 }
@@ -31,7 +31,7 @@ pub(super) fn routes(status: watch::Receiver<AgentStatus>, lists: watch::Receive
     Router::new()
         .route("/api/v1/status", get(show_status))
         .route("/api/v1/controllers", get(show_controllers))
-        .with_state(Followed { status, lists })
+        .with_state(AgentWatches { status, lists })
 }
 
 /// `/api/v1/conditions`: what is wrong at the moment, with hints.
@@ -95,11 +95,11 @@ fn is_saved(status: &AgentStatus) -> Result<(), String> {
     if status.saved { Ok(()) } else { Err(reason.to_owned()) }
 }
 
-async fn show_status(State(followed): State<Followed>) -> Json<AgentStatus> {
+async fn show_status(State(followed): State<AgentWatches>) -> Json<AgentStatus> {
     Json(followed.status.borrow().clone())
 }
 
-async fn show_controllers(State(followed): State<Followed>) -> Response {
+async fn show_controllers(State(followed): State<AgentWatches>) -> Response {
     match &*followed.lists.borrow() {
         Some(held) => Json(ListView::of(held)).into_response(),
         None => (StatusCode::NOT_FOUND, "no list is held yet\n").into_response(),

@@ -149,12 +149,12 @@ fn bring_seed_forward(candidates: &mut [Candidate], seeds: &[Endpoint]) {
     }
 }
 
-type Dialling = BoxFuture<'static, (Candidate, Result<OpenSession, DialError>)>;
+type PendingSession = BoxFuture<'static, (Candidate, Result<OpenSession, DialError>)>;
 
 struct Round<'c> {
     context: &'c Arc<Context>,
     waiting: Vec<Candidate>,
-    running: FuturesUnordered<Dialling>,
+    running: FuturesUnordered<PendingSession>,
     /// Tiers of the candidates that are being connected to.
     tiers: Vec<Tier>,
     /// Earliest time for the next attempt.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::{AdminClient, Call, ClientError, NOT_MEMBER};
-use crate::view::Viewed;
+use crate::view::HasView;
 
 /// Time after which the best response so far is used. It is longer than the time that a leader waits for members that
 /// do not respond.
@@ -19,7 +19,7 @@ const BETTER_WITHIN: Duration = Duration::from_millis(1_500);
 impl AdminClient {
     /// Asks all controllers and stays connected to the one whose response is used. The first response from a controller
     /// with current data is used at once.
-    pub(super) async fn ask_all<Q: Clone, A: Viewed>(
+    pub(super) async fn ask_all<Q: Clone, A: HasView>(
         &mut self,
         question: Q,
         call: Call<Q, A>,

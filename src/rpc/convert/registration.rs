@@ -2,7 +2,7 @@
 
 use super::InvalidRequest;
 use crate::list_codec::{public_key_from_wire, public_key_to_wire};
-use pilothouse_domain::command::{Registered, Registration};
+use pilothouse_domain::command::{Registration, RegistrationEffect};
 use pilothouse_domain::controller_list::{KEY_BYTES_MAX, KEYS_PER_CONTROLLER_MAX};
 use pilothouse_domain::ids::{BootId, ClusterId, RouterId};
 use pilothouse_domain::negotiation::ProtocolRange;
@@ -48,7 +48,7 @@ pub fn to_wire(registration: &Registration) -> wire::RegisterRequest {
 
 /// Creates the response to a router.
 #[must_use]
-pub fn answer(registered: Registered, cluster: ClusterId) -> wire::RegisterResponse {
+pub fn answer(registered: RegistrationEffect, cluster: ClusterId) -> wire::RegisterResponse {
     wire::RegisterResponse {
         effect: effect(registered).into(),
         cluster_id: cluster.to_bytes().to_vec(),
@@ -57,28 +57,28 @@ pub fn answer(registered: Registered, cluster: ClusterId) -> wire::RegisterRespo
 
 /// The effect of a registration as a message states it.
 #[must_use]
-pub const fn effect(registered: Registered) -> Effect {
+pub const fn effect(registered: RegistrationEffect) -> Effect {
     match registered {
-        Registered::New => Effect::New,
-        Registered::Updated => Effect::Updated,
-        Registered::Unchanged => Effect::Unchanged,
+        RegistrationEffect::New => Effect::New,
+        RegistrationEffect::Updated => Effect::Updated,
+        RegistrationEffect::Unchanged => Effect::Unchanged,
     }
 }
 
 /// `None` if the message states no effect.
 #[must_use]
-pub const fn effect_from_wire(effect: Effect) -> Option<Registered> {
+pub const fn effect_from_wire(effect: Effect) -> Option<RegistrationEffect> {
     match effect {
-        Effect::New => Some(Registered::New),
-        Effect::Updated => Some(Registered::Updated),
-        Effect::Unchanged => Some(Registered::Unchanged),
+        Effect::New => Some(RegistrationEffect::New),
+        Effect::Updated => Some(RegistrationEffect::Updated),
+        Effect::Unchanged => Some(RegistrationEffect::Unchanged),
         Effect::Unspecified => None,
     }
 }
 
 /// The effect of a forwarded registration; `None` if the response does not state it.
 #[must_use]
-pub fn answer_from_wire(answer: &wire::RegisterResponse) -> Option<(Registered, ClusterId)> {
+pub fn answer_from_wire(answer: &wire::RegisterResponse) -> Option<(RegistrationEffect, ClusterId)> {
     Some((
         effect_from_wire(answer.effect())?,
         ClusterId::from_slice(&answer.cluster_id)?,
@@ -151,7 +151,11 @@ mod tests {
     #[test]
     fn every_effect_of_a_registration_round_trips() {
         let cluster = ClusterId::from_u128(9);
-        for registered in [Registered::New, Registered::Updated, Registered::Unchanged] {
+        for registered in [
+            RegistrationEffect::New,
+            RegistrationEffect::Updated,
+            RegistrationEffect::Unchanged,
+        ] {
             assert_eq!(
                 answer_from_wire(&answer(registered, cluster)),
                 Some((registered, cluster))

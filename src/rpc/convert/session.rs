@@ -12,7 +12,7 @@ use crate::status::{not_serving_hint, not_serving_reason};
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::controller_list::{Digest, ListVersion};
 use pilothouse_domain::ids::{BootId, RouterId};
-use pilothouse_domain::negotiation::{Agreed, Incompatible, ProtocolRange, ProtocolSupport};
+use pilothouse_domain::negotiation::{Incompatible, NegotiatedTerms, ProtocolRange, ProtocolSupport};
 use pilothouse_domain::session_pacing;
 use pilothouse_domain::text::excerpt;
 use pilothouse_domain::timing;
@@ -65,7 +65,7 @@ fn needs(names: Vec<String>) -> Result<BTreeSet<String>, InvalidRequest> {
 }
 
 #[must_use]
-pub fn welcome(info: &ServingInfo, agreed: &Agreed, leader: LeaderView, intervals: SessionIntervals) -> Kind {
+pub fn welcome(info: &ServingInfo, agreed: &NegotiatedTerms, leader: LeaderView, intervals: SessionIntervals) -> Kind {
     Kind::Welcome(wire::Welcome {
         protocol: agreed.protocol.get(),
         capabilities: agreed.capabilities.iter().cloned().collect(),

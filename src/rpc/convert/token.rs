@@ -2,7 +2,7 @@
 
 use super::InvalidRequest;
 use pilothouse_domain::ids::{RouterId, TokenId};
-use pilothouse_domain::token::{Redeemed, Redemption, TokenRefusal};
+use pilothouse_domain::token::{Redemption, RedemptionKind, TokenRefusal};
 use pilothouse_proto::peer::Header;
 use pilothouse_proto::relay as wire;
 
@@ -30,7 +30,7 @@ pub fn to_wire(redemption: &Redemption, header: Option<Header>, hops: u32) -> wi
 
 /// Creates the leader's response.
 #[must_use]
-pub fn answer(judgement: Result<Redeemed, TokenRefusal>) -> wire::RedeemTokenResponse {
+pub fn answer(judgement: Result<RedemptionKind, TokenRefusal>) -> wire::RedeemTokenResponse {
     let refusal = judgement.err().map(|refusal| refusal.code().to_owned());
     wire::RedeemTokenResponse {
         refusal: refusal.unwrap_or_default(),
@@ -39,10 +39,10 @@ pub fn answer(judgement: Result<Redeemed, TokenRefusal>) -> wire::RedeemTokenRes
 
 /// The leader's decision; `None` if this build does not know the code.
 #[must_use]
-pub fn answer_from_wire(answer: &wire::RedeemTokenResponse) -> Option<Result<Redeemed, TokenRefusal>> {
+pub fn answer_from_wire(answer: &wire::RedeemTokenResponse) -> Option<Result<RedemptionKind, TokenRefusal>> {
     match answer.refusal.as_str() {
         // The response does not state whether the token was redeemed for the first time, which does not matter here.
-        "" => Some(Ok(Redeemed::Again)),
+        "" => Some(Ok(RedemptionKind::Again)),
         code => TokenRefusal::from_code(code).map(Err),
     }
 }
@@ -66,8 +66,8 @@ mod tests {
         };
         assert_eq!(from_wire(broken), Err(InvalidRequest::Token));
         assert_eq!(
-            answer_from_wire(&answer(Ok(Redeemed::First))),
-            Some(Ok(Redeemed::Again))
+            answer_from_wire(&answer(Ok(RedemptionKind::First))),
+            Some(Ok(RedemptionKind::Again))
         );
         for code in <TokenRefusal as strum::VariantNames>::VARIANTS {
             let refusal = TokenRefusal::from_code(code).unwrap();

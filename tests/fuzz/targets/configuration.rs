@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use super::oracle::{KIB, MIB, Outcome, Refused, variant, within};
-use pilothouse_cli::config_layers::{Layers, Written, load};
+use pilothouse_cli::config_layers::{Layers, RawConfig, load};
 use pilothouse_controller::config::ControllerFile;
 use pilothouse_ops::config::InvalidConfig;
 use pilothouse_router::config::RouterFile;
@@ -43,7 +43,7 @@ pub(super) fn decode(kind: u8, bytes: &[u8]) -> Outcome {
 }
 
 /// These refusals may be long: they show operators their own values.
-fn resolve<T: Written, C>(layers: &Layers, validate: fn(T) -> Result<C, InvalidConfig>) -> Result<C, Refused> {
+fn resolve<T: RawConfig, C>(layers: &Layers, validate: fn(T) -> Result<C, InvalidConfig>) -> Result<C, Refused> {
     let loaded = load::<T>(layers).map_err(|error| {
         assert!(!error.hint().is_empty());
         Refused {

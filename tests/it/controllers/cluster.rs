@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pilothouse::controller::config::{ControllerConfig, ControllerFile, InitialMemberFile, ListenFile, UpgradeFile};
 use pilothouse::controller::listeners::{AdminSocket, Listeners};
-use pilothouse::controller::{Parts, Running};
+use pilothouse::controller::{Parts, RunningController};
 use pilothouse::domain::endpoint::Endpoint;
 use pilothouse::domain::ids::ControllerId;
 use pilothouse::ops::config::AlertsConfig;
@@ -50,11 +50,11 @@ pub(super) struct Controller {
     pub(super) admin: SocketAddr,
     pub(super) http: SocketAddr,
     config: ControllerConfig,
-    running: Option<Running>,
+    running: Option<RunningController>,
 }
 
 impl Controller {
-    pub(super) fn running(&self) -> &Running {
+    pub(super) fn running(&self) -> &RunningController {
         self.running.as_ref().expect("this controller runs")
     }
 
@@ -250,7 +250,9 @@ impl Cluster {
             http: ports.3,
             socket,
         };
-        let running = Running::start(&config, listeners, self.parts(peer)).await.unwrap();
+        let running = RunningController::start(&config, listeners, self.parts(peer))
+            .await
+            .unwrap();
         self.controllers.push(Controller {
             peer,
             router,
@@ -381,7 +383,7 @@ impl Cluster {
     }
 
     /// Hands a running controller over to the test.
-    pub(super) fn take(&mut self, controller: usize) -> Running {
+    pub(super) fn take(&mut self, controller: usize) -> RunningController {
         self.controllers[controller]
             .running
             .take()
@@ -414,7 +416,7 @@ impl Cluster {
         let config = self.controllers[controller].config.clone();
         let running = eventually("ports and directory are free again", async || {
             let listeners = Listeners::bind(&config).await.ok()?;
-            Running::start(&config, listeners, self.parts(self.controllers[controller].peer))
+            RunningController::start(&config, listeners, self.parts(self.controllers[controller].peer))
                 .await
                 .ok()
         })

@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use pilothouse::domain::command::Change;
 use pilothouse::domain::ids::ControllerId;
 use pilothouse::raft::settings::{ELECTION_MS_MAX, ELECTION_MS_MIN};
-use pilothouse::raft::{ChangeError, ProposeError, RaftRole, Settings};
+use pilothouse::raft::{ChangeError, NodeSettings, ProposeError, RaftRole};
 use tokio::time::timeout;
 
 use super::nodes::{Nodes, registrations};
@@ -44,7 +44,7 @@ async fn returning_follower_does_not_depose_the_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn crashed_leader_is_replaced_when_its_lease_ends() {
     const LEASE_MS: u64 = 1_600;
-    let tune = |settings: &mut Settings| (settings.election_min_ms, settings.election_max_ms) = (1_500, LEASE_MS);
+    let tune = |settings: &mut NodeSettings| (settings.election_min_ms, settings.election_max_ms) = (1_500, LEASE_MS);
     let mut nodes = Nodes::tuned(3, tune).await;
     let crashed = nodes.controllers.remove(nodes.leader().await);
     let began = Instant::now();

@@ -6,7 +6,7 @@ use pilothouse::domain::controller_list::ListState;
 use pilothouse::domain::ids::{ClusterId, ControllerId};
 use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
 use pilothouse::proto::peer::{EnlistRequest, Header, Party};
-use pilothouse::raft::{Bootstrap, RaftRole, Settings};
+use pilothouse::raft::{Bootstrap, NodeSettings, RaftRole};
 use tokio::net::TcpListener;
 use tonic::Code;
 
@@ -202,7 +202,7 @@ async fn new_member_is_a_learner_with_all_data_before_it_votes() {
 async fn controller_that_waits_to_join_forms_no_cluster() {
     let mut nodes = Nodes::empty();
     let newcomer = nodes.newcomer().await;
-    let Settings { bootstrap, .. } = nodes.controllers[newcomer].node().settings().clone();
+    let NodeSettings { bootstrap, .. } = nodes.controllers[newcomer].node().settings().clone();
     assert_eq!(bootstrap, Bootstrap::Join);
     let record = nodes.controllers[newcomer]
         .node()

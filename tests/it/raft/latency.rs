@@ -3,22 +3,22 @@
 
 use pilothouse::domain::membership_change::Step;
 use pilothouse::domain::timing::{Profile, Timing};
-use pilothouse::raft::Settings;
+use pilothouse::raft::NodeSettings;
 
 use super::nodes::{Nodes, registrations};
 use crate::support::network::Distance;
 use crate::support::{SOON, eventually, expect};
 
-fn local(settings: &mut Settings) {
+fn local(settings: &mut NodeSettings) {
     *settings = settings.clone().with_timing(Profile::Local.timing());
 }
 
-fn far(settings: &mut Settings) {
+fn far(settings: &mut NodeSettings) {
     *settings = settings.clone().with_timing(Profile::Far.timing());
 }
 
 /// Timeouts for a shorter distance than that of the test, which still work over it.
-fn short(settings: &mut Settings) {
+fn short(settings: &mut NodeSettings) {
     let timing = Timing {
         heartbeat_ms: 400,
         election_min_ms: 1_200,
@@ -28,7 +28,7 @@ fn short(settings: &mut Settings) {
 }
 
 /// Moves the members of a cluster apart and then isolates their leader.
-async fn replaces_its_leader(distance: Distance, tune: fn(&mut Settings)) {
+async fn replaces_its_leader(distance: Distance, tune: fn(&mut NodeSettings)) {
     let nodes = Nodes::tuned(3, tune).await;
     nodes.network.set_distance(distance);
     // From here on every new connection is slow.
@@ -60,7 +60,7 @@ async fn replaces_its_leader(distance: Distance, tune: fn(&mut Settings)) {
 }
 
 /// Forms a cluster over this distance and adds a voter.
-async fn adds_a_voter(distance: Distance, tune: fn(&mut Settings)) {
+async fn adds_a_voter(distance: Distance, tune: fn(&mut NodeSettings)) {
     let mut nodes = Nodes::apart(3, distance, tune).await;
     let newcomer = nodes.newcomer().await;
     let member = nodes.add(newcomer, 4).await;

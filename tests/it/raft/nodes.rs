@@ -13,7 +13,7 @@ use pilothouse::domain::negotiation::ProtocolRange;
 use pilothouse::domain::state::LogPosition;
 use pilothouse::proto::peer::Header;
 use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
-use pilothouse::raft::{Bootstrap, InitialMember, Node, RaftRole, Seams, Settings, Status};
+use pilothouse::raft::{Bootstrap, InitialMember, Node, NodeSettings, RaftRole, Seams, Status};
 use pilothouse::storage::{self, Directory, OnFatal};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -65,7 +65,7 @@ pub(super) struct Nodes {
     pub(super) controllers: Vec<Controller>,
     pub(super) network: Network,
     directory: TempDir,
-    tune: fn(&mut Settings),
+    tune: fn(&mut NodeSettings),
     found_at: FeatureLevel,
 }
 
@@ -86,12 +86,12 @@ impl Nodes {
     }
 
     /// The same, with changed settings.
-    pub(super) async fn tuned(size: usize, tune: fn(&mut Settings)) -> Self {
+    pub(super) async fn tuned(size: usize, tune: fn(&mut NodeSettings)) -> Self {
         Self::empty_tuned(tune).founded(size).await
     }
 
     /// The same, with this distance between all nodes.
-    pub(super) async fn apart(size: usize, distance: Distance, tune: fn(&mut Settings)) -> Self {
+    pub(super) async fn apart(size: usize, distance: Distance, tune: fn(&mut NodeSettings)) -> Self {
         let nodes = Self::empty_tuned(tune);
         nodes.network.set_distance(distance);
         nodes.founded(size).await
@@ -124,20 +124,20 @@ impl Nodes {
     }
 
     /// No nodes yet; later ones start with changed settings.
-    pub(super) fn empty_tuned(tune: fn(&mut Settings)) -> Self {
+    pub(super) fn empty_tuned(tune: fn(&mut NodeSettings)) -> Self {
         Self { tune, ..Self::empty() }
     }
 
     /// Starts a node. Returns its place.
-    pub(super) async fn start(&mut self, settings: &Settings, listener: TcpListener) -> usize {
+    pub(super) async fn start(&mut self, settings: &NodeSettings, listener: TcpListener) -> usize {
         let peer = listener.local_addr().unwrap();
         let path = self.directory.path().join(peer.port().to_string());
         // A test that ends deletes the directories of nodes that still run.
         let (on_fatal, disk) = (OnFatal::call(|_| {}), Disk::default());
-        let opened = storage::Settings {
+        let opened = storage::DirectoryOptions {
             on_fatal,
             sync_delay: disk.delay(),
-            ..storage::Settings::default()
+            ..storage::DirectoryOptions::default()
         };
         let directory = Directory::open_with(&path, opened).unwrap();
         let dialer = self.network.dialer(peer.port());
@@ -169,7 +169,8 @@ impl Nodes {
     pub(super) async fn newcomer(&mut self) -> usize {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let name = format!("controller-{}", self.controllers.len() + 1).parse().unwrap();
-        self.start(&Settings::new(name, None, Bootstrap::Join), listener).await
+        self.start(&NodeSettings::new(name, None, Bootstrap::Join), listener)
+            .await
     }
 
     /// Waits until one node leads and all have applied the cluster's identity.
@@ -284,7 +285,7 @@ impl Drop for Controller {
 }
 
 /// Settings of one founder of a cluster.
-pub(super) fn founder(id: u64, addresses: &[SocketAddr]) -> Settings {
+pub(super) fn founder(id: u64, addresses: &[SocketAddr]) -> NodeSettings {
     let member = |(id, peer): (u64, &SocketAddr)| InitialMember {
         id: ControllerId::new(id).unwrap(),
         name: format!("controller-{id}").parse().unwrap(),
@@ -292,7 +293,7 @@ pub(super) fn founder(id: u64, addresses: &[SocketAddr]) -> Settings {
     };
     let members: Vec<_> = (1..).zip(addresses).map(member).collect();
     let own = ControllerId::new(id).unwrap();
-    Settings::new(
+    NodeSettings::new(
         format!("controller-{id}").parse().unwrap(),
         Some(own),
         Bootstrap::InitialMembers(members),

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use pilothouse::domain::controller_list::Epoch;
 use pilothouse::domain::ids::{ClusterId, ControllerId};
-use pilothouse::storage::{Assignment, Directory, IoMode, Log as _, LogError, MetaKey, OpenError, Settings, SledLog};
+use pilothouse::storage::{
+    Assignment, Directory, DirectoryOptions, IoMode, Log as _, LogError, MetaKey, OpenError, SledLog,
+};
 
 use super::writer::{entry, vote};
 
@@ -30,9 +32,9 @@ fn closed_directory() -> tempfile::TempDir {
 fn crashed_directory() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     // Without background threads, nothing follows the last write.
-    let settings = Settings {
+    let settings = DirectoryOptions {
         io_mode: IoMode::Inline,
-        ..Settings::default()
+        ..DirectoryOptions::default()
     };
     let directory = Directory::open_with(folder.path(), settings).unwrap();
     directory.assign(assignment(1, 7)).unwrap();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use pilothouse::domain::feature::FeatureLevel;
 use pilothouse::domain::ids::ControllerId;
-use pilothouse::raft::{Bootstrap, InitialMember, Node, Seams, Settings};
+use pilothouse::raft::{Bootstrap, InitialMember, Node, NodeSettings, Seams};
 use pilothouse::storage::log::Record;
 use pilothouse::storage::{Directory, FreeSpace, OpenError};
 use tokio::net::TcpListener;
@@ -122,7 +122,7 @@ pub(super) async fn go_on_without_snapshots(mount: &Path) {
         name: name.parse().unwrap(),
         peer: at("127.0.0.1"),
     }];
-    let mut settings = Settings::new(name.parse().unwrap(), Some(id), Bootstrap::InitialMembers(members));
+    let mut settings = NodeSettings::new(name.parse().unwrap(), Some(id), Bootstrap::InitialMembers(members));
     (settings.peer, settings.router) = (vec![at("127.0.0.1")], vec![at("127.0.0.2")]);
     (settings.admin, settings.snapshot_every_entries) = (vec![at("127.0.0.3")], SNAPSHOT_EVERY);
     let directory = Directory::open(&mount.join("data")).unwrap();

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use bytes::Bytes;
 use pilothouse::proto::store::Vote;
 use pilothouse::storage::log::Record;
-use pilothouse::storage::{Directory, MetaKey, OnFatal, Settings};
+use pilothouse::storage::{Directory, DirectoryOptions, MetaKey, OnFatal};
 use prost::Message as _;
 
 /// The role of the process; without it the tests below do nothing.
@@ -139,9 +139,9 @@ async fn write_a_few(directory: &Path) {
 pub(super) fn open_gently(directory: &Path) -> Result<Directory, pilothouse::storage::OpenError> {
     Directory::open_with(
         directory,
-        Settings {
+        DirectoryOptions {
             on_fatal: OnFatal::call(|_| {}),
-            ..Settings::default()
+            ..DirectoryOptions::default()
         },
     )
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use pilothouse::domain::endpoint::Endpoint;
 use pilothouse::domain::ids::ControllerId;
-use pilothouse::raft::network::dial::{Dial, Dialing, Io, Tcp};
+use pilothouse::raft::network::dial::{Dial, DialFuture, Io, Tcp};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -178,7 +178,7 @@ struct Dialer {
 }
 
 impl Dial for Dialer {
-    fn dial(&self, to: &Endpoint, whom: Option<ControllerId>) -> Dialing {
+    fn dial(&self, to: &Endpoint, whom: Option<ControllerId>) -> DialFuture {
         let (over, network, from, mut to) = (self.over.clone(), self.network.clone(), self.from, to.clone());
         Box::pin(async move {
             let handle = CancellationToken::new();

@@ -23,11 +23,11 @@ const REASONS_MAX: usize = 50;
 pub(super) struct Load {
     /// Cancelled when the clients have to end.
     pub(super) stop: CancellationToken,
-    measured: Mutex<Measured>,
+    measured: Mutex<Measurement>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Measured {
+pub(super) struct Measurement {
     pub(super) latencies: Histogram,
     /// Number of failures by reason.
     pub(super) failures: BTreeMap<String, u64>,
@@ -36,7 +36,7 @@ pub(super) struct Measured {
     last_success: Option<Instant>,
 }
 
-impl Measured {
+impl Measurement {
     fn measure_gap(&mut self) {
         let gap = self.last_success.map_or(Duration::ZERO, |last| last.elapsed());
         self.longest_gap = self.longest_gap.max(gap);
@@ -66,7 +66,7 @@ impl Load {
         lasting: Duration,
         signals: &mut StopSignals,
         progress: &Progress,
-    ) -> (Measured, Duration) {
+    ) -> (Measurement, Duration) {
         let began = Instant::now();
         // The time before the first success counts too.
         self.measured.lock().last_success.get_or_insert(began);

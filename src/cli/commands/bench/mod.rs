@@ -29,7 +29,7 @@ use crate::progress::Progress;
 use crate::render::bench::{BenchReport, Operation, table, verdict};
 use crate::render::json;
 use clients::{Clients, FirstSeen};
-use load::{Load, Measured};
+use load::{Load, Measurement};
 use pilothouse_ops::descriptors;
 use pilothouse_rpc::client::AdminClient;
 use routers::Routers;
@@ -128,7 +128,7 @@ async fn forget(admin: &AdminClient, routers: &Routers, signals: &mut StopSignal
         .hint("delete each with `pilothouse routers forget`; `pilothouse routers list` shows them"))
 }
 
-fn report(operation: Operation, clients: u32, measured: &Measured, took: Duration) -> BenchReport {
+fn report(operation: Operation, clients: u32, measured: &Measurement, took: Duration) -> BenchReport {
     let rounded = |value: f64| (value * 100.0).round() / 100.0;
     let ms = |latency: Duration| rounded(latency.as_secs_f64() * 1_000.0);
     let latencies = &measured.latencies;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::host::grade;
 use crate::render::checks::{Findings, Grade};
 use crate::render::cluster::write_blocker;
-use crate::render::daemon::Asked;
+use crate::render::daemon::InspectionResult;
 use crate::render::fleet::spread;
 use crate::render::listed;
 use crate::render::view::View;
@@ -20,7 +20,7 @@ const DAY_S: i64 = 24 * 60 * 60;
 pub(super) fn controllers(
     status: &StatusResponse,
     upgrade: &UpgradeResponse,
-    members: &[Asked],
+    members: &[InspectionResult],
     now_s: i64,
 ) -> Findings {
     let mut findings = Findings::default();
@@ -143,7 +143,7 @@ fn builds(upgrade: &UpgradeResponse, findings: &mut Findings) {
     );
 }
 
-fn hosts(members: &[Asked], now_s: i64, findings: &mut Findings) {
+fn hosts(members: &[InspectionResult], now_s: i64, findings: &mut Findings) {
     let responded = || members.iter().flat_map(|(_, own)| own);
     let certificates = responded().flat_map(|own| {
         own.certificates

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use super::identities::report;
 use crate::arguments::PkiCluster;
-use crate::authority_dir::{AuthorityDir, Signed};
+use crate::authority_dir::{AuthorityDir, IssuedCertificate};
 use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -101,7 +101,7 @@ fn issue(
         ips,
         valid,
     };
-    let signed = Signed::with_new_key(&issuer, &leaf)?;
+    let signed = IssuedCertificate::with_new_key(&issuer, &leaf)?;
     authority.fill(out, identity.kind, identity.kind == RoleKind::Controller, &signed)?;
     report(&signed, &leaf.principal, out, console)
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use crate::arguments::{PkiIssue, PkiRenew};
-use crate::authority_dir::{AuthorityDir, Signed, refuse_existing};
+use crate::authority_dir::{AuthorityDir, IssuedCertificate, refuse_existing};
 use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -144,14 +144,14 @@ fn held(authority: &AuthorityDir<'_>, out: &Path) -> Result<(CertificateInfo, Pr
 }
 
 /// Issues a certificate for a new key, or for the key of a certificate request.
-fn signed_by(issuer: &Issuer, leaf: &LeafSpec, csr: Option<&Path>) -> Result<Signed, Failure> {
+fn signed_by(issuer: &Issuer, leaf: &LeafSpec, csr: Option<&Path>) -> Result<IssuedCertificate, Failure> {
     let Some(path) = csr else {
-        return Signed::with_new_key(issuer, leaf);
+        return IssuedCertificate::with_new_key(issuer, leaf);
     };
     let chain = issuer
         .sign(&read_request(path, &leaf.principal)?, leaf)
         .map_err(Failure::of)?;
-    Ok(Signed { key: None, chain })
+    Ok(IssuedCertificate { key: None, chain })
 }
 
 /// Reads a certificate request. Fails if it is for another identity.
@@ -180,7 +180,12 @@ fn note_rollover(authority: &AuthorityDir<'_>, kind: RoleKind, console: Console)
     Ok(())
 }
 
-pub(super) fn report(signed: &Signed, principal: &Principal, out: &Path, console: Console) -> Result<(), Failure> {
+pub(super) fn report(
+    signed: &IssuedCertificate,
+    principal: &Principal,
+    out: &Path,
+    console: Console,
+) -> Result<(), Failure> {
     let until = describe(&signed.chain)
         .map_err(Failure::of)?
         .first()

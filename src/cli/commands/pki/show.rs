@@ -10,7 +10,7 @@ use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render::json;
-use crate::render::pki::{Certificates, Shown, show as table};
+use crate::render::pki::{CertificateView, Certificates, show as table};
 use pilothouse_tls::authority::{describe, read_certificates};
 
 /// Depth of `issued/ROLE-ID` in the directory of an authority.
@@ -32,7 +32,7 @@ pub(super) fn show(asked: &PkiShow, console: Console) -> Result<ExitStatus, Fail
         let all = describe(&text).map_err(|why| Failure::of(why).doing(format!("cannot read {}", path.display())))?;
         found.certificates.extend(
             all.into_iter()
-                .map(|one| Shown::of(path.display().to_string(), one, now)),
+                .map(|one| CertificateView::of(path.display().to_string(), one, now)),
         );
     }
     if found.certificates.is_empty() {

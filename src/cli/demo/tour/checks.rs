@@ -210,14 +210,14 @@ pub(crate) fn rescued(knew: &BTreeSet<u64>, view: &ClusterView, router: &RouterS
 
 /// Observations of a router that was offered an empty list.
 #[derive(Debug, Clone)]
-pub(crate) struct Refused {
+pub(crate) struct RefusalObservations {
     pub(crate) before: RouterSelf,
     pub(crate) after: RouterSelf,
     pub(crate) nack: String,
 }
 
 /// Checks that the router refused the empty list and kept its own.
-pub(crate) fn refused_empty(seen: &Refused) -> anyhow::Result<String> {
+pub(crate) fn refused_empty(seen: &RefusalObservations) -> anyhow::Result<String> {
     ensure!(
         seen.nack == "empty",
         "it responded {:?} instead of a NACK with the reason \"empty\"",

@@ -221,7 +221,7 @@ fn refused_empty_requires_a_nack_and_the_old_list() {
     let mut after = before.clone();
     after.offers.refused.insert("empty".to_owned(), 1);
     fails_without_each(
-        &Refused {
+        &RefusalObservations {
             before,
             after,
             nack: "empty".to_owned(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
 
-use super::checks::{Refused, Restart};
+use super::checks::{RefusalObservations, Restart};
 use super::{REPLACEMENTS, Tour, checks};
 use crate::demo::credentials;
 use crate::demo::imposter::{Claim, Imposter};
@@ -268,7 +268,7 @@ async fn empty_list(tour: &mut Tour<'_>) -> anyhow::Result<String> {
         .context("the imposter ended")?;
     let after = tour.router(VICTIM).await?;
     drop(imposter);
-    let saw = checks::refused_empty(&Refused { before, after, nack })?;
+    let saw = checks::refused_empty(&RefusalObservations { before, after, nack })?;
     let entry = if number <= tour.demo.layout.controllers {
         Entry::Founds
     } else {

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 
 use self::columns::{Entry, Side};
-use self::unguarded::{Configuration, Unguarded, UnguardedState};
+use self::unguarded::{Configuration, UnguardedRouter, UnguardedState};
 use self::verdict::{Observations, Ours, Start, Theirs};
 use super::CONTROLLERS;
 use crate::demo::imposter::{Claim, Imposter};
@@ -72,14 +72,14 @@ struct Scenario<'a> {
 }
 
 /// The state of the cluster and both routers before the incident.
-struct Served {
+struct Baseline {
     view: ClusterView,
     theirs: UnguardedState,
     ours: RouterSelf,
 }
 
 /// The imposter that replaces an upgraded controller.
-struct Upgraded {
+struct FakeUpgrade {
     number: u16,
     claim: Claim,
     imposter: Imposter,
@@ -96,7 +96,7 @@ impl Scenario<'_> {
     async fn steps(&mut self) -> anyhow::Result<Observations> {
         self.begin("1/4  both routers are connected to a cluster of three")?;
         let configuration = self.configuration()?;
-        let router = Unguarded::start(&configuration).map_err(anyhow::Error::msg)?;
+        let router = UnguardedRouter::start(&configuration).map_err(anyhow::Error::msg)?;
         let served = self.served(&router).await?;
         let mut upgraded = self.upgrade().await?;
         self.begin("3/4  it sends an empty list with a high index to its routers")?;
@@ -144,14 +144,14 @@ impl Scenario<'_> {
         })
     }
 
-    async fn served(&mut self, router: &Unguarded) -> anyhow::Result<Served> {
+    async fn served(&mut self, router: &UnguardedRouter) -> anyhow::Result<Baseline> {
         let (served, their, our) = until(STEP_DEADLINE, async || {
             let view = self.demo.cluster().await?;
             checks::formed(&view, usize::from(CONTROLLERS))?;
             let (theirs, ours) = (router.seen(), observe::router(&self.demo.layout, OURS).await?);
             let their = verdict::they_are_served(&view, &theirs).context("the router of 1.3.1")?;
             let our = verdict::we_are_served(&view, &ours).context("our router")?;
-            Ok((Served { view, theirs, ours }, their, our))
+            Ok((Baseline { view, theirs, ours }, their, our))
         })
         .await?;
         self.record(Side::Left, &their);
@@ -161,7 +161,7 @@ impl Scenario<'_> {
     }
 
     /// Stops a follower and starts an imposter in its place.
-    async fn upgrade(&mut self) -> anyhow::Result<Upgraded> {
+    async fn upgrade(&mut self) -> anyhow::Result<FakeUpgrade> {
         let status = self.demo.admin().await?.status().await?;
         let follower = self
             .demo
@@ -182,7 +182,7 @@ impl Scenario<'_> {
             epoch: status.epoch,
         };
         let imposter = Imposter::start(self.demo.layout.ports(number).router, claim.clone(), security).await?;
-        Ok(Upgraded {
+        Ok(FakeUpgrade {
             number,
             claim,
             imposter,
@@ -191,9 +191,9 @@ impl Scenario<'_> {
 
     async fn empty_list(
         &mut self,
-        served: &Served,
-        router: &Unguarded,
-        upgraded: &mut Upgraded,
+        served: &Baseline,
+        router: &UnguardedRouter,
+        upgraded: &mut FakeUpgrade,
     ) -> anyhow::Result<(UnguardedState, String, RouterSelf)> {
         let answer = tokio::time::timeout(STEP_DEADLINE, upgraded.imposter.answers.recv()).await;
         let nack = answer
@@ -220,7 +220,7 @@ impl Scenario<'_> {
 
     /// Restarts the other router with the same configuration and its saved list.
     fn start_theirs(&mut self, configuration: &Configuration) -> anyhow::Result<Start> {
-        let start = match Unguarded::start(configuration) {
+        let start = match UnguardedRouter::start(configuration) {
             Ok(_) => Start::Runs,
             Err(why) => Start::Refused(why),
         };
@@ -228,7 +228,7 @@ impl Scenario<'_> {
         Ok(start)
     }
 
-    async fn restart_ours(&mut self, kept: &RouterSelf, upgraded: &Upgraded) -> anyhow::Result<RouterSelf> {
+    async fn restart_ours(&mut self, kept: &RouterSelf, upgraded: &FakeUpgrade) -> anyhow::Result<RouterSelf> {
         self.demo.children.stop(Unit::Router(OURS)).await?;
         self.demo.start_router(OURS, &choice())?;
         let (back, result) = until(STEP_DEADLINE, async || {
@@ -245,7 +245,7 @@ impl Scenario<'_> {
     /// Replaces the imposter by the original controller, and adds a fourth one, which causes a new list.
     async fn put_right(
         &mut self,
-        served: &Served,
+        served: &Baseline,
         claim: &Claim,
         number: u16,
         imposter: Imposter,
@@ -288,7 +288,7 @@ impl Scenario<'_> {
     }
 
     /// Prints the events of this step, including new log lines of the other router.
-    fn print_entries(&mut self, router: Option<&Unguarded>) -> anyhow::Result<()> {
+    fn print_entries(&mut self, router: Option<&UnguardedRouter>) -> anyhow::Result<()> {
         let log = router.map(|router| router.seen().log).unwrap_or_default();
         for (at, what) in log.iter().skip(self.lines_printed) {
             self.entries.push(Entry {

@@ -47,12 +47,12 @@ pub(super) struct UnguardedState {
 
 /// A running router; dropping it stops it.
 #[derive(Debug)]
-pub(super) struct Unguarded {
+pub(super) struct UnguardedRouter {
     seen: watch::Receiver<UnguardedState>,
     task: JoinHandle<()>,
 }
 
-impl Unguarded {
+impl UnguardedRouter {
     /// Starts with the saved list, or with the configured controllers if there is none.
     pub(super) fn start(configuration: &Configuration) -> Result<Self, String> {
         let Configuration { seeds, saved, .. } = configuration;
@@ -85,7 +85,7 @@ impl Unguarded {
     }
 }
 
-impl Drop for Unguarded {
+impl Drop for UnguardedRouter {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -236,12 +236,12 @@ mod tests {
     async fn uses_its_configuration_only_without_a_saved_list() {
         let folder = tempfile::tempdir().unwrap();
         let configuration = configuration(folder.path().join("controllers"));
-        assert!(Unguarded::start(&configuration).is_ok());
+        assert!(UnguardedRouter::start(&configuration).is_ok());
         std::fs::write(&configuration.saved, "http://127.0.0.1:9\n").unwrap();
-        assert!(Unguarded::start(&configuration).is_ok());
+        assert!(UnguardedRouter::start(&configuration).is_ok());
         std::fs::write(&configuration.saved, "").unwrap();
         assert_eq!(
-            Unguarded::start(&configuration).unwrap_err(),
+            UnguardedRouter::start(&configuration).unwrap_err(),
             "the saved list names no controller"
         );
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, ensure};
 
 use super::unguarded::UnguardedState;
-use crate::demo::tour::checks::{self, Refused};
+use crate::demo::tour::checks::{self, RefusalObservations};
 use crate::demo::view::{ClusterView, HeldSelf, RouterSelf};
 
 /// Result of starting the router of 1.3.1.
@@ -141,7 +141,7 @@ pub(super) fn we_are_served(view: &ClusterView, router: &RouterSelf) -> anyhow::
 
 /// Checks that our router refused the empty list and kept its own.
 pub(super) fn kept(before: &RouterSelf, nack: &str, after: &RouterSelf) -> anyhow::Result<String> {
-    checks::refused_empty(&Refused {
+    checks::refused_empty(&RefusalObservations {
         before: before.clone(),
         after: after.clone(),
         nack: nack.to_owned(),
