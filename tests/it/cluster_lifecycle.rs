@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::narrow_terminal::assert_tables_fit;
 use crate::support::fleet::{Answer, Fleet, run};
 use crate::support::{SOON, eventually, expect};
 
@@ -162,4 +163,6 @@ async fn routers_are_listed_shown_and_forgotten() {
     })
     .await;
     refused(&fleet.cli(&["routers", "forget", "edge-2"]).await, "edge-2");
+
+    assert_tables_fit(&mut fleet).await;
 }

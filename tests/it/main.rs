@@ -23,6 +23,7 @@ mod guide;
 mod health;
 mod killed_recovery;
 mod name_resolution;
+mod narrow_terminal;
 mod operator_commands;
 mod partial_outages;
 mod pki;
