@@ -35,18 +35,22 @@
 //!
 //! **A new reason to refuse a list**
 //!
-//! - variant and hint: `src/domain/acceptance/refusal.rs`; the check: `src/domain/acceptance/mod.rs`
+//! - if the list alone shows it: `src/domain/controller_list/defect.rs`, and the check in `mod.rs` beside it
+//! - if it depends on what the router holds: `src/domain/acceptance/refusal.rs`, and the check in `mod.rs` beside it
 //! - examples: `src/domain/fixtures/refusals.rs`, `tests/data/transcripts/offers.txt`
 //! - its code, for other routers: `proto/README.md`
 //!
 //! **A new admin call**
 //!
 //! - messages: `proto/admin.proto`, recorded in `tests/data/wire.txt`
-//! - permission: `src/domain/access.rs`; handler: `src/controller/admin_service.rs`; client: `src/rpc/client.rs`
-//! - command: one file each in `src/cli/arguments` and `src/cli/commands`
+//! - permission: `src/domain/access.rs`; handler: `src/controller/admin_service.rs`; client: `src/rpc/client/plain_calls.rs`
+//! - command: the files of its group in `src/cli/arguments` and `src/cli/commands`
 //! - tests that list all calls: `tests/it/controllers/secure/roles.rs`, `tests/it/operator_commands/scripted.rs`
 //!
-//! **A new metric**: `src/controller/metrics.rs` or `src/router/metrics.rs`, and the code that updates it.
+//! **A new metric**: `src/controller/metrics.rs` or `src/router/metrics.rs`, and the code that updates it. One that is
+//! read when it is scraped needs only `src/controller/gauges.rs`.
+//!
+//! `cargo test --test tidy` checks the rules of the code base in seconds.
 //!
 //! # Decisions that may surprise
 //!

@@ -11,7 +11,7 @@ macro_rules! call {
 
 mod best;
 mod error;
-mod fleet;
+mod plain_calls;
 mod streams;
 
 use std::path::PathBuf;
