@@ -135,7 +135,8 @@ impl Routers {
 /// Connects from another address than the routers, and sends these bytes.
 async fn begin_handshake(port: u16, bytes: &[u8]) -> std::io::Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
-    socket.bind(([127, 0, 0, 2], 0).into())?;
+    // No test listens on this address: its ports stay in use for a minute afterwards.
+    socket.bind(([127, 0, 0, 66], 0).into())?;
     let mut stream = socket.connect(([127, 0, 0, 1], port).into()).await?;
     stream.write_all(bytes).await?;
     Ok(stream)
