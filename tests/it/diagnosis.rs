@@ -72,6 +72,9 @@ async fn a_host_shows_its_daemon_in_ten_lines_and_checks_itself() {
         );
         run(&["check", "--pre", "--config", config], &[]).await.is(0, checked);
     }
+    let router = ["status", "--config", fleet.routers[0].1.config.to_str().unwrap()];
+    let operators_shell = [("PILOTHOUSE_ENDPOINT", "http://127.0.0.1:1")];
+    run(&router, &operators_shell).await.is(0, "source: newest");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -31,11 +31,13 @@ const EACH_WITHIN: Duration = Duration::from_secs(6);
 pub(super) async fn of_host(asked: Status, console: Console) -> Result<ExitStatus, Failure> {
     let packaged = Some(Path::new(ROUTER_CONFIG)).filter(|file| file.exists() && !Path::new(ADMIN_SOCKET).exists());
     let (reach, file) = (&asked.reach, asked.reach.config.as_deref().or(packaged));
+    let of_many = asked.all || !reach.endpoints.is_empty();
     match (file, detect_role(file)) {
-        _ if asked.all || !reach.endpoints.is_empty() => of_cluster(asked, console).await,
-        (Some(file), Ok(Role::Router)) => {
+        // A named file of a router goes before PILOTHOUSE_ENDPOINT: it cannot say how to reach a controller.
+        (Some(file), Ok(Role::Router)) if !of_many || reach.config.is_some() && !asked.all => {
             repeat(asked.watch, console, async || show_router(file, reach, console).await).await
         }
+        _ if of_many => of_cluster(asked, console).await,
         (Some(_), Err(_)) => of_cluster(asked, console).await,
         _ => repeat(asked.watch, console, async || show_controller(reach, console).await).await,
     }
