@@ -23,7 +23,7 @@ async fn bench_registers_routers_and_deletes_them() {
 }
 
 #[tokio::test]
-async fn bench_opens_sessions_with_certificates_of_their_own() {
+async fn bench_opens_sessions_and_reads_with_certificates_of_its_own() {
     let (folder, pki, ports) = (tempfile::tempdir().unwrap(), Pki::new(), Ports::free());
     let tls = format!("dir = {:?}", pki.directory("controller/1"));
     let config = founder(
@@ -55,4 +55,19 @@ async fn bench_opens_sessions_with_certificates_of_their_own() {
     ];
     let answer = fleet::run(&[&storm[..], &[authority.to_str().unwrap()], &reach].concat(), &[]).await;
     assert_eq!(answer.json()["operations"], 100, "{answer:?}");
+
+    let read = [
+        "bench",
+        "read",
+        "--clients",
+        "2",
+        "--for",
+        "1s",
+        "-o",
+        "json",
+        "--authority",
+    ];
+    let answer = fleet::run(&[&read[..], &[authority.to_str().unwrap()], &reach].concat(), &[]).await;
+    assert!(answer.json()["operations"].as_u64() > Some(10), "{answer:?}");
+    assert_eq!(answer.json()["failures"], json!({}), "{answer:?}");
 }

@@ -18,6 +18,8 @@ const LASTING_MAX: Duration = Duration::from_secs(60 * 60);
 pub enum BenchCommand {
     /// Register routers, each client as fast as its writes are acknowledged
     Register(BenchWrites),
+    /// Fetch the controller list, each client up to 1,000 times a second
+    Read(BenchLoad),
     /// Write every 10 ms, and report the longest time without a successful write
     ///
     /// Stop or kill the leader meanwhile, to see how long its cluster needs to replace it.

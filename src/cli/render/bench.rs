@@ -20,6 +20,7 @@ const REPLACED_WITHIN_MS: u64 = 2 * TIMING.election_max_ms;
 #[serde(rename_all = "lowercase")]
 pub enum Operation {
     Register,
+    Read,
     Failover,
     Storm,
     Fanout,
@@ -30,7 +31,7 @@ pub struct BenchReport {
     pub operation: Operation,
     pub clients: u32,
     pub seconds: f64,
-    /// Successful ones: writes, sessions with a list, or deliveries of a changed list.
+    /// Successful ones: writes, reads, sessions with a list, or deliveries of a changed list.
     pub operations: u64,
     /// Number of failures by reason.
     pub failures: BTreeMap<String, u64>,
@@ -97,7 +98,7 @@ pub fn verdict(report: &BenchReport) -> String {
     let election_ms = TIMING.election_min_ms;
     let slow = *p50_ms > TYPICAL_WRITE_MS_MAX as f64 || *p99_ms > election_ms as f64;
     match report.operation {
-        Operation::Register | Operation::Failover | Operation::Storm if *operations == 0 => {
+        Operation::Register | Operation::Read | Operation::Failover | Operation::Storm if *operations == 0 => {
             "nothing succeeded".to_owned()
         }
         Operation::Register if slow && *clients > 1 => format!(
@@ -109,6 +110,8 @@ pub fn verdict(report: &BenchReport) -> String {
              `pilothouse events` names slow disks and links"
         ),
         Operation::Register => format!("writes are fast enough for elections within {election_ms} ms"),
+        Operation::Read if failures > 0 => format!("{failures} reads failed: see the failures"),
+        Operation::Read => format!("every read returned a list, 99 % of them within {p99_ms} ms"),
         Operation::Failover if gap_ms < election_ms as f64 => {
             format!("writes never paused for more than {gap_ms} ms: no leader was lost")
         }
@@ -156,7 +159,7 @@ mod tests {
 
     #[test]
     fn verdict_states_what_the_numbers_mean() {
-        use Operation::{Failover, Fanout, Register, Storm};
+        use Operation::{Failover, Fanout, Read, Register, Storm};
         for (operation, clients, operations, ms, expected) in [
             (Register, 4, 0, 0.0, "nothing succeeded"),
             (Register, 4, 9, 4.0, "fast enough for elections within 400 ms"),
@@ -168,6 +171,7 @@ mod tests {
                 "the slowest 1 % 600 ms: repeat this with --clients 1",
             ),
             (Register, 1, 9, 60.0, "too slow for elections within 400 ms"),
+            (Read, 4, 9, 0.5, "99 % of them within 5 ms"),
             (Failover, 4, 9, 30.0, "no leader was lost"),
             (Failover, 4, 9, 900.0, "paused for 900 ms, as is usual"),
             (Failover, 4, 9, 5_000.0, "usually replaced within 1000 ms"),

@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Barrier;
-use tokio::time::{Instant, Interval, sleep, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use super::load::Load;
 use super::routers::{Router, Routers};
-use super::session::{Session, reason};
+use super::session::{Session, first_list, reason};
 use crate::demo::prober::register;
+use pilothouse_controller::call_limits::CALLS_PER_CONNECTION;
 use pilothouse_controller::rate_limits::REGISTRATIONS_PER_ROUTER;
 use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_proto::router::Digest;
+use pilothouse_proto::router::router_control_client::RouterControlClient;
 
 /// Longest wait for a response: a little longer than a controller waits for a leader, so that it can state the reason.
 const ANSWER_WITHIN: Duration = Duration::from_secs(12);
@@ -62,6 +64,36 @@ impl Clients {
             let (began, sequence) = (Instant::now(), self.routers.next_sequence(router));
             let registering = register(channel.clone(), router.id.as_str(), &router.boot_id, sequence);
             answer(async { registering.await.map_err(|status| reason(&status)) }).await?;
+            self.load.succeeded(began.elapsed());
+        }
+        Ok(())
+    }
+
+    /// Fetches the list again and again, from one controller after the other if that fails.
+    pub(super) async fn read(self: Arc<Self>) {
+        while !self.load.stop.is_cancelled() {
+            if let Err(reason) = self.read_as_next().await {
+                self.retry_later(&reason).await;
+            }
+        }
+    }
+
+    async fn read_as_next(&self) -> Result<(), String> {
+        let router = self.routers.take()?;
+        let read = self.read_as(&router).await;
+        self.routers.give_back(router);
+        read
+    }
+
+    /// A read outlasts the end of the measurement, so that a controller that hangs counts as a failure.
+    async fn read_as(&self, router: &Router) -> Result<(), String> {
+        let mut client = RouterControlClient::new(self.routers.connect(router).await?);
+        // A controller closes a connection that calls more often.
+        let mut turns = interval(Duration::from_millis(CALLS_PER_CONNECTION.every_ms));
+        turns.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        while self.load.stop.run_until_cancelled(turns.tick()).await.is_some() {
+            let began = Instant::now();
+            answer(first_list(&mut client)).await?;
             self.load.succeeded(began.elapsed());
         }
         Ok(())

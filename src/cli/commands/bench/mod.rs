@@ -43,6 +43,7 @@ pub(super) fn dispatch(command: BenchCommand, console: Console) -> Result<ExitSt
     let (operation, delete, load) = match command {
         BenchCommand::Register(BenchWrites { keep, load }) => (Operation::Register, !keep, load),
         BenchCommand::Failover(BenchWrites { keep, load }) => (Operation::Failover, !keep, load),
+        BenchCommand::Read(load) => (Operation::Read, false, load),
         BenchCommand::Storm(load) => (Operation::Storm, false, load),
         BenchCommand::Fanout(load) => (Operation::Fanout, false, load),
     };
@@ -90,6 +91,7 @@ fn start(operation: Operation, count: u32, clients: &Arc<Clients>) -> JoinSet<()
         let client = Arc::clone(clients);
         match operation {
             Operation::Register => running.spawn(client.write(None)),
+            Operation::Read => running.spawn(client.read()),
             Operation::Failover => {
                 let mut turns = interval_at(began + WRITE_EVERY * number, WRITE_EVERY * count);
                 turns.set_missed_tick_behavior(MissedTickBehavior::Skip);

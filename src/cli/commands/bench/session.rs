@@ -18,7 +18,7 @@ use pilothouse_proto::router::router_control_client::RouterControlClient;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_proto::router::{
     Ack, ControllerList, ControllerMessage, Goodbye, HeldVersion, Hello, ListUpdate, Refused, RouterHeartbeat,
-    RouterMessage,
+    RouterMessage, WatchRequest,
 };
 use pilothouse_router::SOFTWARE_VERSION;
 use pilothouse_router::sessions::HEARTBEATS_MISSED_MAX;
@@ -128,6 +128,18 @@ impl Session {
             .try_send(message)
             .map_err(|_| "the controller reads nothing".to_owned())
     }
+}
+
+/// Watches the list until the first one arrives.
+pub(super) async fn first_list(client: &mut RouterControlClient<Channel>) -> Result<ListUpdate, String> {
+    let request = WatchRequest {
+        protocol_min: ProtocolRange::SUPPORTED.min().get(),
+        protocol_max: ProtocolRange::SUPPORTED.max().get(),
+        ..WatchRequest::default()
+    };
+    let first = async { client.watch(request).await?.into_inner().message().await };
+    let first = first.await.map_err(|status| reason(&status))?;
+    first.ok_or_else(|| "the controller ended the stream".to_owned())
 }
 
 /// The stable code of a refusal, or else the message and its innermost cause.
