@@ -65,7 +65,7 @@ async fn forget_confirmed(leader: &Leader, router: RouterId, ban: bool) -> Resul
     }
     let (known, banned) = leader
         .node()
-        .read(|state| (state.routers.contains_key(&router), state.banned.contains(&router)));
+        .read(|state| (state.routers.contains(&router), state.banned.contains(&router)));
     if !known && (!ban || banned) {
         return Ok(false);
     }

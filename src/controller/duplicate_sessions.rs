@@ -35,7 +35,7 @@ pub(super) fn is_outdated(state: &ClusterState, session: &LiveSession) -> bool {
     session
         .boot
         .zip(record)
-        .is_some_and(|(boot, record)| record.superseded_boots.contains(&boot))
+        .is_some_and(|(boot, record)| record.history.superseded_boots.contains(&boot))
 }
 
 fn end_outdated(node: &Node, publisher: &ListPublisher, sessions: &[Arc<LiveSession>]) {

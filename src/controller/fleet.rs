@@ -14,8 +14,7 @@ use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::controller_list::{Digest, ListVersion};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::negotiation::ProtocolVersion;
-use pilothouse_domain::shared_map::SharedMap;
-use pilothouse_domain::state::RouterRecord;
+use pilothouse_domain::state::RouterTable;
 use pilothouse_proto::admin::{ListRoutersResponse, RouterFilter, RouterStatus, RouterSummary, View};
 use pilothouse_rpc::convert::status;
 use pilothouse_rpc::fleet::{RouterState, matches, summarize};
@@ -60,7 +59,7 @@ impl Fleet {
     pub(super) async fn page(&self, page: RouterPage, view: View) -> ListRoutersResponse {
         self.search(self.gather(&page.clone()), move |all| {
             let mut routers: Vec<_> = match &page.only {
-                Some(only) => all.router(only, &page.filter).into_iter().collect(),
+                Some(only) => all.router(only.as_str(), &page.filter).into_iter().collect(),
                 None => all
                     .matching(page.after.as_ref(), &page.filter)
                     .take(page.limit + 1)
@@ -146,7 +145,7 @@ impl Fleet {
 struct AllRouters {
     /// Every session within this time is known.
     remembers_ms: u64,
-    registered: SharedMap<RouterId, RouterRecord>,
+    registered: RouterTable,
     banned: BTreeSet<RouterId>,
     gathered: Arc<ClusterSessions>,
     published: Option<Arc<Publication>>,
@@ -166,14 +165,18 @@ impl AllRouters {
         filter: &'a RouterFilter,
     ) -> impl Iterator<Item = RouterStatus> {
         let range = (after.map_or(Unbounded, Excluded), Unbounded);
-        let mut registered = self.registered.after(after).map(|(id, _)| id).peekable();
+        let mut registered = self
+            .registered
+            .after(after.map_or("", RouterId::as_str))
+            .map(|record| record.router)
+            .peekable();
         let mut seen = self
             .gathered
             .routers
             .range::<RouterId, _>(range)
-            .map(|(id, _)| id)
+            .map(|(id, _)| id.as_str())
             .peekable();
-        let mut banned = self.banned.range::<RouterId, _>(range).peekable();
+        let mut banned = self.banned.range::<RouterId, _>(range).map(RouterId::as_str).peekable();
         let ids = std::iter::from_fn(move || {
             let next = *[registered.peek(), seen.peek(), banned.peek()]
                 .into_iter()
@@ -188,16 +191,18 @@ impl AllRouters {
     }
 
     /// The router, if it is registered, banned or connected, and matches the filter.
-    fn router(&self, id: &RouterId, filter: &RouterFilter) -> Option<RouterStatus> {
+    fn router(&self, id: &str, filter: &RouterFilter) -> Option<RouterStatus> {
         let (record, seen, banned) = (
             self.registered.get(id),
             self.gathered.routers.get(id),
             self.banned.contains(id),
         );
         let live = seen.map_or(&[][..], |seen| &seen.live);
-        let router = status::router(id, record, live, |held| self.is_current(held), banned);
+        let router = status::router(id, record.as_ref(), live, |held| self.is_current(held), banned);
         // Operators delete routers by their silence, so time that a controller cannot account for does not count.
-        let registered_ms = record.map(|record| self.now_ms.saturating_sub(record.updated_ms));
+        let registered_ms = record
+            .as_ref()
+            .map(|record| self.now_ms.saturating_sub(record.history.updated_ms));
         let silent_ms = seen
             .and_then(RouterPresence::silent_ms)
             .into_iter()

@@ -65,7 +65,7 @@ async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(
         let started_ms = node.clock_ms().saturating_sub(up_ms);
         if registered
             .iter()
-            .any(|(id, record)| record.updated_ms < started_ms && !gathered.routers.contains_key(id))
+            .any(|record| record.history.updated_ms < started_ms && !gathered.routers.contains_key(record.router))
         {
             return Err(AdminError::ReachUnknown { silent: leaving });
         }
@@ -73,7 +73,7 @@ async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(
     let existing = gathered
         .routers
         .iter()
-        .filter(|(id, seen)| !seen.live.is_empty() || registered.contains_key(id));
+        .filter(|(id, seen)| !seen.live.is_empty() || registered.contains(id));
     let stranded: Vec<_> = existing
         .filter(|(_, seen)| strands(&seen.reached(RECENTLY_SEEN), leaving, &serving))
         .map(|(id, _)| id.as_str())

@@ -36,7 +36,7 @@ pub(super) async fn follow(node: Node, sessions: Sessions, feed: Arc<EventFeed>)
 async fn locate(node: &Node, sessions: &Sessions, alerts: &AlertSource, round: usize) {
     // Registered, and not banned.
     let is_admitted =
-        |router: &RouterId| node.read(|state| state.routers.contains_key(router) && !state.banned.contains(router));
+        |router: &RouterId| node.read(|state| state.routers.contains(router) && !state.banned.contains(router));
     let mut missing = Vec::new();
     for source in alerts.sources() {
         match router_of(&source) {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// Values by name, sorted by name. A slice, because a map takes 600 bytes even for one label, and a cluster keeps the
-/// labels of up to a million routers.
+/// Values by name, sorted by name. A slice, because a map takes 600 bytes even for one label, and the newest
+/// log entries, with thousands of registrations, stay in memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Labels(Box<[(Box<str>, Box<str>)]>);
 

@@ -37,7 +37,6 @@
 //! | [`feature`] | Which formats can every member read? |
 //! | [`token`] | Which client without a certificate may request one? |
 //! | [`command`] | What can a log entry change? |
-//! | [`shared_map`] | How can a state with a million routers be copied cheaply? |
 //! | [`state`] | Is a log entry accepted, and what is the state after it? |
 //!
 //! How the cluster changes:
@@ -90,7 +89,6 @@ pub mod recovery;
 pub mod renewal;
 pub mod retry;
 pub mod session_pacing;
-pub mod shared_map;
 pub mod starts;
 pub mod state;
 pub mod state_change;

@@ -273,7 +273,7 @@ impl Cluster {
         let lost: Vec<_> = self
             .acknowledged
             .iter()
-            .filter(|router| !state.routers.contains_key(router))
+            .filter(|router| !state.routers.contains(router))
             .collect();
         assert!(lost.is_empty(), "seed {}: {what} lacks {lost:?}", self.seed);
     }

@@ -75,8 +75,8 @@ impl FleetWatch {
         let search = tokio::task::spawn_blocking(move || {
             let mut lost = registered
                 .iter()
-                .filter(|(id, record)| record.registered_ms <= settled_ms && !connected.contains_key(id));
-            let first: Vec<_> = lost.by_ref().take(EXAMPLES).map(|(id, _)| id.as_str()).collect();
+                .filter(|record| record.history.registered_ms <= settled_ms && !connected.contains_key(record.router));
+            let first: Vec<_> = lost.by_ref().take(EXAMPLES).map(|record| record.router).collect();
             (!first.is_empty()).then(|| Finding::RoutersLost {
                 routers: first.len() + lost.count(),
                 examples: first.join(", "),

@@ -97,11 +97,8 @@ impl Upgrade {
 
 fn router_builds(state: &ClusterState) -> Vec<admin::RouterBuilds> {
     let mut counts: BTreeMap<(&str, u32, u32), u64> = BTreeMap::new();
-    for record in state.routers.values() {
-        let (version, speaks) = (
-            record.registration.software_version.as_str(),
-            record.registration.protocols,
-        );
+    for record in state.routers.iter() {
+        let (version, speaks) = (record.software_version, record.protocols);
         *counts
             .entry((version, speaks.min().get(), speaks.max().get()))
             .or_default() += 1;
@@ -127,8 +124,8 @@ fn affected(state: &ClusterState, now: ProtocolRange, then: ProtocolRange) -> ad
         protocol_max_then: then.max().get(),
         ..admin::UpgradePlan::default()
     };
-    for (id, record) in state.routers.iter() {
-        let Some(effect) = router_effect(record.registration.protocols, now, then) else {
+    for record in state.routers.iter() {
+        let Some(effect) = router_effect(record.protocols, now, then) else {
             continue;
         };
         match effect {
@@ -137,7 +134,7 @@ fn affected(state: &ClusterState, now: ProtocolRange, then: ProtocolRange) -> ad
         }
         if plan.routers.len() < AFFECTED_ROUTERS_MAX {
             plan.routers
-                .push(wire::affected(id, &record.registration.software_version, effect));
+                .push(wire::affected(record.router, record.software_version, effect));
         }
     }
     plan
@@ -149,17 +146,17 @@ mod tests {
     use pilothouse_domain::command::Registration;
     use pilothouse_domain::ids::{BootId, RouterId};
     use pilothouse_domain::negotiation::ProtocolVersion;
-    use pilothouse_domain::state::RouterRecord;
+    use pilothouse_domain::state::RouterHistory;
 
     fn range(min: u32, max: u32) -> ProtocolRange {
         ProtocolRange::new(ProtocolVersion::new(min).unwrap(), ProtocolVersion::new(max).unwrap()).unwrap()
     }
 
     fn state(routers: impl IntoIterator<Item = (&'static str, ProtocolRange)>) -> ClusterState {
-        let record = |number: usize, version: &str, protocols| {
-            let router = RouterId::new(format!("edge-{number:03}")).unwrap();
+        let mut state = ClusterState::default();
+        for (number, (version, protocols)) in routers.into_iter().enumerate() {
             let registration = Registration {
-                router: router.clone(),
+                router: RouterId::new(format!("edge-{number:03}")).unwrap(),
                 boot: BootId::from_u128(1),
                 sequence: 1,
                 software_version: version.to_owned(),
@@ -167,22 +164,9 @@ mod tests {
                 labels: Default::default(),
                 keys: vec![],
             };
-            let record = RouterRecord {
-                registration: registration.into(),
-                registered_ms: 1,
-                updated_ms: 1,
-                superseded_boots: [].into(),
-            };
-            (router, record)
-        };
-        let records = routers
-            .into_iter()
-            .enumerate()
-            .map(|(number, (version, speaks))| record(number, version, speaks));
-        ClusterState {
-            routers: records.collect(),
-            ..ClusterState::default()
+            state.routers.insert(&registration, &RouterHistory::default());
         }
+        state
     }
 
     #[test]

@@ -5,21 +5,23 @@
 
 mod builds;
 mod registrations;
+mod router_record;
+mod router_table;
 mod time_reset;
 mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 pub use self::builds::IncompatibleBuild;
+pub use self::router_record::{RouterHistory, RouterRecord};
+pub use self::router_table::RouterTable;
 use super::access::IdentityStatus;
-use super::command::{BANNED_ADMINS_MAX, BANNED_ROUTERS_MAX, Change, Command, CommandRefusal, Outcome, Registration};
+use super::command::{BANNED_ADMINS_MAX, BANNED_ROUTERS_MAX, Change, Command, CommandRefusal, Outcome};
 use super::controller_list::{AppliedFacts, ClusterIdentity, ControllerList, Defect, ListState};
 use super::feature::{Announcement, FeatureLevel};
-use super::ids::{AdminId, BootId, ControllerId, RouterId};
+use super::ids::{AdminId, ControllerId, RouterId};
 use super::membership::Membership;
 use super::principal::Role;
-use super::shared_map::SharedMap;
 use super::token::Tokens;
 
 /// Most routers in a cluster.
@@ -47,19 +49,6 @@ pub struct AppliedMembership {
     pub membership: Membership,
 }
 
-/// The state of a registered router.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RouterRecord {
-    /// Its latest registration.
-    pub registration: Arc<Registration>,
-    /// Applied time of its first registration, in milliseconds since 1970.
-    pub registered_ms: u64,
-    /// Applied time of the latest change of its registration, in milliseconds since 1970.
-    pub updated_ms: u64,
-    /// Previous boot ids, newest last; at most [`SUPERSEDED_BOOTS_MAX`].
-    pub superseded_boots: Box<[BootId]>,
-}
-
 /// The replicated state. Clones share the registrations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterState {
@@ -78,7 +67,7 @@ pub struct ClusterState {
     /// The build that each member announced.
     pub announcements: BTreeMap<ControllerId, Announcement>,
     /// All registered routers.
-    pub routers: SharedMap<RouterId, RouterRecord>,
+    pub routers: RouterTable,
     /// Banned routers; at most [`BANNED_ROUTERS_MAX`]. None of them is in `routers`.
     pub banned: BTreeSet<RouterId>,
     /// For each router that was banned and enrolled again, the time of that enrolment in seconds since 1970. Its older
@@ -104,7 +93,7 @@ impl ClusterState {
             Change::Found { identity, level } => self.found(*identity, *level),
             Change::Register(routers) => Outcome::Registered(routers.iter().map(|r| self.register(r)).collect()),
             Change::Forget(router) => Outcome::Forgotten {
-                existed: self.routers.remove(router).is_some(),
+                existed: self.routers.remove(router),
             },
             Change::Announce(announcement) => self.announce(announcement),
             Change::Ban(router) => self.ban(router),
@@ -274,7 +263,7 @@ impl ClusterState {
         self.tokens
             .retain(|_, token| token.shared.is_some() || token.subject != *router);
         Outcome::Banned {
-            existed: self.routers.remove(router).is_some(),
+            existed: self.routers.remove(router),
         }
     }
 

@@ -1,8 +1,6 @@
 //! Which registrations of routers are accepted: delayed and repeated ones must not replace a newer one.
 
-use std::sync::Arc;
-
-use super::{ClusterState, ROUTERS_MAX, RouterRecord, SUPERSEDED_BOOTS_MAX};
+use super::{ClusterState, ROUTERS_MAX, RouterHistory, RouterRecord, SUPERSEDED_BOOTS_MAX};
 use crate::command::{LABEL_BYTES_MAX, LABELS_MAX, Registration, RegistrationEffect, RegistrationRefusal};
 use crate::controller_list::{KEY_BYTES_MAX, KEYS_PER_CONTROLLER_MAX};
 use crate::feature::{FeatureLevel, SOFTWARE_VERSION_BYTES_MAX};
@@ -39,7 +37,7 @@ impl ClusterState {
                 limit: LABELS_MAX,
             });
         }
-        let Some(record) = self.routers.get(&registration.router) else {
+        let Some(known) = self.routers.get(&registration.router) else {
             let full = self.routers.len() >= routers_max;
             return if full {
                 Err(RegistrationRefusal::Full { limit: routers_max })
@@ -47,8 +45,7 @@ impl ClusterState {
                 Ok(RegistrationEffect::New)
             };
         };
-        let known = &record.registration;
-        if record.superseded_boots.contains(&registration.boot) {
+        if known.history.superseded_boots.contains(&registration.boot) {
             return Err(RegistrationRefusal::Stale { router: router() });
         }
         // A router stores its sequence number and continues with it after a restart. So a registration with another
@@ -63,41 +60,39 @@ impl ClusterState {
         if known.sequence > registration.sequence {
             return Err(RegistrationRefusal::Stale { router: router() });
         }
-        if **known == *registration {
+        if known.registration() == *registration {
             Ok(RegistrationEffect::Unchanged)
         } else {
             Err(RegistrationRefusal::Conflict { router: router() })
         }
     }
 
-    pub(super) fn register(
-        &mut self,
-        registration: &Arc<Registration>,
-    ) -> Result<RegistrationEffect, RegistrationRefusal> {
+    pub(super) fn register(&mut self, registration: &Registration) -> Result<RegistrationEffect, RegistrationRefusal> {
         let registered = self.judge(registration)?;
         let before = match registered {
             RegistrationEffect::Unchanged => return Ok(registered),
             RegistrationEffect::New => None,
             RegistrationEffect::Updated => self.routers.get(&registration.router),
         };
-        let record = RouterRecord {
-            registration: registration.clone(),
-            registered_ms: before.map_or(self.time_ms, |record| record.registered_ms),
+        let history = RouterHistory {
+            registered_ms: before
+                .as_ref()
+                .map_or(self.time_ms, |before| before.history.registered_ms),
             updated_ms: self.time_ms,
-            superseded_boots: before.map_or_else(Default::default, |record| superseded(record, registration.boot)),
+            superseded_boots: before.map_or_else(Vec::new, |before| superseded(before, registration.boot)),
         };
-        self.routers.insert(registration.router.clone(), record);
+        self.routers.insert(registration, &history);
         Ok(registered)
     }
 }
 
-fn superseded(record: &RouterRecord, boot: BootId) -> Box<[BootId]> {
-    let mut boots = record.superseded_boots.to_vec();
-    if record.registration.boot != boot {
-        boots.push(record.registration.boot);
+fn superseded(record: RouterRecord<'_>, boot: BootId) -> Vec<BootId> {
+    let mut boots = record.history.superseded_boots;
+    if record.boot != boot {
+        boots.push(record.boot);
     }
     let excess = boots.len().saturating_sub(SUPERSEDED_BOOTS_MAX);
-    boots.split_off(excess).into()
+    boots.split_off(excess)
 }
 
 fn check_limits(registration: &Registration) -> Result<(), RegistrationRefusal> {

@@ -37,11 +37,7 @@ impl ClusterState {
         for since_s in self.certified_since_s.values_mut() {
             *since_s = (*since_s).min(time_ms / 1_000);
         }
-        let ahead = self.routers.values_mut().filter(|record| record.updated_ms > time_ms);
-        for record in ahead {
-            record.updated_ms = time_ms;
-            record.registered_ms = record.registered_ms.min(time_ms);
-        }
+        self.routers.limit_times(time_ms);
         Outcome::TimeReset { before_ms }
     }
 }
@@ -137,7 +133,10 @@ mod tests {
         );
         assert_eq!(redeemed(&state, 1, NOW + MINUTE - 1), Ok(RedemptionKind::First));
         assert_eq!(redeemed(&state, 1, NOW + MINUTE), Err(TokenRefusal::Expired));
-        assert_eq!(state.routers.values().map(|record| record.updated_ms).max(), Some(NOW));
+        assert_eq!(
+            state.routers.iter().map(|record| record.history.updated_ms).max(),
+            Some(NOW)
+        );
         apply(
             &mut state,
             NOW + MINUTE,

@@ -48,7 +48,7 @@ impl ClusterState {
         }
         let claims =
             |other: &TokenRecord| other.key_of(router).is_some() || other.shared.is_none() && other.subject == *router;
-        let exists = || self.routers.contains_key(router) || self.tokens.values().any(claims);
+        let exists = || self.routers.contains(router) || self.tokens.values().any(claims);
         if self.certified_since_s.contains_key(router) || redeemed == RedemptionKind::First && exists() {
             return Err(TokenRefusal::IdTaken);
         }

@@ -80,20 +80,21 @@ impl Log {
     }
 
     fn show(&self, router: &str) -> String {
-        let Some(record) = self.state.routers.get(&RouterId::new(router).unwrap()) else {
+        let Some(record) = self.state.routers.get(router) else {
             return "not known\n".to_owned();
         };
         let superseded: Vec<_> = record
+            .history
             .superseded_boots
             .iter()
             .map(|boot| u128::from_be_bytes(boot.to_bytes()).to_string())
             .collect();
         format!(
             "registered at {}, updated at {}, boot {} number {}, superseded boots: {}\n",
-            record.registered_ms,
-            record.updated_ms,
-            u128::from_be_bytes(record.registration.boot.to_bytes()),
-            record.registration.sequence,
+            record.history.registered_ms,
+            record.history.updated_ms,
+            u128::from_be_bytes(record.boot.to_bytes()),
+            record.sequence,
             superseded.join(" ")
         )
     }

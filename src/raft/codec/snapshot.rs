@@ -8,13 +8,14 @@ use prost::Message as _;
 
 use super::command::{
     decode_admin_id, decode_announcement, decode_boot, decode_identity, decode_level, decode_registration,
-    encode_announcement, encode_identity, encode_registration,
+    encode_announcement, encode_identity,
 };
 use super::membership::decode_id;
 use super::{CodecError, check_level, decode_router_id, membership, token};
+use pilothouse_domain::command::Registration;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::RouterId;
-use pilothouse_domain::state::{AppliedMembership, ClusterState, LogPosition, RouterRecord};
+use pilothouse_domain::state::{AppliedMembership, ClusterState, LogPosition, RouterHistory, RouterRecord};
 use pilothouse_proto::{elements, store};
 
 /// Largest record. A greater length means damage.
@@ -24,7 +25,7 @@ const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub fn encode_snapshot(state: &ClusterState) -> impl Iterator<Item = Vec<u8>> {
     let routers = state
         .routers
-        .values()
+        .iter()
         .map(|record| encode_router(record).encode_length_delimited_to_vec());
     let banned = state.banned.iter().map(|router| encode_banned(router, 0));
     let certified = state
@@ -48,6 +49,7 @@ pub struct SnapshotDecoder {
     pending: Vec<u8>,
     state: Option<ClusterState>,
     announced: RecordCounts,
+    last_router: Option<RouterId>,
 }
 
 /// Number of records of each kind, as announced by the header.
@@ -86,7 +88,7 @@ impl SnapshotDecoder {
                     };
                     self.state = Some(decode_header(header)?);
                 }
-                Some(state) => decode_record(state, self.announced, record)?,
+                Some(state) => decode_record(state, self.announced, &mut self.last_router, record)?,
             }
             rest = after;
         }
@@ -115,12 +117,22 @@ impl SnapshotDecoder {
 }
 
 /// Decodes a record after the header. Its kind follows from the number of records before it.
-fn decode_record(state: &mut ClusterState, announced: RecordCounts, record: &[u8]) -> Result<(), CodecError> {
+fn decode_record(
+    state: &mut ClusterState,
+    announced: RecordCounts,
+    last_router: &mut Option<RouterId>,
+    record: &[u8],
+) -> Result<(), CodecError> {
     let present = RecordCounts::present(state);
     if present.routers < announced.routers {
         elements::check::<store::RouterRecord>(record)?;
-        let record = decode_router(store::RouterRecord::decode(record)?)?;
-        state.routers.insert(record.registration.router.clone(), record);
+        let (registration, history) = decode_router(store::RouterRecord::decode(record)?)?;
+        // Every build writes them in order. A forged order could make each insertion copy megabytes.
+        if last_router.as_ref() >= Some(&registration.router) {
+            return Err(CodecError::invalid("the snapshot")(&"its routers are not sorted by id"));
+        }
+        state.routers.insert(&registration, &history);
+        *last_router = Some(registration.router);
     } else if present.banned < announced.banned {
         let store::BannedRouter {
             router_id,
@@ -254,12 +266,22 @@ fn decode_position(log_id: store::LogId) -> LogPosition {
     }
 }
 
-fn encode_router(record: &RouterRecord) -> store::RouterRecord {
+fn encode_router(record: RouterRecord<'_>) -> store::RouterRecord {
+    let history = &record.history;
     store::RouterRecord {
-        registration: Some(encode_registration(&record.registration)),
-        registered_ms: record.registered_ms,
-        updated_ms: record.updated_ms,
-        superseded_boots: record
+        registration: Some(store::Registration {
+            router_id: record.router.into(),
+            boot_id: record.boot.to_bytes().into(),
+            sequence: record.sequence,
+            software_version: record.software_version.into(),
+            protocol_min: record.protocols.min().get(),
+            protocol_max: record.protocols.max().get(),
+            labels: record.labels().collect(),
+            keys: membership::encode_keys(&record.keys()),
+        }),
+        registered_ms: history.registered_ms,
+        updated_ms: history.updated_ms,
+        superseded_boots: history
             .superseded_boots
             .iter()
             .map(|boot| boot.to_bytes().into())
@@ -267,12 +289,11 @@ fn encode_router(record: &RouterRecord) -> store::RouterRecord {
     }
 }
 
-fn decode_router(record: store::RouterRecord) -> Result<RouterRecord, CodecError> {
+fn decode_router(record: store::RouterRecord) -> Result<(Registration, RouterHistory), CodecError> {
     let registration = record.registration.ok_or(CodecError::Absent {
         what: "a router's registration",
     })?;
-    Ok(RouterRecord {
-        registration: decode_registration(registration)?.into(),
+    let history = RouterHistory {
         registered_ms: record.registered_ms,
         updated_ms: record.updated_ms,
         superseded_boots: record
@@ -280,5 +301,6 @@ fn decode_router(record: store::RouterRecord) -> Result<RouterRecord, CodecError
             .iter()
             .map(|b| decode_boot(b))
             .collect::<Result<_, _>>()?,
-    })
+    };
+    Ok((decode_registration(registration)?, history))
 }

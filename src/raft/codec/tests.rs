@@ -13,7 +13,7 @@ use pilothouse_domain::membership::{Member, Membership, PublicKey};
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_domain::starts::Start;
-use pilothouse_domain::state::{ClusterState, RouterRecord};
+use pilothouse_domain::state::{ClusterState, RouterHistory};
 use pilothouse_domain::token::{Redemption, Token, TokenRecord};
 
 fn member(n: u64) -> Member {
@@ -308,17 +308,18 @@ fn state() -> ClusterState {
     state.announcements.insert(id(2), announcement());
     for n in 0..20 {
         let router = RouterId::new(format!("edge-{n}")).unwrap();
-        let record = RouterRecord {
-            registration: Registration {
-                router: router.clone(),
-                ..registration()
-            }
-            .into(),
+        let history = RouterHistory {
             registered_ms: 5,
             updated_ms: 6 + n,
             superseded_boots: [BootId::from_u128(1), BootId::from_u128(2)].into(),
         };
-        state.routers.insert(router, record);
+        state.routers.insert(
+            &Registration {
+                router,
+                ..registration()
+            },
+            &history,
+        );
     }
     state
 }
@@ -395,6 +396,17 @@ fn more_records_than_the_header_announces_are_an_error() {
         ),
         "{error}"
     );
+}
+
+#[test]
+fn unsorted_or_repeated_routers_are_an_error() {
+    let records: Vec<_> = encode_snapshot(&state()).collect();
+    for order in [[0, 2, 1], [0, 1, 1]] {
+        let error = SnapshotDecoder::default()
+            .push(&order.map(|at| &*records[at]).concat())
+            .unwrap_err();
+        assert!(error.to_string().contains("not sorted"), "{error}");
+    }
 }
 
 #[test]

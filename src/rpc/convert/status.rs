@@ -6,7 +6,6 @@ use crate::list_codec::{held_from_wire, held_to_wire};
 use crate::session::LiveSession;
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::membership::{Member, Membership, Role};
 use pilothouse_domain::state::RouterRecord;
 use pilothouse_domain::timing::millis;
@@ -120,8 +119,8 @@ pub fn live_session(live: &LiveSession) -> relay::LiveSession {
 /// banned.
 #[must_use]
 pub fn router(
-    id: &RouterId,
-    record: Option<&RouterRecord>,
+    id: &str,
+    record: Option<&RouterRecord<'_>>,
     sessions: &[(u64, relay::LiveSession)],
     current: impl Fn(&HeldVersion) -> bool,
     banned: bool,
@@ -135,7 +134,7 @@ pub fn router(
         .and_then(held_from_wire);
     let registered_version = || {
         record
-            .map(|record| record.registration.software_version.clone())
+            .map(|record| record.software_version.to_owned())
             .unwrap_or_default()
     };
     let refusal = sessions
@@ -150,11 +149,9 @@ pub fn router(
         current: held.as_ref().is_some_and(current),
         controllers: sessions.iter().map(|(controller, _)| *controller).collect(),
         last_heard_ms: latest.map(|session| session.last_heard_ms),
-        labels: record
-            .map(|record| (&record.registration.labels).into())
-            .unwrap_or_default(),
-        registered_ms: record.map_or(0, |record| record.registered_ms),
-        updated_ms: record.map_or(0, |record| record.updated_ms),
+        labels: record.map(|record| record.labels().collect()).unwrap_or_default(),
+        registered_ms: record.map_or(0, |record| record.history.registered_ms),
+        updated_ms: record.map_or(0, |record| record.history.updated_ms),
         source: latest.map(|session| session.source.clone()).unwrap_or_default(),
         reached_controllers: latest
             .map(|session| session.reached_controllers.clone())

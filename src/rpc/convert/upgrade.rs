@@ -1,7 +1,6 @@
 //! Converts state hashes, builds, and the blockers and effects of an upgrade.
 
 use pilothouse_domain::feature::Announcement;
-use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::state::LogPosition;
 use pilothouse_domain::state_digest::{Agreement, Checkpoint, Checkpoints, StateHash};
@@ -79,7 +78,7 @@ pub fn blocker(blocker: &Blocker) -> admin::Blocker {
 }
 
 #[must_use]
-pub fn affected(id: &RouterId, software_version: &str, effect: RouterEffect) -> admin::AffectedRouter {
+pub fn affected(id: &str, software_version: &str, effect: RouterEffect) -> admin::AffectedRouter {
     let (from, to) = match effect {
         RouterEffect::Refused => (0, 0),
         RouterEffect::ProtocolChange { from, to } => (from.get(), to.get()),

@@ -181,7 +181,7 @@ async fn banned_router_keeps_its_list_and_reconnects_after_the_ban() {
         cluster.controllers[0]
             .running()
             .node()
-            .read(|state| state.routers.contains_key(&edge))
+            .read(|state| state.routers.contains(&edge))
     };
     eventually("and registered", async || registered().then_some(())).await;
     router.stop().await;

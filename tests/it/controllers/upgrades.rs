@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use pilothouse::controller::Parts;
 use pilothouse::controller::upgrade::watching::SoakIntervals;
 use pilothouse::domain::feature::FeatureLevel;
-use pilothouse::domain::ids::RouterId;
-use pilothouse::domain::state::{ClusterState, RouterRecord};
+use pilothouse::domain::state::ClusterState;
 use pilothouse::ops::events::Event;
 use pilothouse::proto::admin::{FinalizeUpgradeRequest, UpgradeRequest, UpgradeResponse};
 use pilothouse::raft::{Seams, snapshot};
@@ -57,22 +56,13 @@ async fn with_different_state(parts: Parts) -> (Cluster, usize, usize) {
     announced(&cluster, leader).await;
     let state = eventually("it has applied the registration", async || {
         let state = cluster.controllers[wrong].running().node().read(ClusterState::clone);
-        state
-            .routers
-            .contains_key(&RouterId::new("edge-1").unwrap())
-            .then_some(state)
+        state.routers.contains("edge-1").then_some(state)
     })
     .await;
     cluster.stop(wrong).await;
-    let mut other = state;
-    let (router, record) = other
-        .routers
-        .iter()
-        .next()
-        .map(|(id, record)| (id.clone(), record.clone()))
-        .unwrap();
-    let updated_ms = record.updated_ms + 1;
-    other.routers.insert(router, RouterRecord { updated_ms, ..record });
+    let (mut other, mut record) = (state.clone(), state.routers.get("edge-1").unwrap());
+    record.history.updated_ms += 1;
+    other.routers.insert(&record.registration(), &record.history);
     let directory = eventually("the directory is free", async || {
         Directory::open(cluster.data_dir(wrong)).ok()
     })

@@ -1,0 +1,281 @@
+//! The registered routers, sorted by id. A router takes about 50 bytes beside its id, version and labels.
+//!
+//! Records lie packed in chunks, which clones of the table share. A chunk is copied when it changes while a clone still
+//! uses it, so a snapshot of a million routers begins with some thousand reference counts.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::router_record::{RouterHistory, RouterRecord, limit_times, pack, router_of, unpack};
+use crate::command::Registration;
+
+/// Most bytes of a chunk with several records. Smaller chunks make cloning slower, larger ones each change.
+const CHUNK_BYTES_MAX: usize = 32 * 1024;
+
+/// The records of routers by their id. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct RouterTable {
+    /// Sorted, and none is empty.
+    chunks: Vec<Arc<Chunk>>,
+    length: usize,
+}
+
+#[derive(Clone, Default)]
+struct Chunk {
+    /// Packed records, one after the other.
+    bytes: Vec<u8>,
+    /// Where each of them begins.
+    starts: Vec<u32>,
+}
+
+impl RouterTable {
+    /// Number of routers.
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.length
+    }
+
+    /// Whether no router is registered.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.length == 0
+    }
+
+    /// The record of the router with this id.
+    #[must_use]
+    pub fn get(&self, router: impl AsRef<str>) -> Option<RouterRecord<'_>> {
+        let (place, at) = self.search(router.as_ref());
+        at.ok().map(|at| unpack(self.chunks[place].record(at)))
+    }
+
+    /// Whether the router with this id is registered.
+    #[must_use]
+    pub fn contains(&self, router: impl AsRef<str>) -> bool {
+        self.search(router.as_ref()).1.is_ok()
+    }
+
+    /// Adds the record of a router, or replaces it.
+    pub fn insert(&mut self, registration: &Registration, history: &RouterHistory) {
+        let (mut place, at) = self.search(registration.router.as_str());
+        if self.chunks.is_empty() {
+            self.chunks.push(Arc::default());
+        }
+        self.length += usize::from(at.is_err());
+        let replaced = at.map_or_else(|next| next..next, |found| found..found + 1);
+        Arc::make_mut(&mut self.chunks[place]).splice(replaced, Some(&pack(registration, history)));
+        while let Some(upper) = Arc::make_mut(&mut self.chunks[place]).split_if_full() {
+            place += 1;
+            self.chunks.insert(place, upper.into());
+        }
+    }
+
+    /// Removes the record of a router, and returns whether there was one.
+    pub fn remove(&mut self, router: impl AsRef<str>) -> bool {
+        let (place, Ok(at)) = self.search(router.as_ref()) else {
+            return false;
+        };
+        let chunk = Arc::make_mut(&mut self.chunks[place]);
+        chunk.splice(at..at + 1, None);
+        if chunk.starts.is_empty() {
+            self.chunks.remove(place);
+        }
+        self.length -= 1;
+        true
+    }
+
+    /// Sets later times back to `time_ms`. It works in place, because the state is locked meanwhile.
+    pub(super) fn limit_times(&mut self, time_ms: u64) {
+        for chunk in self.chunks.iter_mut().map(Arc::make_mut) {
+            for at in 0..chunk.starts.len() {
+                let record = chunk.start(at)..chunk.start(at + 1);
+                limit_times(&mut chunk.bytes[record], time_ms);
+            }
+        }
+    }
+
+    /// All records, sorted by id.
+    pub fn iter(&self) -> impl Iterator<Item = RouterRecord<'_>> {
+        self.after("")
+    }
+
+    /// The records whose ids sort after this text, in order.
+    pub fn after(&self, router: &str) -> impl Iterator<Item = RouterRecord<'_>> + use<'_> {
+        let (place, at) = self.search(router);
+        let packed = self.chunks[place..]
+            .iter()
+            .flat_map(|chunk| (0..chunk.starts.len()).map(|at| chunk.record(at)));
+        packed.skip(at.map_or_else(|next| next, |found| found + 1)).map(unpack)
+    }
+
+    /// The chunk that has this router or would get it, and the result of a binary search in that chunk.
+    fn search(&self, router: &str) -> (usize, Result<usize, usize>) {
+        let Some(later) = self.chunks.get(1..) else {
+            return (0, Err(0));
+        };
+        let place = later.partition_point(|chunk| router_of(&chunk.bytes) <= router.as_bytes());
+        let Chunk { bytes, starts } = &*self.chunks[place];
+        let at = starts.binary_search_by_key(&router.as_bytes(), |start| router_of(&bytes[*start as usize..]));
+        (place, at)
+    }
+}
+
+impl Chunk {
+    /// Where a record begins; after the last one, where the chunk ends.
+    fn start(&self, at: usize) -> usize {
+        self.starts.get(at).map_or(self.bytes.len(), |start| *start as usize)
+    }
+
+    fn record(&self, at: usize) -> &[u8] {
+        &self.bytes[self.start(at)..self.start(at + 1)]
+    }
+
+    /// Removes some records, and puts another one in their place. No spare capacity is kept.
+    fn splice(&mut self, removed: Range<usize>, record: Option<&[u8]>) {
+        let (old, new) = (
+            self.start(removed.start)..self.start(removed.end),
+            record.unwrap_or_default(),
+        );
+        for start in &mut self.starts[removed.end..] {
+            *start = *start - old.len() as u32 + new.len() as u32;
+        }
+        self.starts.splice(removed, record.map(|_| old.start as u32));
+        self.bytes.reserve_exact(new.len().saturating_sub(old.len()));
+        self.bytes.splice(old, new.iter().copied());
+        self.bytes.shrink_to_fit();
+    }
+
+    /// Keeps the records that fit into half a chunk, at least one, and returns the others.
+    fn split_if_full(&mut self) -> Option<Self> {
+        if self.bytes.len() <= CHUNK_BYTES_MAX || self.starts.len() == 1 {
+            return None;
+        }
+        let kept = self.starts[1..].partition_point(|end| *end as usize <= CHUNK_BYTES_MAX / 2);
+        let starts = self.starts.split_off(kept.max(1));
+        let upper = Self {
+            bytes: self.bytes[starts[0] as usize..].into(),
+            starts: starts.iter().map(|start| start - starts[0]).collect(),
+        };
+        // Copies, because an allocator may shrink a block without freeing anything.
+        *self = Self {
+            bytes: self.bytes[..starts[0] as usize].into(),
+            starts: self.starts.clone(),
+        };
+        Some(upper)
+    }
+}
+
+impl fmt::Debug for RouterTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let entries = self.iter().map(|record| (record.registration(), record.history));
+        f.debug_map().entries(entries).finish()
+    }
+}
+
+/// Tables are equal if their records are, however these are split into chunks.
+impl PartialEq for RouterTable {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for RouterTable {}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::ops::Bound;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::ids::{BootId, RouterId};
+    use crate::negotiation::ProtocolRange;
+
+    /// Sizes of the one label of each router, by id.
+    type Model = BTreeMap<String, usize>;
+
+    fn insert(table: &mut RouterTable, router: &str, label_bytes: usize) {
+        let registration = Registration {
+            router: RouterId::new(router).unwrap(),
+            boot: BootId::from_u128(1),
+            sequence: 1,
+            software_version: String::new(),
+            protocols: ProtocolRange::SUPPORTED,
+            labels: [(String::new(), "x".repeat(label_bytes))].into_iter().collect(),
+            keys: Vec::new(),
+        };
+        table.insert(&registration, &RouterHistory::default());
+    }
+
+    fn table_of(model: &Model) -> RouterTable {
+        let mut table = RouterTable::default();
+        model.iter().for_each(|(id, bytes)| insert(&mut table, id, *bytes));
+        table
+    }
+
+    /// Routers whose packed records have 1 KiB each.
+    fn of_one_kib(count: usize) -> RouterTable {
+        table_of(&(0..count).map(|number| (format!("{number:04}"), 977)).collect())
+    }
+
+    fn entry(record: RouterRecord<'_>) -> (String, usize) {
+        (record.router.into(), record.labels().next().unwrap().1.len())
+    }
+
+    /// Removals and insertions, some of which are larger than a chunk.
+    fn changes() -> impl Strategy<Value = Vec<(u16, Option<usize>)>> {
+        let bytes = prop_oneof![50 => 0..3_000usize, 1 => 0..2 * CHUNK_BYTES_MAX];
+        prop::collection::vec((0..300u16, prop::option::weighted(0.7, bytes)), 0..600)
+    }
+
+    proptest! {
+        #![proptest_config(crate::tests::cases(48))]
+        #[test]
+        fn behaves_like_a_btree_map_and_clones_do_not_change(first in changes(), then in changes(), id in 0..300u16) {
+            let (mut table, mut model, id) = (RouterTable::default(), Model::new(), id.to_string());
+            let change = |table: &mut RouterTable, model: &mut Model, (id, bytes): (u16, Option<usize>)| match bytes {
+                Some(bytes) => _ = (insert(table, &id.to_string(), bytes), model.insert(id.to_string(), bytes)),
+                None => assert_eq!(table.remove(id.to_string()), model.remove(&id.to_string()).is_some()),
+            };
+            first.into_iter().for_each(|one| change(&mut table, &mut model, one));
+            let (clone, before) = (table.clone(), model.clone());
+            then.into_iter().for_each(|one| change(&mut table, &mut model, one));
+            prop_assert!(clone.iter().map(entry).eq(before));
+            prop_assert!(table.iter().map(entry).eq(model.clone()));
+            prop_assert_eq!((table.len(), table.contains(&id)), (model.len(), model.contains_key(&id)));
+            prop_assert_eq!(table.get(&id).map(entry), model.get(&id).map(|bytes| (id.clone(), *bytes)));
+            let later = model.range::<str, _>((Bound::Excluded(&*id), Bound::Unbounded)).map(|(id, _)| id);
+            prop_assert!(table.after(&id).map(|record| record.router).eq(later));
+            for Chunk { bytes, starts } in table.chunks.iter().map(Arc::as_ref) {
+                prop_assert!(starts.len() == 1 || (1..=CHUNK_BYTES_MAX).contains(&bytes.len()));
+                prop_assert_eq!(bytes.capacity(), bytes.len());
+            }
+            prop_assert!(table == table_of(&model), "chunks do not matter");
+        }
+    }
+
+    #[test]
+    fn clone_copies_no_chunk_and_a_change_only_one() {
+        let mut table = of_one_kib(100);
+        let copies = |table: &RouterTable| table.chunks.iter().filter(|one| Arc::strong_count(one) == 1).count();
+        let _clone = table.clone();
+        assert_eq!(copies(&table), 0);
+        insert(&mut table, "0000", 0);
+        assert_eq!(copies(&table), 1);
+    }
+
+    #[test]
+    fn chunk_is_halved_above_its_limit() {
+        let sizes = |count| -> Vec<_> { of_one_kib(count).chunks.iter().map(|one| one.bytes.len()).collect() };
+        assert_eq!((sizes(32), sizes(33)), (vec![32 * 1024], vec![16 * 1024, 17 * 1024]));
+    }
+
+    #[test]
+    fn tables_differ_by_their_records() {
+        let [mut one, other] = [1, 2].map(|bytes| table_of(&[("a".to_owned(), bytes)].into()));
+        assert!(one != other && one != RouterTable::default() && !one.is_empty());
+        assert!(format!("{one:?}").contains(r#"RouterId("a")"#));
+        assert!(one.remove("a") && one.is_empty() && one.chunks.is_empty());
+    }
+}
