@@ -8,6 +8,8 @@
 //! - sled silently drops a damaged part of its file and everything after it: `log_end_mark` and `vote_mark` detect lost
 //!   entries and votes.
 //! - The cache defaults to 1 GiB, and only the background flusher collects garbage: both are configured.
+//! - The cache checks its size only after many accesses, so large pages stay by the gigabyte: large entries make
+//!   additional accesses.
 //!
 //! Opening reads everything once and checks header, checksums, and that no entry is missing.
 
@@ -32,6 +34,9 @@ use pilothouse_domain::state::LogPosition;
 
 /// Size of sled's page cache. Small, because recent entries are read from memory, and older ones once and in order.
 const CACHE_BYTES: u64 = 8 * 1024 * 1024;
+/// Bytes of an entry for each additional access to its pages. Each of the cache's 256 shards evicts pages at its 64th
+/// access, so it then holds about two pages.
+const BYTES_PER_ACCESS: usize = 2 * 1024;
 /// Interval at which sled's background thread writes and collects garbage. Must never be disabled.
 const FLUSH_EVERY_MS: u64 = 500;
 /// sled moves a page larger than a quarter of a segment (512 KiB) to a file that it never syncs. A page has up to 17
@@ -182,8 +187,17 @@ impl SledLog {
                     Err(error) => return Some(Err(broken("read the log", error))),
                 }
             }
+            self.let_cache_evict(index, joined.len());
             Some(record::decode_entry(index, joined.freeze()).map(|bytes| Record { index, bytes }))
         })
+    }
+
+    /// Accesses the pages of an entry that was just read or written, in proportion to its size.
+    fn let_cache_evict(&self, index: u64, bytes: usize) {
+        for offset in (BYTES_PER_ACCESS..bytes).step_by(BYTES_PER_ACCESS) {
+            // Only the access matters. The next read or write reports a failure.
+            let _ = self.entries.get(key(index, (offset / record::PART_BYTES_MAX) as u16));
+        }
     }
 
     fn extent(&self) -> RwLockReadGuard<'_, Extent> {
@@ -265,6 +279,9 @@ impl Log for SledLog {
         self.entries
             .apply_batch(batch)
             .map_err(|error| broken("append to the log", error))?;
+        for Record { index, bytes } in records {
+            self.let_cache_evict(*index, bytes.len());
+        }
         // Updates only what an append changes: a purge step may have changed the rest meanwhile.
         let mut current = self.extent_mut();
         (current.begin, current.last) = (extent.begin, extent.last);
@@ -440,6 +457,21 @@ mod tests {
             }
             keys.reverse();
         }
+    }
+
+    #[test]
+    fn long_log_does_not_stay_in_memory() {
+        const MIB: usize = 1024 * 1024;
+        let (folder, bytes) = (tempfile::tempdir().unwrap(), bytes::Bytes::from(vec![7; MIB / 2]));
+        let log = SledLog::open(folder.path()).unwrap();
+        for index in 0..320 {
+            let bytes = bytes.clone();
+            log.append(&[Record { index, bytes }]).unwrap();
+        }
+        drop(log);
+        // Opening reads all 160 MiB on this thread.
+        let peak = allocation_counter::measure(|| drop(SledLog::open(folder.path()).unwrap())).bytes_max as usize;
+        assert!(peak < 100 * MIB, "{} MiB", peak / MIB);
     }
 
     #[test]
