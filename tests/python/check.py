@@ -191,7 +191,9 @@ class Router:
         self.reads.join()
         assert code == 0, f"{self.name} exited with {code}"
         assert all(told["addresses"] for told in self.all("list")), self.events
-        assert self.all("refused") == self.all("list_refused") == [], self.events
+        # A follower may still be writing the first list when the router connects.
+        assert {told["reason"] for told in self.all("refused")} <= {"not_ready"}, self.events
+        assert self.all("list_refused") == [], self.events
 
 
 def check(cluster, routers):
