@@ -26,6 +26,10 @@ pub const SNAPSHOT_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
 /// Largest read, write, and chunk that is sent to a peer.
 pub const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
+/// Most bytes that are written between two syncs. One sync of a whole snapshot would keep the disk from the log for longer
+/// than an election timeout.
+const UNSYNCED_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
 const MAGIC: &[u8; 8] = b"PH\x89SNAP\n";
 const HEADER_BYTES: usize = 8 + 1 + 8 + 8;
 const DIGEST_BYTES: usize = 32;
@@ -261,6 +265,7 @@ struct PartialFile {
     path: PathBuf,
     file: File,
     length_bytes: u64,
+    synced_bytes: u64,
     free_space: FreeSpace,
     uninstalled: Arc<RemoveOnDrop>,
 }
@@ -273,6 +278,7 @@ impl PartialFile {
             path,
             file,
             length_bytes: 0,
+            synced_bytes: 0,
             free_space,
             uninstalled,
         })
@@ -289,6 +295,9 @@ impl PartialFile {
         }
         self.file.write_all(bytes)?;
         self.length_bytes += bytes.len() as u64;
+        if self.length_bytes - self.synced_bytes >= UNSYNCED_BYTES_MAX {
+            self.synced_bytes = self.file.sync_data().map(|()| self.length_bytes)?;
+        }
         Ok(())
     }
 
@@ -348,6 +357,17 @@ mod tests {
 
     fn files(directory: &Path) -> usize {
         fs::read_dir(directory).unwrap().count()
+    }
+
+    #[test]
+    fn large_snapshot_is_synced_in_steps() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut receiver = SnapshotFiles::open(directory.path()).unwrap().receive().unwrap();
+        let synced_mib = [(); 9].map(|()| {
+            receiver.append(&vec![0; CHUNK_BYTES_MAX]).unwrap();
+            receiver.partial.synced_bytes >> 20
+        });
+        assert_eq!(synced_mib, [0, 0, 0, 4, 4, 4, 4, 8, 8]);
     }
 
     #[test]
