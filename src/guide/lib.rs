@@ -8,6 +8,10 @@ pub mod operations {}
 #[doc = include_str!("fleet.md")]
 pub mod fleet {}
 
+/// What a fleet needs, and a comparison with etcd.
+#[doc = include_str!("capacity.md")]
+pub mod capacity {}
+
 /// Checks, dashboard, metrics, logs and traces.
 #[doc = include_str!("monitoring.md")]
 pub mod monitoring {}
@@ -66,6 +70,11 @@ pub const PAGES: &[Page] = &[
         topic: "fleet",
         about: "Filters, maintenance, zones and tokens for many routers",
         text: include_str!("fleet.md"),
+    },
+    Page {
+        topic: "capacity",
+        about: "What a fleet needs, and a comparison with etcd",
+        text: include_str!("capacity.md"),
     },
     Page {
         topic: "monitoring",
