@@ -266,6 +266,14 @@ mod tests {
     }
 
     #[test]
+    fn finds_a_router_and_those_after_it() {
+        let table = of_one_kib(40);
+        assert!(table.contains("0015") && !table.contains("00150"));
+        let next = ["0014", "0015", "00150", "0039"].map(|id| table.after(id).next().map(|record| record.router));
+        assert_eq!(next, [Some("0015"), Some("0016"), Some("0016"), None]);
+    }
+
+    #[test]
     fn chunk_is_halved_above_its_limit() {
         let sizes = |count| -> Vec<_> { of_one_kib(count).chunks.iter().map(|one| one.bytes.len()).collect() };
         assert_eq!((sizes(32), sizes(33)), (vec![32 * 1024], vec![16 * 1024, 17 * 1024]));
