@@ -38,6 +38,8 @@ def standard_text(package):
     for licence, path in STANDARD.items():
         if licence in choices:
             authors = ", ".join(re.sub(r"\s*<.*?>", "", author) for author in package["authors"])
+            # Cargo has deprecated the field `authors`.
+            authors = authors or package["repository"] and f"the authors of {package['repository']}"
             text = tidy(path.read_text("utf-8"))
             if licence == "Apache-2.0":
                 return licence, text
