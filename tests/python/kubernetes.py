@@ -117,7 +117,7 @@ BROKEN = [
 def main():
     binary, rendered = sys.argv[1:]
     whole = load(pathlib.Path(rendered).read_text())
-    version = check.tomllib.loads((ROOT / "Cargo.toml").read_text())["package"]["version"]
+    version = check.tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     readme = (ROOT / "docker" / "kubernetes" / "README.md").read_text()
 
     def found(manifests, rule):
@@ -127,7 +127,8 @@ def main():
     # The manifests are also valid after a lost volume was replaced as described in their README.md.
     replaced = whole.copy()
     put(members(replaced), "pilothouse-0.toml", "join = true\n")
-    assert not list(check.Check(replaced, binary, version, readme).findings())
+    findings = list(check.Check(replaced, binary, version, readme).findings())
+    assert not findings, findings
     missed = sorted({rule.__name__ for rule in check.RULES} - {rule for rule, _ in BROKEN})
     assert not missed, f"no test for the rules {missed}"
     for nth, (rule, damage) in enumerate(BROKEN):
