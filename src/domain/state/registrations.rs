@@ -25,6 +25,20 @@ impl ClusterState {
         registration: &Registration,
         routers_max: usize,
     ) -> Result<RegistrationEffect, RegistrationRefusal> {
+        self.judge_against(
+            registration,
+            self.routers.get(&registration.router).as_ref(),
+            routers_max,
+        )
+    }
+
+    /// `known` is the record of the same router.
+    fn judge_against(
+        &self,
+        registration: &Registration,
+        known: Option<&RouterRecord<'_>>,
+        routers_max: usize,
+    ) -> Result<RegistrationEffect, RegistrationRefusal> {
         let router = || registration.router.clone();
         if self.banned.contains(&registration.router) {
             return Err(RegistrationRefusal::Banned { router: router() });
@@ -37,7 +51,7 @@ impl ClusterState {
                 limit: LABELS_MAX,
             });
         }
-        let Some(known) = self.routers.get(&registration.router) else {
+        let Some(known) = known else {
             let full = self.routers.len() >= routers_max;
             return if full {
                 Err(RegistrationRefusal::Full { limit: routers_max })
@@ -68,12 +82,11 @@ impl ClusterState {
     }
 
     pub(super) fn register(&mut self, registration: &Registration) -> Result<RegistrationEffect, RegistrationRefusal> {
-        let registered = self.judge(registration)?;
-        let before = match registered {
-            RegistrationEffect::Unchanged => return Ok(registered),
-            RegistrationEffect::New => None,
-            RegistrationEffect::Updated => self.routers.get(&registration.router),
-        };
+        let before = self.routers.get(&registration.router);
+        let registered = self.judge_against(registration, before.as_ref(), ROUTERS_MAX)?;
+        if registered == RegistrationEffect::Unchanged {
+            return Ok(registered);
+        }
         let history = RouterHistory {
             registered_ms: before
                 .as_ref()

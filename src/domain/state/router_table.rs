@@ -136,6 +136,10 @@ impl Chunk {
             self.start(removed.start)..self.start(removed.end),
             record.unwrap_or_default(),
         );
+        // The usual change of a registration moves no other record.
+        if old.len() == new.len() {
+            return self.bytes[old].copy_from_slice(new);
+        }
         for start in &mut self.starts[removed.end..] {
             *start = *start - old.len() as u32 + new.len() as u32;
         }
@@ -271,6 +275,15 @@ mod tests {
         assert!(table.contains("0015") && !table.contains("00150"));
         let next = ["0014", "0015", "00150", "0039"].map(|id| table.after(id).next().map(|record| record.router));
         assert_eq!(next, [Some("0015"), Some("0016"), Some("0016"), None]);
+    }
+
+    #[test]
+    fn record_of_the_same_size_replaces_the_old_one() {
+        let mut table = of_one_kib(3);
+        let (mut changed, history) = (table.get("0001").unwrap().registration(), RouterHistory::default());
+        changed.sequence += 1;
+        table.insert(&changed, &history);
+        assert!(table.iter().map(|record| record.sequence).eq([1, 2, 1]));
     }
 
     #[test]
