@@ -1,7 +1,8 @@
 //! Limits the calls of each connection, and closes connections that exceed the limits.
 //!
 //! Calls that the client cancels early have a separate limit, because a client that resets streams right after opening
-//! them (CVE-2023-44487) causes far more work than it has itself.
+//! them (CVE-2023-44487) causes far more work than it has itself. All connections of a certificate share that limit:
+//! otherwise such a client would get a new burst with each connection.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,7 +10,9 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use pilothouse_domain::rate_limit::{Bucket, Rate};
+use super::rate_limits::PACED_ROUTERS_MAX;
+use pilothouse_domain::access::Bearer;
+use pilothouse_domain::rate_limit::{Bucket, KeyedLimiter, Rate};
 use pilothouse_domain::timing::millis;
 
 /// Calls of one connection: a burst of 2,000, then 1,000 per second.
@@ -23,43 +26,78 @@ pub const ANONYMOUS_CALLS: Rate = Rate {
     burst: 32,
     every_ms: 500,
 };
-/// Calls of one connection that the client cancels before the response: a burst of 200, then 20 per second.
-pub const DROPPED_CALLS_PER_CONNECTION: Rate = Rate {
+/// Calls that a client cancels before the response, for each certificate, or else for each connection: a burst of 200,
+/// then 20 per second.
+pub const CANCELLED_CALLS: Rate = Rate {
     burst: 200,
     every_ms: 50,
 };
 
+/// The cancelled calls of all certificates on one port.
+#[derive(Debug)]
+pub(super) struct Cancellations {
+    since: Instant,
+    by_certificate: Mutex<KeyedLimiter<Bearer>>,
+}
+
+impl Default for Cancellations {
+    fn default() -> Self {
+        Self {
+            since: Instant::now(),
+            by_certificate: Mutex::new(KeyedLimiter::new(CANCELLED_CALLS, PACED_ROUTERS_MAX)),
+        }
+    }
+}
+
 /// Counts the calls of one connection against its limits.
 #[derive(Debug)]
 pub(super) struct CallLimits {
-    since: Instant,
+    port: Arc<Cancellations>,
+    bearer: Option<Bearer>,
     calls: Rate,
     begun: Mutex<Bucket>,
-    dropped: Mutex<Bucket>,
+    /// Used only without a certificate.
+    cancelled: Mutex<Bucket>,
     close: CancellationToken,
 }
 
 impl CallLimits {
     /// `calls` limits the number of calls, and `close` closes the connection.
-    pub(super) fn new(calls: Rate, close: CancellationToken) -> Arc<Self> {
+    pub(super) fn new(
+        port: Arc<Cancellations>,
+        bearer: Option<Bearer>,
+        calls: Rate,
+        close: CancellationToken,
+    ) -> Arc<Self> {
         Arc::new(Self {
-            since: Instant::now(),
+            port,
+            bearer,
             calls,
             begun: Mutex::default(),
-            dropped: Mutex::default(),
+            cancelled: Mutex::default(),
             close,
         })
     }
 
     pub(super) fn begin(self: &Arc<Self>) -> Call {
-        self.count(&self.begun, self.calls);
+        if self.begun.lock().take(self.calls, self.now_ms()).is_err() {
+            self.close.cancel();
+        }
         Call(Some(self.clone()))
     }
 
-    fn count(&self, bucket: &Mutex<Bucket>, rate: Rate) {
-        if bucket.lock().take(rate, millis(self.since.elapsed())).is_err() {
+    fn count_cancelled(&self) {
+        let allowed = match &self.bearer {
+            Some(bearer) => self.port.by_certificate.lock().take(bearer, self.now_ms()),
+            None => self.cancelled.lock().take(CANCELLED_CALLS, self.now_ms()),
+        };
+        if allowed.is_err() {
             self.close.cancel();
         }
+    }
+
+    fn now_ms(&self) -> u64 {
+        millis(self.port.since.elapsed())
     }
 }
 
@@ -75,7 +113,7 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         if let Some(limits) = &self.0 {
-            limits.count(&limits.dropped, DROPPED_CALLS_PER_CONNECTION);
+            limits.count_cancelled();
         }
     }
 }
@@ -83,22 +121,39 @@ impl Drop for Call {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use pilothouse_domain::principal::Role;
 
-    fn closes_after(calls: u32, end: fn(Call)) -> bool {
-        let limits = CallLimits::new(CALLS_PER_CONNECTION, CancellationToken::new());
+    /// Whether a new connection of this router, or one without a certificate, is closed after these calls.
+    fn closes_after(port: &Arc<Cancellations>, router: Option<&str>, calls: u32, end: fn(Call)) -> bool {
+        let bearer = router.map(|id| Bearer {
+            role: Role::Router(id.parse().unwrap()),
+            made_s: 0,
+        });
+        let limits = CallLimits::new(port.clone(), bearer, CALLS_PER_CONNECTION, CancellationToken::new());
         (0..calls).for_each(|_| end(limits.begin()));
         limits.close.is_cancelled()
     }
 
     #[test]
     fn cancelling_calls_closes_the_connection_early() {
-        assert!(!closes_after(DROPPED_CALLS_PER_CONNECTION.burst, drop));
-        assert!(closes_after(2 * DROPPED_CALLS_PER_CONNECTION.burst, drop));
+        let port = Arc::default();
+        assert!(closes_after(&port, None, 2 * CANCELLED_CALLS.burst, drop));
+        assert!(!closes_after(&port, None, CANCELLED_CALLS.burst, drop));
+    }
+
+    #[test]
+    fn new_connection_does_not_renew_the_burst_of_cancelled_calls() {
+        let port = Arc::default();
+        assert!(!closes_after(&port, Some("edge-1"), CANCELLED_CALLS.burst, drop));
+        assert!(closes_after(&port, Some("edge-1"), CANCELLED_CALLS.burst, drop));
+        assert!(!closes_after(&port, Some("edge-1"), 100, Call::answered));
+        assert!(!closes_after(&port, Some("edge-2"), CANCELLED_CALLS.burst, drop));
     }
 
     #[test]
     fn too_many_calls_close_the_connection() {
-        assert!(!closes_after(CALLS_PER_CONNECTION.burst, Call::answered));
-        assert!(closes_after(2 * CALLS_PER_CONNECTION.burst, Call::answered));
+        let (port, burst) = (Arc::default(), CALLS_PER_CONNECTION.burst);
+        assert!(!closes_after(&port, None, burst, Call::answered));
+        assert!(closes_after(&port, None, 2 * burst, Call::answered));
     }
 }

@@ -23,6 +23,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::accept::Connection;
+use super::call_limits::{CallLimits, Cancellations};
 use super::connection_task;
 use super::router_service::STREAMS_PER_CONNECTION_MAX;
 
@@ -59,12 +60,14 @@ pub(super) async fn serve<Io: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stop: CancellationToken,
 ) {
     let (builder, open) = (Arc::new(builder(protocols)), TaskTracker::new());
+    let cancellations = Arc::new(Cancellations::default());
     let mut incoming = Box::pin(incoming.take_until(stop.clone().cancelled_owned()));
     while let Some(connection) = incoming.next().await {
         let Ok(connection) = connection else { continue };
         // Each has its own token, because every poll locks it.
         let serving = serve_one(
             builder.clone(),
+            connection.call_limits(cancellations.clone()),
             Box::new(connection),
             handler.clone(),
             stop.child_token(),
@@ -79,11 +82,12 @@ pub(super) async fn serve<Io: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 
 async fn serve_one<Io: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     builder: Arc<Builder<SameTask>>,
+    limits: Arc<CallLimits>,
     connection: Box<Connection<Io>>,
     handler: Handler,
     stop: CancellationToken,
 ) {
-    let (caller, limits) = (connection.caller().clone(), connection.call_limits());
+    let caller = connection.caller().clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         // Counted here, because a cancelled call may never be polled.
         let call = limits.begin();
@@ -91,11 +95,16 @@ async fn serve_one<Io: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         request.extensions_mut().insert(caller.clone());
         let answer = handler(request);
         async move {
-            let late = |_| Ok(Status::cancelled(tonic::TimeoutExpired(()).to_string()).into_http());
-            tokio::time::timeout(within, answer)
-                .await
-                .inspect(|_| call.answered())
-                .unwrap_or_else(late)
+            let Ok(Ok(response)) = tokio::time::timeout(within, answer).await else {
+                return Ok::<_, Infallible>(Status::cancelled(tonic::TimeoutExpired(()).to_string()).into_http());
+            };
+            // A call that was reset before its request arrived ends with an error. hyper notices the reset, and drops
+            // this future, only while it is pending.
+            if response.headers().contains_key("grpc-status") {
+                tokio::task::yield_now().await;
+            }
+            call.answered();
+            Ok(response)
         }
     });
     let mut serving = pin!(builder.serve_connection(TokioIo::new(connection), service));
