@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::router_record::{RouterHistory, RouterRecord, limit_times, pack, router_of, unpack};
 use crate::command::Registration;
 
-/// Most bytes of a chunk with several records. Smaller chunks make cloning slower, larger ones each change.
+/// Most bytes of a chunk with several records. Smaller chunks make cloning slower, larger ones each removal.
 const CHUNK_BYTES_MAX: usize = 32 * 1024;
 
 /// The records of routers by their id. Cheap to clone.
@@ -23,10 +23,10 @@ pub struct RouterTable {
 
 #[derive(Clone, Default)]
 struct Chunk {
-    /// Packed records, one after the other.
+    /// Packed records without gaps, in the order of their arrival, so that a new one moves no other.
     bytes: Vec<u8>,
-    /// Where each of them begins.
-    starts: Vec<u32>,
+    /// Where each of them lies, sorted by id.
+    spans: Vec<Range<u32>>,
 }
 
 impl RouterTable {
@@ -62,8 +62,7 @@ impl RouterTable {
             self.chunks.push(Arc::default());
         }
         self.length += usize::from(at.is_err());
-        let replaced = at.map_or_else(|next| next..next, |found| found..found + 1);
-        Arc::make_mut(&mut self.chunks[place]).splice(replaced, Some(&pack(registration, history)));
+        Arc::make_mut(&mut self.chunks[place]).put(at, &pack(registration, history));
         while let Some(upper) = Arc::make_mut(&mut self.chunks[place]).split_if_full() {
             place += 1;
             self.chunks.insert(place, upper.into());
@@ -76,8 +75,8 @@ impl RouterTable {
             return false;
         };
         let chunk = Arc::make_mut(&mut self.chunks[place]);
-        chunk.splice(at..at + 1, None);
-        if chunk.starts.is_empty() {
+        chunk.remove(at);
+        if chunk.spans.is_empty() {
             self.chunks.remove(place);
         }
         self.length -= 1;
@@ -87,8 +86,8 @@ impl RouterTable {
     /// Sets later times back to `time_ms`. It works in place, because the state is locked meanwhile.
     pub(super) fn limit_times(&mut self, time_ms: u64) {
         for chunk in self.chunks.iter_mut().map(Arc::make_mut) {
-            for at in 0..chunk.starts.len() {
-                let record = chunk.start(at)..chunk.start(at + 1);
+            for at in 0..chunk.spans.len() {
+                let record = chunk.span(at);
                 limit_times(&mut chunk.bytes[record], time_ms);
             }
         }
@@ -102,9 +101,7 @@ impl RouterTable {
     /// The records whose ids sort after this text, in order.
     pub fn after(&self, router: &str) -> impl Iterator<Item = RouterRecord<'_>> + use<'_> {
         let (place, at) = self.search(router);
-        let packed = self.chunks[place..]
-            .iter()
-            .flat_map(|chunk| (0..chunk.starts.len()).map(|at| chunk.record(at)));
+        let packed = self.chunks[place..].iter().flat_map(|chunk| chunk.records());
         packed.skip(at.map_or_else(|next| next, |found| found + 1)).map(unpack)
     }
 
@@ -113,59 +110,73 @@ impl RouterTable {
         let Some(later) = self.chunks.get(1..) else {
             return (0, Err(0));
         };
-        let place = later.partition_point(|chunk| router_of(&chunk.bytes) <= router.as_bytes());
-        let Chunk { bytes, starts } = &*self.chunks[place];
-        let at = starts.binary_search_by_key(&router.as_bytes(), |start| router_of(&bytes[*start as usize..]));
+        let place = later.partition_point(|chunk| router_of(chunk.record(0)) <= router.as_bytes());
+        let Chunk { bytes, spans } = &*self.chunks[place];
+        let at = spans.binary_search_by_key(&router.as_bytes(), |span| router_of(&bytes[span.start as usize..]));
         (place, at)
     }
 }
 
 impl Chunk {
-    /// Where a record begins; after the last one, where the chunk ends.
-    fn start(&self, at: usize) -> usize {
-        self.starts.get(at).map_or(self.bytes.len(), |start| *start as usize)
+    fn span(&self, at: usize) -> Range<usize> {
+        self.spans[at].start as usize..self.spans[at].end as usize
     }
 
     fn record(&self, at: usize) -> &[u8] {
-        &self.bytes[self.start(at)..self.start(at + 1)]
+        &self.bytes[self.span(at)]
     }
 
-    /// Removes some records, and puts another one in their place. No spare capacity is kept.
-    fn splice(&mut self, removed: Range<usize>, record: Option<&[u8]>) {
-        let (old, new) = (
-            self.start(removed.start)..self.start(removed.end),
-            record.unwrap_or_default(),
-        );
-        // The usual change of a registration moves no other record.
-        if old.len() == new.len() {
-            return self.bytes[old].copy_from_slice(new);
+    fn records(&self) -> impl Iterator<Item = &[u8]> {
+        (0..self.spans.len()).map(|at| self.record(at))
+    }
+
+    /// Replaces or adds a record, where a binary search has pointed. No spare capacity is kept.
+    fn put(&mut self, at: Result<usize, usize>, record: &[u8]) {
+        if let Ok(found) = at {
+            let old = self.span(found);
+            // The usual change of a registration keeps its size.
+            if old.len() == record.len() {
+                return self.bytes[old].copy_from_slice(record);
+            }
+            self.remove(found);
         }
-        for start in &mut self.starts[removed.end..] {
-            *start = *start - old.len() as u32 + new.len() as u32;
-        }
-        self.starts.splice(removed, record.map(|_| old.start as u32));
-        self.bytes.reserve_exact(new.len().saturating_sub(old.len()));
-        self.bytes.splice(old, new.iter().copied());
+        let (Ok(at) | Err(at), start) = (at, self.bytes.len());
+        self.bytes.reserve_exact(record.len());
+        self.bytes.extend_from_slice(record);
+        self.spans.insert(at, start as u32..self.bytes.len() as u32);
+    }
+
+    fn remove(&mut self, at: usize) {
+        self.bytes.drain(self.span(at));
         self.bytes.shrink_to_fit();
+        let gap = self.spans.remove(at);
+        for span in self.spans.iter_mut().filter(|span| span.start >= gap.end) {
+            *span = span.start - gap.len() as u32..span.end - gap.len() as u32;
+        }
     }
 
     /// Keeps the records that fit into half a chunk, at least one, and returns the others.
     fn split_if_full(&mut self) -> Option<Self> {
-        if self.bytes.len() <= CHUNK_BYTES_MAX || self.starts.len() == 1 {
+        if self.bytes.len() <= CHUNK_BYTES_MAX || self.spans.len() == 1 {
             return None;
         }
-        let kept = self.starts[1..].partition_point(|end| *end as usize <= CHUNK_BYTES_MAX / 2);
-        let starts = self.starts.split_off(kept.max(1));
-        let upper = Self {
-            bytes: self.bytes[starts[0] as usize..].into(),
-            starts: starts.iter().map(|start| start - starts[0]).collect(),
-        };
-        // Copies, because an allocator may shrink a block without freeing anything.
-        *self = Self {
-            bytes: self.bytes[..starts[0] as usize].into(),
-            starts: self.starts.clone(),
-        };
+        let ends = self.records().scan(0, |end, record| {
+            *end += record.len();
+            Some(*end)
+        });
+        let kept = ends.take_while(|end| *end <= CHUNK_BYTES_MAX / 2).count().max(1);
+        let upper = self.copy(kept..self.spans.len());
+        *self = self.copy(0..kept);
         Some(upper)
+    }
+
+    fn copy(&self, records: Range<usize>) -> Self {
+        let mut copy = Self {
+            bytes: Vec::with_capacity(records.clone().map(|at| self.span(at).len()).sum()),
+            spans: Vec::with_capacity(records.len()),
+        };
+        records.for_each(|at| copy.put(Err(copy.spans.len()), self.record(at)));
+        copy
     }
 }
 
@@ -251,9 +262,9 @@ mod tests {
             prop_assert_eq!(table.get(&id).map(entry), model.get(&id).map(|bytes| (id.clone(), *bytes)));
             let later = model.range::<str, _>((Bound::Excluded(&*id), Bound::Unbounded)).map(|(id, _)| id);
             prop_assert!(table.after(&id).map(|record| record.router).eq(later));
-            for Chunk { bytes, starts } in table.chunks.iter().map(Arc::as_ref) {
-                prop_assert!(starts.len() == 1 || (1..=CHUNK_BYTES_MAX).contains(&bytes.len()));
-                prop_assert_eq!(bytes.capacity(), bytes.len());
+            for Chunk { bytes, spans } in table.chunks.iter().map(Arc::as_ref) {
+                prop_assert!(spans.len() == 1 || (1..=CHUNK_BYTES_MAX).contains(&bytes.len()));
+                prop_assert_eq!(bytes.capacity(), spans.iter().map(Range::len).sum::<usize>());
             }
             prop_assert!(table == table_of(&model), "chunks do not matter");
         }
