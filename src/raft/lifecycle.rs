@@ -50,7 +50,7 @@ impl Node {
         let config = Arc::new(
             inner
                 .settings
-                .raft()
+                .raft(id)
                 .validate()
                 .map_err(|error| unusable(error.to_string()))?,
         );
@@ -74,7 +74,7 @@ impl Node {
         };
         let _ = inner.raft.set((raft.clone(), pool));
         self.spawn("status", watch_status(self.clone(), raft.clone()));
-        self.spawn("log retention", log_retention::run(self.clone(), raft.clone()));
+        self.spawn("log retention", log_retention::run(self.clone(), id, raft.clone()));
         self.spawn("leader loop", leader_loop::run(self.clone(), raft.clone()));
         self.spawn("succession", succession::run(self.clone(), raft));
         self.spawn("handover", handover::run(self.clone()));

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use super::node::Node;
 use super::node_inner::RaftHandle;
+use super::settings::staggered;
 use super::status::Status;
+use pilothouse_domain::ids::ControllerId;
 
 /// Interval between two checks of the log.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +41,7 @@ fn slowest(status: &Status, purged: Option<u64>) -> Option<u64> {
 }
 
 /// Purges the log and requests snapshots until the node stops.
-pub(super) async fn run(node: Node, raft: RaftHandle) {
+pub(super) async fn run(node: Node, id: ControllerId, raft: RaftHandle) {
     let (log, files) = (node.inner.directory.log(), node.inner.directory.snapshots());
     let (sizes, transfers) = (node.inner.log.sizes(), node.links().transfers());
     loop {
@@ -58,7 +60,7 @@ pub(super) async fn run(node: Node, raft: RaftHandle) {
             return;
         }
         let covered = files.newest().map(|file| file.position().index);
-        let grown = sizes.after(covered.unwrap_or(0), purged) > SNAPSHOT_EVERY_BYTES;
+        let grown = sizes.after(covered.unwrap_or(0), purged) > staggered(SNAPSHOT_EVERY_BYTES, id);
         // openraft ignores this while it builds a snapshot.
         if grown && raft.trigger().snapshot().await.is_err() {
             return;

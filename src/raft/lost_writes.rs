@@ -28,7 +28,7 @@ use super::types::{TypeConfig, Vote};
 use pilothouse_domain::command::{Change, Command, Registration};
 use pilothouse_domain::controller_list::ListState;
 use pilothouse_domain::fixtures::member;
-use pilothouse_domain::ids::{BootId, ControllerName, RouterId};
+use pilothouse_domain::ids::{BootId, ControllerId, ControllerName, RouterId};
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::state::ClusterState;
@@ -152,7 +152,7 @@ fn config() -> openraft::Config {
         settings.election_min_ms,
         settings.election_max_ms,
     ) = (50, 200, 400);
-    settings.raft()
+    settings.raft(ControllerId::new(1).unwrap())
 }
 
 impl Cluster {

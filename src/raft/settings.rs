@@ -214,7 +214,7 @@ impl NodeSettings {
     /// Pre-vote is on, so that a controller that was away cannot depose a working leader. Leader restore is off: the
     /// log of a restarted leader may lack entries that the others committed in its term, and it would assign the same
     /// (term, index) again to other entries, which followers cannot tell apart.
-    pub(super) fn raft(&self) -> Config {
+    pub(super) fn raft(&self, id: ControllerId) -> Config {
         Config {
             cluster_name: "pilothouse".to_owned(),
             heartbeat_interval: self.heartbeat_ms,
@@ -223,7 +223,7 @@ impl NodeSettings {
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(false),
             max_payload_entries: ENTRIES_PER_APPEND_MAX,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every_entries),
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(staggered(self.snapshot_every_entries, id)),
             // `log_retention` purges the log instead.
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: self.snapshot_every_entries.saturating_mul(2),
@@ -237,6 +237,12 @@ impl NodeSettings {
     pub(super) fn leader_change_timeout(&self) -> Duration {
         Duration::from_millis(self.election_max_ms.saturating_mul(3))
     }
+}
+
+/// A member's own threshold for snapshots: between three quarters of `limit` and all of it. Members have the same log,
+/// and a snapshot slows a disk, so with one threshold every commit would wait for a slow disk meanwhile.
+pub(super) const fn staggered(limit: u64, id: ControllerId) -> u64 {
+    limit - limit / 16 * ((id.get() - 1) % 5)
 }
 
 /// Checks the controller list of a cluster before it is formed.
@@ -288,10 +294,20 @@ impl std::fmt::Debug for Seams {
 mod tests {
     use super::*;
 
+    fn config_of(id: u64) -> Config {
+        let name = ControllerName::new("controller").unwrap();
+        NodeSettings::new(name, None, Bootstrap::Join).raft(ControllerId::new(id).unwrap())
+    }
+
+    #[test]
+    fn five_members_take_their_snapshots_at_different_entries() {
+        let expected = [50_000, 46_875, 43_750, 40_625, 37_500, 50_000].map(SnapshotPolicy::LogsSinceLast);
+        assert_eq!([1, 2, 3, 4, 5, 6].map(|id| config_of(id).snapshot_policy), expected);
+    }
+
     #[test]
     fn a_restarted_leader_does_not_resume_its_term() {
-        let name = ControllerName::new("controller-1").unwrap();
-        let config = NodeSettings::new(name, None, Bootstrap::Join).raft();
+        let config = config_of(1);
         assert_eq!(
             (config.enable_leader_restore, config.enable_pre_vote),
             (Some(false), Some(true))
