@@ -71,3 +71,34 @@ async fn bench_opens_sessions_and_reads_with_certificates_of_its_own() {
     assert!(answer.json()["operations"].as_u64() > Some(10), "{answer:?}");
     assert_eq!(answer.json()["failures"], json!({}), "{answer:?}");
 }
+
+#[tokio::test]
+async fn bench_changes_the_list_with_a_learner_and_removes_it() {
+    let mut fleet = Fleet::found(1).await;
+    let peer = fleet.newcomer().await;
+    let fanout = ["bench", "fanout", "--clients", "5", "--for", "6s", "-o", "json"];
+    let unconfirmed = [&fanout[..], &["--learner", &peer]].concat();
+    fleet.cli_at(0, &unconfirmed).await.is(2, "--allow-membership-changes");
+
+    let confirmed = [&unconfirmed[..], &["--allow-membership-changes"]].concat();
+    let answer = fleet.cli_at(0, &confirmed).await;
+    assert_eq!(answer.json()["operations"], 2 * 5, "{answer:?}");
+    let status = fleet.status_of(0).await;
+    assert_eq!(status["members"].as_array().map(Vec::len), Some(1), "{status}");
+}
+
+#[tokio::test]
+async fn bench_takes_no_member_as_its_learner() {
+    let fleet = Fleet::found(1).await;
+    let member = format!("http://127.0.0.1:{}", fleet.controllers[0].0.peer);
+    let fanout = [
+        "bench",
+        "fanout",
+        "--for",
+        "3s",
+        "--allow-membership-changes",
+        "--learner",
+        &member,
+    ];
+    fleet.cli(&fanout).await.is(1, "cannot add the learner");
+}

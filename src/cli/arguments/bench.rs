@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 
 use super::Reach;
 use super::token::duration;
+use pilothouse_domain::endpoint::Endpoint;
 
 /// Most simulated routers: more than half of the sessions that a controller accepts.
 const CLIENTS_MAX: i64 = 10_000;
@@ -30,10 +31,26 @@ pub enum BenchCommand {
     Storm(BenchLoad),
     /// Keep sessions open, count the lost ones, and measure how a changed list reaches the others
     ///
-    /// Change the membership meanwhile. The latency is the time between the first router that gets a list and each
-    /// other one.
+    /// Change the membership meanwhile, or give --learner. The latency is the time between the first router that gets
+    /// a list and each other one.
     #[command(visible_alias = "idle")]
-    Fanout(BenchLoad),
+    Fanout(BenchFanout),
+}
+
+/// Flags of `bench fanout`.
+#[derive(Debug, Args)]
+pub struct BenchFanout {
+    /// Peer address of a blank controller with `join = true`, which is added as a learner and removed again
+    ///
+    /// No other member is touched, and the learner never votes.
+    #[arg(long, value_name = "https://HOST:PORT", requires = "allow_membership_changes")]
+    pub learner: Option<Endpoint>,
+    /// Confirm that real routers get the lists with and without the learner too
+    #[arg(long, requires = "learner")]
+    pub allow_membership_changes: bool,
+    /// Size, duration and target.
+    #[command(flatten)]
+    pub load: BenchLoad,
 }
 
 /// Flags of measurements that register routers.

@@ -25,7 +25,7 @@ use time::OffsetDateTime;
 use crate::demo::DemoArguments;
 use pilothouse_domain::endpoint::Endpoint;
 
-pub use bench::{BenchCommand, BenchLoad, BenchWrites};
+pub use bench::{BenchCommand, BenchFanout, BenchLoad, BenchWrites};
 pub use cluster::{AdminsCommand, Change, ClusterCommand, ClusterSetAddress, RemovalFlags, Status, TimeCommand};
 pub use config::{ConfigCommand, ConfigShow, Role};
 pub use conformance::{CaseSelection, ConformanceCommand, LiarConformance, ReportForm, RouterConformance};

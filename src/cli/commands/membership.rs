@@ -4,7 +4,7 @@ use super::fleet::converge;
 use super::reach::{CHANGE_MAX, WAIT_MAX, connect, request, within};
 use super::recovering::confirm;
 use super::status;
-use crate::arguments::{Change, Output, RemovalFlags};
+use crate::arguments::{Change, Output, Reach, RemovalFlags};
 use crate::console::{Console, Tone};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -16,7 +16,7 @@ use pilothouse_domain::access::Denial;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::admin::change_request::Change as Wire;
-use pilothouse_proto::admin::{AddMember, ChangePlan, ChangeRequest};
+use pilothouse_proto::admin::{AddMember, ChangePlan, ChangeProgress, ChangeRequest};
 use pilothouse_rpc::client::ClientError;
 
 pub(super) async fn make(
@@ -176,25 +176,30 @@ async fn run(
         ..asked
     };
     let progress = Progress::begin(console, &format!("{name} …"));
-    let done = within(deadline, async {
-        let mut steps = connect(&change.reach).await?.change(request).await?;
-        while let Some(step) = steps.next().await? {
-            if step.done {
-                let (member, failure_tolerance) = (step.member, step.failure_tolerance);
-                let others = promoted.into_iter().filter(|id| *id != member).collect();
-                return Ok(MembershipChange {
-                    change: name,
-                    member,
-                    others,
-                    failure_tolerance,
-                });
-            }
-            progress.step(&step.message);
+    let done = within(deadline, carry_out(request, &change.reach, |step| progress.step(step))).await?;
+    Ok(MembershipChange {
+        change: name,
+        member: done.member,
+        others: promoted.into_iter().filter(|id| *id != done.member).collect(),
+        failure_tolerance: done.failure_tolerance,
+    })
+}
+
+/// Makes a membership change, and returns its last message. The caller sets the deadline.
+pub(super) async fn carry_out(
+    request: ChangeRequest,
+    reach: &Reach,
+    on_step: impl Fn(&str),
+) -> Result<ChangeProgress, Failure> {
+    let mut steps = connect(reach).await?.change(request).await?;
+    while let Some(step) = steps.next().await? {
+        if step.done {
+            return Ok(step);
         }
-        Err(Failure::new("the connection ended before the change was complete")
-            .hint("check `pilothouse cluster status` before you repeat it"))
-    });
-    done.await
+        on_step(&step.message);
+    }
+    Err(Failure::new("the connection ended before the change was complete")
+        .hint("check `pilothouse cluster status` before you repeat it"))
 }
 
 fn print(outcome: &MembershipChange, change: &Change, console: Console) -> Result<(), Failure> {

@@ -118,8 +118,9 @@ impl Clients {
         }
     }
 
-    /// Keeps a session open, and measures how much later than the first one it gets each new list.
-    pub(super) async fn stay(self: Arc<Self>, seen: Arc<FirstSeen>) {
+    /// Keeps a session open, and measures how much later than the first one it gets each new list. It arrives
+    /// at `opened` when it has its first one.
+    pub(super) async fn stay(self: Arc<Self>, opened: Arc<Barrier>, seen: Arc<FirstSeen>) {
         let router = match self.routers.take() {
             Ok(router) => router,
             Err(reason) => return self.load.failed(&reason),
@@ -127,6 +128,8 @@ impl Clients {
         let Some(mut session) = self.session(&router).await else {
             return;
         };
+        // The session must not wait for the others, or it would miss its heartbeats.
+        tokio::spawn(async move { opened.wait().await });
         while let Some(next) = self.load.stop.run_until_cancelled(session.next()).await {
             match next {
                 Ok(false) => {}

@@ -3,10 +3,12 @@
 //! ```text
 //! clients ── what each client does      routers ── ids, certificates and connections
 //! session ── a router's session         load ───── the common end, and the results in a histogram
+//! learner ── the only member that a measurement adds and removes
 //! ```
 
 mod clients;
 mod histogram;
+mod learner;
 mod load;
 mod routers;
 mod session;
@@ -20,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::reach::{ANSWER_MAX, connect, within};
-use crate::arguments::{BenchCommand, BenchLoad, BenchWrites, Output};
+use crate::arguments::{BenchCommand, BenchFanout, BenchLoad, BenchWrites, Output};
 use crate::console::Console;
 use crate::demo::stop::StopSignals;
 use crate::exit::ExitStatus;
@@ -30,6 +32,7 @@ use crate::render::bench::{BenchReport, Operation, table, verdict};
 use crate::render::json;
 use clients::{Clients, FirstSeen};
 use load::{Load, Measurement};
+use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_ops::descriptors;
 use pilothouse_rpc::client::AdminClient;
 use routers::Routers;
@@ -40,20 +43,26 @@ const WRITE_EVERY: Duration = Duration::from_millis(10);
 const FORGOTTEN_AT_ONCE: usize = 8;
 
 pub(super) fn dispatch(command: BenchCommand, console: Console) -> Result<ExitStatus, Failure> {
-    let (operation, delete, load) = match command {
-        BenchCommand::Register(BenchWrites { keep, load }) => (Operation::Register, !keep, load),
-        BenchCommand::Failover(BenchWrites { keep, load }) => (Operation::Failover, !keep, load),
-        BenchCommand::Read(load) => (Operation::Read, false, load),
-        BenchCommand::Storm(load) => (Operation::Storm, false, load),
-        BenchCommand::Fanout(load) => (Operation::Fanout, false, load),
+    let (operation, delete, learner, load) = match command {
+        BenchCommand::Register(BenchWrites { keep, load }) => (Operation::Register, !keep, None, load),
+        BenchCommand::Failover(BenchWrites { keep, load }) => (Operation::Failover, !keep, None, load),
+        BenchCommand::Read(load) => (Operation::Read, false, None, load),
+        BenchCommand::Storm(load) => (Operation::Storm, false, None, load),
+        BenchCommand::Fanout(BenchFanout { learner, load, .. }) => (Operation::Fanout, false, learner, load),
     };
     // With a lower limit, connections fail, and the report says why.
     let _ = descriptors::raise_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(run(operation, &load, delete, console))
+    runtime.block_on(run(operation, &load, delete, learner, console))
 }
 
-async fn run(operation: Operation, asked: &BenchLoad, delete: bool, console: Console) -> Result<ExitStatus, Failure> {
+async fn run(
+    operation: Operation,
+    asked: &BenchLoad,
+    delete: bool,
+    learner: Option<Endpoint>,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
     let connecting = async {
         let mut admin = connect(&asked.reach).await?;
         let status = admin.status().await?;
@@ -66,7 +75,13 @@ async fn run(operation: Operation, asked: &BenchLoad, delete: bool, console: Con
         load: Load::default(),
     });
     let (mut signals, progress) = (StopSignals::catch()?, Progress::begin(console, "connecting"));
-    let running = start(operation, asked.clients, &clients);
+    let together = Arc::new(Barrier::new(asked.clients as usize + usize::from(learner.is_some())));
+    let mut running = start(operation, asked.clients, &clients, &together);
+    let outcome = learner.map(|peer| {
+        let (changes, outcome) = learner::add_and_remove(clients.clone(), together, peer, asked.reach.clone());
+        running.spawn(changes);
+        outcome
+    });
     let (measured, took) = clients.load.run(running, asked.lasting, &mut signals, &progress).await;
     drop(progress);
     let report = report(operation, asked.clients, &measured, took);
@@ -79,14 +94,14 @@ async fn run(operation: Operation, asked: &BenchLoad, delete: bool, console: Con
         forget(&admin, &clients.routers, &mut signals).await?;
     }
     // The routers are deleted even if the terminal is gone.
+    outcome.map_or(Ok(()), learner::Outcome::check)?;
     printed?;
     let failed = report.operations == 0 && !report.failures.is_empty();
     Ok(if failed { ExitStatus::Failed } else { ExitStatus::Done })
 }
 
-fn start(operation: Operation, count: u32, clients: &Arc<Clients>) -> JoinSet<()> {
-    let (mut running, began) = (JoinSet::new(), Instant::now());
-    let (together, seen) = (Arc::new(Barrier::new(count as usize)), Arc::<FirstSeen>::default());
+fn start(operation: Operation, count: u32, clients: &Arc<Clients>, together: &Arc<Barrier>) -> JoinSet<()> {
+    let (mut running, began, seen) = (JoinSet::new(), Instant::now(), Arc::<FirstSeen>::default());
     for number in 0..count {
         let client = Arc::clone(clients);
         match operation {
@@ -97,8 +112,8 @@ fn start(operation: Operation, count: u32, clients: &Arc<Clients>) -> JoinSet<()
                 turns.set_missed_tick_behavior(MissedTickBehavior::Skip);
                 running.spawn(client.write(Some(turns)))
             }
-            Operation::Storm => running.spawn(client.storm(Arc::clone(&together))),
-            Operation::Fanout => running.spawn(client.stay(Arc::clone(&seen))),
+            Operation::Storm => running.spawn(client.storm(Arc::clone(together))),
+            Operation::Fanout => running.spawn(client.stay(Arc::clone(together), Arc::clone(&seen))),
         };
     }
     running
