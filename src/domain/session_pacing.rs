@@ -12,8 +12,9 @@ pub const HEARTBEAT_MS_MAX: u32 = 10_000;
 pub const RETURNING_PER_SECOND: u32 = 1_250;
 /// Longest period over which reconnects are spread, in milliseconds.
 pub const RECONNECT_SPREAD_MS_MAX: u32 = 10_000;
-/// Sessions to which a controller sends a new list in one millisecond.
-const LISTS_PER_MS: u32 = 40;
+/// Sessions to which a busy controller sends a new list in one millisecond: half as many as an idle one. If this is too
+/// high, the first acknowledgements delay the last lists.
+const LISTS_PER_MS: u32 = 20;
 /// Longest time that a router holds an acknowledgement back, in milliseconds.
 pub const ACK_AFTER_MS_MAX: u32 = 500;
 
@@ -57,6 +58,6 @@ mod tests {
                 (10_000, 10_000)
             ]
         );
-        assert_eq!([39, 10_000, usize::MAX].map(ack_after_ms), [0, 250, 500]);
+        assert_eq!([19, 5_000, usize::MAX].map(ack_after_ms), [0, 250, 500]);
     }
 }
