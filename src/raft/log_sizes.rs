@@ -1,4 +1,4 @@
-//! [`LogSizes`]: how many bytes the entries of the log have.
+//! [`LogSizes`]: how many bytes the entries of the log have, apart from those that a snapshot covered at the start.
 
 use std::collections::VecDeque;
 

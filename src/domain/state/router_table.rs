@@ -69,6 +69,24 @@ impl RouterTable {
         }
     }
 
+    /// Adds a record if its id sorts after all others, and returns whether it does. It fills a table faster and more
+    /// densely than [`RouterTable::insert`].
+    #[must_use]
+    pub fn push(&mut self, registration: &Registration, history: &RouterHistory) -> bool {
+        let (record, last) = (pack(registration, history), self.chunks.last());
+        if last.is_some_and(|last| router_of(last.record(last.spans.len() - 1)) >= router_of(&record)) {
+            return false;
+        }
+        if last.is_none_or(|last| last.bytes.len() + record.len() > CHUNK_BYTES_MAX) {
+            let (bytes, spans) = (Vec::with_capacity(CHUNK_BYTES_MAX), Vec::new());
+            self.chunks.push(Chunk { bytes, spans }.into());
+        }
+        let last = Arc::make_mut(self.chunks.last_mut().expect("it was added above"));
+        last.put(Err(last.spans.len()), &record);
+        self.length += 1;
+        true
+    }
+
     /// Removes the record of a router, and returns whether there was one.
     pub fn remove(&mut self, router: impl AsRef<str>) -> bool {
         let (place, Ok(at)) = self.search(router.as_ref()) else {
@@ -130,7 +148,7 @@ impl Chunk {
         (0..self.spans.len()).map(|at| self.record(at))
     }
 
-    /// Replaces or adds a record, where a binary search has pointed. No spare capacity is kept.
+    /// Replaces or adds a record, where a binary search has pointed. It adds no spare capacity.
     fn put(&mut self, at: Result<usize, usize>, record: &[u8]) {
         if let Ok(found) = at {
             let old = self.span(found);
@@ -210,8 +228,8 @@ mod tests {
     /// Sizes of the one label of each router, by id.
     type Model = BTreeMap<String, usize>;
 
-    fn insert(table: &mut RouterTable, router: &str, label_bytes: usize) {
-        let registration = Registration {
+    fn registration(router: &str, label_bytes: usize) -> Registration {
+        Registration {
             router: RouterId::new(router).unwrap(),
             boot: BootId::from_u128(1),
             sequence: 1,
@@ -219,8 +237,15 @@ mod tests {
             protocols: ProtocolRange::SUPPORTED,
             labels: [(String::new(), "x".repeat(label_bytes))].into_iter().collect(),
             keys: Vec::new(),
-        };
-        table.insert(&registration, &RouterHistory::default());
+        }
+    }
+
+    fn insert(table: &mut RouterTable, router: &str, label_bytes: usize) {
+        table.insert(&registration(router, label_bytes), &RouterHistory::default());
+    }
+
+    fn push(table: &mut RouterTable, router: &str, label_bytes: usize) -> bool {
+        table.push(&registration(router, label_bytes), &RouterHistory::default())
     }
 
     fn table_of(model: &Model) -> RouterTable {
@@ -266,7 +291,9 @@ mod tests {
                 prop_assert!(spans.len() == 1 || (1..=CHUNK_BYTES_MAX).contains(&bytes.len()));
                 prop_assert_eq!(bytes.capacity(), spans.iter().map(Range::len).sum::<usize>());
             }
-            prop_assert!(table == table_of(&model), "chunks do not matter");
+            let mut pushed = RouterTable::default();
+            prop_assert!(model.iter().all(|(id, bytes)| push(&mut pushed, id, *bytes)));
+            prop_assert!(table == pushed && pushed.len() == model.len(), "chunks do not matter");
         }
     }
 
@@ -301,6 +328,14 @@ mod tests {
     fn chunk_is_halved_above_its_limit() {
         let sizes = |count| -> Vec<_> { of_one_kib(count).chunks.iter().map(|one| one.bytes.len()).collect() };
         assert_eq!((sizes(32), sizes(33)), (vec![32 * 1024], vec![16 * 1024, 17 * 1024]));
+    }
+
+    #[test]
+    fn pushed_records_fill_their_chunks_and_must_be_sorted() {
+        let mut table = RouterTable::default();
+        assert!((0..33).all(|number| push(&mut table, &format!("{number:04}"), 977)));
+        assert!(!push(&mut table, "0032", 0) && !push(&mut table, "00310", 0));
+        assert!(table.chunks.iter().map(|one| one.bytes.len()).eq([32 * 1024, 1024]));
     }
 
     #[test]

@@ -49,7 +49,6 @@ pub struct SnapshotDecoder {
     pending: Vec<u8>,
     state: Option<ClusterState>,
     announced: RecordCounts,
-    last_router: Option<RouterId>,
 }
 
 /// Number of records of each kind, as announced by the header.
@@ -88,7 +87,7 @@ impl SnapshotDecoder {
                     };
                     self.state = Some(decode_header(header)?);
                 }
-                Some(state) => decode_record(state, self.announced, &mut self.last_router, record)?,
+                Some(state) => decode_record(state, self.announced, record)?,
             }
             rest = after;
         }
@@ -117,22 +116,15 @@ impl SnapshotDecoder {
 }
 
 /// Decodes a record after the header. Its kind follows from the number of records before it.
-fn decode_record(
-    state: &mut ClusterState,
-    announced: RecordCounts,
-    last_router: &mut Option<RouterId>,
-    record: &[u8],
-) -> Result<(), CodecError> {
+fn decode_record(state: &mut ClusterState, announced: RecordCounts, record: &[u8]) -> Result<(), CodecError> {
     let present = RecordCounts::present(state);
     if present.routers < announced.routers {
         elements::check::<store::RouterRecord>(record)?;
         let (registration, history) = decode_router(store::RouterRecord::decode(record)?)?;
-        // Every build writes them in order. A forged order could make each insertion copy megabytes.
-        if last_router.as_ref() >= Some(&registration.router) {
+        // Every build writes them in order.
+        if !state.routers.push(&registration, &history) {
             return Err(CodecError::invalid("the snapshot")(&"its routers are not sorted by id"));
         }
-        state.routers.insert(&registration, &history);
-        *last_router = Some(registration.router);
     } else if present.banned < announced.banned {
         let store::BannedRouter {
             router_id,
