@@ -14,6 +14,7 @@ FILL_S_MAX = 900
 SNAPSHOT_S_MAX = 180
 WARM_UP_S = 0.5
 TRACED_S = 0.5
+ENDURANCE_LOAD_S = 30
 SLOW_SYNC_MS = 20
 FAULTS = HEALTHY, DOWN, PAUSED, SLOW = "healthy", "down", "paused", f"with {SLOW_SYNC_MS} ms syncs"
 CHANGES = 7
@@ -162,6 +163,27 @@ def snapshots(cluster, records, seconds):
     yield from writes_during("no forced snapshot", lambda: time.sleep(seconds))
     elapsed_s = yield from writes_during("snapshot to an empty learner", fill_learner)
     yield result("snapshot to an empty learner: start until caught up", elapsed_s, "s", records, "records")
+
+
+def endurance(cluster, records, minutes):
+    """Changes the same records again and again. A failed write ends a load, and the next one begins."""
+    cluster.launch()
+    terms = lambda: max(cluster.metric(member, cluster.ELECTIONS) for member in cluster.MEMBERS)
+    end, first_term, loads, failed, memory, disk = time.monotonic() + 60 * minutes, terms(), [], 0, 0, 0
+    while time.monotonic() < end:
+        try:
+            loads.append(load(cluster, "rewrite", [cluster.leader()], MANY_CLIENTS, records, ENDURANCE_LOAD_S))
+        except ChildProcessError:
+            failed += 1
+        memory = max(memory, *(memory_kib(process.pid, "VmHWM") / 1024 for process in cluster.processes.values()))
+        disk = max(disk, *(disk_mib(cluster.folder / str(member)) for member in cluster.MEMBERS))
+    what = f"{minutes} minutes of full load"
+    yield incidents(f"{what}: elections", terms() - first_term)
+    yield incidents(f"{what}: loads with a failed write", failed)
+    yield incidents(f"{what}: writes", sum(one["calls"] for one in loads))
+    yield result(f"{what}: slowest write", max(one["max_ms"] for one in loads), "ms")
+    yield result(f"{what}: most memory of a member", memory, "MiB", records, "records")
+    yield result(f"{what}: most disk space of a member", disk, "MiB", records, "records")
 
 
 def status(cluster, seconds):
