@@ -1,8 +1,9 @@
 //! Limits the calls of each connection, and closes connections that exceed the limits.
 //!
 //! Calls that the client cancels early have a separate limit, because a client that resets streams right after opening
-//! them (CVE-2023-44487) causes far more work than it has itself. All connections of a certificate share that limit:
-//! otherwise such a client would get a new burst with each connection.
+//! them (CVE-2023-44487) causes far more work than it has itself.
+//!
+//! All connections with one router's certificate share both limits, or each new one would bring a new burst.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::rate_limits::PACED_ROUTERS_MAX;
 use pilothouse_domain::access::Bearer;
+use pilothouse_domain::principal::Role;
 use pilothouse_domain::rate_limit::{Bucket, KeyedLimiter, Rate};
 use pilothouse_domain::timing::millis;
 
@@ -26,25 +28,26 @@ pub const ANONYMOUS_CALLS: Rate = Rate {
     burst: 32,
     every_ms: 500,
 };
-/// Calls that a client cancels before the response, for each certificate, or else for each connection: a burst of 200,
-/// then 20 per second.
+/// Calls that a client cancels before the response: a burst of 200, then 20 per second.
 pub const CANCELLED_CALLS: Rate = Rate {
     burst: 200,
     every_ms: 50,
 };
 
-/// The cancelled calls of all certificates on one port.
+/// The calls of all routers on one port, by certificate.
 #[derive(Debug)]
-pub(super) struct Cancellations {
+pub(super) struct RouterCalls {
     since: Instant,
-    by_certificate: Mutex<KeyedLimiter<Bearer>>,
+    begun: Mutex<KeyedLimiter<Bearer>>,
+    cancelled: Mutex<KeyedLimiter<Bearer>>,
 }
 
-impl Default for Cancellations {
+impl Default for RouterCalls {
     fn default() -> Self {
         Self {
             since: Instant::now(),
-            by_certificate: Mutex::new(KeyedLimiter::new(CANCELLED_CALLS, PACED_ROUTERS_MAX)),
+            begun: Mutex::new(KeyedLimiter::new(CALLS_PER_CONNECTION, PACED_ROUTERS_MAX)),
+            cancelled: Mutex::new(KeyedLimiter::new(CANCELLED_CALLS, PACED_ROUTERS_MAX)),
         }
     }
 }
@@ -52,26 +55,26 @@ impl Default for Cancellations {
 /// Counts the calls of one connection against its limits.
 #[derive(Debug)]
 pub(super) struct CallLimits {
-    port: Arc<Cancellations>,
-    bearer: Option<Bearer>,
+    routers: Arc<RouterCalls>,
+    /// With a router's certificate, the calls count there, and not in the buckets below.
+    router: Option<Bearer>,
     calls: Rate,
     begun: Mutex<Bucket>,
-    /// Used only without a certificate.
     cancelled: Mutex<Bucket>,
     close: CancellationToken,
 }
 
 impl CallLimits {
-    /// `calls` limits the number of calls, and `close` closes the connection.
+    /// `calls` limits the number of calls of a client that is no router, and `close` closes the connection.
     pub(super) fn new(
-        port: Arc<Cancellations>,
+        routers: Arc<RouterCalls>,
         bearer: Option<Bearer>,
         calls: Rate,
         close: CancellationToken,
     ) -> Arc<Self> {
         Arc::new(Self {
-            port,
-            bearer,
+            routers,
+            router: bearer.filter(|bearer| matches!(bearer.role, Role::Router(_))),
             calls,
             begun: Mutex::default(),
             cancelled: Mutex::default(),
@@ -80,24 +83,19 @@ impl CallLimits {
     }
 
     pub(super) fn begin(self: &Arc<Self>) -> Call {
-        if self.begun.lock().take(self.calls, self.now_ms()).is_err() {
-            self.close.cancel();
-        }
+        self.count(&self.routers.begun, &self.begun, self.calls);
         Call(Some(self.clone()))
     }
 
-    fn count_cancelled(&self) {
-        let allowed = match &self.bearer {
-            Some(bearer) => self.port.by_certificate.lock().take(bearer, self.now_ms()),
-            None => self.cancelled.lock().take(CANCELLED_CALLS, self.now_ms()),
+    fn count(&self, of_routers: &Mutex<KeyedLimiter<Bearer>>, own: &Mutex<Bucket>, rate: Rate) {
+        let now_ms = millis(self.routers.since.elapsed());
+        let allowed = match &self.router {
+            Some(router) => of_routers.lock().take(router, now_ms),
+            None => own.lock().take(rate, now_ms),
         };
         if allowed.is_err() {
             self.close.cancel();
         }
-    }
-
-    fn now_ms(&self) -> u64 {
-        millis(self.port.since.elapsed())
     }
 }
 
@@ -113,7 +111,7 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         if let Some(limits) = &self.0 {
-            limits.count_cancelled();
+            limits.count(&limits.routers.cancelled, &limits.cancelled, CANCELLED_CALLS);
         }
     }
 }
@@ -121,10 +119,9 @@ impl Drop for Call {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pilothouse_domain::principal::Role;
 
     /// Whether a new connection of this router, or one without a certificate, is closed after these calls.
-    fn closes_after(port: &Arc<Cancellations>, router: Option<&str>, calls: u32, end: fn(Call)) -> bool {
+    fn closes_after(port: &Arc<RouterCalls>, router: Option<&str>, calls: u32, end: fn(Call)) -> bool {
         let bearer = router.map(|id| Bearer {
             role: Role::Router(id.parse().unwrap()),
             made_s: 0,
@@ -142,8 +139,10 @@ mod tests {
     }
 
     #[test]
-    fn new_connection_does_not_renew_the_burst_of_cancelled_calls() {
-        let port = Arc::default();
+    fn new_connection_does_not_renew_the_bursts_of_a_router() {
+        let (port, burst) = (Arc::default(), CALLS_PER_CONNECTION.burst);
+        assert!(!closes_after(&port, Some("edge-3"), burst, Call::answered));
+        assert!(closes_after(&port, Some("edge-3"), burst, Call::answered));
         assert!(!closes_after(&port, Some("edge-1"), CANCELLED_CALLS.burst, drop));
         assert!(closes_after(&port, Some("edge-1"), CANCELLED_CALLS.burst, drop));
         assert!(!closes_after(&port, Some("edge-1"), 100, Call::answered));

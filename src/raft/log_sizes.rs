@@ -1,4 +1,4 @@
-//! [`LogSizes`]: how many bytes the entries of the log have, apart from those that a snapshot covered at the start.
+//! [`LogSizes`]: how many bytes the entries of the log have.
 
 use std::collections::VecDeque;
 

@@ -74,9 +74,7 @@ impl LogStore {
     fn start(flusher: Flusher, directory: Option<Directory>) -> Result<Self, LogError> {
         let log = flusher.log();
         let sizes = LogSizes::default();
-        let snapshot = directory.as_ref().and_then(|directory| directory.snapshots().newest());
-        let covered = snapshot.map_or(0, |snapshot| snapshot.position().index);
-        let last = read_through(log.as_ref(), covered, &sizes)?.or(log.purged().map(codec::log_id_at));
+        let last = read_through(log.as_ref(), &sizes)?.or(log.purged().map(codec::log_id_at));
         let vote = load::<store::Vote>(log.as_ref(), MetaKey::Vote)?;
         let committed = load::<store::LogId>(log.as_ref(), MetaKey::Committed)?;
         // The committed position is saved without a sync, so it can survive a crash that lost the end of the log.
@@ -371,12 +369,10 @@ pub(super) fn each_from(log: &dyn Log, start: u64, mut each: impl FnMut(Entry)) 
     }
 }
 
-/// Reads the entries from the end of the newest snapshot on, and at least the last one. So an entry that needs a newer
-/// build is detected at the start; the snapshot states the level of the earlier ones.
-fn read_through(log: &dyn Log, covered: u64, sizes: &LogSizes) -> Result<Option<LogId>, LogError> {
+/// Reads every entry once, so that an entry that needs a newer build is detected at the start.
+fn read_through(log: &dyn Log, sizes: &LogSizes) -> Result<Option<LogId>, LogError> {
     let mut last = None;
-    let first = log.purged().map_or(0, |purged| purged.index.saturating_add(1));
-    let mut next = covered.min(log.last_index().unwrap_or(0)).max(first);
+    let mut next = log.purged().map_or(0, |purged| purged.index.saturating_add(1));
     loop {
         let records = log.range(next, u64::MAX, REPLICATED_BYTES_MAX)?;
         if records.is_empty() {

@@ -180,8 +180,8 @@ def endurance(cluster, records, minutes):
     what = f"{minutes} minutes of full load"
     yield incidents(f"{what}: elections", terms() - first_term)
     yield incidents(f"{what}: loads with a failed write", failed)
-    yield incidents(f"{what}: writes", sum(one["calls"] for one in loads))
-    yield result(f"{what}: slowest write", max(one["max_ms"] for one in loads), "ms")
+    yield incidents(f"{what}: writes of the other loads", sum(one["calls"] for one in loads))
+    yield result(f"{what}: slowest of these writes", max(one["max_ms"] for one in loads), "ms")
     yield result(f"{what}: most memory of a member", memory, "MiB", records, "records")
     yield result(f"{what}: most disk space of a member", disk, "MiB", records, "records")
 

@@ -75,14 +75,35 @@ async fn bench_opens_sessions_and_reads_with_certificates_of_its_own() {
 #[tokio::test]
 async fn bench_changes_the_list_with_a_learner_and_removes_it() {
     let mut fleet = Fleet::found(1).await;
+    // Routers that are registered but offline must not hold the removal up.
+    let register = ["bench", "register", "--clients", "1", "--for", "1s", "--keep"];
+    fleet.cli(&register).await.is(0, "");
     let peer = fleet.newcomer().await;
-    let fanout = ["bench", "fanout", "--clients", "5", "--for", "6s", "-o", "json"];
+    let fanout = ["bench", "fanout", "--clients", "5", "--for", "1m", "-o", "json"];
     let unconfirmed = [&fanout[..], &["--learner", &peer]].concat();
     fleet.cli_at(0, &unconfirmed).await.is(2, "--allow-membership-changes");
 
     let confirmed = [&unconfirmed[..], &["--allow-membership-changes"]].concat();
     let answer = fleet.cli_at(0, &confirmed).await;
     assert_eq!(answer.json()["operations"], 2 * 5, "{answer:?}");
+    let status = fleet.status_of(0).await;
+    assert_eq!(status["members"].as_array().map(Vec::len), Some(1), "{status}");
+}
+
+#[tokio::test]
+async fn bench_leaves_no_learner_when_it_ends_early() {
+    let mut fleet = Fleet::found(1).await;
+    let peer = fleet.newcomer().await;
+    let fanout = [
+        "bench",
+        "fanout",
+        "--for",
+        "2s",
+        "--allow-membership-changes",
+        "--learner",
+        &peer,
+    ];
+    fleet.cli_at(0, &fanout).await.is(1, "give more time");
     let status = fleet.status_of(0).await;
     assert_eq!(status["members"].as_array().map(Vec::len), Some(1), "{status}");
 }
@@ -95,10 +116,10 @@ async fn bench_takes_no_member_as_its_learner() {
         "bench",
         "fanout",
         "--for",
-        "3s",
+        "1m",
         "--allow-membership-changes",
         "--learner",
         &member,
     ];
-    fleet.cli(&fanout).await.is(1, "cannot add the learner");
+    fleet.cli(&fanout).await.is(1, "already a member");
 }

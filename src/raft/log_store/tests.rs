@@ -8,7 +8,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage as _};
 use openraft::type_config::TypeConfigExt as _;
 use prost::Message as _;
 
-use super::{LogSizes, LogStore, read_through};
+use super::LogStore;
 use crate::codec::{self, log_id_at};
 use crate::types::{Entry, TypeConfig, Vote};
 use pilothouse_domain::state::LogPosition;
@@ -157,19 +157,5 @@ async fn an_entry_that_needs_a_newer_build_stops_the_start() {
     assert!(
         matches!(&rejected, LogError::Unreadable { what, .. } if what == "log entry 0"),
         "{rejected}"
-    );
-}
-
-#[test]
-fn a_start_reads_the_last_entry_but_no_other_before_the_snapshot() {
-    let log = Arc::new(MemoryLog::new());
-    let (index, bytes) = (0, "unreadable".into());
-    log.append(&[Record { index, bytes }]).unwrap();
-    let (index, bytes) = (1, codec::encode_entry(&entry(1)));
-    log.append(&[Record { index, bytes }]).unwrap();
-    let last = |covered| read_through(log.as_ref(), covered, &LogSizes::default()).ok().flatten();
-    assert_eq!(
-        [0, 1, 9].map(|covered| last(covered).map(|id| id.index)),
-        [None, Some(1), Some(1)]
     );
 }

@@ -15,8 +15,9 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_proto::admin::change_request::Change;
 use pilothouse_proto::admin::{AddMember, ChangeRequest};
 
-/// Time between both changes, in which the first list reaches all routers and they acknowledge it.
-const MEMBER_FOR: Duration = Duration::from_secs(2);
+/// Time after each change, in which its list reaches all routers and they acknowledge it.
+const LIST_SPREADS_WITHIN: Duration = Duration::from_secs(2);
+const MORE_TIME: &str = "see the failures, or give more time with --for";
 
 /// Whether both changes were made.
 pub(super) struct Outcome {
@@ -31,7 +32,7 @@ impl Outcome {
     }
 }
 
-/// Begins when all sessions have arrived at `opened`. Once begun, it outlasts the end of the measurement.
+/// Begins when all sessions have arrived at `opened`. It ends the measurement, or outlasts it to remove the learner.
 pub(super) fn add_and_remove(
     clients: Arc<Clients>,
     opened: Arc<Barrier>,
@@ -45,15 +46,17 @@ pub(super) fn add_and_remove(
     };
     let changes = async move {
         let stop = &clients.load.stop;
-        stop.run_until_cancelled(opened.wait()).await.ok_or_else(|| {
-            Failure::new("the learner was not added, because not all sessions were open in time")
-                .hint("see the failures, or give more time with --for")
-        })?;
+        let _ends_the_measurement = stop.drop_guard_ref();
+        let too_short = |what| Failure::new(format!("the measurement ended before {what}")).hint(MORE_TIME);
+        let all_open = stop.run_until_cancelled(opened.wait()).await;
+        all_open.ok_or_else(|| too_short("all sessions were open, so nothing was changed"))?;
         let added = change(Change::Add(AddMember { peer: peer.to_string() }), &reach).await;
-        let id = added.map_err(|why| why.doing(format!("cannot add the learner at {peer}")))?;
-        stop.run_until_cancelled(sleep(MEMBER_FOR)).await;
+        let id = added.map_err(|why| why.doing(format!("no confirmation that the learner at {peer} was added")))?;
+        stop.run_until_cancelled(sleep(LIST_SPREADS_WITHIN)).await;
         let removed = change(Change::Remove(id), &reach).await;
-        removed.map(drop).map_err(|why| may_remain(why, &peer))
+        removed.map_err(|why| may_remain(why, &peer))?;
+        let spread = stop.run_until_cancelled(sleep(LIST_SPREADS_WITHIN)).await;
+        spread.ok_or_else(|| too_short("both lists had spread; the learner is removed"))
     };
     (async move { drop(end.send(changes.await)) }, outcome)
 }
@@ -62,7 +65,9 @@ pub(super) fn add_and_remove(
 async fn change(change: Change, reach: &Reach) -> Result<u64, Failure> {
     let request = ChangeRequest {
         change: Some(change),
-        ..ChangeRequest::default()
+        wait: false,
+        // Each list with the learner also has the other members, and offline routers must not hold the removal up.
+        accept_stranded_routers: true,
     };
     let done = within(reach.deadline_or(CHANGE_MAX), carry_out(request, reach, |_| {}));
     Ok(done.await?.member)

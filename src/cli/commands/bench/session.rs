@@ -4,15 +4,16 @@ use std::error::Error as _;
 use std::iter::successors;
 use std::time::Duration;
 
-use futures::stream;
+use futures::{FutureExt as _, stream};
 use prost::Message as _;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::routers::{Router, with_hint};
 use pilothouse_domain::negotiation::ProtocolRange;
+use pilothouse_domain::session_pacing::ACK_AFTER_MS_MAX;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_control_client::RouterControlClient;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
@@ -89,7 +90,7 @@ impl Session {
                 self.held.cluster_id = welcome.cluster_id;
                 self.heartbeat = Duration::from_millis(welcome.heartbeat_ms.into());
             }
-            Some(Kind::Update(update)) => return self.adopt(update),
+            Some(Kind::Update(update)) => return Ok(self.adopt(update)),
             Some(Kind::Heartbeat(heartbeat)) => {
                 if heartbeat.heartbeat_ms > 0 {
                     self.heartbeat = Duration::from_millis(heartbeat.heartbeat_ms.into());
@@ -106,20 +107,26 @@ impl Session {
         Ok(false)
     }
 
-    fn adopt(&mut self, update: ListUpdate) -> Result<bool, String> {
+    fn adopt(&mut self, update: ListUpdate) -> bool {
         // A list of protocol 1 has another encoding, and its acknowledgement states no version.
         self.held.version = ControllerList::decode(update.list).ok().and_then(|list| list.version);
         let before = std::mem::replace(&mut self.held.digest, update.digest);
         let HeldVersion {
             version, digest, rank, ..
         } = self.held.clone();
-        self.send(FromRouter::Ack(Ack {
+        let kind = Some(FromRouter::Ack(Ack {
             nonce: update.nonce,
             version,
             digest,
             rank,
-        }))?;
-        Ok(before != self.held.digest)
+        }));
+        // Held back as real routers do. The next heartbeat notices a controller that reads nothing.
+        let (outgoing, after_ms) = (self.outgoing.clone(), update.ack_after_ms.min(ACK_AFTER_MS_MAX));
+        tokio::spawn(
+            sleep(Duration::from_millis(after_ms.into()))
+                .map(move |()| outgoing.try_send(RouterMessage { kind }).is_ok()),
+        );
+        before != self.held.digest
     }
 
     fn send(&self, kind: FromRouter) -> Result<(), String> {
