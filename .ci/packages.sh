@@ -150,8 +150,8 @@ until_so "every user can read the data plane's file" \
     inside setpriv --reuid 65534 --regid 65534 --clear-groups cat /run/pilothouse-router/controllers.json
 until_so "the router's command runs as the router" inside grep -qx pilothouse-router /run/pilothouse-router/ran
 until_so "the journal shows the command's error" inside bash -c '
-    told=$(journalctl -u pilothouse-router)
-    [[ $told == *"Read-only file system"* && $told == *"output.on_change does not show"* ]]'
+    output=$(journalctl -u pilothouse-router)
+    [[ $output == *"Read-only file system"* && $output == *"output.on_change does not show"* ]]'
 until_so "the router can replace its certificate" inside test -e /etc/pilothouse/tls/router/written
 say "both daemons run and report their status"
 

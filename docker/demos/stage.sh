@@ -102,9 +102,9 @@ ready() { in_container "${ID[$1]}" health; }
 healthy() { [[ $(docker inspect --format '{{.State.Health.Status}}' "${ID[$1]}") == healthy ]]; }
 # cluster ARGUMENTS...: runs `pilothouse cluster` and prints the first line of its output.
 cluster() {
-    local told
-    told=$(in_container "${ID[controller-$asked]}" cluster "$@" 2>"$SCRATCH/why") || fail "cluster $*: $(cat "$SCRATCH/why")"
-    say "    $(head -n 1 <<<"$told")"
+    local output
+    output=$(in_container "${ID[controller-$asked]}" cluster "$@" 2>"$SCRATCH/why") || fail "cluster $*: $(cat "$SCRATCH/why")"
+    say "    $(head -n 1 <<<"$output")"
 }
 # joins NUMBER: starts this controller and adds it, first as a learner, then as a voter.
 joins() {
@@ -128,9 +128,9 @@ lost() {
 held() { in_container "${ID[$1]}" router list | sed -n 's/^list  *//p'; }
 # write CONTROLLER [SECONDS]: sends this controller a request that succeeds only once it is committed. Prints its error.
 write() {
-    local told
-    told=$(in_container "${ID[$1]}" token create --role router --id demo --ttl 1m --timeout "${2:-20}" 2>&1 >/dev/null) \
-        || { echo "$told" >&2; return 1; }
+    local output
+    output=$(in_container "${ID[$1]}" token create --role router --id demo --ttl 1m --timeout "${2:-20}" 2>&1 >/dev/null) \
+        || { echo "$output" >&2; return 1; }
 }
 
 cleanup() {

@@ -143,7 +143,7 @@ impl ClusterEvents {
             take_over(&mut all, cursors, me, self.after(&request_after(&cursor)));
         }
         all.events
-            .sort_by_key(|event| event.told.as_ref().map_or(0, |told| told.at_ms));
+            .sort_by_key(|event| event.told.as_ref().map_or(0, |record| record.at_ms));
         all
     }
 

@@ -119,9 +119,8 @@ impl Leader {
         attempt: impl Fn() -> F,
     ) -> Option<T> {
         let deadline = Instant::now() + within;
-        let mut status = self.node.status();
         for round in 0.. {
-            let asked = status.borrow_and_update().leader;
+            let asked = self.node.status().borrow().leader;
             match timeout_at(deadline, attempt()).await {
                 Ok(None) => {}
                 Ok(decided) => return decided,
@@ -132,12 +131,18 @@ impl Leader {
                 return None;
             }
             // Retry at once when another leader is known, and after the pause in any case.
-            let moved = status.wait_for(|raft| raft.leader.is_some() && raft.leader != asked);
-            if let Ok(Err(_)) = timeout(pause, moved).await {
-                return None;
-            }
+            let _ = timeout(pause, self.moved_from(asked)).await;
         }
         None
+    }
+
+    /// Waits until a leader other than this one is known.
+    pub(super) async fn moved_from(&self, known: Option<ControllerId>) {
+        let mut status = self.node.status();
+        // The sender lives as long as the node.
+        let _ = status
+            .wait_for(|raft| raft.leader.is_some() && raft.leader != known)
+            .await;
     }
 
     /// Confirms that this controller leads, so that later reads show everything that the cluster has agreed on.

@@ -140,7 +140,7 @@ pub enum ControllerError {
 
 /// Parts of a controller that tests and simulations replace.
 #[derive(Debug, Clone, Default)]
-pub struct Parts {
+pub struct ControllerParts {
     /// Replaceable parts of Raft.
     pub raft: Seams,
     /// Called when the disk fails; `None` ends the process.
@@ -165,7 +165,7 @@ pub async fn run(
     ready: ReadySignal,
     stop: CancellationToken,
 ) -> Result<(), ControllerError> {
-    let running = RunningController::start(&config, listeners, Parts::default()).await?;
+    let running = RunningController::start(&config, listeners, ControllerParts::default()).await?;
     ready.notify(running.service_status());
     running.until(stop).await
 }
@@ -180,7 +180,11 @@ pub struct RunningController {
 
 impl RunningController {
     /// Opens the data directory, then starts Raft and the services.
-    pub async fn start(config: &ControllerConfig, listeners: Listeners, parts: Parts) -> Result<Self, ControllerError> {
+    pub async fn start(
+        config: &ControllerConfig,
+        listeners: Listeners,
+        parts: ControllerParts,
+    ) -> Result<Self, ControllerError> {
         let operators = pilothouse_raft::Threads::start("operators").map_err(StartError::Runtime)?;
         let advertise = listeners.advertise(&config.advertise, config.tls.scheme())?;
         let security = config.tls.open_with_retry().await?;
@@ -228,12 +232,7 @@ impl RunningController {
             patience: parts.patience,
         }));
 
-        let liveness = Liveness::new("Raft or the log");
-        let asking = liveness.clone().poll(move || {
-            let node = node.clone();
-            async move { node.responds().await }
-        });
-        tasks.follow("liveness", asking);
+        let liveness = follow_liveness(node, &tasks);
         let surface = HttpService {
             registry: controller.inspector.registry.clone(),
             alive: Some(liveness.check()),
@@ -306,6 +305,17 @@ impl Drop for RunningController {
         self.controller.tasks.stop();
         self.controller.node.abort();
     }
+}
+
+/// Asks Raft and the log again and again whether they respond.
+fn follow_liveness(node: Node, tasks: &Tasks) -> Liveness {
+    let liveness = Liveness::new("Raft or the log");
+    let asking = liveness.clone().poll(move || {
+        let node = node.clone();
+        async move { node.responds().await }
+    });
+    tasks.follow("liveness", asking);
+    liveness
 }
 
 /// Starts a task for each Alertmanager. Returns the inputs for the alerts of routers.

@@ -61,7 +61,7 @@ impl Registrar {
         let (queue, waiting) = mpsc::channel(QUEUE_MAX);
         tasks.spawn("registrations", gather::run(node.clone(), metrics, arrivals, waiting));
         let (to_leader, waiting) = mpsc::channel(QUEUE_MAX);
-        tasks.spawn("forwarded registrations", forward::run(node.clone(), waiting));
+        tasks.spawn("forwarded registrations", forward::run(leader.clone(), waiting));
         Self {
             node,
             leader,

@@ -22,7 +22,7 @@ use self::sender::{RouterSender, SessionEnded, ToRouter, unreadable};
 use super::list_publisher::Subscription;
 use super::routers::Routers;
 use super::traces::Span;
-use pilothouse_domain::acceptance::HeldVersion;
+use pilothouse_domain::acceptance::{HeldVersion, RefusalKind};
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::controller_list::Digest;
 use pilothouse_domain::endorsement::Rank;
@@ -393,7 +393,7 @@ impl Session {
         );
         self.live.hear(|facts| facts.last_refusal.clone_from(&reason));
         // Only a list that is too old can be late, so the flag is ignored for other reasons.
-        let late = nack.late && reason == "stale";
+        let late = nack.late && reason.parse() == Ok(RefusalKind::Stale);
         self.service
             .publisher
             .refused_by_router(&self.live.router, &reason, &message, late);

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
     use crate::fixtures::{endpoint, member, membership};
 
-    fn told(before: &Membership, after: &Membership) -> Vec<String> {
+    fn described(before: &Membership, after: &Membership) -> Vec<String> {
         let words = |change: StateChange| match change.what {
             Changed::Member { controller, how, .. } => format!("{controller} {how:?}"),
             Changed::Level(level) => level.to_string(),
@@ -115,11 +115,11 @@ mod tests {
             membership(&[&[1, 2, 4]], &[3]),
             membership(&[&[1, 2, 4]], &[]),
         ];
-        let told: Vec<_> = steps
+        let texts: Vec<_> = steps
             .windows(2)
-            .map(|pair| told(&pair[0], &pair[1]).join(", "))
+            .map(|pair| described(&pair[0], &pair[1]).join(", "))
             .collect();
-        assert_eq!(told, ["4 Added", "4 Promoted", "", "", "3 Demoted", "3 Removed"]);
+        assert_eq!(texts, ["4 Added", "4 Promoted", "", "", "3 Demoted", "3 Removed"]);
     }
 
     #[test]
@@ -129,10 +129,10 @@ mod tests {
             ..member(2)
         };
         let after = Membership::new(membership(&[&[1, 2]], &[]).voter_sets().to_vec(), [member(1), moved]);
-        let told = told(&membership(&[&[1, 2]], &[]), &after);
+        let texts = described(&membership(&[&[1, 2]], &[]), &after);
         assert!(
-            told.len() == 1 && told[0].contains("router http://10.9.9.9:7002"),
-            "{told:?}"
+            texts.len() == 1 && texts[0].contains("router http://10.9.9.9:7002"),
+            "{texts:?}"
         );
     }
 }

@@ -3,9 +3,10 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 const WAITING_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Bytes of the newest lines that are kept for `pilothouse debug bundle`.
 const TAIL_BYTES_MAX: usize = 256 * 1024;
@@ -59,9 +60,11 @@ impl LogQueue {
 
     /// Waits until all lines are written, for at most [`FLUSHED_WITHIN`].
     fn flush_lines(&self) {
-        let waiting = self.shared.lock();
+        let mut waiting = self.shared.lock();
         let pending = |waiting: &mut Backlog| waiting.writing || !waiting.text.is_empty();
-        drop(self.shared.changed.wait_timeout_while(waiting, FLUSHED_WITHIN, pending));
+        self.shared
+            .changed
+            .wait_while_for(&mut waiting, pending, FLUSHED_WITHIN);
     }
 }
 
@@ -98,7 +101,7 @@ impl Shared {
         let mut waiting = self.lock();
         loop {
             if waiting.text.is_empty() {
-                waiting = self.changed.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+                self.changed.wait(&mut waiting);
                 continue;
             }
             let text = std::mem::take(&mut waiting.text);
@@ -119,7 +122,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, Backlog> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

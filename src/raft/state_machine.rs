@@ -6,14 +6,15 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
 use openraft::alias::{SnapshotOf, StoredMembershipOf};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use parking_lot::RwLock;
 use tokio::sync::{broadcast, watch};
 
 use super::codec;
@@ -78,7 +79,7 @@ pub struct AppliedState {
 impl AppliedState {
     /// Reads the applied state. `f` must be quick: the state machine waits for it.
     pub fn read<T>(&self, f: impl FnOnce(&ClusterState) -> T) -> T {
-        f(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+        f(&self.state.read())
     }
 
     pub(super) fn member(&self, id: ControllerId) -> Option<Member> {
@@ -112,7 +113,7 @@ impl AppliedState {
     }
 
     fn change<T>(&self, f: impl FnOnce(&mut ClusterState) -> T) -> T {
-        f(&mut self.state.write().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.state.write())
     }
 
     /// Derives the list and publishes it. An invalid or unknown list leaves the previous one in place.
@@ -148,11 +149,11 @@ impl AppliedState {
     }
 
     fn newest_snapshot(&self) -> Option<(Meta, SnapshotFile)> {
-        self.snapshot.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.snapshot.read().clone()
     }
 
     fn keep_snapshot(&self, meta: Meta, file: SnapshotFile) {
-        let mut newest = self.snapshot.write().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.snapshot.write();
         if newest
             .as_ref()
             .is_none_or(|(_, newest)| newest.position() <= file.position())

@@ -53,9 +53,9 @@ pub enum AgentError {
     Ended,
 }
 
-/// Dependencies of an [`Agent`] that tests and simulations replace. Use [`Parts::default`] otherwise.
+/// Dependencies of an [`Agent`] that tests and simulations replace. Use [`AgentParts::default`] otherwise.
 #[derive(Clone)]
-pub struct Parts {
+pub struct AgentParts {
     /// File operations in the data directory.
     pub disk: Arc<dyn Disk>,
     /// Connects to controllers. `None`: over TCP, with the configured TLS settings.
@@ -68,7 +68,7 @@ pub struct Parts {
     pub random: Random,
 }
 
-impl Default for Parts {
+impl Default for AgentParts {
     fn default() -> Self {
         Self {
             disk: Arc::new(HostDisk),
@@ -80,9 +80,9 @@ impl Default for Parts {
     }
 }
 
-impl fmt::Debug for Parts {
+impl fmt::Debug for AgentParts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Parts")
+        f.debug_struct("AgentParts")
             .field("timing", &self.timing)
             .finish_non_exhaustive()
     }
@@ -109,7 +109,7 @@ impl Agent {
     ///
     /// # Errors
     /// [`AgentError::Open`] if another process uses the directory.
-    pub async fn start(config: RouterConfig, parts: Parts) -> Result<Self, AgentError> {
+    pub async fn start(config: RouterConfig, parts: AgentParts) -> Result<Self, AgentError> {
         let opened = open(&config, &parts).await?;
         let mut registry = Registry::default();
         pilothouse_ops::process::register(&mut registry);
@@ -262,7 +262,7 @@ fn load_credentials(
     credentials
 }
 
-async fn open(config: &RouterConfig, parts: &Parts) -> Result<(ListStore, SavedState), OpenError> {
+async fn open(config: &RouterConfig, parts: &AgentParts) -> Result<(ListStore, SavedState), OpenError> {
     let (path, disk) = (config.data_dir.clone(), Arc::clone(&parts.disk));
     let opened = tokio::task::spawn_blocking(move || ListStore::open_or_read(&path, disk)).await;
     let (store, mut saved) = opened.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))?;
@@ -283,7 +283,7 @@ async fn open(config: &RouterConfig, parts: &Parts) -> Result<(ListStore, SavedS
 /// State that survives a restart of the agent's parts. Subscribers stay connected to these channels.
 struct AgentRuntime {
     config: RouterConfig,
-    parts: Parts,
+    parts: AgentParts,
     connector: Arc<dyn Connector>,
     verifier: Verifier,
     published: PublishedState,
@@ -297,7 +297,7 @@ struct AgentRuntime {
 impl AgentRuntime {
     /// Starts all parts from the content of the data directory. The tasks end when `stop` is cancelled.
     async fn start_parts(&self, (store, loaded): (ListStore, SavedState)) -> JoinSet<()> {
-        let Parts {
+        let AgentParts {
             disk, timing, random, ..
         } = self.parts.clone();
         let connector = Arc::clone(&self.connector);

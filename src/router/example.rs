@@ -4,11 +4,11 @@ use std::error::Error;
 use std::io::{self, Write};
 
 use pilothouse_router::config::RouterFile;
-use pilothouse_router::{Agent, Parts, TlsFile};
+use pilothouse_router::{Agent, AgentParts, TlsFile};
 
 /// Starts a router agent, and applies each list of controllers that it accepts.
 pub async fn follow(config: RouterFile, mut apply: impl FnMut(Vec<String>)) -> Result<(), Box<dyn Error>> {
-    let agent = Agent::start(config.validate()?, Parts::default()).await?;
+    let agent = Agent::start(config.validate()?, AgentParts::default()).await?;
     let mut lists = agent.lists();
     loop {
         // The last list stays in use while no controller responds, and after a restart.

@@ -53,7 +53,7 @@ pub mod status;
 mod status_line;
 pub mod telemetry;
 
-pub use agent::{Agent, AgentError, Parts};
+pub use agent::{Agent, AgentError, AgentParts};
 #[cfg(feature = "http")]
 pub use http::{listen, run};
 pub use outage_alarm::NO_CONTROLLER_AFTER;

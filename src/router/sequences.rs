@@ -21,7 +21,7 @@ use super::config::RouterFile;
 use super::keeper::Verifier;
 use super::keeper::model::{Era, LIAR, Offered, history, made_up, publications, stale};
 use super::list_store::Disk;
-use super::{Agent, Parts};
+use super::{Agent, AgentParts};
 use pilothouse_domain::controller_list::Digest;
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::ids::ControllerId;
@@ -141,12 +141,12 @@ impl World<'_> {
     async fn start(&mut self) {
         let mut chance = StdRng::seed_from_u64(self.chance.random());
         let random = Mutex::new(StdRng::from_rng(&mut chance));
-        let parts = Parts {
+        let parts = AgentParts {
             disk: Arc::new(DiskWithoutSync),
             connector: Some(Arc::new(self.network.clone())),
             verifier: Some(verifier()),
             random: Arc::new(move || random.lock().random()),
-            ..Parts::default()
+            ..AgentParts::default()
         };
         let config = RouterFile {
             id: Some("edge-1".into()),

@@ -14,6 +14,8 @@ use pilothouse_domain::command::RegistrationRefusal;
 use pilothouse_domain::negotiation::Incompatible;
 use pilothouse_domain::upgrade::Blocker;
 
+/// The reason with which a controller rejects a request that its leader does not know yet.
+pub const LEADER_TOO_OLD: &str = "leader_too_old";
 const REASON: &str = "pilothouse-reason";
 const HINT: &str = "pilothouse-hint";
 
@@ -321,7 +323,7 @@ impl From<AdminError> for Status {
             }
             AdminError::LeaderTooOld { .. } => (
                 FailedPrecondition,
-                "leader_too_old",
+                LEADER_TOO_OLD,
                 "upgrade it first; until then its version sets the feature level",
             ),
             AdminError::TransferFailed { .. } => (

@@ -10,9 +10,11 @@
 //! ([`MetaKey::JournalStart`]); after a crash the later groups are replayed.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::error::engine;
 use super::extent::BatchBuilder;
@@ -162,7 +164,7 @@ impl JournaledLog {
     /// the journal still has all acknowledged writes.
     pub fn close(&self) -> Result<(), LogError> {
         self.sync()?;
-        let mut journal = self.journal();
+        let mut journal = self.journal.lock();
         self.shared.wait_for_store(false)?;
         let (writes, last_table) = {
             let mut memory = self.shared.lock();
@@ -176,10 +178,6 @@ impl JournaledLog {
         self.shared.write_to_store(&last_table, journal.last())
     }
 
-    fn journal(&self) -> MutexGuard<'_, Journal> {
-        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Writes a memtable to the store, which then has all groups up to `group`.
     fn flush(&self, table: Arc<Memtable>, group: u64) -> Result<(), LogError> {
         if self.io_mode == IoMode::Inline {
@@ -191,14 +189,14 @@ impl JournaledLog {
         let thread = thread::Builder::new().name("log store".into());
         let thread = thread.spawn(move || shared.flush_with_retry(&table, group));
         let thread = thread.map_err(engine("start a thread for the log"))?;
-        *self.store_thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
+        *self.store_thread.lock() = Some(thread);
         Ok(())
     }
 }
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 
     /// Closes the log after a failure. All later writes return the same error.
@@ -219,7 +217,7 @@ impl Shared {
                 (None, StoreState::DiskFull(error)) => return Err(error.clone()),
                 (None, StoreState::Busy) => {}
             }
-            memory = self.changed.wait(memory).unwrap_or_else(PoisonError::into_inner);
+            self.changed.wait(&mut memory);
         }
     }
 
@@ -266,8 +264,7 @@ impl Shared {
                     memory.store = StoreState::DiskFull(full);
                     self.changed.notify_all();
                     let open = |memory: &mut Memory| memory.closed.is_none();
-                    let waited = self.changed.wait_timeout_while(memory, DISK_FULL_RETRY_INTERVAL, open);
-                    let (mut memory, _) = waited.unwrap_or_else(PoisonError::into_inner);
+                    self.changed.wait_while_for(&mut memory, open, DISK_FULL_RETRY_INTERVAL);
                     if memory.closed.is_some() {
                         return;
                     }
@@ -363,7 +360,7 @@ impl Log for JournaledLog {
     }
 
     fn sync(&self) -> Result<(), LogError> {
-        let mut journal = self.journal();
+        let mut journal = self.journal.lock();
         let Some(pending) = self.shared.lock().writable()?.pending() else {
             return Ok(());
         };
@@ -396,7 +393,7 @@ impl Log for JournaledLog {
     }
 
     fn mark(&self) {
-        self.journal().mark();
+        self.journal.lock().mark();
     }
 }
 
@@ -410,12 +407,7 @@ impl Drop for JournaledLog {
     /// Waits a limited time for the store: the journal has all acknowledged writes.
     fn drop(&mut self) {
         self.shared.fail(LogError::Stopped);
-        if let Some(thread) = self
-            .store_thread
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
-        {
+        if let Some(thread) = self.store_thread.get_mut().take() {
             wait_for_thread(&thread, STORE_STOP_TIMEOUT);
         }
     }

@@ -2,8 +2,9 @@
 //! synced: [`MemoryLog::after_crash`] and [`MemoryLog::cut_power`] return what is left after a power cut.
 
 use std::collections::BTreeMap;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
@@ -106,7 +107,7 @@ impl MemoryLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 
@@ -217,14 +218,10 @@ impl Log for MemoryLog {
         };
         if let MemoryDisk::Slow(delay) = inner.disk {
             let slow = |inner: &mut Inner| matches!(inner.disk, MemoryDisk::Slow(_));
-            let waited = self.changed.wait_timeout_while(inner, delay, slow);
-            inner = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_while_for(&mut inner, slow, delay);
         }
         let hung = |inner: &mut Inner| inner.disk == MemoryDisk::Hung;
-        inner = self
-            .changed
-            .wait_while(inner, hung)
-            .unwrap_or_else(PoisonError::into_inner);
+        self.changed.wait_while(&mut inner, hung);
         check(&inner)?;
         let inner = &mut *inner;
         for write in inner.pending.drain(..covered) {

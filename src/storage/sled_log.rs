@@ -16,9 +16,9 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::BytesMut;
+use parking_lot::RwLock;
 
 use super::disk;
 use super::error::engine;
@@ -123,7 +123,7 @@ impl SledLog {
         let vote = log.load(MetaKey::Vote)?;
         log.vote_mark
             .check(vote.map(|vote| StoredVote::decode(&vote)).transpose()?)?;
-        *log.extent_mut() = extent;
+        *log.extent.write() = extent;
         // Also updates a vote mark that is behind.
         log.sync()?;
         disk::sync_parent(directory).map_err(engine("sync the directory of the log"))?;
@@ -200,14 +200,6 @@ impl SledLog {
         }
     }
 
-    fn extent(&self) -> RwLockReadGuard<'_, Extent> {
-        self.extent.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn extent_mut(&self) -> RwLockWriteGuard<'_, Extent> {
-        self.extent.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Removes a range of entries in batches of whole entries. The end of the log is removed backwards, so that a crash
     /// leaves no gap.
     fn remove(&self, keys: impl std::ops::RangeBounds<[u8; KEY_BYTES]>, backwards: bool) -> Result<(), LogError> {
@@ -269,7 +261,7 @@ impl Log for SledLog {
 
     fn append(&self, records: &[Record]) -> Result<(), LogError> {
         check_sizes(records)?;
-        let extent = self.extent().after_append(records)?;
+        let extent = self.extent.read().after_append(records)?;
         let mut batch = sled::Batch::default();
         for Record { index, bytes } in records {
             for (part, content) in record::parts(&record::encode_entry(*index, bytes)) {
@@ -283,14 +275,14 @@ impl Log for SledLog {
             self.let_cache_evict(*index, bytes.len());
         }
         // Updates only what an append changes: a purge step may have changed the rest meanwhile.
-        let mut current = self.extent_mut();
+        let mut current = self.extent.write();
         (current.begin, current.last) = (extent.begin, extent.last);
         Ok(())
     }
 
     fn truncate_after(&self, index: Option<u64>) -> Result<(), LogError> {
         // Locked during the removal, so that no reader gets a mixture of old and new entries.
-        let mut extent = self.extent_mut();
+        let mut extent = self.extent.write();
         let next = extent.after_truncation(index);
         self.end_mark.lower(next.end())?;
         let removed_from = next.last.map_or(next.first(), |last| last.saturating_add(1));
@@ -302,25 +294,25 @@ impl Log for SledLog {
     fn purge_to(&self, position: LogPosition) -> Result<(), LogError> {
         // The position is written first: after a crash, the entries up to it stay hidden and are removed later.
         self.save(MetaKey::Purged, &record::encode_position(position))?;
-        let mut extent = self.extent_mut();
+        let mut extent = self.extent.write();
         *extent = extent.after_purge(position);
         Ok(())
     }
 
     fn purge_step(&self) -> Result<bool, LogError> {
-        let Some((from, to)) = self.extent().purge_step() else {
+        let Some((from, to)) = self.extent.read().purge_step() else {
             return Ok(false);
         };
         self.remove(key(from, 0)..key(to, 0), false)?;
         let stored_from = self.first_stored()?;
-        let mut extent = self.extent_mut();
+        let mut extent = self.extent.write();
         extent.stored_from = stored_from.unwrap_or(u64::MAX).max(to).min(extent.first());
         Ok(extent.purge_step().is_some())
     }
 
     fn range(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Record>, LogError> {
         // Locked during the read, for a consistent result. Truncations wait for it, appends do not.
-        let extent = self.extent();
+        let extent = self.extent.read();
         let wanted = extent.clamp(start, end);
         let mut batch = BatchBuilder::new(wanted.start, bytes_max);
         for record in self.read(key(wanted.start, 0)..key(wanted.end, 0)) {
@@ -332,11 +324,11 @@ impl Log for SledLog {
     }
 
     fn last_index(&self) -> Option<u64> {
-        self.extent().last
+        self.extent.read().last
     }
 
     fn purged(&self) -> Option<LogPosition> {
-        self.extent().purged
+        self.extent.read().purged
     }
 
     fn sync(&self) -> Result<(), LogError> {
@@ -344,7 +336,7 @@ impl Log for SledLog {
         // Read before the flush, which does not cover later writes.
         let (truncations, end, vote) = (
             self.end_mark.truncations(),
-            self.extent().end(),
+            self.extent.read().end(),
             self.vote_mark.unmarked(),
         );
         self.database.flush().map_err(|error| broken("write the log", error))?;
@@ -366,7 +358,7 @@ impl Log for SledLog {
 impl Drop for SledLog {
     /// Updates the end mark, so that the next start notices even the loss of the last entry.
     fn drop(&mut self) {
-        let end = self.extent().end();
+        let end = self.extent.read().end();
         if self.database.flush().is_ok() && self.file.sync_data().is_ok() {
             end.into_iter().for_each(|end| self.end_mark.closed(end));
         }

@@ -195,8 +195,8 @@ impl Mixed {
         let others = (0..self.fleet.controllers.len()).filter(|place| *place != older);
         let endpoints: Vec<_> = std::iter::once(older).chain(others).map(admin).collect();
         let asks = ["cluster", "upgrade", "status", "-o", "json"];
-        let told = ask(&self.newer.program, &asks, &endpoints.join(",")).await.unwrap();
-        assert_eq!(told["finalized"], false, "{told}");
+        let report = ask(&self.newer.program, &asks, &endpoints.join(",")).await.unwrap();
+        assert_eq!(report["finalized"], false, "{report}");
         let alone = self.fleet.cli_at(older, &["cluster", "upgrade", "status"]).await;
         assert!(
             alone.code == 1 && alone.err.contains("does not support this command"),
@@ -420,15 +420,15 @@ impl Mixed {
             if !unit.runs() || unit.program != self.newer.program {
                 continue;
             }
-            let told = self
+            let report = self
                 .fleet
                 .cli_at(place, &["cluster", "upgrade", "status", "-o", "json"])
                 .await
                 .json();
-            let controllers = told["controllers"].as_array().cloned().unwrap_or_default();
+            let controllers = report["controllers"].as_array().cloned().unwrap_or_default();
             assert!(
                 controllers.iter().all(|controller| controller["state"] != "differs"),
-                "{told}"
+                "{report}"
             );
         }
     }

@@ -219,7 +219,14 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
     run_after_the_readme(&operations.replace("4.log &", listens)).await;
 
     let others = own_commands(&["alerts", "monitoring", "upgrades", "fleet", "security", "configuration"]);
+    let bench = script_of(
+        include_str!("../../src/guide/operations.md"),
+        "## Measure a cluster",
+        "\n## ",
+    );
     let edits = [
+        ("--clients 100 --for 30s", "--clients 2 --for 1s"),
+        ("--clients 1000", "--clients 10"),
         (
             "pilothouse events --follow",
             "timeout 1 pilothouse events --follow || [ $? = 124 ]",
@@ -241,5 +248,5 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
         ("cluster remove ID", "cluster remove 3 --yes"),
         ("admins ban NAME", "admins ban bob"),
     ];
-    run_after_the_readme(&edited(others, &edits)).await;
+    run_after_the_readme(&edited(bench + &others, &edits)).await;
 }

@@ -172,7 +172,7 @@ class Router:
             self.events.append(json.loads(line))
 
     def all(self, event):
-        return [told for told in self.events if told["event"] == event]
+        return [record for record in self.events if record["event"] == event]
 
     def holds(self, addresses, *, not_from=None):
         """Waits until the last list has exactly these addresses."""
@@ -190,9 +190,9 @@ class Router:
         code = self.process.wait(timeout=SOON_S)
         self.reads.join()
         assert code == 0, f"{self.name} exited with {code}"
-        assert all(told["addresses"] for told in self.all("list")), self.events
+        assert all(record["addresses"] for record in self.all("list")), self.events
         # A follower may still be writing the first list when the router connects.
-        assert {told["reason"] for told in self.all("refused")} <= {"not_ready"}, self.events
+        assert {record["reason"] for record in self.all("refused")} <= {"not_ready"}, self.events
         assert self.all("list_refused") == [], self.events
 
 

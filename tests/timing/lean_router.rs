@@ -192,9 +192,9 @@ impl LeanRouter {
                             connection.message(session, &say(FromRouter::Ack(ack)), false);
                         }
                         Some(Kind::Refused(_)) => return Ok(()),
-                        Some(Kind::Heartbeat(told)) => {
-                            patience = (TIMING.heartbeat_of(told.heartbeat_ms) * 10).min(SILENCE_MAX);
-                            self.spread = TIMING.spread_of(told.reconnect_spread_ms);
+                        Some(Kind::Heartbeat(heartbeat)) => {
+                            patience = (TIMING.heartbeat_of(heartbeat.heartbeat_ms) * 10).min(SILENCE_MAX);
+                            self.spread = TIMING.spread_of(heartbeat.reconnect_spread_ms);
                             let beat = RouterHeartbeat {
                                 held: held.clone(),
                                 ..RouterHeartbeat::default()

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use pilothouse::domain::session_pacing::heartbeat_ms;
 use pilothouse::router::config::RouterFile;
 use pilothouse::router::status::SessionState;
-use pilothouse::router::{Agent, Parts};
+use pilothouse::router::{Agent, AgentParts};
 use pilothouse::tls::{Security, TlsFile};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -67,7 +67,11 @@ impl Routers {
                 id: Some(id),
                 ..RouterFile::default()
             };
-            agents.push(Agent::start(file.validate().unwrap(), Parts::default()).await.unwrap());
+            agents.push(
+                Agent::start(file.validate().unwrap(), AgentParts::default())
+                    .await
+                    .unwrap(),
+            );
         }
         for number in 0..lean {
             let router = LeanRouter::new(format!("router-{number}"), &controller.pki, Arc::clone(&counts));

@@ -59,7 +59,7 @@ fn is_wanted(event: &Event, arguments: &EventsArguments) -> bool {
     event.is_audit() == arguments.audit
         && concerns(
             &event.source,
-            &event.told,
+            &event.record,
             arguments.router.as_ref().map(RouterId::as_str),
             since_ms,
         )
@@ -174,7 +174,7 @@ impl PrintedEvents {
             phase,
             severity,
             ..
-        } = &event.told;
+        } = &event.record;
         let condition = || (code.clone(), subject.clone());
         match Phase::from_name(phase) {
             _ if event.source != CLUSTER => true,
@@ -185,7 +185,7 @@ impl PrintedEvents {
     }
 
     fn is_first(&mut self, event: &Event) -> bool {
-        let name = (event.source.clone(), event.instance, event.told.number);
+        let name = (event.source.clone(), event.instance, event.record.number);
         if !self.names.insert(name.clone()) {
             return false;
         }
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     fn event(number: u64) -> Event {
-        let told = ReportedEvent {
+        let record = ReportedEvent {
             number,
             ..ReportedEvent::default()
         };
@@ -224,7 +224,7 @@ mod tests {
             source: "router edge-1".into(),
             instance: 0,
             reported_by: 1,
-            told,
+            record,
         }
     }
 
@@ -232,16 +232,16 @@ mod tests {
     fn shows_a_cluster_condition_once_from_several_controllers() {
         let mut shown = PrintedEvents::default();
         let mut shows = |reported_by, number, phase: &str, severity: &str| {
-            let told = ReportedEvent {
+            let record = ReportedEvent {
                 phase: phase.into(),
                 severity: severity.into(),
-                ..event(number).told
+                ..event(number).record
             };
             shown.is_new(&Event {
                 source: CLUSTER.into(),
                 instance: reported_by,
                 reported_by,
-                told,
+                record,
             })
         };
         let begins = [

@@ -18,6 +18,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::admin::change_request::Change as Wire;
 use pilothouse_proto::admin::{AddMember, ChangePlan, ChangeProgress, ChangeRequest};
 use pilothouse_rpc::client::ClientError;
+use pilothouse_rpc::status::LEADER_TOO_OLD;
 
 pub(super) async fn make(
     name: &'static str,
@@ -143,7 +144,7 @@ async fn is_wanted(asked: &ChangeRequest, change: &Change, console: Console) -> 
     if !change.dry_run && (change.yes || !may_lower) {
         return Ok(true);
     }
-    let is_too_old = |reason: &str| reason == "leader_too_old" || reason == Denial::Unknown.code();
+    let is_too_old = |reason: &str| reason == LEADER_TOO_OLD || reason == Denial::Unknown.code();
     match request(&change.reach, async |mut client| {
         Ok(client.plan_change(asked.clone()).await)
     })

@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 
 use pilothouse_conformance::server::{Connection, Event, FakeController, Service};
+use pilothouse_domain::negotiation::ProtocolVersion;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_proto::router::{ControllerList, FlatList, ListUpdate, ListVersion, Welcome};
@@ -21,10 +22,6 @@ use pilothouse_tls::Security;
 
 /// Capacity of the channel for responses.
 const ANSWERS_MAX: usize = 64;
-/// The protocol version with flat lists.
-const FLAT: u32 = 1;
-/// The protocol version with structured lists.
-const STRUCTURED: u32 = 2;
 /// Heartbeat interval that the imposter announces.
 const HEARTBEAT_MS: u32 = 1_000;
 
@@ -116,7 +113,7 @@ impl Claim {
             addresses: Vec::new(),
             index: self.flat_index(),
         };
-        sealed(FLAT, list.encode_to_vec())
+        sealed(ProtocolVersion::FLAT, list.encode_to_vec())
     }
 
     fn structured(&self) -> Vec<Kind> {
@@ -137,23 +134,26 @@ impl Claim {
             ..ControllerList::default()
         };
         let welcome = Welcome {
-            protocol: STRUCTURED,
+            protocol: ProtocolVersion::STRUCTURED.get(),
             cluster_id,
             controller_id,
             leader_hint: controller_id,
             heartbeat_ms: HEARTBEAT_MS,
             ..Welcome::default()
         };
-        vec![Kind::Welcome(welcome), sealed(STRUCTURED, list.encode_to_vec())]
+        vec![
+            Kind::Welcome(welcome),
+            sealed(ProtocolVersion::STRUCTURED, list.encode_to_vec()),
+        ]
     }
 }
 
 /// Adds a valid digest to a list, so that only its content is wrong.
-fn sealed(protocol: u32, list: Vec<u8>) -> Kind {
+fn sealed(protocol: ProtocolVersion, list: Vec<u8>) -> Kind {
     let digest = Some(list_codec::digest_to_wire(list_codec::digest(&list)));
     Kind::Update(ListUpdate {
         nonce: 1,
-        protocol,
+        protocol: protocol.get(),
         list: list.into(),
         digest,
         ..ListUpdate::default()

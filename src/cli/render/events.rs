@@ -30,7 +30,7 @@ pub struct Event {
     pub source: String,
     pub instance: u64,
     pub reported_by: u64,
-    pub told: ReportedEvent,
+    pub record: ReportedEvent,
 }
 
 /// Events, as `events -o json` prints them.
@@ -49,21 +49,21 @@ pub fn as_json(merged: &Events) -> impl Serialize {
 /// An event, as `events --follow -o json` prints it on one line.
 #[must_use]
 pub fn event_json(event: &Event) -> impl Serialize {
-    let told = &event.told;
+    let record = &event.record;
     object! {
-        time: rfc3339(told.at_ms),
-        at_ms: told.at_ms,
-        severity: &told.severity,
-        phase: &told.phase,
-        code: &told.code,
+        time: rfc3339(record.at_ms),
+        at_ms: record.at_ms,
+        severity: &record.severity,
+        phase: &record.phase,
+        code: &record.code,
         source: &event.source,
-        subject: &told.subject,
-        message: &told.message,
-        hint: &told.hint,
-        facts: told.facts.iter().map(|fact| (&fact.name, &fact.value)).collect::<BTreeMap<_, _>>(),
+        subject: &record.subject,
+        message: &record.message,
+        hint: &record.hint,
+        facts: record.facts.iter().map(|fact| (&fact.name, &fact.value)).collect::<BTreeMap<_, _>>(),
         reported_by: event.reported_by,
         instance: format!("{:016x}", event.instance),
-        number: told.number,
+        number: record.number,
     }
 }
 
@@ -73,28 +73,28 @@ impl Event {
             instance,
             source,
             reported_by,
-            told,
+            told: record,
         }: admin::Event,
     ) -> Option<Self> {
         Some(Self {
             source,
             instance,
             reported_by,
-            told: told?,
+            record: record?,
         })
     }
 
     #[must_use]
     pub fn is_audit(&self) -> bool {
-        self.told.code == AUDIT
+        self.record.code == AUDIT
     }
 
     fn is_over(&self) -> bool {
-        self.told.phase == Phase::Resolved.as_str()
+        self.record.phase == Phase::Resolved.as_str()
     }
 
     fn tone(&self) -> Tone {
-        match Severity::from_name(&self.told.severity) {
+        match Severity::from_name(&self.record.severity) {
             _ if self.is_over() => Tone::Plain,
             Some(Severity::Error) => Tone::Bad,
             Some(Severity::Warning) => Tone::Doubtful,
@@ -115,9 +115,9 @@ impl Event {
 
     fn what(&self) -> String {
         if self.is_over() {
-            format!("resolved: {}", self.told.message)
+            format!("resolved: {}", self.record.message)
         } else {
-            self.told.message.clone()
+            self.record.message.clone()
         }
     }
 }
@@ -131,14 +131,14 @@ pub fn merge(responses: Vec<admin::EventsResponse>, least: Severity) -> Events {
         dropped: 0,
     };
     for response in responses {
-        let matters = |event: &Event| Severity::from_name(&event.told.severity).is_none_or(|found| found >= least);
+        let matters = |event: &Event| Severity::from_name(&event.record.severity).is_none_or(|found| found >= least);
         merged
             .events
             .extend(response.events.into_iter().filter_map(Event::of).filter(matters));
         merged.not_asked = response.not_asked;
         merged.dropped += response.dropped;
     }
-    merged.events.sort_by_key(|event| event.told.at_ms);
+    merged.events.sort_by_key(|event| event.record.at_ms);
     merged
 }
 
@@ -150,13 +150,13 @@ pub fn table(events: &[Event], style: Style) -> String {
     }
     let mut table = Table::new(&["TIME", "SEVERITY", "WHO", "WHAT", "HINT"]);
     for event in events {
-        let told = &event.told;
+        let record = &event.record;
         let cells = [
-            rfc3339(told.at_ms),
-            told.severity.clone(),
+            rfc3339(record.at_ms),
+            record.severity.clone(),
             event.who(),
             event.what(),
-            told.hint.clone(),
+            record.hint.clone(),
         ];
         table.row(event.tone(), cells.into());
     }
@@ -168,7 +168,7 @@ pub fn table(events: &[Event], style: Style) -> String {
 pub fn line(event: &Event, style: Style) -> String {
     let ReportedEvent {
         at_ms, severity, hint, ..
-    } = &event.told;
+    } = &event.record;
     let text = format!("{}  {severity:7}  {}  {}", rfc3339(*at_ms), event.who(), event.what());
     let hint = if event.is_over() || hint.is_empty() {
         String::new()
@@ -192,7 +192,7 @@ mod tests {
     use pilothouse_proto::router::Fact;
 
     fn event(at_ms: u64, severity: &str, phase: &str, source: &str) -> admin::Event {
-        let told = ReportedEvent {
+        let record = ReportedEvent {
             number: at_ms,
             at_ms: 1_700_000_000_000 + at_ms,
             phase: phase.into(),
@@ -210,7 +210,7 @@ mod tests {
             instance: 0xab,
             source: source.into(),
             reported_by: 2,
-            told: Some(told),
+            told: Some(record),
         }
     }
 
@@ -253,7 +253,7 @@ mod tests {
             merge(responses(), least)
                 .events
                 .iter()
-                .map(|event| event.told.at_ms % 10_000)
+                .map(|event| event.record.at_ms % 10_000)
                 .collect::<Vec<_>>()
         };
         assert_eq!(sources(Severity::Info), [1_000, 2_000, 9_000]);

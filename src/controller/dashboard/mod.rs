@@ -188,7 +188,7 @@ async fn events(this: Shared, Query(filter): Query<EventFilter>) -> Answer {
         all.not_asked = page.not_asked;
     }
     all.events
-        .sort_by_key(|event| event.told.as_ref().map(|told| told.at_ms));
+        .sort_by_key(|event| event.told.as_ref().map(|record| record.at_ms));
     Ok(Json(json!(all)))
 }
 
@@ -229,7 +229,7 @@ impl Dashboard {
                 event
                     .told
                     .as_ref()
-                    .is_some_and(|told| concerns(&event.source, told, filter.router.as_deref(), filter.since_ms))
+                    .is_some_and(|record| concerns(&event.source, record, filter.router.as_deref(), filter.since_ms))
             });
             page
         });

@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tonic::{Code, Status};
 
 use super::{Decision, FORWARD_WITHIN, FORWARDED_MAX, decision};
+use crate::leader::{Leader, Location};
 use crate::peers;
 use pilothouse_domain::command::Registration;
 use pilothouse_domain::ids::ControllerId;
@@ -28,9 +29,9 @@ pub(super) struct RegistrationToForward {
 }
 
 /// Forwards registrations until the queue is closed.
-pub(super) async fn run(node: Node, mut queue: mpsc::Receiver<RegistrationToForward>) {
+pub(super) async fn run(way: Leader, mut queue: mpsc::Receiver<RegistrationToForward>) {
     let (mut batch, mut calls) = (Vec::<RegistrationToForward>::new(), FuturesUnordered::new());
-    let (mut status, mut leader) = (node.status(), None);
+    let mut leader = None;
     loop {
         tokio::select! {
             received = queue.recv_many(&mut batch, FORWARDED_MAX), if calls.len() < CALLS_MAX => {
@@ -39,23 +40,22 @@ pub(super) async fn run(node: Node, mut queue: mpsc::Receiver<RegistrationToForw
                 }
                 // Registrations whose clients have given up are not forwarded.
                 batch.retain(|waiting| !waiting.answer.is_closed());
-                leader = node.status().borrow().leader;
-                calls.push(forward(&node, leader, std::mem::take(&mut batch)));
+                let batch = std::mem::take(&mut batch);
+                // Without another leader, the callers repeat them.
+                if let Location::At(at) = way.locate() {
+                    leader = Some(at);
+                    calls.push(forward(way.node(), at, batch));
+                }
             }
             Some(()) = calls.next() => {}
             // The old leader may hang. Its registrations are repeated at once, which is safe.
-            Ok(_) = status.wait_for(|raft| raft.leader.is_some() && raft.leader != leader), if !calls.is_empty() => {
-                calls.clear();
-            }
+            () = way.moved_from(leader), if !calls.is_empty() => calls.clear(),
         }
     }
 }
 
 /// Forwards registrations to this leader. Those that get no answer are repeated by their callers.
-async fn forward(node: &Node, leader: Option<ControllerId>, batch: Vec<RegistrationToForward>) {
-    let Some(leader) = leader.filter(|leader| node.me().id != Some(*leader)) else {
-        return;
-    };
+async fn forward(node: &Node, leader: ControllerId, batch: Vec<RegistrationToForward>) {
     let answers = match batch.as_slice() {
         [] => return,
         [_] => Ok(vec![None]),

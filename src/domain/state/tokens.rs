@@ -218,8 +218,8 @@ mod tests {
             assert_eq!(refusal, TokenRefusal::WrongSecret);
             let unknown = redeem(&mut state, time, redemption(2)).unwrap_err();
             assert_eq!(unknown, TokenRefusal::Unknown);
-            let told = |refusal: TokenRefusal| (refusal.public_code(), refusal.public_message(), refusal.hint());
-            assert_eq!(told(refusal), told(unknown));
+            let public = |refusal: TokenRefusal| (refusal.public_code(), refusal.public_message(), refusal.hint());
+            assert_eq!(public(refusal), public(unknown));
         }
     }
 

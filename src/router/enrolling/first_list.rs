@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::agent::{Agent, AgentError, Parts};
+use crate::agent::{Agent, AgentError, AgentParts};
 use crate::config::RouterConfig;
 use crate::status::{AgentStatus, HeldStatus, SessionState, SessionStatus};
 use pilothouse_ops::events::Event;
@@ -35,7 +35,7 @@ pub async fn first_list(config: RouterConfig, within: Duration) -> Result<HeldSt
         alerts: Vec::new(),
         ..config
     };
-    let agent = Agent::start(quiet, Parts::default()).await?;
+    let agent = Agent::start(quiet, AgentParts::default()).await?;
     let mut status = agent.status();
     let settling = status.wait_for(|status| settled(status).is_some());
     let held = match tokio::time::timeout(within, settling).await {

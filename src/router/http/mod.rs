@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::listen::ApiListener;
 pub use self::listen::listen;
-use crate::agent::{Agent, AgentError, Parts};
+use crate::agent::{Agent, AgentError, AgentParts};
 use crate::config::{HttpListen, RouterConfig};
 use crate::side_tasks::SideTasks;
 use pilothouse_ops::{HttpService, ReadySignal};
@@ -37,7 +37,10 @@ impl Agent {
 /// alive without doing anything.
 pub async fn run(config: RouterConfig, ready: ReadySignal, stop: CancellationToken) -> Result<(), AgentError> {
     let http = config.http.clone();
-    let Some(started) = stop.run_until_cancelled(Agent::start(config, Parts::default())).await else {
+    let Some(started) = stop
+        .run_until_cancelled(Agent::start(config, AgentParts::default()))
+        .await
+    else {
         return Ok(());
     };
     let mut agent = started?;

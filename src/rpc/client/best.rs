@@ -124,12 +124,12 @@ mod tests {
             panic!("named")
         };
         assert_eq!(tried.len(), 2);
-        let told = most_telling(vec![
+        let chosen = most_telling(vec![
             silent("a"),
             refused(NOT_MEMBER),
             refused("wrong_role"),
             silent("b"),
         ]);
-        assert!(matches!(told, ClientError::Refused { reason, .. } if reason == "wrong_role"));
+        assert!(matches!(chosen, ClientError::Refused { reason, .. } if reason == "wrong_role"));
     }
 }

@@ -47,7 +47,7 @@ impl EventStream {
     /// connection failed.
     pub async fn next(&mut self) -> Result<Option<EventsResponse>, ClientError> {
         match tokio::time::timeout(EVENTS_TIMEOUT, self.stream.message()).await {
-            Ok(Ok(told)) => Ok(told),
+            Ok(Ok(message)) => Ok(message),
             Ok(Err(status)) => Err(refused(self.at.clone(), &status)),
             Err(_) => {
                 let message = format!("no response within {EVENTS_TIMEOUT:?}");

@@ -22,8 +22,8 @@ pub fn report(page: &Page, instance: u64, source: &str) -> Option<wire::EventRep
     let events: Vec<_> = first
         .map(|recorded| to_wire(EventRecord::of(recorded, instance, source)))
         .collect();
-    let told = !events.is_empty() || page.dropped > 0;
-    told.then_some(wire::EventReport {
+    let has_news = !events.is_empty() || page.dropped > 0;
+    has_news.then_some(wire::EventReport {
         instance,
         dropped: page.dropped,
         events,
@@ -35,12 +35,13 @@ pub fn report(page: &Page, instance: u64, source: &str) -> Option<wire::EventRep
 pub fn reported(report: wire::EventReport, source: &str, now: Duration) -> Vec<EventRecord> {
     let instance = report.instance;
     let first = report.events.into_iter().take(EVENTS_PER_REPORT_MAX);
-    let told = first.filter_map(|event| from_wire(event, instance, source));
-    told.map(|told| EventRecord {
-        at: within_reason(told.at, now),
-        ..told
-    })
-    .collect()
+    let records = first.filter_map(|event| from_wire(event, instance, source));
+    records
+        .map(|record| EventRecord {
+            at: within_reason(record.at, now),
+            ..record
+        })
+        .collect()
 }
 
 /// Creates the list of conditions that are active on a router, for its heartbeat. A router has fewer conditions than
@@ -71,13 +72,13 @@ pub fn conditions_from_wire(conditions: wire::Conditions, source: &str, now: Dur
 
 /// Creates the message for an operator, with the controller that the event was reported to.
 #[must_use]
-pub fn to_admin(told: EventRecord, reported_by: u64) -> admin::Event {
-    let (instance, source) = (told.instance, told.source.clone());
+pub fn to_admin(record: EventRecord, reported_by: u64) -> admin::Event {
+    let (instance, source) = (record.instance, record.source.clone());
     admin::Event {
         instance,
         source,
         reported_by,
-        told: Some(to_wire(told)),
+        told: Some(to_wire(record)),
     }
 }
 
@@ -94,17 +95,17 @@ pub fn kept(event: admin::Event) -> Option<EventRecord> {
     from_wire(event.told?, event.instance, &event.source)
 }
 
-fn to_wire(told: EventRecord) -> wire::ReportedEvent {
+fn to_wire(record: EventRecord) -> wire::ReportedEvent {
     wire::ReportedEvent {
-        number: told.number,
-        at_ms: millis(told.at),
-        phase: told.phase.as_str().to_owned(),
-        severity: told.severity.as_str().to_owned(),
-        code: told.code,
-        subject: told.subject,
-        message: told.message,
-        hint: told.hint,
-        facts: told
+        number: record.number,
+        at_ms: millis(record.at),
+        phase: record.phase.as_str().to_owned(),
+        severity: record.severity.as_str().to_owned(),
+        code: record.code,
+        subject: record.subject,
+        message: record.message,
+        hint: record.hint,
+        facts: record
             .facts
             .into_iter()
             .map(|(name, value)| wire::Fact { name, value })
@@ -119,7 +120,7 @@ fn within_reason(at: Duration, now: Duration) -> Duration {
 
 /// Returns `None` if the event has no number or no code.
 fn from_wire(event: wire::ReportedEvent, instance: u64, source: &str) -> Option<EventRecord> {
-    let told = EventRecord {
+    let record = EventRecord {
         instance,
         number: Some(event.number).filter(|number| *number > 0)?,
         at: Duration::from_millis(event.at_ms),
@@ -133,7 +134,7 @@ fn from_wire(event: wire::ReportedEvent, instance: u64, source: &str) -> Option<
         hint: event.hint,
         facts: event.facts.into_iter().map(|fact| (fact.name, fact.value)).collect(),
     };
-    Some(told.bounded())
+    Some(record.bounded())
 }
 
 #[cfg(test)]
@@ -168,15 +169,15 @@ mod tests {
     fn reported_events_equal_the_recorded_ones() {
         let page = page(2, "empty");
         let report = report(&page, 7, "router edge-1").unwrap();
-        let told = reported(report, "router edge-1", NOW);
+        let records = reported(report, "router edge-1", NOW);
         assert_eq!(
-            told,
+            records,
             page.events
                 .iter()
                 .map(|one| EventRecord::of(one, 7, "router edge-1"))
                 .collect::<Vec<_>>()
         );
-        assert_eq!(kept(to_admin(told[0].clone(), 1)).as_ref(), Some(&told[0]));
+        assert_eq!(kept(to_admin(records[0].clone(), 1)).as_ref(), Some(&records[0]));
         assert_eq!(super::report(&Page::default(), 7, "router edge-1"), None);
         assert!(
             super::report(
@@ -204,12 +205,12 @@ mod tests {
             phase: Phase::Started,
             ..page(1, "full").events[0].clone()
         };
-        let told = conditions_from_wire(
+        let records = conditions_from_wire(
             conditions(std::slice::from_ref(&lasting), 7, "router edge-1"),
             "router edge-1",
             NOW,
         );
-        assert_eq!(told, [EventRecord::of(&lasting, 7, "router edge-1")]);
+        assert_eq!(records, [EventRecord::of(&lasting, 7, "router edge-1")]);
         let many = conditions(&page(100, &"é".repeat(100_000)).events, 7, "router edge-1");
         assert_eq!(many.events.len(), EVENTS_PER_REPORT_MAX);
         assert!(
@@ -235,7 +236,7 @@ mod tests {
         };
         let nothing = wire::ReportedEvent::default();
         let events = vec![event, nothing];
-        let told = reported(
+        let records = reported(
             wire::EventReport {
                 instance: 7,
                 dropped: 0,
@@ -245,10 +246,10 @@ mod tests {
             NOW,
         );
         assert_eq!(
-            (told.len(), told[0].source.as_str(), told[0].severity),
+            (records.len(), records[0].source.as_str(), records[0].severity),
             (1, "router edge-1", Severity::Warning)
         );
-        assert!(told[0].message.chars().count() == 400 && told[0].facts.len() == 8);
+        assert!(records[0].message.chars().count() == 400 && records[0].facts.len() == 8);
     }
 
     #[test]

@@ -72,8 +72,8 @@ pub fn welcome(info: &ServingInfo, agreed: &NegotiatedTerms, leader: LeaderView,
         cluster_id: info.cluster.to_bytes().to_vec(),
         controller_id: info.me.get(),
         leader_hint: leader.leader.map_or(0, pilothouse_domain::ids::ControllerId::get),
-        heartbeat_ms: millis(intervals.heartbeat),
-        reconnect_spread_ms: millis(intervals.reconnect_spread),
+        heartbeat_ms: wire_ms(intervals.heartbeat),
+        reconnect_spread_ms: wire_ms(intervals.reconnect_spread),
     })
 }
 
@@ -120,7 +120,7 @@ pub fn hello_missing(waited: Duration) -> Kind {
 #[must_use]
 pub fn not_serving(why: NotServing) -> Kind {
     let mut refused = refused(not_serving_reason(why), why.to_string(), not_serving_hint(why), None);
-    refused.retry_after_ms = millis(match why {
+    refused.retry_after_ms = wire_ms(match why {
         NotServing::Banned => BANNED_RETRY_AFTER,
         NotServing::TooOften { retry_after_ms } => Duration::from_millis(retry_after_ms),
         _ => RETRY_AFTER,
@@ -170,7 +170,7 @@ pub fn goodbye(farewell: Farewell) -> Kind {
         move_to,
         reason: reason.to_owned(),
         hint: hint.to_owned(),
-        retry_after_ms: millis(retry_after),
+        retry_after_ms: wire_ms(retry_after),
     })
 }
 
@@ -216,8 +216,8 @@ pub fn heartbeat(
         leader_contact_age_ms: leader.contact_age.map_or(u64::MAX, timing::millis),
         leader_hint: leader.leader.map_or(0, pilothouse_domain::ids::ControllerId::get),
         committed: committed.map(list_version_to_wire),
-        heartbeat_ms: millis(intervals.heartbeat),
-        reconnect_spread_ms: millis(intervals.reconnect_spread),
+        heartbeat_ms: wire_ms(intervals.heartbeat),
+        reconnect_spread_ms: wire_ms(intervals.reconnect_spread),
     })
 }
 
@@ -252,6 +252,6 @@ pub fn record_heartbeat(live: &LiveSession, heartbeat: wire::RouterHeartbeat) {
     });
 }
 
-fn millis(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+fn wire_ms(duration: Duration) -> u32 {
+    u32::try_from(timing::millis(duration)).unwrap_or(u32::MAX)
 }

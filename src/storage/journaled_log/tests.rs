@@ -309,7 +309,7 @@ fn reads_and_writes_do_not_wait_for_a_sync() {
     let store = Arc::new(Failing::new(MemoryLog::new()));
     let log = Arc::new(open(folder.path(), &store, IoMode::Threads));
     // Locked like this while a sync hangs.
-    let held = log.journal();
+    let held = log.journal.lock();
     let used = Arc::clone(&log);
     let read = soon("writes and reads", move || {
         used.append(&[record(0, 1), record(1, 1), record(2, 1)]).unwrap();

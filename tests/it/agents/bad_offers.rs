@@ -5,7 +5,7 @@ use pilothouse::proto::router::FlatList;
 use pilothouse::proto::router::controller_message::Kind;
 use pilothouse::proto::router::router_message::Kind as FromRouter;
 use pilothouse::proto::router::{ControllerHeartbeat, ListUpdate};
-use pilothouse::router::{Agent, Parts, Timing};
+use pilothouse::router::{Agent, AgentParts, Timing};
 use prost::Message;
 
 use super::scripted::{CLUSTER, Controller, Manner, offer, sealed};
@@ -154,7 +154,7 @@ async fn heartbeat_recovers_a_lost_list() {
         heartbeat: (SOON * 2, SOON * 2),
         ..TIMING
     };
-    let parts = Parts { timing, ..parts() };
+    let parts = AgentParts { timing, ..parts() };
     let agent = Agent::start(config(dir.path(), &[&controller.endpoint], 1), parts)
         .await
         .unwrap();

@@ -12,7 +12,7 @@ use pilothouse::ops::events::Kind;
 use pilothouse::proto::router::controller_message::Kind as FromController;
 use pilothouse::router::list_store::{Disk, HostDisk};
 use pilothouse::router::status::Source;
-use pilothouse::router::{Agent, ConnectError, Connected, Connector, Parts, TcpConnector};
+use pilothouse::router::{Agent, AgentParts, ConnectError, Connected, Connector, TcpConnector};
 
 use super::scripted::{CLUSTER, Controller, Manner, offer};
 use super::sessions::pair;
@@ -66,7 +66,7 @@ async fn agent_restarts_after_a_panic_and_subscribers_keep_the_list() {
 
     let faulty = Arc::new(Faulty::default());
     faulty.panics_next();
-    let parts = Parts {
+    let parts = AgentParts {
         connector: Some(faulty),
         ..parts()
     };
@@ -95,7 +95,7 @@ async fn unsaved_list_survives_panics_of_the_agent() {
     let controller = Controller::start(1, Manner::Proper).await;
     let me = (1, &controller.endpoint);
     let (connector, disk) = (Arc::new(Faulty::default()), Arc::new(Flawed::default()));
-    let parts = Parts {
+    let parts = AgentParts {
         connector: Some(connector.clone()),
         disk: disk.clone(),
         ..parts()

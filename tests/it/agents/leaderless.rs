@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pilothouse::domain::retry::Backoff;
 use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::router::{Agent, Parts, Timing};
+use pilothouse::router::{Agent, AgentParts, Timing};
 
 use super::sessions::pair;
 use super::{TIMING, agent, becomes, config, holds, open, parts};
@@ -48,7 +48,7 @@ async fn stays_on_its_controller_when_no_controller_has_a_leader() {
         };
         let timing = Timing { improve, ..TIMING };
         // The longest random pause, so that the count does not depend on chance.
-        let parts = Parts {
+        let parts = AgentParts {
             timing,
             random: Arc::new(|| u32::MAX),
             ..parts()

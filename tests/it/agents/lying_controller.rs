@@ -8,7 +8,7 @@ use pilothouse::proto::router::controller_message::Kind;
 use pilothouse::proto::router::router_message::Kind as FromRouter;
 use pilothouse::router::keeper::Verifier;
 use pilothouse::router::status::AgentStatus;
-use pilothouse::router::{Agent, Parts};
+use pilothouse::router::{Agent, AgentParts};
 use pilothouse::rpc::list_codec;
 
 use super::scripted::{CLUSTER, Controller, Manner, offer, offer_that_retires};
@@ -96,7 +96,7 @@ async fn rejects_every_list_that_only_one_controller_signed() {
     let (security, mut nonce) = (pki.security("router/edge-1"), 10);
     let verifier = Verifier::by(move || security.store().cloned());
     for life in ["before a restart", "after a restart"] {
-        let parts = Parts {
+        let parts = AgentParts {
             verifier: Some(verifier.clone()),
             ..parts()
         };
@@ -115,7 +115,7 @@ async fn rejects_every_list_that_only_one_controller_signed() {
     }
     let agent = Agent::start(
         config(dir.path(), &[at[2]], 3),
-        Parts {
+        AgentParts {
             verifier: Some(verifier),
             ..parts()
         },

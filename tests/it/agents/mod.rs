@@ -19,7 +19,7 @@ use pilothouse::domain::endpoint::Endpoint;
 use pilothouse::domain::retry::Backoff;
 use pilothouse::router::config::{RouterConfig, RouterFile};
 use pilothouse::router::status::{AgentStatus, SessionState};
-use pilothouse::router::{Agent, Parts, Timing};
+use pilothouse::router::{Agent, AgentParts, Timing};
 use pilothouse::tls::TlsFile;
 
 use crate::support::{SOON, eventually, expect};
@@ -58,11 +58,11 @@ fn config(data_dir: &Path, seeds: &[&Endpoint], sessions: usize) -> RouterConfig
     .unwrap()
 }
 
-fn parts() -> Parts {
-    Parts {
+fn parts() -> AgentParts {
+    AgentParts {
         timing: TIMING,
         random: Arc::new(rand::random),
-        ..Parts::default()
+        ..AgentParts::default()
     }
 }
 

@@ -15,7 +15,7 @@ use pilothouse::proto::router::controller_message::Kind;
 use pilothouse::proto::router::router_message::Kind as FromRouter;
 use pilothouse::router::config::RouterConfig;
 use pilothouse::router::list_store;
-use pilothouse::router::{Agent, ConnectError, Connected, Connector, Parts, TcpConnector, Timing};
+use pilothouse::router::{Agent, AgentParts, ConnectError, Connected, Connector, TcpConnector, Timing};
 use tokio::net::TcpListener;
 
 use super::scripted::{CLUSTER, Controller, Manner, offer, offer_that_retires};
@@ -59,7 +59,7 @@ async fn rejects_an_outsiders_list_while_a_member_may_answer() {
         before.stop().await;
 
         // The router waits for a mute member during the whole test, because it may still answer.
-        let parts = Parts {
+        let parts = AgentParts {
             timing: Timing {
                 welcome: SOON * 2,
                 ..TIMING
@@ -203,7 +203,7 @@ async fn finds_an_unlisted_member_while_outsiders_hold_all_sessions() {
     ];
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let seed: Endpoint = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
-    let parts = Parts {
+    let parts = AgentParts {
         timing: Timing {
             second_opinion: Duration::from_secs(10),
             ..TIMING
@@ -234,7 +234,7 @@ async fn dials_a_seed_again_that_leads_to_no_leader() {
     let _unreachable = awaited_member(dir.path()).await;
     let leftover = Controller::start(9, Manner::Proper).await;
     leftover.loses_its_leader(0);
-    let parts = Parts {
+    let parts = AgentParts {
         timing: Timing {
             redial_seed: Duration::from_millis(200),
             ..TIMING
@@ -274,7 +274,7 @@ async fn outsider_cannot_delay_the_search_for_a_member() {
         },
         ..TIMING
     };
-    let parts = Parts {
+    let parts = AgentParts {
         timing,
         random: Arc::new(|| u32::MAX),
         ..parts()
@@ -321,7 +321,7 @@ async fn retired_controller_cannot_hide_behind_protocol_1_over_tls() {
     drop((first, member));
 
     let retired = Controller::start(0, Manner::Old).await;
-    let parts = Parts {
+    let parts = AgentParts {
         connector: Some(Arc::new(Certified(1))),
         ..parts()
     };

@@ -8,7 +8,7 @@ use pilothouse::proto::router::controller_message::Kind;
 use pilothouse::proto::router::router_message::Kind as FromRouter;
 use pilothouse::proto::router::{ControllerHeartbeat, Goodbye};
 use pilothouse::router::config::{OutputFile, RouterConfig, RouterFile};
-use pilothouse::router::{Agent, Parts, Timing};
+use pilothouse::router::{Agent, AgentParts, Timing};
 
 use super::scripted::{CLUSTER, Controller, Manner, offer};
 use super::{TIMING, agent, becomes, config, holds, open, parts};
@@ -105,7 +105,7 @@ async fn superseded_router_waits_long_before_it_reconnects() {
         base: Duration::from_secs(4),
         cap: Duration::from_secs(8),
     };
-    let parts = Parts {
+    let parts = AgentParts {
         timing: Timing { superseded, ..TIMING },
         ..parts()
     };
@@ -177,7 +177,7 @@ async fn dials_a_seed_while_the_listed_controllers_hang() {
     before.stop().await;
 
     let dials = seed.dials();
-    let parts = Parts {
+    let parts = AgentParts {
         timing: Timing {
             welcome: SOON * 2,
             ..TIMING
@@ -287,7 +287,7 @@ async fn controller_can_slow_down_heartbeats_within_a_session() {
         ..TIMING
     };
     let config = config(dir.path(), &[&controller.endpoint], 1);
-    let agent = Agent::start(config, Parts { timing, ..parts() }).await.unwrap();
+    let agent = Agent::start(config, AgentParts { timing, ..parts() }).await.unwrap();
     becomes(&agent, "it is connected", |status| {
         holds(status, "1.5") && open(status) == [1]
     })
@@ -312,7 +312,7 @@ async fn single_controller_cannot_withhold_newer_lists() {
         ..TIMING
     };
     let config = config(dir.path(), &[&withholds.endpoint], 1);
-    let agent = Agent::start(config, Parts { timing, ..parts() }).await.unwrap();
+    let agent = Agent::start(config, AgentParts { timing, ..parts() }).await.unwrap();
     becomes(&agent, "it is connected to one of them", |status| {
         holds(status, "1.5") && open(status) == [1]
     })
@@ -330,7 +330,7 @@ async fn new_list_does_not_cut_the_reconnect_spread_short() {
         stable: Duration::ZERO,
         ..TIMING
     };
-    let parts = Parts {
+    let parts = AgentParts {
         timing,
         random: std::sync::Arc::new(|| u32::MAX),
         ..parts()

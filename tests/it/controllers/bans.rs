@@ -6,7 +6,7 @@ use pilothouse::domain::ids::RouterId;
 use pilothouse::proto::admin::ListRoutersRequest;
 use pilothouse::proto::router::WatchRequest;
 use pilothouse::proto::router::register_response::Effect;
-use pilothouse::router::{Agent, Parts, Timing};
+use pilothouse::router::{Agent, AgentParts, Timing};
 use pilothouse::rpc::status::reason_of;
 use tonic::Code;
 
@@ -146,9 +146,9 @@ async fn banned_router_keeps_its_list_and_reconnects_after_the_ban() {
         retry_after_max: Duration::from_millis(300),
         ..Timing::DEFAULT
     };
-    let parts = Parts {
+    let parts = AgentParts {
         timing,
-        ..Parts::default()
+        ..AgentParts::default()
     };
     let router = Agent::start(file.validate().unwrap(), parts).await.unwrap();
     let status = router.status();

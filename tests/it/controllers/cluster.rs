@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pilothouse::controller::config::{ControllerConfig, ControllerFile, InitialMemberFile, ListenFile, UpgradeFile};
 use pilothouse::controller::listeners::{AdminSocket, Listeners};
-use pilothouse::controller::{Parts, RunningController};
+use pilothouse::controller::{ControllerParts, RunningController};
 use pilothouse::domain::endpoint::Endpoint;
 use pilothouse::domain::ids::ControllerId;
 use pilothouse::ops::config::AlertsConfig;
@@ -90,7 +90,7 @@ pub(super) struct Cluster {
     pub(super) clocks: Clocks,
     /// `None` for plain text.
     pub(super) pki: Option<Pki>,
-    parts: Parts,
+    parts: ControllerParts,
     upgrade: UpgradeFile,
     directory: TempDir,
 }
@@ -98,15 +98,15 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Founds a cluster and waits until every controller serves routers.
     pub(super) async fn of(size: usize) -> Self {
-        Self::with(size, Parts::default()).await
+        Self::with(size, ControllerParts::default()).await
     }
 
-    pub(super) async fn with(size: usize, parts: Parts) -> Self {
+    pub(super) async fn with(size: usize, parts: ControllerParts) -> Self {
         Self::speaking(size, parts, None, UpgradeFile::default()).await
     }
 
     /// The same, with upgrades that are finalized automatically after this many seconds.
-    pub(super) async fn finalizing(size: usize, parts: Parts, after_s: u64) -> Self {
+    pub(super) async fn finalizing(size: usize, parts: ControllerParts, after_s: u64) -> Self {
         Self::speaking(
             size,
             parts,
@@ -120,10 +120,16 @@ impl Cluster {
 
     /// The same over TLS, with certificates of an authority of its own.
     pub(super) async fn secure(size: usize) -> Self {
-        Self::speaking(size, Parts::default(), Some(Pki::new()), UpgradeFile::default()).await
+        Self::speaking(
+            size,
+            ControllerParts::default(),
+            Some(Pki::new()),
+            UpgradeFile::default(),
+        )
+        .await
     }
 
-    async fn speaking(size: usize, parts: Parts, pki: Option<Pki>, upgrade: UpgradeFile) -> Self {
+    async fn speaking(size: usize, parts: ControllerParts, pki: Option<Pki>, upgrade: UpgradeFile) -> Self {
         let network = Network::default();
         let directory = TempDir::new().unwrap();
         let clocks = Clocks::default();
@@ -336,7 +342,7 @@ impl Cluster {
         .await
     }
 
-    fn parts(&self, peer: SocketAddr) -> Parts {
+    fn parts(&self, peer: SocketAddr) -> ControllerParts {
         let dialer = self.pki.is_none().then(|| self.network.dialer(peer.port()));
         // A test that ends deletes the directories of controllers that still run.
         let on_fatal = Some(OnFatal::call(|_| {}));
@@ -344,7 +350,7 @@ impl Cluster {
             clock: self.clocks.of(peer.port(), self.parts.raft.clock.clone()),
             ..self.parts.raft.clone()
         };
-        Parts {
+        ControllerParts {
             raft,
             dialer,
             on_fatal,

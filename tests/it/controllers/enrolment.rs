@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use pilothouse::controller::Parts;
+use pilothouse::controller::ControllerParts;
 use pilothouse::controller::rate_limits::FAILED_ENROLMENTS_PER_TOKEN;
 use pilothouse::domain::ids::RouterId;
 use pilothouse::ops::events::Event;
@@ -57,14 +57,14 @@ impl ClusterTrust for FakeIssuer {
     }
 }
 
-fn parts() -> Parts {
+fn parts() -> ControllerParts {
     let enrolling = EnrolmentAuthority {
         issuer: Some(Arc::new(FakeIssuer)),
         trust: Some(Arc::new(FakeIssuer)),
     };
-    Parts {
+    ControllerParts {
         enrolling: Some(enrolling),
-        ..Parts::default()
+        ..ControllerParts::default()
     }
 }
 
@@ -370,9 +370,9 @@ async fn enrolment_names_a_missing_issuer_or_certificate() {
     };
     let cluster = Cluster::with(
         1,
-        Parts {
+        ControllerParts {
             enrolling: Some(enrolling),
-            ..Parts::default()
+            ..ControllerParts::default()
         },
     )
     .await;

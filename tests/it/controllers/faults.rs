@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use pilothouse::controller::routers::SessionTimeouts;
-use pilothouse::controller::{ControllerError, Parts};
+use pilothouse::controller::{ControllerError, ControllerParts};
 use pilothouse::domain::membership_change::Step;
 use pilothouse::proto::router::controller_message::Kind;
 use pilothouse::proto::router::router_message::Kind as Says;
@@ -109,9 +109,9 @@ async fn panic_in_a_task_ends_the_controller_and_names_the_task() {
     let codec = Codec::with_encoder(|_, _| panic!("planted"));
     let mut cluster = Cluster::with(
         0,
-        Parts {
+        ControllerParts {
             codec,
-            ..Parts::default()
+            ..ControllerParts::default()
         },
     )
     .await;
@@ -149,9 +149,9 @@ async fn panic_in_a_session_ends_the_controller() {
     };
     let mut cluster = Cluster::with(
         1,
-        Parts {
+        ControllerParts {
             raft,
-            ..Parts::default()
+            ..ControllerParts::default()
         },
     )
     .await;
@@ -179,9 +179,9 @@ async fn isolated_follower_does_not_name_its_former_leader() {
     };
     let cluster = Cluster::with(
         3,
-        Parts {
+        ControllerParts {
             session_timeouts,
-            ..Parts::default()
+            ..ControllerParts::default()
         },
     )
     .await;

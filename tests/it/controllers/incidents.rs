@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use pilothouse::controller::Parts;
+use pilothouse::controller::ControllerParts;
 use pilothouse::controller::findings::Patience;
 use pilothouse::ops::events::Event;
 use pilothouse::proto::admin::{AddMember, change_request::Change};
@@ -16,9 +16,9 @@ use super::webhooks::posted;
 use crate::support::fleet::cli;
 
 /// Reports conditions almost at once.
-pub(super) fn fast_reports() -> Parts {
+pub(super) fn fast_reports() -> ControllerParts {
     let soon = Duration::from_millis(500);
-    Parts {
+    ControllerParts {
         patience: Patience {
             no_leader: soon,
             member_down: soon,
@@ -26,7 +26,7 @@ pub(super) fn fast_reports() -> Parts {
             steady: soon,
             router_lost: soon,
         },
-        ..Parts::default()
+        ..ControllerParts::default()
     }
 }
 

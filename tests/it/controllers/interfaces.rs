@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 
 use pilothouse::controller::listeners::AdminSocket;
-use pilothouse::controller::{ControllerError, Parts};
+use pilothouse::controller::{ControllerError, ControllerParts};
 use pilothouse::net::connect_to;
 use pilothouse::proto::admin::{ChangeRequest, Readdress, change_request::Change};
 use pilothouse::rpc::client::{AdminClient, ClientError};
@@ -127,7 +127,7 @@ async fn operators_on_the_host_use_a_socket_that_only_they_can_open() {
         "a socket in use is not replaced"
     );
 
-    let mut cluster = Cluster::with(0, Parts::default()).await;
+    let mut cluster = Cluster::with(0, ControllerParts::default()).await;
     let controller = cluster.founder_with(Some(socket)).await;
     cluster.serves(controller).await;
     let mut client = AdminClient::connect(&[], Some(path.clone()), Security::default())

@@ -1,6 +1,6 @@
 //! Controllers leave, rest and return, and routers and leadership move as operators have configured.
 
-use pilothouse::controller::Parts;
+use pilothouse::controller::ControllerParts;
 use pilothouse::domain::feature::FeatureLevel;
 use pilothouse::raft::Seams;
 use pilothouse::router::config::RouterFile;
@@ -12,7 +12,7 @@ use super::incidents::fast_reports;
 use super::router::{Session, hello, register, registration};
 
 async fn start(file: RouterFile) -> Agent {
-    Agent::start(file.validate().unwrap(), router::Parts::default())
+    Agent::start(file.validate().unwrap(), router::AgentParts::default())
         .await
         .unwrap()
 }
@@ -173,7 +173,7 @@ async fn zones_and_maintenance_wait_for_their_feature_level() {
         initial_level: FeatureLevel::FIVE,
         ..Seams::default()
     };
-    let mut cluster = Cluster::with(3, Parts { raft, ..fast_reports() }).await;
+    let mut cluster = Cluster::with(3, ControllerParts { raft, ..fast_reports() }).await;
     cluster
         .restart_with(2, |config| (config.zone, config.priority) = ("north".parse().ok(), 1))
         .await;

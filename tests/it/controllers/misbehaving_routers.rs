@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pilothouse::controller::Parts;
+use pilothouse::controller::ControllerParts;
 use pilothouse::controller::routers::SessionTimeouts;
 use pilothouse::ops::events::Event;
 use pilothouse::proto::admin::{AddMember, change_request::Change};
@@ -89,9 +89,9 @@ async fn stuck_router_is_disconnected_and_delays_no_other() {
     };
     let mut cluster = Cluster::with(
         1,
-        Parts {
+        ControllerParts {
             session_timeouts,
-            ..Parts::default()
+            ..ControllerParts::default()
         },
     )
     .await;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use pilothouse::controller::Parts;
+use pilothouse::controller::ControllerParts;
 use pilothouse::controller::rate_limits::REGISTRATIONS_PER_ROUTER;
 use pilothouse::proto::admin::ListRoutersRequest;
 use pilothouse::proto::router::register_response::Effect;
@@ -284,12 +284,12 @@ async fn registrations_stop_before_a_members_disk_is_full() {
             1 << 40
         })
     });
-    let parts = Parts {
+    let parts = ControllerParts {
         raft: Seams {
             free_space: room,
             ..Seams::default()
         },
-        ..Parts::default()
+        ..ControllerParts::default()
     };
     let cluster = Cluster::with(3, parts).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pilothouse::controller::Parts;
+use pilothouse::controller::ControllerParts;
 use pilothouse::controller::routers::SessionTimeouts;
 use pilothouse::domain::negotiation::ProtocolRange;
 use pilothouse::ops::events::{Event, Severity, Subject};
@@ -31,15 +31,15 @@ async fn shown(controller: &Controller, router: &str) -> Option<RouterStatus> {
         .pop()
 }
 
-pub(super) fn short_timeouts() -> Parts {
+pub(super) fn short_timeouts() -> ControllerParts {
     let session_timeouts = SessionTimeouts {
         hello: Duration::from_millis(200),
         heartbeat: Duration::from_millis(100),
         ..SessionTimeouts::default()
     };
-    Parts {
+    ControllerParts {
         session_timeouts,
-        ..Parts::default()
+        ..ControllerParts::default()
     }
 }
 
@@ -330,9 +330,9 @@ async fn faulty_encoder_publishes_no_list() {
 async fn withholds(codec: Codec) {
     let mut cluster = Cluster::with(
         0,
-        Parts {
+        ControllerParts {
             codec,
-            ..Parts::default()
+            ..ControllerParts::default()
         },
     )
     .await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use pilothouse::controller::Parts;
+use pilothouse::controller::ControllerParts;
 use pilothouse::controller::upgrade::watching::SoakIntervals;
 use pilothouse::domain::feature::FeatureLevel;
 use pilothouse::domain::state::ClusterState;
@@ -23,23 +23,23 @@ use crate::support::http;
 const NEWEST: u32 = FeatureLevel::SUPPORTED.get();
 
 /// A cluster that an older build founded.
-fn founded_by_older_build() -> Parts {
-    Parts {
+fn founded_by_older_build() -> ControllerParts {
+    ControllerParts {
         raft: Seams {
             initial_level: FeatureLevel::ONE,
             ..Seams::default()
         },
-        ..Parts::default()
+        ..ControllerParts::default()
     }
 }
 
-fn fast_checks() -> Parts {
+fn fast_checks() -> ControllerParts {
     let soak_intervals = SoakIntervals {
         look_every: Duration::from_millis(50),
         blocked_patience: Duration::ZERO,
         ..SoakIntervals::default()
     };
-    Parts {
+    ControllerParts {
         soak_intervals,
         ..founded_by_older_build()
     }
@@ -47,7 +47,7 @@ fn fast_checks() -> Parts {
 
 /// A cluster with one follower whose state has a single different, well-formed record, as a faulty disk, memory or
 /// build might cause. Returns the leader and that follower.
-async fn with_different_state(parts: Parts) -> (Cluster, usize, usize) {
+async fn with_different_state(parts: ControllerParts) -> (Cluster, usize, usize) {
     let mut cluster = Cluster::with(3, parts).await;
     let (leader, wrong) = (cluster.leader().await, cluster.follower().await);
     register(cluster.controllers[leader].router, registration("edge-1", 1, 1))
@@ -401,7 +401,7 @@ async fn different_state_is_detected_in_the_background() {
         hash_every: Duration::from_millis(500),
         ..fast_checks.soak_intervals
     };
-    let (cluster, leader, _) = with_different_state(Parts {
+    let (cluster, leader, _) = with_different_state(ControllerParts {
         soak_intervals,
         ..fast_checks
     })

@@ -9,7 +9,7 @@ use pilothouse::domain::principal::RoleKind;
 use pilothouse::proto::admin::AddMember;
 use pilothouse::proto::admin::change_request::Change;
 use pilothouse::router::status::HeldStatus;
-use pilothouse::router::{Agent, Parts};
+use pilothouse::router::{Agent, AgentParts};
 use tempfile::TempDir;
 
 use super::super::cluster::{Cluster, eventually};
@@ -23,7 +23,9 @@ struct Watched {
 impl Watched {
     async fn start(cluster: &Cluster, data: &TempDir, id: &str, seeds: &[usize]) -> Self {
         let file = cluster.router_file(id, data, seeds.iter().copied());
-        let agent = Agent::start(file.validate().unwrap(), Parts::default()).await.unwrap();
+        let agent = Agent::start(file.validate().unwrap(), AgentParts::default())
+            .await
+            .unwrap();
         let held = Arc::<Mutex<Vec<HeldStatus>>>::default();
         let (mut status, seen) = (agent.status(), Arc::clone(&held));
         tokio::spawn(async move {

@@ -10,7 +10,7 @@ use pilothouse::proto::router::listed_controller::Role;
 use pilothouse::proto::router::{ControllerList, Endorsement};
 use pilothouse::proto::store::EndorsedList;
 use pilothouse::router::config::RouterFile;
-use pilothouse::router::{Agent, Parts};
+use pilothouse::router::{Agent, AgentParts};
 use pilothouse::rpc::list_codec;
 use prost::Message as _;
 use tempfile::TempDir;
@@ -37,7 +37,11 @@ async fn lying_controller_misleads_no_router() {
             sessions: Some(3),
             ..cluster.router_file(id, &data, [0])
         };
-        agents.push(Agent::start(file.validate().unwrap(), Parts::default()).await.unwrap());
+        agents.push(
+            Agent::start(file.validate().unwrap(), AgentParts::default())
+                .await
+                .unwrap(),
+        );
     }
     let holds = async |what: &str, controllers: usize| {
         for agent in &agents {

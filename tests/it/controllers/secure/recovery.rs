@@ -9,14 +9,16 @@ use pilothouse::ops::events::Kind;
 use pilothouse::proto::admin::change_request::Change;
 use pilothouse::proto::admin::{AddMember, SaveSnapshotRequest};
 use pilothouse::router::config::RouterFile;
-use pilothouse::router::{Agent, Parts};
+use pilothouse::router::{Agent, AgentParts};
 use tempfile::TempDir;
 
 use super::super::cluster::{Cluster, eventually};
 
 async fn agent(cluster: &Cluster, data: &TempDir, seeds: &[usize]) -> Agent {
     let file = cluster.router_file("edge-1", data, seeds.iter().copied());
-    Agent::start(file.validate().unwrap(), Parts::default()).await.unwrap()
+    Agent::start(file.validate().unwrap(), AgentParts::default())
+        .await
+        .unwrap()
 }
 
 /// Waits until the router is registered and holds a list of these controllers with several signatures.
@@ -229,7 +231,7 @@ async fn trust_reset_needs_permission_in_the_routers_configuration() {
         allow_trust_reset: Some(true),
         ..cluster.router_file("edge-1", &data, [2])
     };
-    let router = Agent::start(allowed.validate().unwrap(), Parts::default())
+    let router = Agent::start(allowed.validate().unwrap(), AgentParts::default())
         .await
         .unwrap();
     ask().await;

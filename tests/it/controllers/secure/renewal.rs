@@ -12,7 +12,7 @@ use pilothouse::proto::admin::{Readdress, change_request::Change};
 use pilothouse::proto::enrolment::RenewRequest;
 use pilothouse::proto::enrolment::enrolment_client::EnrolmentClient;
 use pilothouse::router::config::RouterFile;
-use pilothouse::router::{Agent, Parts};
+use pilothouse::router::{Agent, AgentParts};
 use pilothouse::rpc::status::{hint_of, reason_of, retry_after_of};
 use pilothouse::tls::TlsFile;
 use pilothouse::tls::authority::{check_issued, describe, make_request};
@@ -49,9 +49,9 @@ fn aged(cluster: &Cluster, id: &str, data: &TempDir) -> (RouterFile, PathBuf) {
 
 /// Starts a router that asks the controllers in the order of the list.
 async fn start(file: &RouterFile) -> Agent {
-    let parts = Parts {
+    let parts = AgentParts {
         random: Arc::new(|| 0),
-        ..Parts::default()
+        ..AgentParts::default()
     };
     Agent::start(file.clone().validate().unwrap(), parts).await.unwrap()
 }

@@ -9,7 +9,7 @@ use pilothouse::domain::principal::RoleKind;
 use pilothouse::ops::events::Events;
 use pilothouse::proto::router::router_control_client::RouterControlClient;
 use pilothouse::router::status::{AgentStatus, SessionState};
-use pilothouse::router::{Agent, Parts, Timing};
+use pilothouse::router::{Agent, AgentParts, Timing};
 use strum::VariantArray as _;
 use tempfile::TempDir;
 
@@ -56,9 +56,9 @@ impl Fleet {
         let mut agents = Vec::new();
         for number in 0..ROUTERS {
             let file = cluster.router_file(&format!("edge-{number}"), &data, 0..3);
-            let parts = Parts {
+            let parts = AgentParts {
                 timing: Timing::DEFAULT,
-                ..Parts::default()
+                ..AgentParts::default()
             };
             agents.push(Agent::start(file.validate().unwrap(), parts).await.unwrap());
         }
@@ -203,7 +203,9 @@ async fn open_sessions_survive_new_and_broken_certificate_files() {
     let pki = cluster.pki.as_ref().unwrap();
     let data = TempDir::new().unwrap();
     let file = cluster.router_file("edge-1", &data, [0]);
-    let agent = Agent::start(file.validate().unwrap(), Parts::default()).await.unwrap();
+    let agent = Agent::start(file.validate().unwrap(), AgentParts::default())
+        .await
+        .unwrap();
     eventually("the router has a session", async || {
         (open(&agent.status().borrow()) == 1).then_some(())
     })
@@ -244,7 +246,9 @@ async fn certificate_expiry_is_an_event_and_a_metric() {
     let pki = cluster.pki.as_ref().unwrap();
     let data = TempDir::new().unwrap();
     let file = cluster.router_file("edge-1", &data, [0]);
-    let agent = Agent::start(file.validate().unwrap(), Parts::default()).await.unwrap();
+    let agent = Agent::start(file.validate().unwrap(), AgentParts::default())
+        .await
+        .unwrap();
     // Controllers do not renew their certificates, so the expiry is reported.
     let events = cluster.controllers[0].running().events().clone();
     let lasting = 90 * DAY;

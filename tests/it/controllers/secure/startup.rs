@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use pilothouse::router::{Agent, Parts};
+use pilothouse::router::{Agent, AgentParts};
 use tempfile::TempDir;
 
 use super::super::cluster::{Cluster, eventually};
@@ -22,7 +22,7 @@ async fn router_serves_its_list_while_it_waits_for_a_certificate() {
     };
     let file = cluster.router_file("edge-1", &folder, [0]);
     let start = async || {
-        Agent::start(file.clone().validate().unwrap(), Parts::default())
+        Agent::start(file.clone().validate().unwrap(), AgentParts::default())
             .await
             .unwrap()
     };
