@@ -21,6 +21,7 @@ use super::extent::BatchBuilder;
 use super::flusher::wait_for_thread;
 use super::free_space::DISK_RESERVE_BYTES;
 use super::journal::{JOURNAL_BYTES_MAX, Journal};
+use super::log::PURGE_STEP_ENTRIES;
 use super::memory_log::check_sizes;
 use super::memtable::Memtable;
 use super::overlay::Overlay;
@@ -81,6 +82,8 @@ struct Shared {
 struct Memory {
     log: Overlay,
     store: StoreState,
+    /// Whether a sync or the close waits for the store to become idle.
+    store_is_awaited: bool,
     /// Set once the log accepts no more writes: the error that they return.
     closed: Option<LogError>,
 }
@@ -142,6 +145,7 @@ impl JournaledLog {
             memory: Mutex::new(Memory {
                 log: Overlay::new(store.as_ref())?,
                 store: StoreState::Idle,
+                store_is_awaited: false,
                 closed: None,
             }),
             store,
@@ -215,7 +219,7 @@ impl Shared {
                 (None, StoreState::Idle) => return Ok(true),
                 (None, _) if urgent => return Ok(false),
                 (None, StoreState::DiskFull(error)) => return Err(error.clone()),
-                (None, StoreState::Busy) => {}
+                (None, StoreState::Busy) => memory.store_is_awaited = true,
             }
             self.changed.wait(&mut memory);
         }
@@ -241,6 +245,7 @@ impl Shared {
 
     fn flushed(&self, result: Result<(), LogError>) {
         let mut memory = self.lock();
+        memory.store_is_awaited = false;
         match result {
             Ok(()) => memory.store = StoreState::Idle,
             Err(error) => {
@@ -250,12 +255,20 @@ impl Shared {
         self.changed.notify_all();
     }
 
+    /// Frees the space of purged entries: of at least `written` ones, so that the store does not grow, and of more until
+    /// it is needed. To free all that a snapshot covers takes seconds, and a sync that long counts as a hung disk.
+    fn purge(&self, written: u64) -> Result<(), LogError> {
+        let is_needed = |memory: &Memory| memory.store_is_awaited || memory.closed.is_some();
+        let mut removed = 0;
+        while (removed < written || !is_needed(&self.lock())) && self.store.purge_step()? {
+            removed += PURGE_STEP_ENTRIES;
+        }
+        Ok(())
+    }
+
     /// Writes a memtable to the store, retrying while the disk is full, and then frees the space of purged entries.
     fn flush_with_retry(&self, table: &Memtable, group: u64) {
-        let purge = |()| {
-            while self.store.purge_step()? {}
-            Ok(())
-        };
+        let purge = |()| self.purge(table.entry_count());
         loop {
             match self.write_to_store(table, group).and_then(purge) {
                 Err(full @ LogError::DiskFull { .. }) => {

@@ -97,6 +97,10 @@ impl Memtable {
         self.entries.iter().map(|entry| entry.len() as u64).sum()
     }
 
+    pub(super) fn entry_count(&self) -> u64 {
+        self.entries.len() as u64
+    }
+
     /// Applies all writes to the store, without a sync. After an error the store may have a part of them.
     pub(super) fn write_to(&self, store: &dyn Log) -> Result<(), LogError> {
         if let Some(from) = self.removed_from {

@@ -25,6 +25,8 @@ const SECTOR_BYTES: usize = 512;
 struct Failing {
     inner: MemoryLog,
     writes_left: AtomicU64,
+    /// Steps until all purged entries are removed.
+    purge_steps_left: AtomicU64,
 }
 
 impl Failing {
@@ -32,6 +34,7 @@ impl Failing {
         Self {
             inner,
             writes_left: u64::MAX.into(),
+            purge_steps_left: 0.into(),
         }
     }
 
@@ -68,7 +71,11 @@ impl Log for Failing {
     }
 
     fn purge_step(&self) -> Result<bool, LogError> {
-        Ok(false)
+        let step = |left: u64| left.checked_sub(1);
+        Ok(self
+            .purge_steps_left
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, step)
+            .is_ok())
     }
 
     fn range(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Record>, LogError> {
@@ -325,6 +332,36 @@ fn reads_and_writes_do_not_wait_for_a_sync() {
     assert_eq!(read, (vec![record(1, 1)], Some(1), Some(b"vote".to_vec())));
     drop(held);
     log.sync().unwrap();
+}
+
+#[test]
+fn a_sync_does_not_wait_for_a_long_purge() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Arc::new(Failing::new(MemoryLog::new()));
+    let log = open(folder.path(), &store, IoMode::Threads);
+    store.purge_steps_left.store(u64::MAX, Ordering::Relaxed);
+    soon("syncs of several journal files, and the close", move || {
+        for index in 0..20 {
+            let bytes = vec![7; FILE_BYTES_MAX as usize / 4].into();
+            log.append(&[Record { index, bytes }]).unwrap();
+            log.sync().unwrap();
+        }
+        log.close().unwrap();
+    });
+}
+
+#[test]
+fn a_purge_keeps_up_with_the_writes_and_goes_on_while_no_sync_waits() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Arc::new(Failing::new(MemoryLog::new()));
+    let log = open(folder.path(), &store, IoMode::Threads);
+    let steps_left = [false, true].map(|is_awaited| {
+        store.purge_steps_left.store(10, Ordering::Relaxed);
+        log.shared.lock().store_is_awaited = is_awaited;
+        log.shared.purge(2 * PURGE_STEP_ENTRIES + 1).unwrap();
+        store.purge_steps_left.load(Ordering::Relaxed)
+    });
+    assert_eq!(steps_left, [0, 7]);
 }
 
 #[test]
