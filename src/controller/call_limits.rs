@@ -3,7 +3,8 @@
 //! Calls that the client cancels early have a separate limit, because a client that resets streams right after opening
 //! them (CVE-2023-44487) causes far more work than it has itself.
 //!
-//! All connections with one router's certificate share both limits, or each new one would bring a new burst.
+//! All connections with one certificate share that limit, and those of a router both, or each new connection would
+//! bring a new burst.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -34,15 +35,15 @@ pub const CANCELLED_CALLS: Rate = Rate {
     every_ms: 50,
 };
 
-/// The calls of all routers on one port, by certificate.
+/// The calls on one port, by certificate.
 #[derive(Debug)]
-pub(super) struct RouterCalls {
+pub(super) struct CertificateCalls {
     since: Instant,
     begun: Mutex<KeyedLimiter<Bearer>>,
     cancelled: Mutex<KeyedLimiter<Bearer>>,
 }
 
-impl Default for RouterCalls {
+impl Default for CertificateCalls {
     fn default() -> Self {
         Self {
             since: Instant::now(),
@@ -55,9 +56,8 @@ impl Default for RouterCalls {
 /// Counts the calls of one connection against its limits.
 #[derive(Debug)]
 pub(super) struct CallLimits {
-    routers: Arc<RouterCalls>,
-    /// With a router's certificate, the calls count there, and not in the buckets below.
-    router: Option<Bearer>,
+    shared: Arc<CertificateCalls>,
+    bearer: Option<Bearer>,
     calls: Rate,
     begun: Mutex<Bucket>,
     cancelled: Mutex<Bucket>,
@@ -67,14 +67,14 @@ pub(super) struct CallLimits {
 impl CallLimits {
     /// `calls` limits the number of calls of a client that is no router, and `close` closes the connection.
     pub(super) fn new(
-        routers: Arc<RouterCalls>,
+        shared: Arc<CertificateCalls>,
         bearer: Option<Bearer>,
         calls: Rate,
         close: CancellationToken,
     ) -> Arc<Self> {
         Arc::new(Self {
-            routers,
-            router: bearer.filter(|bearer| matches!(bearer.role, Role::Router(_))),
+            shared,
+            bearer,
             calls,
             begun: Mutex::default(),
             cancelled: Mutex::default(),
@@ -83,14 +83,20 @@ impl CallLimits {
     }
 
     pub(super) fn begin(self: &Arc<Self>) -> Call {
-        self.count(&self.routers.begun, &self.begun, self.calls);
+        // An operator's scripts may run many commands at once.
+        let router = self
+            .bearer
+            .as_ref()
+            .filter(|bearer| matches!(bearer.role, Role::Router(_)));
+        self.count(router, &self.shared.begun, &self.begun, self.calls);
         Call(Some(self.clone()))
     }
 
-    fn count(&self, of_routers: &Mutex<KeyedLimiter<Bearer>>, own: &Mutex<Bucket>, rate: Rate) {
-        let now_ms = millis(self.routers.since.elapsed());
-        let allowed = match &self.router {
-            Some(router) => of_routers.lock().take(router, now_ms),
+    /// Counts a call for a certificate, or else for this connection.
+    fn count(&self, bearer: Option<&Bearer>, shared: &Mutex<KeyedLimiter<Bearer>>, own: &Mutex<Bucket>, rate: Rate) {
+        let now_ms = millis(self.shared.since.elapsed());
+        let allowed = match bearer {
+            Some(bearer) => shared.lock().take(bearer, now_ms),
             None => own.lock().take(rate, now_ms),
         };
         if allowed.is_err() {
@@ -111,7 +117,12 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         if let Some(limits) = &self.0 {
-            limits.count(&limits.routers.cancelled, &limits.cancelled, CANCELLED_CALLS);
+            limits.count(
+                limits.bearer.as_ref(),
+                &limits.shared.cancelled,
+                &limits.cancelled,
+                CANCELLED_CALLS,
+            );
         }
     }
 }
@@ -121,7 +132,7 @@ mod tests {
     use super::*;
 
     /// Whether a new connection of this router, or one without a certificate, is closed after these calls.
-    fn closes_after(port: &Arc<RouterCalls>, router: Option<&str>, calls: u32, end: fn(Call)) -> bool {
+    fn closes_after(port: &Arc<CertificateCalls>, router: Option<&str>, calls: u32, end: fn(Call)) -> bool {
         let bearer = router.map(|id| Bearer {
             role: Role::Router(id.parse().unwrap()),
             made_s: 0,

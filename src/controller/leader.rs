@@ -106,8 +106,9 @@ impl Leader {
         let status = status.borrow();
         match status.leader {
             _ if status.leads() => Location::Here,
-            Some(leader) => Location::At(leader),
-            None => Location::Unknown,
+            // The vote of a leader that has stepped down still names it.
+            Some(leader) if status.id != Some(leader) => Location::At(leader),
+            _ => Location::Unknown,
         }
     }
 

@@ -23,7 +23,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::accept::Connection;
-use super::call_limits::{CallLimits, RouterCalls};
+use super::call_limits::{CallLimits, CertificateCalls};
 use super::connection_task;
 use super::router_service::STREAMS_PER_CONNECTION_MAX;
 
@@ -60,14 +60,14 @@ pub(super) async fn serve<Io: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stop: CancellationToken,
 ) {
     let (builder, open) = (Arc::new(builder(protocols)), TaskTracker::new());
-    let router_calls = Arc::new(RouterCalls::default());
+    let calls = Arc::new(CertificateCalls::default());
     let mut incoming = Box::pin(incoming.take_until(stop.clone().cancelled_owned()));
     while let Some(connection) = incoming.next().await {
         let Ok(connection) = connection else { continue };
         // Each has its own token, because every poll locks it.
         let serving = serve_one(
             builder.clone(),
-            connection.call_limits(router_calls.clone()),
+            connection.call_limits(calls.clone()),
             Box::new(connection),
             handler.clone(),
             stop.child_token(),

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+
 const WAITING_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Bytes of the newest lines that are kept for `pilothouse debug bundle`.
 const TAIL_BYTES_MAX: usize = 256 * 1024;

@@ -255,8 +255,9 @@ impl Shared {
         self.changed.notify_all();
     }
 
-    /// Frees the space of purged entries: of at least `written` ones, so that the store does not grow, and of more until
-    /// it is needed. To free all that a snapshot covers takes seconds, and a sync that long counts as a hung disk.
+    /// Frees the space of purged entries: of at least `written` ones, so that their number does not grow, and of more
+    /// until the store is needed. To free all that a snapshot covers takes seconds, and a sync that long counts as a
+    /// hung disk.
     fn purge(&self, written: u64) -> Result<(), LogError> {
         let is_needed = |memory: &Memory| memory.store_is_awaited || memory.closed.is_some();
         let mut removed = 0;

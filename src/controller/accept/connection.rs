@@ -14,7 +14,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::open::{Entry, Stage};
 use super::{Anonymous, Limits};
-use crate::call_limits::{ANONYMOUS_CALLS, CALLS_PER_CONNECTION, CallLimits, RouterCalls};
+use crate::call_limits::{ANONYMOUS_CALLS, CALLS_PER_CONNECTION, CallLimits, CertificateCalls};
 use pilothouse_domain::access::Caller;
 
 #[derive(Debug)]
@@ -68,13 +68,13 @@ impl<Io> Connection<Io> {
     }
 
     /// Limits that close this connection when its calls exceed them.
-    pub(crate) fn call_limits(&self, routers: Arc<RouterCalls>) -> Arc<CallLimits> {
+    pub(crate) fn call_limits(&self, shared: Arc<CertificateCalls>) -> Arc<CallLimits> {
         let calls = if self.allowance.is_some() {
             ANONYMOUS_CALLS
         } else {
             CALLS_PER_CONNECTION
         };
-        CallLimits::new(routers, self.caller.bearer(), calls, self.entry.closed())
+        CallLimits::new(shared, self.caller.bearer(), calls, self.entry.closed())
     }
 
     /// Why the connection has to end, if it has to. Reads and writes both check it, because an HTTP/2 server that

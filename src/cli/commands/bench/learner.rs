@@ -17,7 +17,7 @@ use pilothouse_proto::admin::{AddMember, ChangeRequest};
 
 /// Time after each change, in which its list reaches all routers and they acknowledge it.
 const LIST_SPREADS_WITHIN: Duration = Duration::from_secs(2);
-const MORE_TIME: &str = "see the failures, or give more time with --for";
+const MORE_TIME: &str = "unless you stopped it: see the failures, or give more time with --for";
 
 /// Whether both changes were made.
 pub(super) struct Outcome {
