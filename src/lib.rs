@@ -25,7 +25,7 @@
 //! | [`tls`] | the only crate that knows rustls and X.509: identities, verification, reload, a small authority |
 //! | [`controller`] | the controller daemon: store -> raft -> services -> drain |
 //! | [`router`] | the router agent: its sessions with controllers, and the list that it holds and saves |
-//! | [`conformance`] | a hostile controller that tests routers; its own server, known to the command line only |
+//! | [`conformance`] | the fake controller, the fake router, and the cases that test routers; known to the command line only |
 //! | [`ops`] | HTTP, metrics, events, alerts, liveness, files and notifications for systemd |
 //! | [`cli`] | commands and their rendering |
 //! | [`guide`] | pages for operators: `pilothouse help TOPIC` prints them |

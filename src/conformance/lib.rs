@@ -1,6 +1,6 @@
 //! Conformance tests for routers, also for those of other vendors: fake controllers misbehave in every way that a
-//! router must survive, and report what the router did. Of the rest of the product, only `pilothouse demo` uses a fake
-//! controller.
+//! router must survive, and report what the router did. `pilothouse demo`, `pilothouse bench` and the tests use the same
+//! fake controller and the same fake router.
 //!
 //! ```text
 //! case ─────── the cases and what they expect      lists ──── good and hostile lists, as bytes
@@ -9,12 +9,14 @@
 //! members ──── cases with several controllers      signed ─── cases about signatures
 //! identities ─ certificates of fake controllers    throttle ─ connections that become slow
 //! report ───── the results                         liar ───── a lying member of a real cluster
+//! client ───── the fake router
 //! ```
 //!
 //! The cases judge only what the protocol promises. Everything has a limit: one router, a deadline for each step, and
 //! the sizes of messages and queues.
 
 mod case;
+pub mod client;
 mod harness;
 mod identities;
 mod liar;

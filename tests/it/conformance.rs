@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use pilothouse::conformance::client::FakeRouter;
 use pilothouse::proto::router::controller_message::Kind;
 use pilothouse::proto::router::router_control_client::RouterControlClient;
 use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::proto::router::{Ack, FlatList, Hello, ListUpdate, Nack, RouterMessage, WatchRequest};
+use pilothouse::proto::router::{Ack, FlatList, Hello, ListUpdate, Nack, WatchRequest};
 use pilothouse::tls::Security;
 use prost::Message as _;
 use tempfile::TempDir;
-use tokio::sync::mpsc;
 use tokio::time::{interval, timeout};
-use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
 
 use self::faulty_router::{Fault, FaultyRouter};
 use crate::support::fleet::{self, Answer};
@@ -243,18 +243,18 @@ async fn old_router(controller: String, kind: OldRouter) {
     let mut again = interval(POLL);
     loop {
         again.tick().await;
-        let Ok(mut client) = RouterControlClient::connect(controller.clone()).await else {
+        let Ok(channel) = Channel::from_shared(controller.clone()).unwrap().connect().await else {
             continue;
         };
         if kind == OldRouter::Session {
-            follow(client).await;
+            follow(channel).await;
             continue;
         }
         let request = WatchRequest {
             router_id: "old".into(),
             ..WatchRequest::default()
         };
-        let Ok(lists) = client.watch(request).await else {
+        let Ok(lists) = RouterControlClient::new(channel).watch(request).await else {
             continue;
         };
         let mut lists = lists.into_inner();
@@ -267,19 +267,16 @@ async fn old_router(controller: String, kind: OldRouter) {
 }
 
 /// Answers the lists in a session of protocol 1.
-async fn follow(mut client: RouterControlClient<tonic::transport::Channel>) {
-    let (outgoing, messages) = mpsc::channel(512);
-    let say = |kind| outgoing.try_send(RouterMessage { kind: Some(kind) }).is_ok();
-    assert!(say(FromRouter::Hello(Hello {
+async fn follow(channel: Channel) {
+    let hello = Hello {
         router_id: "old".into(),
         ..Hello::default()
-    })));
-    let Ok(incoming) = client.session(ReceiverStream::new(messages)).await else {
+    };
+    let Ok(mut router) = FakeRouter::open(channel, Some(hello)).await else {
         return;
     };
-    let mut incoming = incoming.into_inner();
-    while let Ok(Some(message)) = incoming.message().await {
-        let Some(Kind::Update(update)) = message.kind else {
+    while let Ok(Some(message)) = router.next().await {
+        let Kind::Update(update) = message else {
             continue;
         };
         let nonce = update.nonce;
@@ -295,7 +292,7 @@ async fn follow(mut client: RouterControlClient<tonic::transport::Channel>) {
                 ..Nack::default()
             })
         };
-        if !say(answer) {
+        if !router.outgoing().send(answer) {
             return;
         }
     }

@@ -3,14 +3,14 @@
 use std::sync::{Arc, Mutex};
 
 use axum::Json;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
+use pilothouse::conformance::client::FakeRouter;
 use pilothouse::proto::router::router_message::Kind;
-use pilothouse::proto::router::{Conditions, Hello, ReportedEvent, RouterHeartbeat, RouterMessage};
+use pilothouse::proto::router::{Conditions, Hello, ReportedEvent, RouterHeartbeat};
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::net::TcpListener;
-use tokio_stream::StreamExt;
+use tonic::transport::Channel;
 
 use crate::support::fleet::Fleet;
 use crate::support::process::PROGRAM;
@@ -37,7 +37,7 @@ async fn alertmanager() -> (String, Arc<Mutex<Vec<Value>>>) {
     (url, alerts)
 }
 
-fn router_with_a_full_disk(router_id: String) -> impl tokio_stream::Stream<Item = RouterMessage> {
+async fn router_with_a_full_disk(channel: Channel, router_id: String) -> FakeRouter {
     let fault = ReportedEvent {
         number: 1,
         phase: "began".into(),
@@ -58,8 +58,9 @@ fn router_with_a_full_disk(router_id: String) -> impl tokio_stream::Stream<Item 
         }),
         ..Default::default()
     };
-    let messages = [Kind::Hello(hello), Kind::Heartbeat(heartbeat)].map(|kind| RouterMessage { kind: Some(kind) });
-    tokio_stream::iter(messages).chain(tokio_stream::pending())
+    let router = FakeRouter::open(channel, Some(hello)).await.unwrap();
+    assert!(router.outgoing().send(Kind::Heartbeat(heartbeat)));
+    router
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -73,20 +74,10 @@ async fn a_fault_of_10_000_routers_is_one_alert_that_stays_active() {
     let fleet = Fleet::found_by(PROGRAM.as_ref(), table.leak(), 1).await;
     let mut sessions = Vec::new();
     for connection in 0..CONNECTIONS {
-        let client = RouterControlClient::connect(format!("http://127.0.0.1:{}", fleet.router_ports()[0]))
-            .await
-            .unwrap();
-        let open = async |number| {
-            client
-                .clone()
-                .session(router_with_a_full_disk(format!("edge-{connection}-{number}")))
-                .await
-        };
-        sessions.push(
-            futures::future::try_join_all((0..ROUTERS_PER_CONNECTION).map(open))
-                .await
-                .unwrap(),
-        );
+        let endpoint = Channel::from_shared(format!("http://127.0.0.1:{}", fleet.router_ports()[0])).unwrap();
+        let channel = endpoint.connect().await.unwrap();
+        let open = |number| router_with_a_full_disk(channel.clone(), format!("edge-{connection}-{number}"));
+        sessions.push(futures::future::join_all((0..ROUTERS_PER_CONNECTION).map(open)).await);
     }
     eventually("the alert counts all routers", 3 * SOON, || async {
         let last = alerts.lock().unwrap().last().map(Value::to_string).unwrap_or_default();

@@ -1,37 +1,28 @@
-//! Controllers in memory: each serves sessions and sends the lists that it is given, true or false.
+//! Fake controllers in memory: each sends the lists that it is given, true or false.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::{Stream, StreamExt as _};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
 
 use crate::Connector;
 use crate::fixtures::CLUSTER;
 use crate::sessions::{ConnectError, Connected};
+use pilothouse_conformance::server::{Connection, Event, Service};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_proto::router::controller_message::Kind;
-use pilothouse_proto::router::router_control_server::{RouterControl, RouterControlServer};
+use pilothouse_proto::router::router_control_server::RouterControlServer;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
-use pilothouse_proto::router::{
-    ControllerHeartbeat, ControllerMessage, ListUpdate, RegisterRequest, RegisterResponse, RouterMessage, WatchRequest,
-    Welcome,
-};
+use pilothouse_proto::router::{ControllerHeartbeat, ListUpdate, RegisterResponse, Welcome};
 
 const HEARTBEAT_MS: u32 = 30_000;
-const MESSAGES_MAX: usize = 256;
-
-type Outgoing = mpsc::Sender<Result<ControllerMessage, Status>>;
 
 /// A controller as routers see it.
 #[derive(Default)]
@@ -39,7 +30,7 @@ struct Controller {
     up: bool,
     /// Lists that each new session receives.
     lists: Vec<ListUpdate>,
-    sessions: Vec<Outgoing>,
+    sessions: Vec<Arc<Connection>>,
 }
 
 /// All controllers by id, at `10.0.0.ID`.
@@ -66,9 +57,7 @@ impl Network {
             .flat_map(|session| controller.lists.iter().map(move |list| (session, list)))
         {
             // The send fails if the router has left the session.
-            let _ = session.try_send(Ok(ControllerMessage {
-                kind: Some(Kind::Update(list.clone())),
-            }));
+            session.send(Kind::Update(list.clone()));
         }
     }
 
@@ -78,6 +67,47 @@ impl Network {
         controller.up = up;
         if !up {
             controller.sessions.clear();
+        }
+    }
+
+    /// Welcomes the session of one connection, and answers its heartbeats.
+    async fn serve(self, id: u64, mut events: mpsc::Receiver<Event>) {
+        let welcome = Welcome {
+            protocol: 2,
+            cluster_id: cluster_bytes(),
+            controller_id: id,
+            leader_hint: id,
+            heartbeat_ms: HEARTBEAT_MS,
+            ..Welcome::default()
+        };
+        let heartbeat = ControllerHeartbeat {
+            leader_hint: id,
+            ..ControllerHeartbeat::default()
+        };
+        // The controller owns the session, and ends it when it goes down.
+        let mut session = Weak::new();
+        while let Some(event) = events.recv().await {
+            let mut controllers = self.lock();
+            let Some(controller) = controllers.get_mut(&id).filter(|controller| controller.up) else {
+                continue;
+            };
+            match event {
+                Event::Opened { connection, .. } => {
+                    let lists = controller.lists.iter().cloned().map(Kind::Update);
+                    for kind in std::iter::once(Kind::Welcome(welcome.clone())).chain(lists) {
+                        connection.send(kind);
+                    }
+                    let connection = Arc::new(connection);
+                    session = Arc::downgrade(&connection);
+                    controller.sessions.push(connection);
+                }
+                Event::Message { kind, .. } => {
+                    if let (FromRouter::Heartbeat(_), Some(session)) = (*kind, session.upgrade()) {
+                        session.send(Kind::Heartbeat(heartbeat.clone()));
+                    }
+                }
+                Event::Ended { .. } => controller.sessions.retain(|open| Arc::as_ptr(open) != session.as_ptr()),
+            }
         }
     }
 }
@@ -96,11 +126,17 @@ impl Connector for Network {
                 return Err(failed("connection refused"));
             }
             let (client, server) = tokio::io::duplex(64 * 1024);
-            let service = RouterControlServer::new(Service { id, network });
+            let (service, events) = Service::new(|| {
+                Ok(RegisterResponse {
+                    effect: 1,
+                    cluster_id: cluster_bytes(),
+                })
+            });
+            tokio::spawn(network.serve(id, events));
             let accepted = futures::stream::iter([Ok::<DuplexStream, io::Error>(server)]);
             tokio::spawn(
                 tonic::transport::Server::builder()
-                    .add_service(service)
+                    .add_service(RouterControlServer::new(service))
                     .serve_with_incoming(accepted),
             );
             let mut client = Some(TokioIo::new(client));
@@ -120,72 +156,6 @@ impl Connector for Network {
     }
 }
 
-struct Service {
-    id: u64,
-    network: Network,
-}
-
-type Messages<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-#[tonic::async_trait]
-impl RouterControl for Service {
-    type SessionStream = Messages<ControllerMessage>;
-    type WatchStream = Messages<ListUpdate>;
-
-    async fn register(&self, _: Request<RegisterRequest>) -> Result<Response<RegisterResponse>, Status> {
-        Ok(Response::new(RegisterResponse {
-            effect: 1,
-            cluster_id: cluster_bytes(),
-        }))
-    }
-
-    async fn session(
-        &self,
-        request: Request<Streaming<RouterMessage>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
-        let (session, messages) = mpsc::channel(MESSAGES_MAX);
-        let welcome = Kind::Welcome(Welcome {
-            protocol: 2,
-            cluster_id: cluster_bytes(),
-            controller_id: self.id,
-            leader_hint: self.id,
-            heartbeat_ms: HEARTBEAT_MS,
-            ..Welcome::default()
-        });
-        let mut controllers = self.network.lock();
-        let controller = controllers.get_mut(&self.id).filter(|controller| controller.up);
-        let controller = controller.ok_or_else(|| Status::unavailable("the controller has stopped"))?;
-        for kind in std::iter::once(welcome).chain(controller.lists.iter().cloned().map(Kind::Update)) {
-            session.try_send(Ok(ControllerMessage { kind: Some(kind) })).unwrap();
-        }
-        tokio::spawn(answer_heartbeats(self.id, request.into_inner(), session.downgrade()));
-        controller.sessions.retain(|session| !session.is_closed());
-        controller.sessions.push(session);
-        Ok(Response::new(Box::pin(ReceiverStream::new(messages))))
-    }
-
-    async fn watch(&self, _: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        Err(Status::unimplemented("current routers use sessions"))
-    }
-}
-
 fn cluster_bytes() -> Vec<u8> {
     ClusterId::from_u128(CLUSTER).to_bytes().to_vec()
-}
-
-async fn answer_heartbeats(
-    leader_hint: u64,
-    mut incoming: Streaming<RouterMessage>,
-    session: mpsc::WeakSender<Result<ControllerMessage, Status>>,
-) {
-    while let Some(Ok(message)) = incoming.next().await {
-        let Some(session) = session.upgrade() else { return };
-        if matches!(message.kind, Some(FromRouter::Heartbeat(_))) {
-            let heartbeat = Kind::Heartbeat(ControllerHeartbeat {
-                leader_hint,
-                ..ControllerHeartbeat::default()
-            });
-            let _ = session.try_send(Ok(ControllerMessage { kind: Some(heartbeat) }));
-        }
-    }
 }

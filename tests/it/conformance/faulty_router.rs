@@ -5,23 +5,21 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use pilothouse::conformance::client::{FakeRouter, hello};
 use pilothouse::domain::acceptance::{Held, HeldList, Offerer, Verdict, decide};
 use pilothouse::domain::endorsement::Rank;
 use pilothouse::domain::ids::ControllerId;
 use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
 use pilothouse::proto::router::router_message::Kind as FromRouter;
 use pilothouse::proto::router::{
-    Ack, ControllerList, HeldVersion, Hello, ListUpdate, ListVersion, Nack, RouterHeartbeat, RouterMessage, Welcome,
+    Ack, ControllerList, HeldVersion, Hello, ListUpdate, ListVersion, Nack, RouterHeartbeat, Welcome,
 };
 use pilothouse::router::{Connector, TcpConnector};
 use pilothouse::rpc::list_codec::{self, endorsement_from_wire};
 use pilothouse::tls::Security;
 use pilothouse::tls::store::unix_now;
 use prost::Message as _;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, interval};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use crate::support::{POLL, SOON};
@@ -128,12 +126,9 @@ impl RouterState {
             None
         };
         Hello {
-            router_id: "wrong".into(),
             boot_id: vec![self.boot; 16],
-            protocol_min: 1,
-            protocol_max: 2,
             held: self.held_version(lie.filter(|_| self.may_lie)),
-            ..Hello::default()
+            ..hello("wrong")
         }
     }
 
@@ -359,34 +354,23 @@ impl FaultyRouter {
         let connector = TcpConnector(self.state().security.clone());
         if let Ok(connected) = connector.connect(endpoint.parse().unwrap(), SOON).await {
             let mut speaker = 0;
-            let _ = self
-                .session(RouterControlClient::new(connected.channel), &mut speaker)
-                .await;
+            let _ = self.session(connected.channel, &mut speaker).await;
             self.state().open.remove(&speaker);
         }
     }
 
-    async fn session(&self, mut client: RouterControlClient<Channel>, speaker: &mut u64) -> Result<(), SessionEnded> {
-        let (outgoing, messages) = mpsc::channel(512);
-        let say = |kind| {
-            outgoing
-                .try_send(RouterMessage { kind: Some(kind) })
-                .map_err(|_| SessionEnded)
-        };
+    async fn session(&self, channel: Channel, speaker: &mut u64) -> Result<(), SessionEnded> {
         let boot = self.state().boot;
         let hello = self.state().hello();
-        say(FromRouter::Hello(hello))?;
-        let mut incoming = client
-            .session(ReceiverStream::new(messages))
-            .await
-            .map_err(|_| SessionEnded)?
-            .into_inner();
+        let mut router = FakeRouter::open(channel, Some(hello)).await.map_err(|_| SessionEnded)?;
+        let outgoing = router.outgoing().clone();
+        let say = |kind| outgoing.send(kind).then_some(()).ok_or(SessionEnded);
         let (mut beat, mut heard) = (interval(BEAT), Instant::now());
         loop {
             tokio::select! {
-                message = incoming.message() => {
+                message = router.next() => {
                     heard = Instant::now();
-                    match message.ok().flatten().and_then(|message| message.kind) {
+                    match message.ok().flatten() {
                         Some(Kind::Welcome(welcome)) => *speaker = self.state().welcomed(&welcome)?,
                         Some(Kind::Update(update)) => {
                             let answer = self.update(*speaker, update)?;

@@ -1,26 +1,28 @@
-//! A scripted router: it sends exactly what the test says.
+//! The fake router with the expectations of tests: a missing or unexpected message fails the test.
 
 use std::net::SocketAddr;
 
+use pilothouse::conformance::client::{self, FakeRouter, acknowledgement};
 use pilothouse::proto::router::controller_message::Kind;
 use pilothouse::proto::router::router_control_client::RouterControlClient;
 use pilothouse::proto::router::router_message::Kind as Says;
 use pilothouse::proto::router::{
-    Ack, ControllerList, EventsTaken, Goodbye, Hello, ListUpdate, Refused, RegisterRequest, RegisterResponse,
-    RouterMessage, Welcome, register_response::Effect,
+    ControllerList, EventsTaken, Goodbye, Hello, ListUpdate, Refused, RegisterRequest, RegisterResponse, Welcome,
+    register_response::Effect,
 };
 use prost::Message;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Status, Streaming};
 
 use super::cluster::PATIENCE;
 
+async fn channel(router_port: SocketAddr) -> Channel {
+    let endpoint = Channel::from_shared(format!("http://{router_port}")).unwrap();
+    endpoint.connect().await.unwrap()
+}
+
 pub(super) async fn client(router_port: SocketAddr) -> RouterControlClient<Channel> {
-    RouterControlClient::connect(format!("http://{router_port}"))
-        .await
-        .unwrap()
+    RouterControlClient::new(channel(router_port).await)
 }
 
 pub(super) fn registration(router: &str, boot: u8, sequence: u64) -> RegisterRequest {
@@ -43,40 +45,24 @@ pub(super) async fn register(router_port: SocketAddr, request: RegisterRequest) 
 
 pub(super) fn hello(router: &str, boot: u8) -> Hello {
     Hello {
-        router_id: router.to_owned(),
         software_version: "0.1.0".into(),
         boot_id: vec![boot; 16],
-        protocol_min: 1,
-        protocol_max: 2,
-        ..Hello::default()
+        ..client::hello(router)
     }
 }
 
 /// One session.
-pub(super) struct Session {
-    to: mpsc::Sender<RouterMessage>,
-    from: Streaming<pilothouse::proto::router::ControllerMessage>,
-}
+pub(super) struct Session(FakeRouter);
 
 impl Session {
     /// A stream without a hello.
     pub(super) async fn silent(router_port: SocketAddr) -> Self {
-        Self::with(client(router_port).await).await
+        Self::over(channel(router_port).await).await
     }
 
     /// The same, over an existing connection.
     pub(super) async fn over(channel: Channel) -> Self {
-        Self::with(RouterControlClient::new(channel)).await
-    }
-
-    async fn with(mut client: RouterControlClient<Channel>) -> Self {
-        let (to, messages) = mpsc::channel(16);
-        let from = client
-            .session(ReceiverStream::new(messages))
-            .await
-            .unwrap()
-            .into_inner();
-        Self { to, from }
+        Self(FakeRouter::open(channel, None).await.unwrap())
     }
 
     /// A session after its hello.
@@ -97,16 +83,15 @@ impl Session {
 
     pub(super) async fn say(&self, says: Says) {
         // If the session has ended, the test notices it when it reads.
-        let _ = self.to.send(RouterMessage { kind: Some(says) }).await;
+        self.0.outgoing().send_patiently(says).await;
     }
 
     /// The next message, the status that ended the stream, or `None` at its regular end.
     pub(super) async fn next(&mut self) -> Option<Result<Kind, Status>> {
-        let next = tokio::time::timeout(PATIENCE, self.from.message())
+        let next = tokio::time::timeout(PATIENCE, self.0.next())
             .await
             .expect("the controller sends a message");
         next.transpose()
-            .map(|message| message.map(|message| message.kind.expect("a message of this version")))
     }
 
     /// The next message that is not a heartbeat.
@@ -169,21 +154,14 @@ impl Session {
 
     /// Closes the router's side of the stream. Later messages of the controller can still be read.
     pub(super) fn close(&mut self) {
-        self.to = mpsc::channel(1).0;
+        self.0.close();
     }
 
     /// Acknowledges the next list, as a router would, and returns it.
     pub(super) async fn adopt(&mut self) -> ControllerList {
         let update = self.update().await;
-        let list = structured(&update);
-        let ack = Ack {
-            nonce: update.nonce,
-            version: list.version,
-            digest: update.digest,
-            rank: 0,
-        };
-        self.say(Says::Ack(ack)).await;
-        list
+        self.say(Says::Ack(acknowledgement(&update))).await;
+        structured(&update)
     }
 
     /// Acknowledges lists until one names exactly these controllers.
