@@ -168,12 +168,15 @@ impl Agent {
     }
 
     /// Subscribes to the list in use. The value is `None` only until the router has held its first list.
+    ///
+    /// A borrowed value blocks the agent. Clone it in a statement of its own, and keep no borrow across a call, another
+    /// borrow or an `await`.
     #[must_use]
     pub fn lists(&self) -> watch::Receiver<Option<HeldList>> {
         self.lists.clone()
     }
 
-    /// Subscribes to the status: list, sessions, counters and failures.
+    /// Subscribes to the status: list, sessions, counters and failures. Borrow it as briefly as [`Self::lists`].
     #[must_use]
     pub fn status(&self) -> watch::Receiver<AgentStatus> {
         self.status.clone()

@@ -12,7 +12,8 @@ pub async fn follow(config: RouterFile, mut apply: impl FnMut(Vec<String>)) -> R
     let mut lists = agent.lists();
     loop {
         // The last list stays in use while no controller responds, and after a restart.
-        if let Some(held) = lists.borrow_and_update().as_ref() {
+        let held = lists.borrow_and_update().clone();
+        if let Some(held) = held {
             let endpoints = held
                 .list
                 .controllers()

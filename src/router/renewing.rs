@@ -157,7 +157,9 @@ impl CertificateRenewer {
     }
 
     async fn renew(&self, store: &CredentialStore) -> Result<String, NotRenewed> {
-        let places = places(&self.status.borrow(), &self.known.borrow(), &*self.random);
+        let status = self.status.borrow().clone();
+        let known = self.known.borrow().clone();
+        let places = places(&status, &known, &*self.random);
         if places.is_empty() {
             return Err(NotRenewed::NoController);
         }

@@ -129,7 +129,7 @@ async fn handshake(
     };
     let peer = peer(&welcome, principal.as_ref(), &reservation)?;
     let foreign = {
-        let known = context.known.borrow();
+        let known = context.known();
         if let Some(id) = peer.id.filter(|id| known.is_shunned(*id)) {
             return Err(DialError::Retired(id));
         }

@@ -15,7 +15,7 @@ pub(super) fn diagnosis(context: &Context) -> Diagnosis {
         near: context.near(),
         ..Circumstances::default()
     };
-    let known = context.known.borrow().candidates(&now, || 0);
+    let known = context.known().candidates(&now, || 0);
     let open = || {
         status
             .sessions

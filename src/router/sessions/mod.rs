@@ -85,17 +85,22 @@ pub struct Context {
 }
 
 impl Context {
+    /// Every known controller address. The value holds no lock, so the caller may take others.
+    fn known(&self) -> Arc<KnownControllers> {
+        self.known.borrow().clone()
+    }
+
     /// Whether the router has sessions, but none with a controller of the held list.
     fn has_only_outsiders(&self) -> bool {
         let sessions = self.telemetry.status().borrow().sessions.clone();
-        let known = self.known.borrow().clone();
+        let known = self.known();
         sessions.iter().any(|session| session.state != SessionState::Connecting)
             && !self.registry.reached().any(|id| known.is_member(known.cluster, id))
     }
 
     /// The controllers of the held list that are in this router's zone.
     fn near(&self) -> BTreeSet<ControllerId> {
-        let known = self.known.borrow();
+        let known = self.known();
         let listed = known.list.iter().flat_map(|list| list.controllers());
         listed
             .filter(|listed| self.zone.is_some() && listed.zone == self.zone)
@@ -209,7 +214,7 @@ fn log_opened(context: &Context, live: &OpenSession) {
         .update(|status| _ = status.failures.remove(&endpoint.to_string()));
     let controller = live.peer.id.map(tracing::field::display);
     tracing::info!(controller, %endpoint, known_from = %tier, "opened a session");
-    let known = context.known.borrow();
+    let known = context.known();
     let on_a_member = context.registry.reached().any(|id| known.is_member(known.cluster, id));
     if known.list.is_some() && tier != Tier::Held && !on_a_member {
         let message = format!("no controller of the held list responds; connected to {endpoint}");

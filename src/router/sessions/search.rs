@@ -77,7 +77,7 @@ async fn find_from(
         suggested,
         ..context.registry.circumstances()
     };
-    let known = context.known.borrow().clone();
+    let known = context.known();
     let mut candidates = known.candidates(&now, || (context.random)());
     candidates.retain(|candidate| match wanted {
         Requirement::Member => candidate.tier == Tier::Held,
@@ -100,7 +100,7 @@ async fn find_from(
         match outcome {
             None => break,
             Some(Ok(live)) => {
-                let accepted = wanted.accepts(PeerStatus::of(&live, &context.known.borrow()));
+                let accepted = wanted.accepts(PeerStatus::of(&live, &context.known()));
                 let better = best
                     .as_ref()
                     .is_none_or(|best| rank(context, &live) < rank(context, best));
@@ -133,10 +133,7 @@ async fn find_from(
 
 /// Rank of a session; the lowest is best. Members of the held list come first, then the tier of the address decides.
 fn rank(context: &Context, live: &OpenSession) -> (bool, Tier) {
-    (
-        !PeerStatus::of(live, &context.known.borrow()).member,
-        live.reservation.tier(),
-    )
+    (!PeerStatus::of(live, &context.known()).member, live.reservation.tier())
 }
 
 /// Moves the first seed among the candidates forward, behind [`SEED_PLACE_MAX`] others.

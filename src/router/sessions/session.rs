@@ -171,7 +171,7 @@ impl Session {
 
     /// Checks after a change of the list whether to stay with this controller.
     fn reconsider(&mut self) {
-        let known = self.context.known.borrow().clone();
+        let known = self.context.known();
         if let Some(id) = self.live.peer.id.filter(|id| known.is_shunned(*id)) {
             tracing::info!(controller = %id, "leaving a controller that was removed from the cluster");
             self.leaving = true;
@@ -187,7 +187,7 @@ impl Session {
 
     /// Whether the held list does not name this controller. A controller without an id counts as unlisted.
     fn is_on_outsider(&self) -> bool {
-        let (known, peer) = (self.context.known.borrow(), &self.live.peer);
+        let (known, peer) = (self.context.known(), &self.live.peer);
         known.list.is_some() && !peer.id.is_some_and(|id| known.is_member(peer.cluster, id))
     }
 
@@ -253,10 +253,10 @@ impl Session {
         self.context.keeper.heard(self.live.peer.clone());
         let age = Duration::from_millis(heartbeat.leader_contact_age_ms);
         // The leader of another cluster is of no use to this router.
-        let foreign = self.context.known.borrow().is_foreign(self.live.peer.cluster);
+        let foreign = self.context.known().is_foreign(self.live.peer.cluster);
         self.live.sees_leader = !foreign && age <= self.context.timing.leader_contact_age_max;
         self.live.reservation.leader_contact(age);
-        if Requirement::Member.accepts(PeerStatus::of(&self.live, &self.context.known.borrow())) {
+        if Requirement::Member.accepts(PeerStatus::of(&self.live, &self.context.known())) {
             self.last_good = Instant::now();
         } else if self.live.reservation.tier() == Tier::Seeds
             && self.last_good.elapsed() > self.context.timing.redial_seed
@@ -447,7 +447,7 @@ impl Session {
 
     /// Whether the controller belongs to another cluster. The router does not register there.
     fn is_foreign(&self) -> bool {
-        let ours = self.context.known.borrow().cluster;
+        let ours = self.context.known().cluster;
         ours.is_some_and(|ours| self.live.peer.cluster != Some(ours))
     }
 }
