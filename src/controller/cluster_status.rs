@@ -2,6 +2,7 @@
 //! to Raft's own messages: a process may respond on a member's port and still not take part.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
@@ -123,8 +124,7 @@ impl ClusterStatus {
 
     /// The status of Raft. A new leader first waits, for a limited time, until each of the awaited members has
     /// responded.
-    async fn first_answers(&self, awaited: impl Fn(ControllerId) -> bool) -> Status {
-        let mut status = self.node().status();
+    async fn first_answers(&self, awaited: impl Fn(ControllerId) -> bool) -> Arc<Status> {
         let answered = |raft: &Status| {
             let mut others = raft
                 .members
@@ -132,13 +132,13 @@ impl ClusterStatus {
                 .filter(|(id, _)| Some(**id) != raft.id && awaited(**id));
             !raft.leads() || others.all(|(_, progress)| progress.contact.is_some() && progress.matched.is_some())
         };
-        let _ = timeout(FIRST_ANSWERS_WITHIN, status.wait_for(answered)).await;
-        status.borrow().clone()
+        let _ = timeout(FIRST_ANSWERS_WITHIN, self.node().await_status(answered)).await;
+        self.node().status()
     }
 
     /// The status of Raft after silent members had a chance to respond to a heartbeat since `began`. An earlier
     /// response says nothing about a process that has ended since.
-    async fn last_answers(&self, raft: Status, answers: &Answers, began: Instant) -> Status {
+    async fn last_answers(&self, raft: Arc<Status>, answers: &Answers, began: Instant) -> Arc<Status> {
         let silent = |id: &ControllerId| answers.get(id).is_some_and(Option::is_none);
         let settled = |raft: &Status| {
             let contacts = raft
@@ -153,9 +153,8 @@ impl ClusterStatus {
         }
         let heartbeat = Duration::from_millis(self.node().settings().heartbeat_ms);
         let until = began + (heartbeat * SILENT_HEARTBEATS).min(FIRST_ANSWERS_WITHIN);
-        let mut status = self.node().status();
-        let _ = timeout_at(until, status.wait_for(settled)).await;
-        status.borrow().clone()
+        let _ = timeout_at(until, self.node().await_status(settled)).await;
+        self.node().status()
     }
 
     /// What this controller knows about a member since `began`.

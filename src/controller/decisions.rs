@@ -87,8 +87,7 @@ async fn await_known_builds(leader: &Leader) -> Result<(), AdminError> {
             .node()
             .read(|state| state.require_known_builds(FeatureLevel::TWO))
     };
-    let mut status = leader.node().status();
-    let _ = tokio::time::timeout(BUILDS_KNOWN_WITHIN, status.wait_for(|_| check().is_ok())).await;
+    let _ = tokio::time::timeout(BUILDS_KNOWN_WITHIN, leader.node().await_status(|_| check().is_ok())).await;
     Ok(check()?)
 }
 

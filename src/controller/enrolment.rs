@@ -245,13 +245,8 @@ impl Enroller {
                     .is_some_and(|known| known.key_of(router) == Some(&key))
             })
         };
-        let mut status = self.node().status();
-        let applied = tokio::time::timeout(FORWARD_WITHIN, status.wait_for(|_| redeemed())).await;
-        if matches!(applied, Ok(Ok(_))) {
-            Ok(())
-        } else {
-            Err(NotServing::NotReady.into())
-        }
+        let applied = tokio::time::timeout(FORWARD_WITHIN, self.node().await_status(|_| redeemed())).await;
+        applied.map(drop).map_err(|_| NotServing::NotReady.into())
     }
 
     /// The start of a new certificate, according to the members' clocks.

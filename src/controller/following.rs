@@ -41,17 +41,15 @@ pub(super) async fn defects(node: Node, events: Events, metrics: Metrics) {
 
 /// Reports each leader, and Raft's metrics.
 pub(super) async fn raft(serving: Serving, events: Events, metrics: Metrics) {
-    let (mut status, mut leaders) = (serving.node().status(), Leaders::default());
+    let mut leaders = Leaders::default();
     loop {
         let leader = serving.leader().leader;
-        let raft = status.borrow_and_update().clone();
+        let raft = serving.node().status();
         metrics.raft(&raft, leader);
         leaders.look(leader, &raft, &events);
         metrics.snapshots_without_room(serving.node().skipped_snapshots());
         // Losing a leader changes nothing in Raft's status, so it is checked regularly.
-        if let Ok(Err(_)) = timeout(LEADER_LOOK_EVERY, status.changed()).await {
-            return;
-        }
+        let _ = timeout(LEADER_LOOK_EVERY, serving.node().await_status(|now| *now != *raft)).await;
     }
 }
 
@@ -59,9 +57,7 @@ pub(super) async fn raft(serving: Serving, events: Events, metrics: Metrics) {
 /// controllers have already reported the earlier ones.
 pub(super) async fn changes(serving: Serving, leader: Leader, events: Events) {
     let mut changes = serving.node().changes();
-    let Some(mut reported) = catch_up(&serving, &leader).await else {
-        return;
-    };
+    let mut reported = catch_up(&serving, &leader).await;
     loop {
         let new: Vec<_> = changes
             .borrow_and_update()
@@ -80,21 +76,18 @@ pub(super) async fn changes(serving: Serving, leader: Leader, events: Events) {
 }
 
 /// Waits until this controller has applied everything that its leader had applied when asked, and returns that index.
-async fn catch_up(serving: &Serving, leader: &Leader) -> Option<u64> {
-    let mut status = serving.node().status();
-    for attempt in 0.. {
-        let asked = status.borrow_and_update().leader;
+async fn catch_up(serving: &Serving, leader: &Leader) -> u64 {
+    let mut attempt = 0;
+    loop {
+        let asked = serving.node().status().leader;
         if let Ok(target) = leader.catch_up(CATCH_UP_WITHIN).await {
             tracing::info!(applied = target, "caught up with the cluster");
             serving.advance(Stage::CaughtUp);
-            return Some(target);
+            return target;
         }
         // Retry at once when the leader changes, and after the pause in any case.
         let pause = delay(Backoff::PEER, attempt, serving.node().random());
-        let changed = status.wait_for(|status| status.leader.is_some() && status.leader != asked);
-        if let Ok(Err(_)) = timeout(pause, changed).await {
-            return None;
-        }
+        let _ = timeout(pause, leader.moved_from(asked)).await;
+        attempt = attempt.saturating_add(1);
     }
-    None
 }

@@ -64,7 +64,7 @@ impl Gauges {
     /// A value that is unknown is absent.
     fn single(&self) -> [(&'static str, &'static str, Option<f64>); 6] {
         let node = self.leader.node();
-        let leads = node.status().borrow().leads();
+        let leads = node.status().leads();
         let spare = leads.then(|| tolerance(&node.read(membership), &self.leader.present()).into());
         let converged = self
             .sessions
@@ -108,7 +108,7 @@ impl Gauges {
     }
 
     fn labelled(&self) -> [Family; 5] {
-        let raft = self.leader.node().status().borrow().clone();
+        let raft = self.leader.node().status();
         let lags = raft
             .members
             .keys()

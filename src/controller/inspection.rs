@@ -63,7 +63,7 @@ impl Inspector {
     }
 
     pub(super) async fn inspect(&self, request: InspectRequest) -> Inspection {
-        let (me, raft) = (self.serving.node().me(), self.serving.node().status().borrow().clone());
+        let (me, raft) = (self.serving.node().me(), self.serving.node().status());
         let credentials = self.security.store().map(|store| store.current());
         let certificates = credentials.iter().flat_map(|credentials| credentials.validities());
         let mut inspection = Inspection {
@@ -162,11 +162,9 @@ pub(super) fn checks(controller: &Inspector) -> Vec<Check> {
         Check::new(name, move || run(&controller))
     };
     vec![
-        check("storage", |controller| {
-            match controller.serving.node().status().borrow().role {
-                RaftRole::Stopped => Err("Raft has stopped; see the log".into()),
-                _ => Ok(()),
-            }
+        check("storage", |controller| match controller.serving.node().status().role {
+            RaftRole::Stopped => Err("Raft has stopped; see the log".into()),
+            _ => Ok(()),
         }),
         check("member", |controller| {
             match (controller.serving.is_removed(), controller.serving.node().me().cluster) {

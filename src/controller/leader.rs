@@ -103,7 +103,6 @@ impl Leader {
 
     pub(super) fn locate(&self) -> Location {
         let status = self.node.status();
-        let status = status.borrow();
         match status.leader {
             _ if status.leads() => Location::Here,
             // The vote of a leader that has stepped down still names it.
@@ -121,7 +120,7 @@ impl Leader {
     ) -> Option<T> {
         let deadline = Instant::now() + within;
         for round in 0.. {
-            let asked = self.node.status().borrow().leader;
+            let asked = self.node.status().leader;
             match timeout_at(deadline, attempt()).await {
                 Ok(None) => {}
                 Ok(decided) => return decided,
@@ -139,10 +138,8 @@ impl Leader {
 
     /// Waits until a leader other than this one is known.
     pub(super) async fn moved_from(&self, known: Option<ControllerId>) {
-        let mut status = self.node.status();
-        // The sender lives as long as the node.
-        let _ = status
-            .wait_for(|raft| raft.leader.is_some() && raft.leader != known)
+        self.node
+            .await_status(|raft| raft.leader.is_some() && raft.leader != known)
             .await;
     }
 
@@ -173,11 +170,10 @@ impl Leader {
             leader,
             reason: why.message().to_owned(),
         })?;
-        let mut status = self.node.status();
-        let reached = status
-            .wait_for(|status| status.applied.is_some_and(|applied| applied.index >= target))
+        self.node
+            .await_status(|status| status.applied.is_some_and(|applied| applied.index >= target))
             .await;
-        reached.map(|_| target).map_err(|_| AdminError::NoLeader)
+        Ok(target)
     }
 
     /// Where a read is served.
@@ -199,15 +195,18 @@ impl Leader {
         if let Err(AdminError::NotMember) = self.place(origin.hops) {
             return Err(AdminError::NotMember);
         }
-        let mut status = self.node.status();
         if origin.hops > 0 {
             // The forwarding controller considers this one the leader, and may have learned that first.
-            let arrived = status.borrow_and_update().leader;
-            let moved = status.wait_for(|raft| raft.leads() || (raft.leader.is_some() && raft.leader != arrived));
+            let arrived = self.node.status().leader;
+            let moved = self
+                .node
+                .await_status(|raft| raft.leads() || (raft.leader.is_some() && raft.leader != arrived));
             let _ = timeout(LEADS_WITHIN, moved).await;
         }
         // If there is still no leader after that, `place` returns the error.
-        let settled = status.wait_for(|raft| raft.leads() || (raft.leader.is_some() && raft.leader != raft.id));
+        let settled = self
+            .node
+            .await_status(|raft| raft.leads() || (raft.leader.is_some() && raft.leader != raft.id));
         let _ = timeout(LEADER_WITHIN, settled).await;
         match self.place(origin.hops)? {
             Place::There(leader, _) => Ok(Place::There(leader, Box::new(self.client_for(leader, origin)?))),
@@ -284,20 +283,19 @@ impl Leader {
             let answered = |id: &ControllerId| contact(id) && raft.lag_entries(*id).is_some();
             voters.iter().all(|id| Some(*id) == raft.id || answered(id))
         };
-        let mut status = self.node.status();
         // A voter that has not responded by then counts as down.
-        let _ = timeout(FIRST_ANSWERS_WITHIN, status.wait_for(heard)).await;
+        let _ = timeout(FIRST_ANSWERS_WITHIN, self.node.await_status(heard)).await;
     }
 
     /// The members that are live, caught up and not drained, if this controller leads.
     pub(super) fn present(&self) -> BTreeSet<ControllerId> {
-        let caught_up: BTreeSet<_> = self.node.status().borrow().caught_up(LIVE_WITHIN).collect();
+        let caught_up: BTreeSet<_> = self.node.status().caught_up(LIVE_WITHIN).collect();
         self.node.read(|state| &caught_up - &state.drained)
     }
 
     /// The live voter that has caught up the furthest, other than this controller. A drained one comes last.
     pub(super) fn successor(&self) -> Option<ControllerId> {
-        let raft = self.node.status().borrow().clone();
+        let raft = self.node.status();
         let voters = self
             .node
             .read(|state| state.membership.as_ref().map(|applied| applied.membership.voters()))?;

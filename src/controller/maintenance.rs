@@ -54,7 +54,7 @@ pub(super) async fn check_reach(sessions: &Sessions, leaving: ControllerId) -> R
 
 async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
     let (node, gathered) = (sessions.serving.node(), sessions.gather("").await);
-    let live: BTreeSet<_> = node.status().borrow().live(LIVE_WITHIN).collect();
+    let live: BTreeSet<_> = node.status().live(LIVE_WITHIN).collect();
     if let Some(&silent) = gathered.unreachable.iter().find(|id| live.contains(id)) {
         return Err(AdminError::ReachUnknown { silent });
     }
@@ -113,7 +113,6 @@ pub(super) async fn drain(
     let (step, after) = if lift {
         let returning = node
             .status()
-            .borrow()
             .caught_up(LIVE_WITHIN)
             .filter(|member| *member == id)
             .collect();

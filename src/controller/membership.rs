@@ -254,8 +254,9 @@ impl MembershipChange<'_> {
                 .is_some_and(|applied| applied.membership.voters().contains(&member))
         };
         if self.node().read(is_voter) {
-            let mut status = self.node().status();
-            let counts = status.wait_for(|raft| raft.caught_up(LIVE_WITHIN).any(|id| id == member));
+            let counts = self
+                .node()
+                .await_status(|raft| raft.caught_up(LIVE_WITHIN).any(|id| id == member));
             let _ = tokio::time::timeout(COUNTS_WITHIN, counts).await;
         }
         let now = self.node().read(membership);
@@ -268,7 +269,7 @@ impl MembershipChange<'_> {
     }
 
     fn plan(&self, request: &Request) -> Result<Plan, AdminError> {
-        let raft = self.node().status().borrow().clone();
+        let raft = self.node().status();
         let leader = raft.id.filter(|_| raft.leads()).ok_or(AdminError::NoLeader)?;
         let mut live: BTreeSet<_> = raft.live(LIVE_WITHIN).collect();
         if let Request::Remove(leaving) | Request::Demote(leaving) = request {
@@ -348,9 +349,7 @@ impl MembershipChange<'_> {
         let waits = || self.wait && !self.reporter.0.is_closed() && Instant::now() < deadline;
         loop {
             match self.node().execute_step(step, precondition).await {
-                Err(ChangeError::Unconfirmed { id, at, reason })
-                    if waits() && self.node().status().borrow().leads() =>
-                {
+                Err(ChangeError::Unconfirmed { id, at, reason }) if waits() && self.node().status().leads() => {
                     self.reporter
                         .report(format!("waiting for controller {id} to listen at {at}: {reason}"))
                         .await;
@@ -369,7 +368,7 @@ impl MembershipChange<'_> {
     }
 
     fn responds(&self, id: ControllerId) -> bool {
-        self.node().status().borrow().live(LIVE_WITHIN).any(|live| live == id)
+        self.node().status().live(LIVE_WITHIN).any(|live| live == id)
     }
 
     /// Waits until the member responds to the leader and lags by no more than a promotion allows.
@@ -378,7 +377,7 @@ impl MembershipChange<'_> {
         let mut reached = (None, None);
         let mut report_at = Instant::now();
         loop {
-            let raft = self.node().status().borrow().clone();
+            let raft = self.node().status();
             if !raft.leads() {
                 return Err(AdminError::NoLeader);
             }

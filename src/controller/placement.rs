@@ -34,7 +34,7 @@ pub(super) async fn follow(changes: MembershipChanges, steady: Duration) {
         if sessions.serving.is_drained() {
             send_away(&sessions.publisher.sessions(), None);
         }
-        let Some(me) = node.me().id.filter(|_| node.status().borrow().leads()) else {
+        let Some(me) = node.me().id.filter(|_| node.status().leads()) else {
             preference = LeaderPreference::default();
             continue;
         };

@@ -157,7 +157,6 @@ impl Serving {
     /// The leader as this controller sees it.
     pub(super) fn leader(&self) -> LeaderView {
         let status = self.node.status();
-        let status = status.borrow();
         let lease = Duration::from_millis(self.node.settings().election_max_ms);
         let view = LeaderView {
             leader: status.leader,

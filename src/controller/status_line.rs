@@ -30,7 +30,7 @@ pub(super) fn line(serving: &Serving, publisher: &ListPublisher) -> String {
     let summary = Summary {
         member: node.me().cluster.is_some(),
         removed: serving.is_removed(),
-        role: node.status().borrow().role,
+        role: node.status().role,
         leader: serving.leader().leader,
         list: publisher.newest().map(|newest| newest.held().list.version()),
         voters,

@@ -34,7 +34,7 @@ impl RunningController {
     }
 
     async fn hand_over(&self) {
-        let leads = self.controller.node.status().borrow().leads();
+        let leads = self.controller.node.status().leads();
         let Some(to) = self.controller.leader.successor().filter(|_| leads) else {
             return;
         };

@@ -25,7 +25,7 @@ impl View {
     /// The current view. A leader has a majority confirm that it leads, which takes one round trip.
     pub(super) async fn of(serving: &Serving) -> Self {
         let (node, me) = (serving.node(), serving.node().me());
-        let leads = node.status().borrow().leads();
+        let leads = node.status().leads();
         let confirmed = leads && node.read_barrier(CONFIRMED_WITHIN).await.is_ok();
         // An unconfirmed leader hears only from itself.
         let hears = node.live_leader().filter(|leader| Some(*leader) != me.id);
@@ -36,7 +36,7 @@ impl View {
             (_, Some(leader)) => (Respondent::Follower, Some(leader)),
             (_, None) => (Respondent::WithoutLeader, None),
         };
-        let heard = node.status().borrow().leader_contact_age();
+        let heard = node.status().leader_contact_age();
         let wire = admin::View {
             controller: me.id.map_or(0, ControllerId::get),
             respondent: respondent.as_str().to_owned(),

@@ -364,7 +364,8 @@ fn check_enlistment(node: &Node, caller: &Caller, header: Option<&Header>) -> Re
             });
         }
         // The response to an earlier request was lost. The sender must now pass the same checks as any peer.
-        node.read(|state| identity::admit(&me, MembershipView::new(state, node.live_leader()), caller, header))?;
+        let leader = node.live_leader();
+        node.read(|state| identity::admit(&me, MembershipView::new(state, leader), caller, header))?;
         return Ok(assignment);
     }
     if let Some(configured) = node.settings().id.filter(|configured| *configured != id) {

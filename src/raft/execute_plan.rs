@@ -69,8 +69,7 @@ impl Node {
     /// Transfers leadership to a live, caught-up voter, and waits until it leads.
     pub async fn transfer_leadership(&self, to: ControllerId) -> Result<(), ChangeError> {
         let raft = self.running().map_err(|reason| ChangeError::NotRunning { reason })?;
-        let mut status = self.status();
-        let now = status.borrow_and_update().clone();
+        let now = self.status();
         if !now.leads() {
             return Err(ChangeError::NotLeader { leader: now.leader });
         }
@@ -95,11 +94,10 @@ impl Node {
         let stopped = |_| ChangeError::NotRunning { reason: STOPPED };
         raft.trigger().transfer_leader(to.get()).await.map_err(stopped)?;
         let timeout = self.settings().leader_change_timeout();
-        let settled = status.wait_for(|status| status.leader.is_some() && status.leader != now.id);
+        let settled = self.await_status(|status| status.leader.is_some() && status.leader != now.id);
         match tokio::time::timeout(timeout, settled).await {
-            Ok(Ok(status)) if status.leader == Some(to) => Ok(()),
-            Ok(Ok(_)) => unfit("lost the election to another voter"),
-            Ok(Err(_)) => Err(ChangeError::NotRunning { reason: STOPPED }),
+            Ok(status) if status.leader == Some(to) => Ok(()),
+            Ok(_) => unfit("lost the election to another voter"),
             Err(_) => Err(ChangeError::Deadline { deadline: timeout }),
         }
     }

@@ -27,7 +27,7 @@ pub(super) async fn run(node: Node) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let disk = node.sync_times();
-        let status = node.status().borrow().clone();
+        let status = node.status();
         let voters = node.read(|state| state.membership.as_ref().map(|applied| applied.membership.voters()));
         let (voters, lease) = (
             voters.unwrap_or_default(),

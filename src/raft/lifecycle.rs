@@ -115,7 +115,9 @@ impl Node {
             }
             Err(error) => tracing::error!(%error, "cannot close the log in order"),
         }
-        self.inner.status.send_modify(|status| status.role = RaftRole::Stopped);
+        self.inner
+            .status
+            .send_modify(|status| Arc::make_mut(status).role = RaftRole::Stopped);
     }
 }
 
@@ -137,7 +139,7 @@ async fn watch_status(node: Node, raft: RaftHandle) {
                 now.running_state.as_ref().err().map(ToString::to_string),
             )
         };
-        inner.status.send_replace(status);
+        inner.status.send_replace(Arc::new(status));
         if let Some(reason) = ended {
             return stopped(reason);
         }

@@ -50,7 +50,7 @@ pub(super) async fn run(node: Node, id: ControllerId, raft: RaftHandle) {
         let pinned = transfers
             .pinned()
             .into_iter()
-            .chain(slowest(&node.inner.status.borrow(), purged))
+            .chain(slowest(&node.status(), purged))
             .min();
         let pinned_bytes = pinned.map_or(0, |pinned| sizes.after(pinned, purged));
         let target = purge_target(files.fallback().map(|position| position.index), pinned, pinned_bytes);

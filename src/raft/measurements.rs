@@ -23,7 +23,7 @@ impl Node {
 
     /// Bytes of the entries that are not purged, with a precision of 1 MiB.
     pub fn log_bytes(&self) -> u64 {
-        let purged = self.status().borrow().purged.map(|position| position.index);
+        let purged = self.status().purged.map(|position| position.index);
         self.inner.log.sizes().after(purged.unwrap_or(0), purged)
     }
 

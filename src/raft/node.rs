@@ -70,8 +70,24 @@ impl Node {
         }
     }
 
-    pub fn status(&self) -> watch::Receiver<Status> {
-        self.inner.status.subscribe()
+    /// Raft's condition at this moment. The value holds no lock: a reader that kept one and read again would wait for
+    /// the writer that waits for it.
+    pub fn status(&self) -> Arc<Status> {
+        self.inner.status.borrow().clone()
+    }
+
+    /// Waits for a status that is `wanted`, starting with the current one. The caller sets the deadline. No lock is
+    /// held while `wanted` runs.
+    pub async fn await_status(&self, wanted: impl Fn(&Status) -> bool) -> Arc<Status> {
+        let mut statuses = self.inner.status.subscribe();
+        loop {
+            let status = statuses.borrow_and_update().clone();
+            if wanted(&status) {
+                return status;
+            }
+            // The sender lives as long as `self`.
+            let _ = statuses.changed().await;
+        }
     }
 
     /// The controller list of the newest applied membership: committed, and durable on this controller's disk.
@@ -117,7 +133,7 @@ impl Node {
     /// majority responds.
     #[must_use]
     pub fn live_leader(&self) -> Option<ControllerId> {
-        let status = self.inner.status.borrow();
+        let status = self.status();
         let lease = Duration::from_millis(self.settings().election_max_ms);
         status
             .leader
@@ -155,7 +171,7 @@ impl Node {
     #[must_use]
     pub fn disk_shortage(&self) -> Option<Shortage> {
         let me = self.me().id?;
-        let leads = self.status().borrow().leads();
+        let leads = self.status().leads();
         let members = self.read(|state| match &state.membership {
             Some(applied) if leads => applied.membership.members().map(|member| member.id).collect(),
             _ => vec![me],
@@ -316,7 +332,7 @@ impl Node {
     /// running, it would still receive heartbeats and serve routers, but with a list that never changes again. If it
     /// restarted, the same entry in its log would stop it.
     pub(super) fn report_outdated(&self, vote: &Vote, reason: String) {
-        if !vote.committed || vote.leader_id.term < self.inner.status.borrow().term {
+        if !vote.committed || vote.leader_id.term < self.status().term {
             return;
         }
         let at = self.read(|state| state.applied);

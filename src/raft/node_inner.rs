@@ -35,7 +35,7 @@ pub(super) struct NodeInner {
     pub(super) applied: Arc<AppliedState>,
     pub(super) log: LogStore,
     pub(super) peers: Arc<PeerTracker>,
-    pub(super) status: watch::Sender<Status>,
+    pub(super) status: watch::Sender<Arc<Status>>,
     pub(super) contact: LeaderContact,
     rejections: KeyedLogThrottle,
     pub(super) links: Arc<Links>,

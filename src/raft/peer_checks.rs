@@ -167,7 +167,7 @@ impl Node {
         let (Some((leader, _)), Some(vote)) = (sender, &message.vote) else {
             return;
         };
-        let leads = vote.committed && vote.voted_for == leader.get() && vote.term >= self.status().borrow().term;
+        let leads = vote.committed && vote.voted_for == leader.get() && vote.term >= self.status().term;
         if leads && self.inner.peers.is_rejected(leader, Instant::now()) {
             self.inner.peers.set_conflicting_leader(leader, Instant::now());
         }

@@ -50,7 +50,7 @@ impl Node {
         raft: &RaftHandle,
         mut command: EncodedCommand,
     ) -> Result<(LogPosition, Outcome), ProposeError> {
-        let is_new = || self.status().borrow().leads_without_answers();
+        let is_new = || self.status().leads_without_answers();
         let quorum_deadline = Instant::now() + Duration::from_millis(self.settings().election_max_ms);
         loop {
             // Read before as well, because the first responses may arrive right after the rejection.

@@ -28,7 +28,7 @@ pub(super) async fn run(node: Node, raft: RaftHandle) {
 
 /// When the leader was last heard from, and the turn of this controller among the voters that are left.
 fn lost_leader(node: &Node) -> Option<(Instant, u32)> {
-    let status = node.status().borrow().clone();
+    let status = node.status();
     let (leader, me) = (status.leader?, status.id?);
     let voters = node.read(|state| Some(state.membership.as_ref()?.membership.voters()))?;
     let earlier = voters.iter().filter(|id| **id != leader && **id < me).count();
@@ -45,7 +45,7 @@ async fn replace(node: &Node, raft: &RaftHandle, heard: Instant, turn: u32) {
     for _ in 0..ATTEMPTS_MAX {
         // A leader that is heard from again either never crashed or is a new one. An election that is under way may only
         // be slow.
-        let waits = node.status().borrow().role == RaftRole::Follower;
+        let waits = node.status().role == RaftRole::Follower;
         if node.inner.contact.at() != Some(heard) || !waits {
             return;
         }

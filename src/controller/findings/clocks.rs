@@ -6,7 +6,7 @@ use pilothouse_raft::Node;
 /// Problems with time. Only a leader knows all clocks, and only its time is replicated.
 pub(super) fn look(node: &Node) -> Vec<Finding> {
     let clocks = node.clocks();
-    let Some(own) = node.me().id.filter(|_| node.status().borrow().leads()) else {
+    let Some(own) = node.me().id.filter(|_| node.status().leads()) else {
         return Vec::new();
     };
     let off = clocks

@@ -91,7 +91,7 @@ impl Health {
 
     pub(super) async fn look(&mut self, serving: &Serving, now: Duration, patience: &Patience) -> Vec<Finding> {
         let node = serving.node();
-        let raft = node.status().borrow().clone();
+        let raft = node.status();
         let seen = match raft.leads() {
             // A controller that is cut off cannot tell which of the others are down.
             true if serving.leader().leader.is_none() => return self.findings(),
@@ -152,7 +152,7 @@ fn see_members(node: &Node, raft: &Status) -> Vec<(ControllerId, HealthSample)> 
 
 /// Some members, according to their responses to this controller, which does not lead.
 async fn ask_after(node: &Node, some: impl Iterator<Item = ControllerId>) -> Vec<(ControllerId, HealthSample)> {
-    let own = node.status().borrow().applied.map_or(0, |applied| applied.index);
+    let own = node.status().applied.map_or(0, |applied| applied.index);
     join_all(some.map(|id| async move {
         let answer = peers::sessions(node, id, true, "", GATHER_WITHIN).await;
         let applied = answer.as_ref().map_or(0, |answer| answer.applied_index);

@@ -74,7 +74,7 @@ impl Leadership {
                 .collect();
         }
         let silent = self.silent.clone();
-        let leads = serving.node().status().borrow().leads();
+        let leads = serving.node().status().leads();
         Some(if leads {
             Finding::QuorumLost { silent }
         } else {

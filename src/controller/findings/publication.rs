@@ -34,7 +34,7 @@ impl LastPublication {
             self.version = Some(version);
         }
         let late = now.saturating_sub(self.since) >= ACKNOWLEDGED_WITHIN;
-        let leads = node.status().borrow().leads();
+        let leads = node.status().leads();
         if self.reported || !leads {
             // A controller that leads later has nothing to add.
             self.reported = self.reported || late;
@@ -56,7 +56,7 @@ impl LastPublication {
 /// The connected routers of all controllers, how many of them hold a list, and whether each controller has
 /// responded: one that is silent for a moment still has its routers.
 async fn count_holders(node: &Node, publisher: &ListPublisher, index: u64) -> (u64, u64, bool) {
-    let raft = node.status().borrow().clone();
+    let raft = node.status();
     let others = raft.live(LIVE_WITHIN).filter(|id| Some(*id) != raft.id);
     let answers = join_all(others.map(|id| peers::holders(node, id, index, GATHER_WITHIN))).await;
     let members = node.read(|state| {

@@ -50,7 +50,7 @@ pub(super) struct FleetWatch {
 impl FleetWatch {
     pub(super) async fn look(&mut self, sessions: &Sessions, now: Duration, patience: Duration) -> Vec<Finding> {
         let serving = &sessions.serving;
-        if serving.is_removed() || !serving.node().status().borrow().leads() && self.found.is_empty() {
+        if serving.is_removed() || !serving.node().status().leads() && self.found.is_empty() {
             *self = Self::default();
         } else if now >= self.next && serving.leader().leader.is_some() {
             self.next = now + patience / CHECKS_PER_PATIENCE;

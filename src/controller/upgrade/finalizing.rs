@@ -159,7 +159,7 @@ impl Upgrade {
                 send_progress(report, format!("waiting: {blockers}")).await;
                 reported = Some((left, Instant::now()));
             }
-            if !self.node().status().borrow().leads() {
+            if !self.node().status().leads() {
                 return Err(AdminError::NoLeader);
             }
             pause(report, CHECK_EVERY).await?;

@@ -148,7 +148,7 @@ impl Upgrade {
         loop {
             tokio::time::sleep(self.intervals.look_every).await;
             self.metrics.feature_level(self.node().read(|state| state.level));
-            if self.node().status().borrow().leads() {
+            if self.node().status().leads() {
                 self.check(&mut seen).await;
             } else {
                 self.soak.reset();

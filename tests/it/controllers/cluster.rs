@@ -65,11 +65,11 @@ impl Controller {
     pub(super) fn leads(&self) -> bool {
         self.running
             .as_ref()
-            .is_some_and(|running| running.node().status().borrow().leads())
+            .is_some_and(|running| running.node().status().leads())
     }
 
     pub(super) fn last_log(&self) -> Option<u64> {
-        self.running().node().status().borrow().last_log
+        self.running().node().status().last_log
     }
 
     pub(super) async fn admin_client(&self) -> AdminClient {

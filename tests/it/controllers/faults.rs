@@ -57,8 +57,7 @@ async fn uncommitted_change_of_an_isolated_leader_reaches_no_router() {
     cluster.network.heal(leader.peer.port());
     let written = next.last_log();
     eventually("it has caught up", async || {
-        let status = node.status();
-        let applied = status.borrow().applied.map(|applied| applied.index);
+        let applied = node.status().applied.map(|applied| applied.index);
         (applied >= written).then_some(())
     })
     .await;

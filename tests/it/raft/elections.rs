@@ -100,6 +100,22 @@ async fn leadership_transfer_does_not_wait_for_the_lease() {
     assert_eq!(nodes.controllers[to].status().term, term + 1);
 }
 
+/// A reader that held the lock of the status and read it again froze the whole controller, once Raft wrote in between.
+#[tokio::test(flavor = "multi_thread")]
+async fn status_changes_while_a_reader_looks_at_it() {
+    let nodes = Nodes::found(1).await;
+    let node = nodes.controllers[nodes.leader().await].node();
+    let changes_meanwhile = |seen: &pilothouse::raft::Status| {
+        let change = async {
+            node.propose(registrations("edge", 1, 0)).await.unwrap();
+            node.await_status(|now| now.applied > seen.applied).await
+        };
+        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(timeout(SOON, change))).unwrap();
+        true
+    };
+    node.await_status(changes_meanwhile).await;
+}
+
 /// A new leader has no answer from a follower yet: it waits for the first one, and then writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_leader_can_write_at_once() {
@@ -109,11 +125,7 @@ async fn new_leader_can_write_at_once() {
         let successor = nodes.controllers[to].node();
         nodes.caught_up(to, from).await;
         let writing = async {
-            successor
-                .status()
-                .wait_for(pilothouse::raft::Status::leads)
-                .await
-                .unwrap();
+            successor.await_status(pilothouse::raft::Status::leads).await;
             successor.propose(registrations(&format!("edge-{round}"), 1, 0)).await
         };
         let hand_over = async || {
@@ -140,7 +152,6 @@ async fn rejects_transfer_to_a_dead_or_unknown_member_or_a_learner() {
     eventually("the leader notices its silence", SOON, async || {
         let live = node
             .status()
-            .borrow()
             .live(Duration::from_millis(ELECTION_MS_MAX))
             .any(|id| id == dead);
         expect(!live, || "it counts as alive".to_owned())
@@ -204,11 +215,12 @@ async fn late_responses_do_not_confirm_a_later_read() {
     let write = || node.propose(Change::Forget("edge".parse().unwrap()));
     let reached = async |index| {
         for follower in &followers {
-            let mut status = follower.node().status();
-            timeout(SOON, status.wait_for(|status| status.last_log >= Some(index)))
-                .await
-                .unwrap()
-                .unwrap();
+            timeout(
+                SOON,
+                follower.node().await_status(|status| status.last_log >= Some(index)),
+            )
+            .await
+            .unwrap();
         }
     };
     let before = write().await.unwrap().0.index;

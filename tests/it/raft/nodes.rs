@@ -38,8 +38,8 @@ impl Controller {
         &self.node
     }
 
-    pub(super) fn status(&self) -> Status {
-        self.node.status().borrow().clone()
+    pub(super) fn status(&self) -> std::sync::Arc<Status> {
+        self.node.status()
     }
 
     pub(super) async fn peer_client(&self) -> RaftPeerClient<Channel> {

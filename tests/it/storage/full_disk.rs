@@ -128,10 +128,7 @@ pub(super) async fn go_on_without_snapshots(mount: &Path) {
     let directory = Directory::open(&mount.join("data")).unwrap();
     let node = Node::start(settings, directory, Seams::default()).await.unwrap();
     let not_yet = || "not yet".to_owned();
-    eventually("it leads", SOON, async || {
-        expect(node.status().borrow().leads(), not_yet)
-    })
-    .await;
+    eventually("it leads", SOON, async || expect(node.status().leads(), not_yet)).await;
     for _ in 0..3 * SNAPSHOT_EVERY {
         node.take_checkpoint().await.unwrap();
     }
@@ -139,7 +136,7 @@ pub(super) async fn go_on_without_snapshots(mount: &Path) {
         expect(node.skipped_snapshots() > 0, not_yet)
     })
     .await;
-    assert_eq!(node.status().borrow().snapshot, None);
+    assert_eq!(node.status().snapshot, None);
     node.take_checkpoint().await.unwrap();
     let trial = node.try_level(FeatureLevel::SUPPORTED).await.unwrap_err();
     assert!(trial.is_transient(), "{trial}");
