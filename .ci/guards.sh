@@ -11,7 +11,8 @@ COPY=$TARGET/guards/source
 # Without its guard, a test may hang.
 MINUTES_MAX=30
 
-patches=(tests/guards/*.patch)
+# In the order of the patched files: cargo then compiles the crates below one crate once, and not for each of its guards.
+mapfile -t patches < <(grep --max-count=1 '^+++' tests/guards/*.patch | sort --field-separator=: --key=2 | cut -d: -f1)
 (($#)) || set -- "${patches[@]##*/}"
 rm -rf "$COPY"
 mkdir -p "$COPY"
