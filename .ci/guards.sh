@@ -18,7 +18,6 @@ rm -rf "$COPY"
 mkdir -p "$COPY"
 # With the times of the commit, cargo would reuse what it compiled with the last patch of an earlier run.
 git archive HEAD | tar -x --touch -C "$COPY"
-survived=()
 
 # change [--reverse] PATCH: patches the copy, which git must not treat as part of this repository.
 change() { (cd "$COPY" && GIT_CEILING_DIRECTORIES=$(dirname "$COPY") git apply --recount "$@"); }
@@ -31,37 +30,42 @@ run_test() {
         cargo test --locked "${@:2}" "${arguments[@]}") >"$TARGET/guards/$1.log" 2>&1
 }
 
-# fail NAME WHY
-fail() { echo "==> FAILED: $1: $2; see $TARGET/guards/$1.log" >&2; exit 1; }
+# fail NAME WHY: the run goes on, because it takes hours and one outdated patch says nothing about the others.
+failures=()
+fail() { failures+=("$1: $2; see $TARGET/guards/$1.log"); echo "==> FAILED: ${failures[-1]}" >&2; }
+
+# remove NAME: runs the test without the guard, and prints the row.
+remove() {
+    local log=$TARGET/guards/$1.log began=$SECONDS status=0 build failed took
+    run_test "$1" --no-run || { fail "$1" "it does not compile without the guard"; return; }
+    build=$((SECONDS - began))
+    run_test "$1" || status=$?
+    ((status != 0)) || { fail "$1" "no test noticed the removal"; return; }
+    failed=$(sed -n '/^test .* FAILED$/{s/^test \([^ ]*::\)\?\([^ ]*\) .*/`\2`/p;q}' "$log")
+    failed=${failed:-$(sed -n '/^seed .* FAILED/{s/ FAILED\(:[^:]*\).*/\1/p;q}' "$log")}
+    took=$(sed -n 's/^test result: .* finished in \(.*\)s$/\1/p' "$log" | tail -n 1)
+    echo "| $1 | ${failed:-hung or crashed (exit $status)} | $build | ${took:-$((SECONDS - began - build))} |"
+}
 
 set -- "${@%.patch}"
 # A test that always fails, or that does not compile, would count as noticing the removal.
 declare -A passed
+names=()
 for name; do
     test=$(head -n 1 "tests/guards/$name.patch")
-    [[ ${passed[$test]:-} ]] || run_test "$name" || fail "$name" "its test fails even with the guard"
+    [[ ${passed[$test]:-} ]] || run_test "$name" || { fail "$name" "its test fails even with the guard"; continue; }
     passed[$test]=yes
+    names+=("$name")
 done
 echo "| guard | first failing test | build, s | test, s |"
 echo "|---|---|--:|--:|"
-for name; do
+for name in "${names[@]}"; do
     change "$PWD/tests/guards/$name.patch"
-    began=$SECONDS status=0
-    run_test "$name" --no-run || fail "$name" "it does not compile without the guard"
-    build=$((SECONDS - began))
-    run_test "$name" || status=$?
-    failed=$(sed -n '/^test .* FAILED$/{s/^test \([^ ]*::\)\?\([^ ]*\) .*/`\2`/p;q}' "$TARGET/guards/$name.log")
-    failed=${failed:-$(sed -n '/^seed .* FAILED/{s/ FAILED\(:[^:]*\).*/\1/p;q}' "$TARGET/guards/$name.log")}
-    took=$(sed -n 's/^test result: .* finished in \(.*\)s$/\1/p' "$TARGET/guards/$name.log" | tail -n 1)
-    if ((status == 0)); then
-        survived+=("$name")
-        failed="NOT NOTICED"
-    fi
-    echo "| $name | ${failed:-hung or crashed (exit $status)} | $build | ${took:-$((SECONDS - began - build))} |"
+    remove "$name"
     change --reverse "$PWD/tests/guards/$name.patch"
 done
-if ((${#survived[@]})); then
-    echo "==> FAILED: no test noticed the removal of: ${survived[*]}" >&2
+if ((${#failures[@]})); then
+    printf '==> FAILED: %s\n' "${failures[@]}" >&2
     exit 1
 fi
 echo "==> each of $# removals was noticed"
