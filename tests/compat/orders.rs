@@ -194,7 +194,10 @@ async fn after_finalizing_only_the_newer_build_can_run() {
         if older.levels.1 < FeatureLevel::THREE.get() {
             mixed.commands_skip_older_controllers(leader).await;
             mixed
-                .finalizing_is_refused(followers[0], "which leads, runs a version that knows no upgrades yet")
+                .finalizing_is_refused(
+                    followers[0],
+                    "which leads, runs a version that does not know this request",
+                )
                 .await;
         }
         mixed.transfer_to(followers[0]).await;
