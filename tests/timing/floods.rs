@@ -1,8 +1,9 @@
 //! Floods: idle connections, connections that trickle bytes, and streams that are reset at once. Honest routers must
 //! hardly notice them, and the memory of the controller stays bounded.
 
+use std::cell::{Cell, RefCell};
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use pilothouse::controller::call_limits::CANCELLED_CALLS;
@@ -234,7 +235,8 @@ async fn floods_hardly_slow_others_down_and_take_bounded_memory() {
 
     let (rude, began) = (Rude::start(&controller), Instant::now());
     hardly_slower("4 routers that reset their streams", before, &controller).await;
-    let (opened, connections) = rude.stop();
+    let by_connection = rude.stop();
+    let (opened, connections) = (by_connection.iter().sum::<usize>(), by_connection.len());
     println!("they opened {opened} streams on {connections} connections");
     assert!(
         connections > RESETTING,
@@ -245,6 +247,12 @@ async fn floods_hardly_slow_others_down_and_take_bounded_memory() {
     assert!(
         opened <= RESETTING * allowed + connections * 2 * STREAMS_AT_ONCE,
         "beyond its limit, a connection ends after one round, while the next one is on its way"
+    );
+    // Many short connections would hide a long one in the sum.
+    let longest = by_connection.into_iter().max().unwrap();
+    assert!(
+        longest <= allowed + 5 * STREAMS_AT_ONCE,
+        "a connection opened {longest} streams, although only {allowed} may be cancelled"
     );
 
     let after = controller.memory_kib();
@@ -258,7 +266,7 @@ async fn floods_hardly_slow_others_down_and_take_bounded_memory() {
 /// Routers that flood the controller. They run on a separate thread, so that they do not slow down this test.
 struct Rude {
     stop: CancellationToken,
-    thread: std::thread::JoinHandle<(usize, usize)>,
+    thread: std::thread::JoinHandle<Vec<usize>>,
 }
 
 impl Rude {
@@ -267,7 +275,7 @@ impl Rude {
         let securities = (0..RESETTING).map(|number| controller.pki.security(&format!("router/rude-{number}")));
         let (to, securities, stopped) = (controller.endpoint(), securities.collect::<Vec<_>>(), stop.clone());
         let thread = std::thread::spawn(move || {
-            let (opened, connections) = (AtomicUsize::new(0), AtomicUsize::new(0));
+            let opened = RefCell::new(Vec::new());
             let flood = async {
                 let floods =
                     securities
@@ -276,9 +284,10 @@ impl Rude {
                         .map(async |(security, patient)| {
                             loop {
                                 if let Ok(dialed) = security.dial(&to).await {
-                                    connections.fetch_add(1, Ordering::Relaxed);
+                                    let streams = Rc::new(Cell::new(0));
+                                    opened.borrow_mut().push(streams.clone());
                                     // It ends when the controller closes the connection.
-                                    let _ = reset_for_ever(dialed.stream, patient, &opened).await;
+                                    let _ = reset_for_ever(dialed.stream, patient, &streams).await;
                                 }
                                 tokio::task::yield_now().await;
                             }
@@ -295,13 +304,13 @@ impl Rude {
                     () = stopped.cancelled() => {}
                 }
             });
-            (opened.into_inner(), connections.into_inner())
+            opened.into_inner().iter().map(|streams| streams.get()).collect()
         });
         Self { stop, thread }
     }
 
-    /// Stops the flood. Returns the numbers of opened streams and connections.
-    fn stop(self) -> (usize, usize) {
+    /// Stops the flood. Returns the number of streams that each connection opened.
+    fn stop(self) -> Vec<usize> {
         self.stop.cancel();
         self.thread.join().unwrap()
     }
@@ -311,7 +320,7 @@ impl Rude {
 /// accepted them, which evades the limit of h2.
 ///
 /// The frames are written by hand: an HTTP/2 client would take more of the machine than the controller does.
-async fn reset_for_ever(mut stream: pilothouse::tls::Stream, patient: bool, opened: &AtomicUsize) -> io::Result<()> {
+async fn reset_for_ever(mut stream: pilothouse::tls::Stream, patient: bool, opened: &Cell<usize>) -> io::Result<()> {
     const PATH: &[u8] = b"/pilothouse.router.v1.RouterControl/Watch";
     const CANCEL: [u8; 4] = [0, 0, 0, 8];
     // From the static table of RFC 7541: the method POST, the scheme https, and the name `:path`.
@@ -322,7 +331,7 @@ async fn reset_for_ever(mut stream: pilothouse::tls::Stream, patient: bool, open
         let ids = || (first..).step_by(2).take(STREAMS_AT_ONCE);
         let requests = ids().flat_map(|id| frame(HEADERS, END_HEADERS, id, &request));
         stream.write_all(&requests.collect::<Vec<_>>()).await?;
-        opened.fetch_add(STREAMS_AT_ONCE, Ordering::Relaxed);
+        opened.set(opened.get() + STREAMS_AT_ONCE);
         if patient {
             ping(&mut stream).await?;
         }

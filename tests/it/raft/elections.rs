@@ -204,6 +204,13 @@ async fn isolated_leader_cannot_read_or_write() {
 /// to the entry must not count for the announcement, which is younger than the read.
 #[tokio::test(flavor = "multi_thread")]
 async fn late_responses_do_not_confirm_a_later_read() {
+    // On a busy machine one attempt can miss that order of the responses.
+    for _ in 0..3 {
+        read_fails_after_late_responses().await;
+    }
+}
+
+async fn read_fails_after_late_responses() {
     let nodes = Nodes::found(3).await;
     let node = nodes.controllers[nodes.leader().await].node();
     let followers: Vec<_> = nodes
