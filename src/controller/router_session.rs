@@ -31,6 +31,7 @@ use pilothouse_domain::rate_limit::{Bucket, Rate};
 use pilothouse_domain::session_pacing::ack_after_ms;
 use pilothouse_domain::text::excerpt;
 use pilothouse_domain::timing::millis;
+use pilothouse_ops::events::since_1970;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_proto::router::{Ack, EventReport, EventsTaken, ListUpdate, Nack, RouterMessage};
@@ -148,6 +149,14 @@ enum Answer {
     Nack,
 }
 
+/// Why the controller sends a heartbeat.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Beat {
+    Answer,
+    Due,
+    Diagnose,
+}
+
 struct Session {
     service: Arc<Routers>,
     cluster: ClusterId,
@@ -202,7 +211,7 @@ impl Session {
                         // that lacks the list answers them in turn.
                         if beats && answered.elapsed() > self.intervals.heartbeat / 2 {
                             answered = now.into_std();
-                            self.beat(&subscription, false).await?;
+                            self.beat(&subscription, Beat::Answer).await?;
                             next_beat.as_mut().reset(now + self.intervals.heartbeat.mul_f64(LATE_AFTER_INTERVALS));
                         }
                     }
@@ -222,7 +231,7 @@ impl Session {
                         self.sender.send_last(Err(mute())).await;
                         return Err(SessionEnded);
                     }
-                    self.beat(&subscription, false).await?;
+                    self.beat(&subscription, Beat::Due).await?;
                     next_beat.as_mut().reset(tokio::time::Instant::now() + self.intervals.heartbeat);
                 }
             }
@@ -265,7 +274,7 @@ impl Session {
             self.send_list_as(&newest, true).await?;
         }
         if requests.diagnose {
-            self.beat(subscription, true).await?;
+            self.beat(subscription, Beat::Diagnose).await?;
         }
         Ok(())
     }
@@ -301,14 +310,19 @@ impl Session {
 
     /// Sends a heartbeat. The interval grows with the number of sessions, also for existing ones, because otherwise the
     /// first thousand would keep the short interval.
-    async fn beat(&mut self, subscription: &Subscription, diagnose: bool) -> Result<(), SessionEnded> {
+    async fn beat(&mut self, subscription: &Subscription, why: Beat) -> Result<(), SessionEnded> {
         if self.paced {
             self.intervals = SessionIntervals::of(self.service.publisher.occupied(), self.service.timeouts.heartbeat);
         }
         let newest = subscription.lists.borrow().clone();
         let digest = newest.as_ref().map(|newest| newest.encoding(self.live.protocol).digest);
-        let serving = &self.service.serving;
-        let heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), self.intervals, diagnose);
+        // A router restarts its interval when it changes. Only an answer may cause that, or it might never send.
+        let intervals = match why {
+            Beat::Answer if self.paced => self.intervals.aligned(since_1970()),
+            _ => self.intervals,
+        };
+        let (serving, diagnose) = (&self.service.serving, why == Beat::Diagnose);
+        let heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), intervals, diagnose);
         self.sender.send(heartbeat).await
     }
 

@@ -7,6 +7,8 @@
 pub const HEARTBEAT_MS_MIN: u32 = 1_000;
 /// Longest heartbeat interval, in milliseconds.
 pub const HEARTBEAT_MS_MAX: u32 = 10_000;
+/// Time between the moments at which the heartbeats of many sessions arrive together, in milliseconds.
+const HEARTBEAT_ROUND_MS: u32 = 200;
 /// Reconnects per second that a controller asks for. Each takes a core a millisecond, including TLS handshake and
 /// registration, so two cores keep a third of their time for other work.
 pub const RETURNING_PER_SECOND: u32 = 1_250;
@@ -24,6 +26,18 @@ pub fn heartbeat_ms(sessions: usize) -> u32 {
     u32::try_from(sessions)
         .unwrap_or(u32::MAX)
         .clamp(HEARTBEAT_MS_MIN, HEARTBEAT_MS_MAX)
+}
+
+/// The interval to announce in the answer to a heartbeat, in milliseconds: `interval_ms`, shortened by less than 0.2 s so
+/// that the next one arrives together with about 200 others. To wake up costs a controller several times as much as to
+/// answer. It never becomes shorter than [`HEARTBEAT_MS_MIN`] in this way.
+#[must_use]
+pub fn aligned_heartbeat_ms(interval_ms: u32, now_ms: u64) -> u32 {
+    if interval_ms < HEARTBEAT_MS_MIN + HEARTBEAT_ROUND_MS {
+        return interval_ms;
+    }
+    let after_round = now_ms.wrapping_add(interval_ms.into()) % u64::from(HEARTBEAT_ROUND_MS);
+    interval_ms - u32::try_from(after_round).unwrap_or(0)
 }
 
 /// The period over which routers spread their reconnects after they all lost this controller at once, in milliseconds.
@@ -59,5 +73,13 @@ mod tests {
             ]
         );
         assert_eq!([19, 5_000, usize::MAX].map(ack_after_ms), [0, 250, 500]);
+    }
+
+    #[test]
+    fn heartbeats_of_many_sessions_arrive_in_rounds() {
+        let arrivals = [0, 1, 199, 200, 333].map(|now_ms| now_ms + u64::from(aligned_heartbeat_ms(10_000, now_ms)));
+        assert_eq!(arrivals, [10_000, 10_000, 10_000, 10_200, 10_200]);
+        let announced = [50, 1_000, 1_199, 1_200].map(|interval_ms| aligned_heartbeat_ms(interval_ms, 199));
+        assert_eq!(announced, [50, 1_000, 1_199, 1_001]);
     }
 }

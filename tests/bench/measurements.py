@@ -202,8 +202,9 @@ def followers(cluster, only, count, kind="session", per_connection=1):
     client = Client(cluster, "fan-out", cluster.call(kind), cluster.followed(leader), count, per_connection, *changes)
     heartbeat_s = client.read()["heartbeat_s"]
     if "idle" in only:
-        # After one interval all sessions use it. Their heartbeats come in a wave, so a whole interval is measured.
-        time.sleep(heartbeat_s + SETTLE_S)
+        # The timers of all sessions have settled after three intervals. Heartbeats come in a wave, so a whole interval
+        # is measured.
+        time.sleep(3 * heartbeat_s + SETTLE_S)
         at_rest = processor_percent(pid, max(heartbeat_s, REST_S_MIN))
         yield result("processor time at rest, of one core", at_rest, "%", count, "followers", heartbeat_s=heartbeat_s)
         yield result("memory per follower", (memory_kib(pid) - before_kib) / count, "KiB", count, "followers")

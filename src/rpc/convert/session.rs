@@ -199,6 +199,17 @@ impl SessionIntervals {
             reconnect_spread: Duration::from_millis(session_pacing::reconnect_spread_ms(sessions).into()),
         }
     }
+
+    /// The intervals to announce in the answer to a heartbeat at this time: see
+    /// [`session_pacing::aligned_heartbeat_ms`].
+    #[must_use]
+    pub fn aligned(self, now: Duration) -> Self {
+        let heartbeat_ms = session_pacing::aligned_heartbeat_ms(wire_ms(self.heartbeat), timing::millis(now));
+        Self {
+            heartbeat: Duration::from_millis(heartbeat_ms.into()),
+            ..self
+        }
+    }
 }
 
 /// Creates a controller's heartbeat.

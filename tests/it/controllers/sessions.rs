@@ -6,8 +6,9 @@ use bytes::Bytes;
 use pilothouse::controller::ControllerParts;
 use pilothouse::controller::routers::SessionTimeouts;
 use pilothouse::domain::negotiation::ProtocolRange;
-use pilothouse::ops::events::{Event, Severity, Subject};
+use pilothouse::ops::events::{Event, Severity, Subject, since_1970};
 use pilothouse::proto::admin::{AddMember, ListRoutersRequest, RouterStatus, change_request::Change};
+use pilothouse::proto::router::controller_message::Kind;
 use pilothouse::proto::router::router_message::Kind as Says;
 use pilothouse::proto::router::{Ack, FlatList, HeldVersion, Hello, Nack, RouterHeartbeat, WatchRequest};
 use pilothouse::rpc::list_codec::{self, Codec};
@@ -208,12 +209,12 @@ async fn lost_list_is_sent_again_after_a_heartbeat() {
     eventually("the list is sent again", async || {
         session.say(Says::Heartbeat(RouterHeartbeat::default())).await;
         match session.next().await {
-            Some(Ok(pilothouse::proto::router::controller_message::Kind::Update(again))) => {
+            Some(Ok(Kind::Update(again))) => {
                 assert!(again.nonce > lost.nonce);
                 assert_eq!((&again.list, &again.digest), (&lost.list, &lost.digest));
                 Some(())
             }
-            Some(Ok(pilothouse::proto::router::controller_message::Kind::Heartbeat(heartbeat))) => {
+            Some(Ok(Kind::Heartbeat(heartbeat))) => {
                 assert_eq!(heartbeat.digest, lost.digest);
                 assert!(heartbeat.leader_contact_age_ms < 5_000);
                 None
@@ -222,6 +223,37 @@ async fn lost_list_is_sent_again_after_a_heartbeat() {
         }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_answers_move_the_next_heartbeat_into_a_round() {
+    let mut parts = short_timeouts();
+    parts.session_timeouts.heartbeat = Duration::from_millis(1_400);
+    let cluster = Cluster::with(1, parts).await;
+    let paced = Hello {
+        capabilities: vec!["paced".into()],
+        ..hello("edge-1", 1)
+    };
+    let (mut session, _) = Session::welcomed(cluster.controllers[0].router, paced).await;
+    session.adopt().await;
+    let announced = async |session: &mut Session| loop {
+        if let Kind::Heartbeat(heartbeat) = session.next().await.unwrap().unwrap() {
+            break u128::from(heartbeat.heartbeat_ms);
+        }
+    };
+    // The second one comes after a whole interval, so the controller answers from then on.
+    assert_eq!(
+        [announced(&mut session).await, announced(&mut session).await],
+        [1_400; 2]
+    );
+    let before = since_1970().as_millis();
+    session.say(Says::Heartbeat(RouterHeartbeat::default())).await;
+    let interval = announced(&mut session).await;
+    let mut sent = before..=since_1970().as_millis();
+    assert!(
+        interval > 1_200 && sent.any(|at| (at + interval) % 200 == 0),
+        "{interval} ms"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -248,13 +280,7 @@ async fn a_router_that_holds_a_newer_list_is_not_offered_an_older_one() {
     .await;
     for _ in 0..5 {
         let next = second.next().await;
-        assert!(
-            matches!(
-                next,
-                Some(Ok(pilothouse::proto::router::controller_message::Kind::Heartbeat(_)))
-            ),
-            "{next:?}"
-        );
+        assert!(matches!(next, Some(Ok(Kind::Heartbeat(_)))), "{next:?}");
     }
 }
 
