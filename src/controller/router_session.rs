@@ -313,16 +313,15 @@ impl Session {
     async fn beat(&mut self, subscription: &Subscription, why: Beat) -> Result<(), SessionEnded> {
         if self.paced {
             self.intervals = SessionIntervals::of(self.service.publisher.occupied(), self.service.timeouts.heartbeat);
+            // A router restarts its interval at each change. If every heartbeat brought one, it might never send.
+            if why == Beat::Answer {
+                self.intervals = self.intervals.aligned(since_1970());
+            }
         }
         let newest = subscription.lists.borrow().clone();
         let digest = newest.as_ref().map(|newest| newest.encoding(self.live.protocol).digest);
-        // A router restarts its interval when it changes. Only an answer may cause that, or it might never send.
-        let intervals = match why {
-            Beat::Answer if self.paced => self.intervals.aligned(since_1970()),
-            _ => self.intervals,
-        };
         let (serving, diagnose) = (&self.service.serving, why == Beat::Diagnose);
-        let heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), intervals, diagnose);
+        let heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), self.intervals, diagnose);
         self.sender.send(heartbeat).await
     }
 

@@ -227,7 +227,7 @@ async fn lost_list_is_sent_again_after_a_heartbeat() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_answers_move_the_next_heartbeat_into_a_round() {
-    let mut parts = short_timeouts();
+    let mut parts = ControllerParts::default();
     parts.session_timeouts.heartbeat = Duration::from_millis(1_400);
     let cluster = Cluster::with(1, parts).await;
     let paced = Hello {
