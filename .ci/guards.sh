@@ -60,7 +60,7 @@ done
 echo "| guard | first failing test | build, s | test, s |"
 echo "|---|---|--:|--:|"
 for name in "${names[@]}"; do
-    change "$PWD/tests/guards/$name.patch"
+    change "$PWD/tests/guards/$name.patch" 2>"$TARGET/guards/$name.log" || { fail "$name" "it does not apply"; continue; }
     remove "$name"
     change --reverse "$PWD/tests/guards/$name.patch"
 done

@@ -191,7 +191,11 @@ async fn leaves_an_anonymous_controller_for_a_member() {
     let agent = agent(dir.path(), &[&old.endpoint], 1).await;
     old.hears("a heartbeat", is_heartbeat).await;
     let _member = Controller::start_at(listener, 1, Manner::Proper);
-    becomes(&agent, "it moves to the member", |status| open(status) == [1]).await;
+    // A router that stays gets there too, but only after about 20 s, which is within the usual deadline.
+    let moved = becomes(&agent, "it moves to the member", |status| open(status) == [1]);
+    tokio::time::timeout(Duration::from_secs(12), moved)
+        .await
+        .expect("it searches at once");
 }
 
 #[tokio::test]

@@ -106,11 +106,12 @@ async fn status_changes_while_a_reader_looks_at_it() {
     let nodes = Nodes::found(1).await;
     let node = nodes.controllers[nodes.leader().await].node();
     let changes_meanwhile = |seen: &pilothouse::raft::Status| {
-        let change = async {
+        let (node, applied, (changed, change)) = (node.clone(), seen.applied, std::sync::mpsc::sync_channel(1));
+        tokio::spawn(async move {
             node.propose(registrations("edge", 1, 0)).await.unwrap();
-            node.await_status(|now| now.applied > seen.applied).await
-        };
-        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(timeout(SOON, change))).unwrap();
+            changed.send(node.await_status(|now| now.applied > applied).await)
+        });
+        tokio::task::block_in_place(|| change.recv_timeout(SOON)).unwrap();
         true
     };
     node.await_status(changes_meanwhile).await;
