@@ -166,6 +166,12 @@ impl FakeController {
             serving: tokio::spawn(server.serve_with_incoming(incoming)),
         })
     }
+
+    /// Stops the server, and waits until its port is free. After a drop, it is free only a little later.
+    pub async fn stop(mut self) {
+        self.serving.abort();
+        let _ = (&mut self.serving).await;
+    }
 }
 
 /// The router protocol, as fake controllers serve it.

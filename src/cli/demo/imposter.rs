@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use prost::Message as _;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use pilothouse_conformance::server::{Connection, Event, FakeController, Service};
@@ -40,7 +40,8 @@ pub(crate) type Answer = String;
 #[derive(Debug)]
 pub(crate) struct Imposter {
     pub(crate) answers: mpsc::Receiver<Answer>,
-    task: JoinHandle<()>,
+    server: FakeController,
+    _offering: AbortOnDropHandle<()>,
 }
 
 impl Imposter {
@@ -55,23 +56,18 @@ impl Imposter {
         let server = FakeController::open(listener, security, service)?;
         Ok(Self {
             answers,
-            task: tokio::spawn(offer_empty_lists(server, claim, events, answered)),
+            server,
+            _offering: AbortOnDropHandle::new(tokio::spawn(offer_empty_lists(claim, events, answered))),
         })
     }
-}
 
-impl Drop for Imposter {
-    fn drop(&mut self) {
-        self.task.abort();
+    /// Frees the port, so that the real controller can start again.
+    pub(crate) async fn stop(self) {
+        self.server.stop().await;
     }
 }
 
-async fn offer_empty_lists(
-    _server: FakeController,
-    claim: Claim,
-    mut events: mpsc::Receiver<Event>,
-    answered: mpsc::Sender<Answer>,
-) {
+async fn offer_empty_lists(claim: Claim, mut events: mpsc::Receiver<Event>, answered: mpsc::Sender<Answer>) {
     // Keeps each connection open until the router closes it.
     let mut open = BTreeMap::new();
     while let Some(event) = events.recv().await {
@@ -158,4 +154,29 @@ fn sealed(protocol: ProtocolVersion, list: Vec<u8>) -> Kind {
         digest,
         ..ListUpdate::default()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn port_is_free_as_soon_as_it_has_stopped() {
+        let port = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+            .unwrap()
+            .local_addr()
+            .unwrap()
+            .port();
+        let claim = Claim {
+            controller_id: 1,
+            cluster_id: Vec::new(),
+            epoch: 1,
+        };
+        Imposter::start(port, claim, Security::default())
+            .await
+            .unwrap()
+            .stop()
+            .await;
+        std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+    }
 }

@@ -267,7 +267,7 @@ async fn empty_list(tour: &mut Tour<'_>) -> anyhow::Result<String> {
         .context("no router responded to the empty list")?
         .context("the imposter ended")?;
     let after = tour.router(VICTIM).await?;
-    drop(imposter);
+    imposter.stop().await;
     let saw = checks::refused_empty(&RefusalObservations { before, after, nack })?;
     let entry = if number <= tour.demo.layout.controllers {
         Entry::Founds

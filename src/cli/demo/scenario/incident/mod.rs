@@ -256,7 +256,7 @@ impl Scenario<'_> {
             Unit::Controller(number),
             Unit::Controller(joins)
         ))?;
-        drop(imposter);
+        imposter.stop().await;
         self.demo.start_controller(number, layout::Entry::Founds)?;
         let whole = async || checks::formed(&self.demo.cluster().await?, usize::from(CONTROLLERS));
         until(STEP_DEADLINE, whole)
