@@ -169,7 +169,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let call = async {
             let answer = channel.client().vote(message).await?.into_inner();
             channel.check_voter(answer.from.as_ref())?;
-            well_formed(convert::parse_vote_response(&answer, &channel.bounds()))
+            well_formed(convert::parse_vote_response(&answer, &channel.bounds())).map(|vote| channel.vote_result(vote))
         };
         self.request(RPCTypes::Vote, &option, &channel, call).await
     }
@@ -184,7 +184,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let call = async {
             let answer = channel.client().pre_vote(message).await?.into_inner();
             channel.check_voter(answer.from.as_ref())?;
-            well_formed(convert::parse_vote_response(&answer, &channel.bounds()))
+            well_formed(convert::parse_vote_response(&answer, &channel.bounds())).map(|vote| channel.vote_result(vote))
         };
         self.request(RPCTypes::Vote, &option, &channel, call).await
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use openraft::raft::{StreamAppendError, StreamAppendResult, VoteResponse};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -265,6 +265,16 @@ impl PeerChannel {
         } else {
             vote
         }
+    }
+
+    /// Corrects a refusal that names this controller in a term in which it never stood, as after a forged request.
+    /// openraft would adopt that vote, keep its older candidacy, and panic when it wins it.
+    pub(super) fn vote_result(&self, mut response: VoteResponse<TypeConfig>) -> VoteResponse<TypeConfig> {
+        let (own_term, _) = self.local.log.progress();
+        if !response.vote_granted && response.vote.leader_id.term > own_term {
+            response.vote = self.deposing(response.vote);
+        }
+        response
     }
 
     /// Returns the reason of a failed request. Reconnects if the member responded with an error: the process at its
