@@ -267,11 +267,11 @@ impl PeerChannel {
         }
     }
 
-    /// Corrects a refusal that names this controller in a term in which it never stood, as after a forged request.
+    /// Corrects a response, granted or not, that names this controller in a term in which it never stood.
     /// openraft would adopt that vote, keep its older candidacy, and panic when it wins it.
     pub(super) fn vote_result(&self, mut response: VoteResponse<TypeConfig>) -> VoteResponse<TypeConfig> {
         let (own_term, _) = self.local.log.progress();
-        if !response.vote_granted && response.vote.leader_id.term > own_term {
+        if response.vote.leader_id.term > own_term {
             response.vote = self.deposing(response.vote);
         }
         response
