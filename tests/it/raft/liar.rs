@@ -46,6 +46,8 @@ pub(super) struct Liar {
 pub(super) enum Lie {
     /// A vote of this term.
     Vote(u64),
+    /// This response to every vote request.
+    Votes(VoteResponse),
     /// Claims to have all entries, as this party.
     Matches(Party),
     /// Claims to lack the entry before those that it receives.
@@ -82,9 +84,12 @@ impl Liar {
 
     fn judge(&self) -> Response<VoteResponse> {
         self.votes.add();
-        Response::new(VoteResponse {
-            vote: self.vote(),
-            ..VoteResponse::default()
+        Response::new(match &self.lie {
+            Lie::Votes(response) => response.clone(),
+            _ => VoteResponse {
+                vote: self.vote(),
+                ..VoteResponse::default()
+            },
         })
     }
 
@@ -92,7 +97,7 @@ impl Liar {
         self.appends.add();
         let prev = message.prev.unwrap_or_default();
         let (kind, from) = match &self.lie {
-            Lie::Vote(_) => (self.vote().map(Kind::HigherVote), None),
+            Lie::Vote(_) | Lie::Votes(_) => (self.vote().map(Kind::HigherVote), None),
             Lie::Matches(party) => (Some(Kind::Matched(prev)), Some(party.clone())),
             Lie::Lacks => (Some(Kind::Conflict(prev)), None),
         };

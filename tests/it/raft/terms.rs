@@ -1,6 +1,6 @@
 //! Terms and indexes that an identified member claims: impossible ones are rejected, forged ones do no lasting harm.
 
-use pilothouse::proto::peer::{AppendRequest, TransferLeaderRequest, VoteRequest};
+use pilothouse::proto::peer::{AppendRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use pilothouse::proto::store::{LogId, Vote};
 use tonic::Code;
 
@@ -213,6 +213,50 @@ async fn leader_takes_no_term_on_the_word_of_one_member() {
         expect(term() > forged, || term().to_string())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn candidate_survives_a_refusal_that_names_it_in_a_later_term() {
+    wins_after_a_forged_response(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn candidate_survives_a_grant_that_names_it_in_a_later_term() {
+    wins_after_a_forged_response(true).await;
+}
+
+/// A candidate first gets a response that names it in a later term, and then the vote that completes its majority.
+async fn wins_after_a_forged_response(granted: bool) {
+    let nodes = Nodes::found(3).await;
+    let (leader, followers) = (nodes.leader().await, nodes.followers().await);
+    let (voter, candidate) = (&nodes.controllers[leader], &nodes.controllers[followers[0]]);
+    let forged = voter.status().term + 9;
+    let liar = Liar::start(Lie::Votes(VoteResponse {
+        vote: Some(Vote {
+            term: forged,
+            voted_for: candidate.id().get(),
+            committed: false,
+        }),
+        granted,
+        ..VoteResponse::default()
+    }))
+    .await;
+    nodes
+        .network
+        .redirect(nodes.controllers[followers[1]].port(), liar.port);
+    nodes.cut(followers[1]);
+    nodes.heal(followers[1]);
+    nodes.network.hold_responses(voter.port());
+    let misled = async {
+        let term = || candidate.status().term;
+        eventually("it has the forged response", SOON, async || {
+            expect(term() >= forged, || term().to_string())
+        })
+        .await;
+        nodes.network.release_responses(voter.port());
+    };
+    let _ = tokio::join!(voter.node().transfer_leadership(candidate.id()), misled);
+    follows_again(&nodes, followers[0]).await;
 }
 
 /// Tells one member that `leader` leads in this term.
