@@ -18,7 +18,6 @@ stage() {
     local name=$1 minutes=$2 began=$SECONDS status=0
     shift 2
     if ((${#SELECTED[@]} > 0)) && [[ " ${SELECTED[*]} " != *" ${name%% *} "* ]]; then
-        not_run "$name" "not selected"
         return
     fi
     printf '\n==> %s: %s\n' "$name" "$*"
@@ -63,6 +62,7 @@ summary() {
     printf '\n'
     printf '    %s\n' "${TIMINGS[@]}"
     printf '==> all %d stages passed in %d s\n' "${#TIMINGS[@]}" "$((SECONDS - BEGAN))"
+    ((${#SELECTED[@]} == 0)) || echo "==> NOT RUN: all stages except ${SELECTED[*]}"
     ((${#NOT_RUN[@]} == 0)) || printf '==> NOT RUN: %s\n' "${NOT_RUN[@]}"
 }
 
