@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use self::departures::Departures;
 use self::history::{CommittedList, History};
 use super::metrics::Metrics;
+use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::controller_list::{ControllerList, ListVersion};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::ids::RouterId;
@@ -77,6 +78,9 @@ struct Occupancy {
     /// Watches per router, for watchers whose router is known.
     watches: BTreeMap<RouterId, usize>,
     departures: Departures,
+    /// Whether a router may hold a newer list than the published one. Every status asks, and to look at 10,000
+    /// sessions takes milliseconds.
+    may_be_ahead: bool,
 }
 
 impl Occupancy {
@@ -242,6 +246,7 @@ impl ListPublisher {
             self.count(&occupancy);
             older
         };
+        self.reported(&session);
         if let Some(older) = older {
             let rival = older.boot != session.boot || session.boot.is_none();
             if older.end(Farewell::Superseded) && rival {
@@ -306,19 +311,26 @@ impl ListPublisher {
         self.occupancy.lock().sessions.values().cloned().collect()
     }
 
+    /// Must be called after a router has reported the list that it holds; otherwise [`Self::ahead`] may miss it.
+    pub(crate) fn reported(&self, session: &LiveSession) {
+        let newest = self.newest().map(|newest| newest.held().held_version());
+        let is_ahead = |held: HeldVersion| newest.is_none_or(|newest| held.is_ahead_of(&newest));
+        if session.held().is_some_and(is_ahead) {
+            self.occupancy.lock().may_be_ahead = true;
+        }
+    }
+
     /// How many routers hold a newer list than the published one, and the newest version among them.
     #[must_use]
     pub fn ahead(&self) -> (usize, Option<ListVersion>) {
         let Some(newest) = self.newest() else { return (0, None) };
-        let newest = newest.held().held_version();
-        let versions: Vec<_> = self
-            .occupancy
-            .lock()
-            .sessions
-            .values()
-            .filter_map(|live| live.held())
-            .collect();
-        let ahead: Vec<_> = versions.into_iter().filter(|held| held.is_ahead_of(&newest)).collect();
+        let (newest, mut occupancy) = (newest.held().held_version(), self.occupancy.lock());
+        if !occupancy.may_be_ahead {
+            return (0, None);
+        }
+        let held = occupancy.sessions.values().filter_map(|live| live.held());
+        let ahead: Vec<_> = held.filter(|held| held.is_ahead_of(&newest)).collect();
+        occupancy.may_be_ahead = !ahead.is_empty();
         (ahead.len(), ahead.iter().map(|held| held.version).max())
     }
 

@@ -348,6 +348,7 @@ impl Session {
             // A newer router may send a message that this build does not know. It can be ignored.
             None => self.live.hear(|_| {}),
         }
+        self.service.publisher.reported(&self.live);
         Ok(())
     }
 

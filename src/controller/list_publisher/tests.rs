@@ -270,3 +270,21 @@ fn drain_time_limits_the_spread_of_farewells() {
         [1, 2]
     );
 }
+
+#[test]
+fn looks_at_sessions_only_while_a_router_is_reported_ahead() {
+    let (publisher, _) = publisher(Codec::default());
+    assert!(publisher.publish(&list(3, 5), &[]));
+    let (live, mut held) = (session("edge-1", 1), publisher.newest().unwrap().held().held_version());
+    let _subscription = publisher.subscribe(live.clone()).unwrap();
+    let mut count_at = |index, reported| {
+        held.version.index = index;
+        live.hear(|facts| facts.held = Some(held));
+        if reported {
+            publisher.reported(&live);
+        }
+        publisher.ahead().0
+    };
+    let counts = [(7, false), (7, true), (6, true), (7, false)].map(|(index, reported)| count_at(index, reported));
+    assert_eq!(counts, [0, 1, 0, 0]);
+}

@@ -257,6 +257,46 @@ async fn only_answers_move_the_next_heartbeat_into_a_round() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_counts_routers_that_report_a_newer_list() {
+    let cluster = Cluster::of(1).await;
+    let controller = &cluster.controllers[0];
+    let counts = async |count| {
+        eventually("the status has the count", async || {
+            let status = controller.admin_client().await.status().await.unwrap();
+            (status.routers_ahead == count).then_some(())
+        })
+        .await;
+    };
+    let (mut first, _) = Session::welcomed(controller.router, hello("edge-1", 1)).await;
+    let list = first.adopt().await;
+    let ahead_by = |entries| {
+        let mut version = list.version.unwrap();
+        version.index += entries;
+        Some(HeldVersion {
+            cluster_id: list.cluster_id.clone(),
+            version: Some(version),
+            ..HeldVersion::default()
+        })
+    };
+    for (entries, count) in [(100, 1), (0, 0)] {
+        let heartbeat = RouterHeartbeat {
+            held: ahead_by(entries),
+            ..RouterHeartbeat::default()
+        };
+        first.say(Says::Heartbeat(heartbeat)).await;
+        counts(count).await;
+    }
+    let newer = Hello {
+        held: ahead_by(100),
+        ..hello("edge-2", 1)
+    };
+    let _second = Session::welcomed(controller.router, newer).await;
+    // The second status follows one that has seen the router, without a message in between.
+    counts(1).await;
+    counts(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_router_that_holds_a_newer_list_is_not_offered_an_older_one() {
     let cluster = Cluster::with(1, short_timeouts()).await;
     let port = cluster.controllers[0].router;
