@@ -13,6 +13,7 @@
 //!                  └── domain                       pure decisions over plain values
 //! ```
 //!
+//! `ops`, `proto` and `conformance` are left out of the picture.
 //! Each folder of `src` is a crate, whose manifest limits what it may use. This one only joins them.
 //!
 //! | crate | what it is |
@@ -44,6 +45,7 @@
 //!
 //! - messages: `proto/admin.proto`, recorded in `tests/data/wire.txt`
 //! - permission: `src/domain/access.rs`; handler: `src/controller/admin_service.rs`; client: `src/rpc/client/plain_calls.rs`
+//! - only for a read that picks the freshest of several answers: `src/rpc/view.rs`
 //! - command: the files of its group in `src/cli/arguments` and `src/cli/commands`
 //! - tests that list all calls: `tests/it/controllers/secure/roles.rs`, `tests/it/operator_commands/scripted.rs`
 //!

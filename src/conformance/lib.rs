@@ -1,6 +1,7 @@
 //! Conformance tests for routers, also for those of other vendors: fake controllers misbehave in every way that a
-//! router must survive, and report what the router did. `pilothouse demo`, `pilothouse bench` and the tests use the same
-//! fake controller and the same fake router.
+//! router must survive, and report what the router did. `pilothouse demo` and the tests share the fake
+//! controller; `pilothouse bench` and the tests share the fake router. Only routers that must not follow this build
+//! have their own code: frozen older ones, and the lean ones that load a controller.
 //!
 //! ```text
 //! case ─────── the cases and what they expect      lists ──── good and hostile lists, as bytes

@@ -186,7 +186,7 @@ impl Enroller {
             request,
         } = application;
         let too_often = |why: RateLimited| EnrolmentError::TooOften {
-            what: "too many attempts to enrol have failed",
+            what: "too many attempts to enroll have failed",
             retry_after_ms: why.retry_after_ms,
         };
         let known = self.node().read(|state| state.tokens.contains_key(&token));

@@ -176,7 +176,7 @@ fn port_connections(controller: &Controller) -> [Connections; 5] {
         },
     );
     let local = connections("socket", Limits::of(places.socket));
-    let probes = connections("http", Limits::of(places.probes).with_passing_strangers());
+    let probes = connections("http", Limits::of(places.probes).with_anonymous_probes());
     [routers, admins, local, peers, probes]
 }
 

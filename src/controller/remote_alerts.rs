@@ -18,7 +18,7 @@ use pilothouse_raft::Node;
 /// How often the routers are located: several times before an alert is posted again.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// Most routers that other members are asked about in one round; the next round continues with the others.
-const ASKED_MAX: usize = 16;
+const LOOK_UPS_MAX: usize = 16;
 
 /// Locates the routers at regular intervals; never returns.
 pub(super) async fn follow(node: Node, sessions: Sessions, feed: Arc<EventFeed>) {
@@ -67,8 +67,8 @@ async fn locate(node: &Node, sessions: &Sessions, alerts: &AlertSource, round: u
 
 /// The routers to ask about in this round.
 fn turn<T>(missing: &[T], round: usize) -> impl Iterator<Item = &T> {
-    let chunks = missing.len().div_ceil(ASKED_MAX).max(1);
-    missing.chunks(ASKED_MAX).nth(round % chunks).into_iter().flatten()
+    let chunks = missing.len().div_ceil(LOOK_UPS_MAX).max(1);
+    missing.chunks(LOOK_UPS_MAX).nth(round % chunks).into_iter().flatten()
 }
 
 #[cfg(test)]
@@ -77,9 +77,9 @@ mod tests {
 
     #[test]
     fn asks_about_every_router_in_bounded_rounds() {
-        let missing: Vec<_> = (0..2 * ASKED_MAX + 1).collect();
+        let missing: Vec<_> = (0..2 * LOOK_UPS_MAX + 1).collect();
         let turns: Vec<Vec<_>> = (0..6).map(|look| turn(&missing, look).copied().collect()).collect();
-        assert!(turns.iter().all(|turn| turn.len() <= ASKED_MAX));
+        assert!(turns.iter().all(|turn| turn.len() <= LOOK_UPS_MAX));
         assert_eq!((turns[..3].concat(), turns[3..].concat()), (missing.clone(), missing));
         assert_eq!(turn::<u8>(&[], 7).count(), 0);
     }

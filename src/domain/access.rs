@@ -246,7 +246,9 @@ impl Denial {
             Self::Banned => {
                 "another operator can lift the ban: `pilothouse routers unban` or `pilothouse admins unban`"
             }
-            Self::Replaced => "if this is the right router, enrol it again with a new token: `pilothouse token create`",
+            Self::Replaced => {
+                "if this is the right router, enroll it again with a new token: `pilothouse token create`"
+            }
         }
     }
 }

@@ -262,7 +262,7 @@ impl ControllerTlsFile {
             problems.add(
                 "tls.router_issuer",
                 "and tls.router_issuer_key belong together",
-                "give both, or neither: then other controllers enrol routers",
+                "give both, or neither: then other controllers enroll routers",
             );
             return None;
         }

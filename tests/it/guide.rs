@@ -236,8 +236,6 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
             "until pilothouse cluster upgrade plan; do sleep 0.5; done",
         ),
         ("routers show edge-7", "routers show edge-1"),
-        // The later commands need three voters.
-        ("cluster remove 3", "cluster remove 3 --dry-run"),
         ("cluster drain 2", "cluster drain 2 --yes"),
         (
             "token revoke ID",

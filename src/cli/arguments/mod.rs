@@ -62,7 +62,7 @@ pub struct Arguments {
 /// All commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show what the daemon of this host is, does and lacks; with endpoints, the same as `cluster status`
+    /// Show the state and the problems of the daemon on this host; with endpoints, the same as `cluster status`
     Status(Status),
     /// The same as `cluster members`
     Members(Reach),

@@ -16,7 +16,6 @@ use pilothouse_rpc::fleet::RouterState;
 pub enum RoutersCommand {
     /// List all routers with their protocol, held list, sessions and last contact
     List {
-        /// Which routers.
         #[command(flatten)]
         filter: Filter,
         /// Count the routers by state, list, controller and version instead
@@ -60,7 +59,6 @@ pub enum RoutersCommand {
     },
     /// Delete decommissioned routers from the registry
     Forget {
-        /// Which routers.
         #[command(flatten)]
         targets: Targets,
         /// The former name of `routers ban`.
@@ -70,7 +68,7 @@ pub enum RoutersCommand {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Make routers accept the cluster's list that refuse it because they hold a newer one from before a recovery
+    /// After a recovery, make routers accept the cluster's list although they hold a newer one
     ///
     /// It affects only routers with `allow_trust_reset = true` in their configuration. On others, run `pilothouse
     /// router trust`.
@@ -87,7 +85,6 @@ pub enum RoutersCommand {
     },
     /// Refuse a router on all controllers, until its ban is lifted or it enrolls again, and delete it from the registry
     Ban {
-        /// Which routers.
         #[command(flatten)]
         targets: Targets,
         /// How to reach the cluster.
@@ -127,7 +124,7 @@ pub struct Filter {
     /// Only routers with a session on this controller
     #[arg(long, value_name = "ID")]
     pub controller: Option<ControllerId>,
-    /// Only routers that were not heard for this long, as in 12h, during which all controllers were up
+    /// Only routers that have been silent for this long, as in 12h, during which all controllers were up
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub silent_for: Option<Duration>,
 }
@@ -138,7 +135,6 @@ pub struct Targets {
     /// Id of the router
     #[arg(required_unless_present = "filter", conflicts_with_all = ["filter", "dry_run"])]
     pub id: Option<RouterId>,
-    /// Which routers.
     #[command(flatten)]
     pub filter: Filter,
     /// Only show the routers that match

@@ -44,7 +44,7 @@ use pilothouse_tls::{ListenerKind, Security, failure_kind};
 /// A connection that has sent nothing by then is closed, so that a port scanner cannot hold a place.
 pub const FIRST_BYTES_WITHIN: Duration = Duration::from_secs(10);
 /// A connection whose peer accepts no data for this long is closed.
-pub const TAKEN_WITHIN: Duration = Duration::from_secs(20);
+pub const WRITE_STALL_MAX: Duration = Duration::from_secs(20);
 /// Longest TLS handshake.
 pub const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
 /// Most connections of one port that have sent nothing yet. One more closes the oldest of the source that has most.
@@ -70,9 +70,9 @@ pub const ANONYMOUS_AGE_MAX: Duration = Duration::from_secs(15);
 /// Most bytes read from such a connection.
 pub const ANONYMOUS_BYTES_MAX: usize = 64 * 1024;
 /// Longest life of a connection of a probe or scraper without a certificate; it then connects again.
-pub const STRANGER_AGE_MAX: Duration = Duration::from_secs(60);
+pub const PROBE_AGE_MAX: Duration = Duration::from_secs(60);
 /// Most bytes read from such a connection.
-pub const STRANGER_BYTES_MAX: usize = 256 * 1024;
+pub const PROBE_BYTES_MAX: usize = 256 * 1024;
 /// Pause after a failed accept, for example without a free file descriptor, so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -124,7 +124,7 @@ impl Limits {
             per_identity: CONNECTIONS_PER_IDENTITY_MAX,
             handshake: HANDSHAKE_WITHIN,
             first_bytes: FIRST_BYTES_WITHIN,
-            taken: TAKEN_WITHIN,
+            taken: WRITE_STALL_MAX,
             pace: None,
             anonymous: None,
         }
@@ -156,12 +156,12 @@ impl Limits {
     /// The same, for a port that requires no certificate. A quarter of its connections is reserved for clients that
     /// have one.
     #[must_use]
-    pub const fn with_passing_strangers(self) -> Self {
+    pub const fn with_anonymous_probes(self) -> Self {
         let connections = self.connections - self.connections / 4;
         let anonymous = Anonymous {
             connections,
-            age: STRANGER_AGE_MAX,
-            bytes: STRANGER_BYTES_MAX,
+            age: PROBE_AGE_MAX,
+            bytes: PROBE_BYTES_MAX,
         };
         Self {
             anonymous: Some(anonymous),

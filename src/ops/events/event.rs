@@ -266,7 +266,7 @@ pub enum Event {
     #[error("the certificate cannot be renewed and stays in use until it expires: {message}")]
     #[strum(
         message = "check that controllers are reachable, have the routers' issuer and its key, and trust it \
-                       (`tls.ca_routers`); before the certificate ends, enrol this router again: `pilothouse router enroll`"
+                       (`tls.ca_routers`); before the certificate ends, enroll this router again: `pilothouse router enroll`"
     )]
     NotRenewed {
         /// Whether the certificate expires soon.
