@@ -142,6 +142,8 @@ impl ListPublisher {
                 tracing::info!(%version, controllers, rank = %publication.held().rank, "publish list");
                 self.metrics.published(list.version());
                 self.published.send_replace(Some(Arc::new(publication)));
+                // It may have a lower rank than the list that routers were compared with.
+                self.occupancy.lock().may_be_ahead = true;
                 self.events.resolve(Kind::PublicationWithheld, &Subject::Itself);
                 true
             }

@@ -272,7 +272,7 @@ fn drain_time_limits_the_spread_of_farewells() {
 }
 
 #[test]
-fn looks_at_sessions_only_while_a_router_is_reported_ahead() {
+fn looks_for_routers_ahead_only_after_a_report_or_a_new_list() {
     let (publisher, _) = publisher(Codec::default());
     assert!(publisher.publish(&list(3, 5), &[]));
     let (live, mut held) = (session("edge-1", 1), publisher.newest().unwrap().held().held_version());
@@ -285,6 +285,6 @@ fn looks_at_sessions_only_while_a_router_is_reported_ahead() {
         }
         publisher.ahead().0
     };
-    let counts = [(7, false), (7, true), (6, true), (7, false)].map(|(index, reported)| count_at(index, reported));
-    assert_eq!(counts, [0, 1, 0, 0]);
+    let counts = [(7, false), (6, false), (7, false), (7, true)].map(|(index, reported)| count_at(index, reported));
+    assert_eq!(counts, [1, 0, 0, 1]);
 }

@@ -230,7 +230,8 @@ async fn wins_after_a_forged_response(granted: bool) {
     let nodes = Nodes::found(3).await;
     let (leader, followers) = (nodes.leader().await, nodes.followers().await);
     let (voter, candidate) = (&nodes.controllers[leader], &nodes.controllers[followers[0]]);
-    let forged = voter.status().term + 9;
+    let term = voter.status().term;
+    let forged = term + 9;
     let liar = Liar::start(Lie::Votes(VoteResponse {
         vote: Some(Vote {
             term: forged,
@@ -255,7 +256,12 @@ async fn wins_after_a_forged_response(granted: bool) {
         .await;
         nodes.network.release_responses(voter.port());
     };
-    let _ = tokio::join!(voter.node().transfer_leadership(candidate.id()), misled);
+    // The leader refuses until it has heard from its successor.
+    let transfer = eventually("the candidate stands", SOON, async || {
+        let outcome = voter.node().transfer_leadership(candidate.id()).await;
+        expect(candidate.status().term > term, || format!("{outcome:?}"))
+    });
+    tokio::join!(transfer, misled);
     follows_again(&nodes, followers[0]).await;
 }
 
