@@ -55,8 +55,9 @@ build() {
     # Only dependencies that were compiled with the same profile can be reused.
     awk '/^\[/ { dev = /^\[profile\.dev/ } dev' Cargo.toml >"$ROOM/profile.toml"
     git archive "$1" | tar -x -C "$ROOM/source"
-    # Incremental builds would not be used, and lints are not for old code. The tests turn `serde/rc` on.
-    env -u CARGO_BUILD_TARGET -u RUSTC_WORKSPACE_WRAPPER CARGO_INCREMENTAL=0 cargo build --locked --bin pilothouse --features serde/rc \
+    # Incremental builds would not be used, and lints are not for old code. The tests turn both features on.
+    env -u CARGO_BUILD_TARGET -u RUSTC_WORKSPACE_WRAPPER CARGO_INCREMENTAL=0 cargo build --locked --bin pilothouse \
+        --features serde/rc,tokio/test-util \
         --config "$ROOM/profile.toml" --config 'profile.dev.package."*".opt-level=0' --config profile.dev.debug=false \
         --manifest-path "$ROOM/source/Cargo.toml" --target-dir "$ROOM/build"
     [[ $("$built" --version) == "pilothouse $2" ]] || fail "commit $1 builds $("$built" --version), $LIST says $2"
