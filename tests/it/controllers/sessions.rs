@@ -365,6 +365,12 @@ async fn last_registered_of_two_routers_with_the_same_id_stays() {
     assert_eq!(older.goodbye().await.reason, "superseded");
     assert_eq!((superseded(first), superseded(second)), (1, 0));
 
+    // A follower applies a registration some milliseconds after the leader has answered it.
+    eventually("both controllers know the newer start", async || {
+        let node = second.running().node();
+        node.read(|state| state.routers.get("edge-1")?.history.superseded_boots.pop())
+    })
+    .await;
     // It does not replace the other session, whichever controller it tries.
     for controller in [first, second] {
         let (mut again, _) = Session::welcomed(controller.router, hello("edge-1", 1)).await;
