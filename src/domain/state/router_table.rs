@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::router_record::{RouterHistory, RouterRecord, limit_times, pack, router_of, unpack};
 use crate::command::Registration;
+use crate::ids::NAME_BYTES_MAX;
 
 /// Most bytes of a chunk with several records. Smaller chunks make cloning slower, larger ones each removal.
 const CHUNK_BYTES_MAX: usize = 32 * 1024;
@@ -21,8 +22,10 @@ pub struct RouterTable {
     length: usize,
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Chunk {
+    /// The packed id with which it began. Smaller ones are in earlier chunks, so a search need not read its records.
+    floor: [u8; 1 + NAME_BYTES_MAX],
     /// Packed records without gaps, in the order of their arrival, so that a new one moves no other.
     bytes: Vec<u8>,
     /// Where each of them lies, sorted by id.
@@ -58,11 +61,12 @@ impl RouterTable {
     /// Adds the record of a router, or replaces it.
     pub fn insert(&mut self, registration: &Registration, history: &RouterHistory) {
         let (mut place, at) = self.search(registration.router.as_str());
+        let record = pack(registration, history);
         if self.chunks.is_empty() {
-            self.chunks.push(Arc::default());
+            self.chunks.push(Chunk::beginning_with(&record, 0).into());
         }
         self.length += usize::from(at.is_err());
-        Arc::make_mut(&mut self.chunks[place]).put(at, &pack(registration, history));
+        Arc::make_mut(&mut self.chunks[place]).put(at, &record);
         while let Some(upper) = Arc::make_mut(&mut self.chunks[place]).split_if_full() {
             place += 1;
             self.chunks.insert(place, upper.into());
@@ -78,8 +82,7 @@ impl RouterTable {
             return false;
         }
         if last.is_none_or(|last| last.bytes.len() + record.len() > CHUNK_BYTES_MAX) {
-            let (bytes, spans) = (Vec::with_capacity(CHUNK_BYTES_MAX), Vec::new());
-            self.chunks.push(Chunk { bytes, spans }.into());
+            self.chunks.push(Chunk::beginning_with(&record, CHUNK_BYTES_MAX).into());
         }
         let last = Arc::make_mut(self.chunks.last_mut().expect("it was added above"));
         last.put(Err(last.spans.len()), &record);
@@ -128,14 +131,23 @@ impl RouterTable {
         let Some(later) = self.chunks.get(1..) else {
             return (0, Err(0));
         };
-        let place = later.partition_point(|chunk| router_of(chunk.record(0)) <= router.as_bytes());
-        let Chunk { bytes, spans } = &*self.chunks[place];
+        let place = later.partition_point(|chunk| router_of(&chunk.floor) <= router.as_bytes());
+        let Chunk { bytes, spans, .. } = &*self.chunks[place];
         let at = spans.binary_search_by_key(&router.as_bytes(), |span| router_of(&bytes[span.start as usize..]));
         (place, at)
     }
 }
 
 impl Chunk {
+    /// An empty chunk with room for `bytes`, whose first record will be this one.
+    fn beginning_with(record: &[u8], bytes: usize) -> Self {
+        Self {
+            floor: std::array::from_fn(|at| record.get(at).copied().unwrap_or_default()),
+            bytes: Vec::with_capacity(bytes),
+            spans: Vec::new(),
+        }
+    }
+
     fn span(&self, at: usize) -> Range<usize> {
         self.spans[at].start as usize..self.spans[at].end as usize
     }
@@ -189,10 +201,9 @@ impl Chunk {
     }
 
     fn copy(&self, records: Range<usize>) -> Self {
-        let mut copy = Self {
-            bytes: Vec::with_capacity(records.clone().map(|at| self.span(at).len()).sum()),
-            spans: Vec::with_capacity(records.len()),
-        };
+        let bytes = records.clone().map(|at| self.span(at).len()).sum();
+        let mut copy = Self::beginning_with(self.record(records.start), bytes);
+        copy.spans.reserve_exact(records.len());
         records.for_each(|at| copy.put(Err(copy.spans.len()), self.record(at)));
         copy
     }
@@ -287,7 +298,7 @@ mod tests {
             prop_assert_eq!(table.get(&id).map(entry), model.get(&id).map(|bytes| (id.clone(), *bytes)));
             let later = model.range::<str, _>((Bound::Excluded(&*id), Bound::Unbounded)).map(|(id, _)| id);
             prop_assert!(table.after(&id).map(|record| record.router).eq(later));
-            for Chunk { bytes, spans } in table.chunks.iter().map(Arc::as_ref) {
+            for Chunk { bytes, spans, .. } in table.chunks.iter().map(Arc::as_ref) {
                 prop_assert!(spans.len() == 1 || (1..=CHUNK_BYTES_MAX).contains(&bytes.len()));
                 prop_assert_eq!(bytes.capacity(), spans.iter().map(Range::len).sum::<usize>());
             }
