@@ -175,7 +175,15 @@ impl Registrar {
         }
         let bytes = gather::size(registration);
         if bytes > forward::SHARED_BYTES_MAX {
-            return decision(peers::register(&self.node, leader, registration, hops + 1, FORWARD_WITHIN).await);
+            // Boxed, because it is rare, and would make the future of each registration several times as large.
+            let alone = Box::pin(peers::register(
+                &self.node,
+                leader,
+                registration,
+                hops + 1,
+                FORWARD_WITHIN,
+            ));
+            return decision(alone.await);
         }
         let (answer, decided) = oneshot::channel();
         let queued = self.place(bytes).and_then(|place| {

@@ -74,7 +74,7 @@ async fn forward(node: &Node, leader: ControllerId, batch: Vec<RegistrationToFor
         let decided = match answer {
             Some(registered) => Some(Ok(registered)),
             // The leader explains a rejection only to a call for this registration alone.
-            None => decision(peers::register(node, leader, &waiting.registration, 1, FORWARD_WITHIN).await),
+            None => decision(Box::pin(peers::register(node, leader, &waiting.registration, 1, FORWARD_WITHIN)).await),
         };
         // The receiver is gone if the client has given up.
         let _ = waiting.answer.send(decided);
