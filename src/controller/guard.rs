@@ -24,7 +24,7 @@ pub(super) type Judge = Arc<dyn Fn(&str, &Caller) -> Result<(), Denial> + Send +
 /// Adds the check to all routes, including unknown paths.
 pub(super) fn guarded(routes: Routes, judge: Judge) -> Routes {
     let layer = from_fn(move |request: Request, next: Next| {
-        let checked = check(&judge, &request);
+        let checked = check(&judge, request.uri().path(), &caller(request.extensions()));
         async move {
             match checked {
                 Ok(()) => next.run(request).await,
@@ -35,9 +35,8 @@ pub(super) fn guarded(routes: Routes, judge: Judge) -> Routes {
     routes.into_axum_router().layer(layer).into()
 }
 
-pub(super) fn check<B>(judge: &Judge, request: &Request<B>) -> Result<(), Status> {
-    let (path, caller) = (request.uri().path(), caller(request.extensions()));
-    judge(path, &caller).map_err(|why| {
+pub(super) fn check(judge: &Judge, path: &str, caller: &Caller) -> Result<(), Status> {
+    judge(path, caller).map_err(|why| {
         if let Some(count) = LOG_LIMIT.allow(why.code()) {
             let path = excerpt(path, PATH_CHARS_MAX);
             tracing::warn!(%caller, path, reason = why.code(), count, "refused a call");

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | [`config`] | the configuration as written, and as validated |
 //! | [`listeners`], [`accept`], `ports`, `places` | bound ports, their connections, services and limits |
-//! | `server`, `connection_task` | HTTP/2 for routers and operators, with one task for each connection |
+//! | `server` | HTTP/2 for routers and operators, with one task for each connection |
 //! | [`router_service`], `router_session`, [`routers`] | what routers call, and what these calls share |
 //! | `admin_service`, `decisions`, `coalesced` | what operators call, and what the leader writes for them |
 //! | `fleet`, `inspection`, `dashboard` | what operators see of routers and of this controller, also in a browser |
@@ -33,7 +33,6 @@ mod cluster_events;
 mod cluster_status;
 mod coalesced;
 pub mod config;
-mod connection_task;
 mod controller;
 mod dashboard;
 mod decisions;

@@ -1,23 +1,23 @@
 //! Publishes the controller list to the sessions that follow it.
 //!
 //! There is one published list. It is checked as a router would check it, in every encoding, on the exact bytes that
-//! are sent. Each session watches it through a slot that keeps only the latest list. This module knows neither gRPC nor
+//! are sent. Sessions are woken when it changes, and take whichever list is then the latest. This module knows neither gRPC nor
 //! the origin of the lists.
 
 mod departures;
 mod history;
+mod subscription;
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pilothouse_domain::negotiation::ProtocolVersion;
 use tokio::sync::watch;
 
 use self::departures::Departures;
 use self::history::{CommittedList, History};
+pub use self::subscription::Subscription;
 use super::metrics::Metrics;
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::controller_list::{ControllerList, ListVersion};
@@ -45,16 +45,6 @@ pub const FAREWELL_SPREAD: Duration = Duration::from_millis(1_500);
 /// The published controller list, which every session follows. Only the latest one is kept; `None` until the first is
 /// published.
 pub type Published = watch::Receiver<Option<Arc<Publication>>>;
-
-/// A session or watch that counts towards the controller's limit until this is dropped.
-#[derive(Debug)]
-pub struct Subscription {
-    /// The current list and all later ones.
-    pub(super) lists: Published,
-    /// The reason why all sessions end, once they have to.
-    pub(super) closing: watch::Receiver<Option<Farewell>>,
-    _slot: Slot,
-}
 
 #[derive(Debug)]
 pub struct ListPublisher {
@@ -144,6 +134,7 @@ impl ListPublisher {
                 self.published.send_replace(Some(Arc::new(publication)));
                 // It may have a lower rank than the list that routers were compared with.
                 self.occupancy.lock().may_be_ahead = true;
+                self.wake_sessions();
                 self.events.resolve(Kind::PublicationWithheld, &Subject::Itself);
                 true
             }
@@ -157,6 +148,13 @@ impl ListPublisher {
                 false
             }
         }
+    }
+
+    /// Sessions that were opened after each other lie near each other in memory, here and in the kernel.
+    fn wake_sessions(&self) {
+        let mut sessions = self.sessions();
+        sessions.sort_by_cached_key(|session| session.opened);
+        sessions.iter().for_each(|session| session.list_changed());
     }
 
     #[must_use]
@@ -204,8 +202,10 @@ impl ListPublisher {
     /// Ends every session and accepts no new one.
     pub fn close(&self, farewell: Farewell) {
         // A removed controller that is then stopped keeps its first reason.
-        self.closing
-            .send_if_modified(|closing| closing.is_none() && closing.replace(farewell).is_none());
+        let is_first = |closing: &mut Option<_>| closing.is_none() && closing.replace(farewell).is_none();
+        if self.closing.send_if_modified(is_first) {
+            self.sessions().iter().for_each(|session| _ = session.end(farewell));
+        }
     }
 
     /// Ends the sessions gradually and accepts no new one. Returns over how long their ends are spread: at most
@@ -221,6 +221,13 @@ impl ListPublisher {
     #[must_use]
     pub fn closing(&self) -> Option<Farewell> {
         *self.closing.borrow()
+    }
+
+    /// Waits until all watches must end.
+    pub(crate) async fn closed(&self) -> NotServing {
+        // The sender lives as long as this publisher.
+        let _ = self.closing.subscribe().wait_for(Option::is_some).await;
+        self.check_open().err().unwrap_or(NotServing::Draining)
     }
 
     /// Returns once the last session and watcher have ended.
@@ -257,7 +264,7 @@ impl ListPublisher {
                 });
             }
         }
-        Ok(self.subscription(SlotOwner::Session(session)))
+        Ok(Subscription::of_session(self.clone(), session))
     }
 
     /// Ends a session whose router has registered from a later start of its process, on any controller.
@@ -282,7 +289,7 @@ impl ListPublisher {
             self.count(&occupancy);
         }
         self.outdated(&session);
-        Ok(self.subscription(SlotOwner::Session(session)))
+        Ok(Subscription::of_session(self.clone(), session))
     }
 
     /// Subscribes a watcher. The limit per router keeps one router from taking all places with its connections.
@@ -304,7 +311,7 @@ impl ListPublisher {
         occupancy.watchers += 1;
         self.count(&occupancy);
         drop(occupancy);
-        Ok(self.subscription(SlotOwner::Watcher(router.cloned())))
+        Ok(Subscription::of_watcher(self.clone(), router.cloned()))
     }
 
     /// The live sessions, ordered by router.
@@ -391,28 +398,20 @@ impl ListPublisher {
         });
     }
 
-    fn check_room(&self, occupancy: &Occupancy) -> Result<(), NotServing> {
-        match *self.closing.borrow() {
-            Some(Farewell::NotMember) => return Err(NotServing::NotMember),
-            Some(_) => return Err(NotServing::Draining),
-            None => {}
+    fn check_open(&self) -> Result<(), NotServing> {
+        match self.closing() {
+            Some(Farewell::NotMember) => Err(NotServing::NotMember),
+            Some(_) => Err(NotServing::Draining),
+            None => Ok(()),
         }
+    }
+
+    fn check_room(&self, occupancy: &Occupancy) -> Result<(), NotServing> {
+        self.check_open()?;
         if occupancy.taken() >= SESSIONS_MAX {
             Err(NotServing::Full { limit: SESSIONS_MAX })
         } else {
             Ok(())
-        }
-    }
-
-    fn subscription(self: &Arc<Self>, owner: SlotOwner) -> Subscription {
-        let slot = Slot {
-            publisher: self.clone(),
-            owner,
-        };
-        Subscription {
-            lists: self.published.subscribe(),
-            closing: self.closing.subscribe(),
-            _slot: slot,
         }
     }
 
@@ -430,49 +429,6 @@ pub(crate) fn send_away(sessions: &[Arc<LiveSession>], to: Option<ControllerId>)
         session.end(Farewell::Move { spread, to });
     }
     spread
-}
-
-/// The place of one session or watcher. Dropping it frees only this place: a newer session of the same router stays.
-#[derive(Debug)]
-struct Slot {
-    publisher: Arc<ListPublisher>,
-    owner: SlotOwner,
-}
-
-#[derive(Debug)]
-enum SlotOwner {
-    Session(Arc<LiveSession>),
-    /// The router, if it is known.
-    Watcher(Option<RouterId>),
-}
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        let mut occupancy = self.publisher.occupancy.lock();
-        match &self.owner {
-            SlotOwner::Watcher(router) => {
-                occupancy.watchers -= 1;
-                let watches = router.clone().map(|router| occupancy.watches.entry(router));
-                if let Some(Entry::Occupied(mut watches)) = watches {
-                    *watches.get_mut() -= 1;
-                    if *watches.get() == 0 {
-                        let ended = LiveSession::new(watches.remove_entry().0, None, "", ProtocolVersion::FLAT, None);
-                        occupancy.departures.add(ended.into(), Instant::now());
-                    }
-                }
-            }
-            SlotOwner::Session(session) => {
-                let newest = occupancy.sessions.get(&session.router);
-                if newest.is_some_and(|newest| Arc::ptr_eq(newest, session)) {
-                    occupancy.sessions.remove(&session.router);
-                    occupancy.departures.add(session.clone(), Instant::now());
-                } else {
-                    occupancy.remove_leaving(&session.router);
-                }
-            }
-        }
-        self.publisher.count(&occupancy);
-    }
 }
 
 #[cfg(test)]

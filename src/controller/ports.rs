@@ -10,7 +10,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
-use tower::Service as _;
 
 use super::accept::{CONNECTIONS_PER_ROUTER, Connections, Limits, LocalSocket, SecuredTcp};
 use super::admin_service::AdminService;
@@ -19,8 +18,8 @@ use super::guard::{self, Judge, guarded};
 use super::listeners::{AdminSocket, Listeners};
 use super::places::ConnectionQuotas;
 use super::routers::SessionTimeouts;
-use super::server::{Handler, Protocols, serve};
-use super::{dashboard, inspection};
+use super::server::{Handler, handler, serve};
+use super::{dashboard, inspection, router_service};
 use pilothouse_domain::access::{self, Bearer, IdentityStatus};
 use pilothouse_ops::http::serve_callers;
 use pilothouse_ops::{HttpService, descriptors};
@@ -80,7 +79,7 @@ impl Ports {
         let tasks = &controller.tasks;
         let coming = routers.incoming(router, gate(ListenerKind::Router));
         let routes = router_handler(controller, timeouts);
-        outside.push(tasks.spawn("router port", serve(coming, routes, Protocols::Http2, stop.clone())));
+        outside.push(tasks.spawn("router port", serve(coming, routes, None, stop.clone())));
         // The port and the socket share the limits of this service.
         let service = controller.admin_service();
         let dashboard = dashboard::routes(controller.admin_service(), controller.config.clone(), stop.clone());
@@ -89,16 +88,12 @@ impl Ports {
         tasks.follow("audit", controller.audit.clone().follow());
         let coming = admins.incoming(admin, gate(ListenerKind::Admin));
         let routes = handler(admin_routes(controller, &service));
-        outside.push(tasks.spawn("admin port", serve(coming, routes, Protocols::Http2, stop.clone())));
+        outside.push(tasks.spawn("admin port", serve(coming, routes, None, stop.clone())));
         if let Some(socket) = socket.as_mut().and_then(AdminSocket::take) {
             let coming = local.incoming(socket, LocalSocket);
-            let routes = admin_routes(controller, &service)
-                .into_axum_router()
-                .merge(dashboard.clone());
-            outside.push(tasks.spawn(
-                "admin socket",
-                serve(coming, handler(routes.into()), Protocols::Both, stop.clone()),
-            ));
+            let routes = admin_routes(controller, &service).into_axum_router();
+            let (routes, pages) = (handler(routes.merge(dashboard.clone()).into()), Some(dashboard.clone()));
+            outside.push(tasks.spawn("admin socket", serve(coming, routes, pages, stop.clone())));
         }
         drop(entered);
         let surface = HttpService {
@@ -213,22 +208,17 @@ fn serve_peers(
     })
 }
 
-fn handler(routes: Routes) -> Handler {
-    let routes = routes.prepare();
-    Arc::new(move |request| Box::pin(routes.clone().call(request)))
-}
-
 /// Nearly all calls are for `RouterControl`, so they skip the table of routes and its layers.
 fn router_handler(controller: &Arc<Controller>, timeouts: SessionTimeouts) -> Handler {
-    let (control, judge) = (controller.router_service(timeouts).server(), judge(controller));
+    let (control, judge) = (controller.router_service(timeouts), judge(controller));
     let others = handler(other_router_routes(controller));
-    Arc::new(move |request| {
-        if !request.uri().path().starts_with("/pilothouse.router.v1.RouterControl/") {
-            return others(request);
+    Arc::new(move |call| {
+        if !call.path().starts_with(router_service::PATH) {
+            return others(call);
         }
-        match guard::check(&judge, &request) {
-            Ok(()) => control.clone().call(request),
-            Err(denied) => Box::pin(async { Ok(denied.into_http()) }),
+        match guard::check(&judge, call.path(), &call.caller) {
+            Ok(()) => control.serve(call),
+            Err(denied) => call.refuse(denied),
         }
     })
 }

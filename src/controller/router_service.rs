@@ -1,96 +1,94 @@
 //! The gRPC service for routers: `Register`, `Session` and `Watch`. It validates requests, negotiates the protocol, and
 //! admits sessions and watches.
 
-use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream::Map;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming, async_trait};
+use tonic::Status;
 
 use super::bans;
-use super::guard::{caller, wrong_identity};
+use super::guard::wrong_identity;
 use super::list_publisher::Subscription;
-use super::router_session::{self, Outgoing};
+use super::router_session;
 use super::routers::Routers;
+use super::server::{Call, Replies, connection_task};
+use pilothouse_domain::access::Caller;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::negotiation::{ProtocolSupport, ProtocolVersion, negotiate};
 use pilothouse_domain::principal::Role;
-use pilothouse_proto::router::router_control_server::{RouterControl, RouterControlServer};
-use pilothouse_proto::router::{
-    ControllerMessage, ListUpdate, RegisterRequest, RegisterResponse, RouterMessage, WatchRequest,
-};
+use pilothouse_proto::router::{RegisterRequest, RegisterResponse, WatchRequest};
 use pilothouse_rpc::convert::{InvalidRequest, registration};
 use pilothouse_rpc::errors::{NotServing, RegisterError};
-use pilothouse_rpc::session::Farewell;
 use pilothouse_rpc::status::incompatible;
 
-/// Largest message in bytes, in both directions.
+/// Largest message of a router, in bytes.
 pub const ROUTER_MESSAGE_BYTES_MAX: usize = 256 * 1024;
-/// Most concurrent streams of a router's connection.
-pub const STREAMS_PER_CONNECTION_MAX: u32 = 128;
-/// Messages that wait for a slow router: a list and a heartbeat. Later lists replace each other before they are sent.
-pub(super) const OUTGOING_MESSAGES_MAX: usize = 2;
+/// How the paths of this service begin.
+pub(super) const PATH: &str = "/pilothouse.router.v1.RouterControl/";
 
 pub(super) struct RouterService(pub(super) Arc<Routers>);
 
 impl RouterService {
-    /// The service with its message size limit.
-    pub(super) fn server(self) -> RouterControlServer<Self> {
-        RouterControlServer::new(self)
-            .max_decoding_message_size(ROUTER_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(ROUTER_MESSAGE_BYTES_MAX)
+    /// Starts to answer a call that the caller is allowed to make.
+    pub(super) fn serve(&self, call: Call) {
+        let (routers, tasks) = (self.0.clone(), &self.0.tasks);
+        match call.path().strip_prefix(PATH) {
+            Some("Register") => {
+                let answer = |caller, request| register(routers, caller, request);
+                connection_task::spawn(Box::pin(call.unary(ROUTER_MESSAGE_BYTES_MAX, answer)));
+            }
+            Some("Session") => {
+                let caller = call.caller.clone();
+                if let Some((incoming, replies)) = call.bidirectional(ROUTER_MESSAGE_BYTES_MAX) {
+                    let session = router_session::run(routers, caller, Box::new(incoming), replies);
+                    tasks.spawn_in_connection("router session", session);
+                }
+            }
+            Some("Watch") => connection_task::spawn(Box::pin(async move {
+                let admit = |caller, request| std::future::ready(Watch::admit(&routers, &caller, &request));
+                if let Some((watch, replies)) = call.server_streaming(ROUTER_MESSAGE_BYTES_MAX, admit).await {
+                    let watching = watch.run(routers.clone(), replies);
+                    routers.tasks.spawn_in_connection("router watch", watching);
+                }
+            })),
+            _ => call.refuse(Status::unimplemented("this version does not know the call")),
+        }
     }
 }
 
-#[async_trait]
-impl RouterControl for RouterService {
-    type SessionStream = Map<ReceiverStream<Outgoing>, fn(Outgoing) -> Result<ControllerMessage, Status>>;
-    type WatchStream = ReceiverStream<Result<ListUpdate, Status>>;
-
-    async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<RegisterResponse>, Status> {
-        let caller = caller(request.extensions());
-        let registration = registration::from_wire(request.into_inner())?;
-        if !caller.may_speak_for_router(&registration.router) {
-            return Err(wrong_identity(&caller, &format!("router {}", registration.router)));
-        }
-        if self.0.serving.is_removed() {
-            return Err(NotServing::NotMember.into());
-        }
-        self.0.rate_limits.registration(&registration.router).map_err(|why| {
-            self.0.metrics.registration_too_fast();
-            RegisterError::TooFast {
-                router: registration.router.clone(),
-                retry_after_ms: why.retry_after_ms,
-            }
-        })?;
-        let (registered, cluster) = self.0.registrar.register(registration).await?;
-        Ok(Response::new(registration::answer(registered, cluster)))
+async fn register(routers: Arc<Routers>, caller: Caller, request: RegisterRequest) -> Result<RegisterResponse, Status> {
+    let registration = registration::from_wire(request)?;
+    if !caller.may_speak_for_router(&registration.router) {
+        return Err(wrong_identity(&caller, &format!("router {}", registration.router)));
     }
-
-    async fn session(
-        &self,
-        request: Request<Streaming<RouterMessage>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
-        let (to_router, outgoing) = mpsc::channel(OUTGOING_MESSAGES_MAX);
-        let caller = caller(request.extensions());
-        let session = router_session::run(self.0.clone(), caller, Box::new(request.into_inner()), to_router);
-        self.0.tasks.spawn_in_connection("router session", session);
-        Ok(Response::new(ReceiverStream::new(outgoing).map(|message| *message)))
+    if routers.serving.is_removed() {
+        return Err(NotServing::NotMember.into());
     }
+    routers.rate_limits.registration(&registration.router).map_err(|why| {
+        routers.metrics.registration_too_fast();
+        RegisterError::TooFast {
+            router: registration.router.clone(),
+            retry_after_ms: why.retry_after_ms,
+        }
+    })?;
+    let (registered, cluster) = routers.registrar.register(registration).await?;
+    Ok(registration::answer(registered, cluster))
+}
 
-    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let caller = caller(request.extensions());
-        let request = request.into_inner();
+/// A watch that has been admitted.
+struct Watch {
+    router: Option<RouterId>,
+    protocol: ProtocolVersion,
+    _subscription: Subscription,
+}
+
+impl Watch {
+    fn admit(routers: &Routers, caller: &Caller, request: &WatchRequest) -> Result<Self, Status> {
         let router = match request.router_id.as_str() {
             "" => None,
             id => Some(RouterId::new(id).map_err(InvalidRequest::from)?),
         };
         if let Some(router) = router.as_ref().filter(|router| !caller.may_speak_for_router(router)) {
-            return Err(wrong_identity(&caller, &format!("router {router}")));
+            return Err(wrong_identity(caller, &format!("router {router}")));
         }
         let protocols = registration::protocols(request.protocol_min, request.protocol_max)?;
         let theirs = ProtocolSupport {
@@ -98,7 +96,7 @@ impl RouterControl for RouterService {
             capabilities: Default::default(),
             needs: Default::default(),
         };
-        let info = self.0.info()?;
+        let info = routers.info()?;
         let agreed = negotiate(&info.support, &theirs).map_err(|why| incompatible(&why))?;
         // A watch counts for the router in the certificate, even if the request does not state it.
         let shown = match caller.role() {
@@ -108,57 +106,61 @@ impl RouterControl for RouterService {
         let router = router.or(shown);
         router
             .as_ref()
-            .map_or(Ok(()), |router| bans::check(self.0.serving.node(), router))?;
-        let subscription = self.0.publisher.subscribe_watcher(router.as_ref())?;
-        let node = self.0.serving.node().clone();
-        let banned = async move {
-            match router {
-                Some(router) => bans::until_banned(&node, &router).await,
+            .map_or(Ok(()), |router| bans::check(routers.serving.node(), router))?;
+        Ok(Self {
+            _subscription: routers.publisher.subscribe_watcher(router.as_ref())?,
+            router,
+            protocol: agreed.protocol,
+        })
+    }
+
+    /// Sends the current list and all later ones, until the router or the controller ends the stream.
+    async fn run(self, routers: Arc<Routers>, mut replies: Replies) {
+        let (mut lists, mut nonce) = (routers.publisher.published(), 0);
+        lists.mark_changed();
+        let mut ended = std::pin::pin!(self.ended(&routers));
+        loop {
+            tokio::select! {
+                biased;
+                why = &mut ended => return replies.fail(why.into()),
+                // The publisher outlives this watch.
+                _ = lists.changed() => nonce += 1,
+                () = replies.cancelled() => return,
+            }
+            let newest = lists.borrow_and_update().clone();
+            let Some(newest) = newest else { continue };
+            let sent = replies.send(&newest.encoding(self.protocol).update(nonce), routers.timeouts.send);
+            if sent.await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Waits until the watch must end.
+    async fn ended(&self, routers: &Routers) -> NotServing {
+        let banned = async {
+            match &self.router {
+                Some(router) => bans::until_banned(routers.serving.node(), router).await,
                 None => std::future::pending().await,
             }
         };
-        let (to_router, outgoing) = mpsc::channel(OUTGOING_MESSAGES_MAX);
-        let watching = watch(subscription, agreed.protocol, self.0.timeouts.send, banned, to_router);
-        self.0.tasks.spawn_in_connection("router watch", watching);
-        Ok(Response::new(ReceiverStream::new(outgoing)))
-    }
-}
-
-/// Sends the current list and all later ones, until the router or the controller ends the stream.
-async fn watch(
-    mut subscription: Subscription,
-    protocol: ProtocolVersion,
-    patience: Duration,
-    banned: impl Future<Output = ()>,
-    to_router: mpsc::Sender<Result<ListUpdate, Status>>,
-) {
-    let mut banned = std::pin::pin!(banned);
-    for nonce in 1.. {
-        let update = subscription
-            .lists
-            .borrow_and_update()
-            .as_ref()
-            .map(|list| list.encoding(protocol).update(nonce));
-        if let Some(update) = update
-            && to_router.send_timeout(Ok(update), patience).await.is_err()
-        {
-            return;
-        }
         tokio::select! {
-            changed = subscription.lists.changed() => if changed.is_err() { return },
-            () = to_router.closed() => return,
-            () = &mut banned => return watch_over(&to_router, Farewell::Banned),
-            farewell = router_session::closing(&mut subscription.closing) => return watch_over(&to_router, farewell),
+            () = banned => NotServing::Banned,
+            why = routers.publisher.closed() => why,
         }
     }
 }
 
-/// Ends a watch with the reason. If the router does not read it, it still sees that the stream ends.
-fn watch_over(to_router: &mpsc::Sender<Result<ListUpdate, Status>>, farewell: Farewell) {
-    let why = match farewell {
-        Farewell::NotMember => NotServing::NotMember.into(),
-        Farewell::Banned => NotServing::Banned.into(),
-        Farewell::Draining { .. } | Farewell::Move { .. } | Farewell::Superseded => NotServing::Draining.into(),
-    };
-    let _ = to_router.try_send(Err(why));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// It is copied for each call. With 14 KiB, that took a twentieth of the leader's time.
+    #[test]
+    fn future_of_a_registration_is_small() {
+        fn bytes<A, B, C, F>(_: fn(A, B, C) -> F) -> usize {
+            size_of::<F>()
+        }
+        assert!(bytes(register) < 2 * 1024, "{} bytes", bytes(register));
+    }
 }

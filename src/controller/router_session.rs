@@ -5,22 +5,18 @@
 
 mod offers;
 mod opening;
-mod sender;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::watch;
 use tokio::time::sleep_until;
 use tonic::{Code, Status, Streaming};
 
 use self::offers::{AnswerMatch, Offers};
-use self::opening::{Opened, open};
-pub(super) use self::sender::Outgoing;
-use self::sender::{RouterSender, SessionEnded, ToRouter, unreadable};
-use super::list_publisher::Subscription;
+use self::opening::{Opened, open, unreadable};
 use super::routers::Routers;
+use super::server::{Replies, StreamEnded};
 use super::traces::Span;
 use pilothouse_domain::acceptance::{HeldVersion, RefusalKind};
 use pilothouse_domain::access::Caller;
@@ -34,7 +30,7 @@ use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::since_1970;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
-use pilothouse_proto::router::{Ack, EventReport, EventsTaken, ListUpdate, Nack, RouterMessage};
+use pilothouse_proto::router::{Ack, ControllerMessage, EventReport, EventsTaken, ListUpdate, Nack, RouterMessage};
 use pilothouse_rpc::convert::session::{self as convert, SessionIntervals};
 use pilothouse_rpc::list_codec::{Encoded, Publication, digest_from_wire, list_version_from_wire};
 use pilothouse_rpc::session::{
@@ -56,29 +52,25 @@ pub(super) async fn run(
     service: Arc<Routers>,
     caller: Caller,
     mut incoming: Box<Streaming<RouterMessage>>,
-    to_router: ToRouter,
+    mut replies: Replies,
 ) {
-    let sender = RouterSender {
-        to_router,
-        timeouts: service.timeouts,
-    };
     // Boxed, so that its memory is not reserved for the whole session.
     let opened = match Box::pin(open(&service, &caller, &mut incoming)).await {
         Ok(opened) => opened,
-        Err(refused) => return sender.send_last(refused).await,
+        Err(Ok(refused)) => return send(&mut replies, refused, &service).await.unwrap_or(()),
+        Err(Err(error)) => return replies.fail(error),
     };
     let Opened {
         cluster,
         live,
-        subscription,
+        subscription: _subscription,
         intervals,
         paced,
         welcome,
     } = opened;
-    if sender.send(welcome).await.is_err() {
+    if send(&mut replies, welcome, &service).await.is_err() {
         return;
     }
-    let offers = Offers::default();
     let first_list = live
         .boot
         .and_then(|boot| service.traces.of(&live.router, boot))
@@ -87,39 +79,32 @@ pub(super) async fn run(
         service,
         cluster,
         live,
-        sender,
+        replies,
         sent: None,
-        offers,
+        offers: Offers::default(),
         intervals,
         paced,
         first_list,
     };
-    // Either way, the subscription ends here.
-    let _ = session.serve(&mut incoming, subscription).await;
+    if let Err(SessionEnded(Some(error))) = session.serve(&mut incoming).await {
+        session.replies.fail(error);
+    }
 }
 
-/// Waits until this session, or all sessions of this controller, must end. If the list publisher is gone, the
-/// controller is shutting down too.
-pub(super) async fn closing(closing: &mut watch::Receiver<Option<Farewell>>) -> Farewell {
-    let farewell = closing
-        .wait_for(Option::is_some)
-        .await
-        .ok()
-        .and_then(|farewell| *farewell);
-    farewell.unwrap_or(Farewell::Draining { spread: Duration::ZERO })
+fn send<'a>(
+    replies: &'a mut Replies,
+    kind: Kind,
+    service: &Routers,
+) -> impl Future<Output = Result<(), StreamEnded>> + use<'a> {
+    replies.send(&ControllerMessage { kind: Some(kind) }, service.timeouts.send)
 }
 
-/// Waits until a session must end; `None` if the router is gone.
-async fn ended(
-    live: &LiveSession,
-    mut all: watch::Receiver<Option<Farewell>>,
-    to_router: &ToRouter,
-) -> Option<Farewell> {
-    let mut own = live.ending();
-    tokio::select! {
-        farewell = closing(&mut own) => Some(farewell),
-        farewell = closing(&mut all) => Some(farewell),
-        () = to_router.closed() => None,
+/// The session ends; with an error for the router, if it can still get one.
+struct SessionEnded(Option<Status>);
+
+impl From<StreamEnded> for SessionEnded {
+    fn from(_: StreamEnded) -> Self {
+        Self(None)
     }
 }
 
@@ -161,7 +146,7 @@ struct Session {
     service: Arc<Routers>,
     cluster: ClusterId,
     live: Arc<LiveSession>,
-    sender: RouterSender,
+    replies: Replies,
     sent: Option<SentOffer>,
     offers: Offers,
     /// Ends when the router has answered its first offer.
@@ -171,88 +156,71 @@ struct Session {
 }
 
 impl Session {
-    async fn serve(
-        &mut self,
-        incoming: &mut Streaming<RouterMessage>,
-        mut subscription: Subscription,
-    ) -> Result<(), SessionEnded> {
+    async fn serve(&mut self, incoming: &mut Streaming<RouterMessage>) -> Result<(), SessionEnded> {
         let began = Instant::now();
         let (mut messages, mut throttled, mut answered) = (Bucket::default(), false, began);
-        self.offer(&mut subscription).await?;
+        if let Some(newest) = self.service.publisher.newest() {
+            self.offer(&newest).await?;
+        }
         // These outlive a round of the loop, because to register them again costs more than to handle a message.
-        let (live, to_router) = (self.live.clone(), self.sender.to_router.clone());
-        let mut ended = pin!(ended(&live, subscription.closing.clone(), &to_router));
+        let live = self.live.clone();
         let mut requests = pin!(live.requests());
         let (mut next_beat, mut next_read) = (pin!(sleep_until(began.into())), pin!(sleep_until(began.into())));
         loop {
             tokio::select! {
                 biased;
-                farewell = &mut ended => {
-                    Box::pin(self.leave(farewell.ok_or(SessionEnded)?, incoming)).await;
-                    return Ok(());
-                }
-                changed = subscription.lists.changed() => {
-                    changed.map_err(|_| SessionEnded)?;
-                    if !self.is_offered(&subscription) {
-                        self.offer(&mut subscription).await?;
+                requested = &mut requests => {
+                    if let Some(farewell) = requested.farewell {
+                        return Box::pin(self.leave(farewell, incoming)).await;
                     }
+                    requests.set(live.requests());
+                    self.serve_requests(requested).await?;
                 }
                 // A router that exceeds its limit is read more slowly, so that its messages wait on its side.
-                message = incoming.message(), if !throttled => match message {
-                    Ok(Some(message)) => {
-                        let now = tokio::time::Instant::now();
-                        if let Err(soon) = messages.take(MESSAGES_PER_SESSION, millis(began.elapsed())) {
-                            next_read.as_mut().reset(now + Duration::from_millis(soon.retry_after_ms));
-                            throttled = true;
-                        }
-                        let beats = matches!(message.kind, Some(FromRouter::Heartbeat(_)));
-                        Box::pin(self.handle(message, &mut subscription)).await?;
-                        // An answer saves waking this session for its own heartbeat. Answers are spaced, because a router
-                        // that lacks the list answers them in turn.
-                        if beats && answered.elapsed() > self.intervals.heartbeat / 2 {
-                            answered = now.into_std();
-                            self.beat(&subscription, Beat::Answer).await?;
-                            next_beat.as_mut().reset(now + self.intervals.heartbeat.mul_f64(LATE_AFTER_INTERVALS));
-                        }
+                message = incoming.message(), if !throttled => {
+                    let message = message.map_err(|status| SessionEnded(Some(unreadable(&status))))?;
+                    let (Some(message), now) = (message, tokio::time::Instant::now()) else { return Ok(()) };
+                    if let Err(soon) = messages.take(MESSAGES_PER_SESSION, millis(began.elapsed())) {
+                        next_read.as_mut().reset(now + Duration::from_millis(soon.retry_after_ms));
+                        throttled = true;
                     }
-                    Ok(None) => return Ok(()),
-                    Err(status) => {
-                        self.sender.send_last(Err(unreadable(&status))).await;
-                        return Err(SessionEnded);
+                    let beats = matches!(message.kind, Some(FromRouter::Heartbeat(_)));
+                    Box::pin(self.handle(message)).await?;
+                    // An answer saves waking this session for its own heartbeat. Answers are spaced, because a router
+                    // that lacks the list answers them in turn.
+                    if beats && answered.elapsed() > self.intervals.heartbeat / 2 {
+                        answered = now.into_std();
+                        self.beat(Beat::Answer).await?;
+                        next_beat.as_mut().reset(now + self.intervals.heartbeat.mul_f64(LATE_AFTER_INTERVALS));
                     }
-                },
-                requested = &mut requests => {
-                    requests.set(live.requests());
-                    self.serve_operators(requested, &subscription).await?;
                 }
+                () = self.replies.cancelled(), if throttled => return Ok(()),
                 () = &mut next_read, if throttled => throttled = false,
                 () = &mut next_beat => {
                     if self.live.silence() > self.intervals.heartbeat * MISSED_HEARTBEATS_MAX {
-                        self.sender.send_last(Err(mute())).await;
-                        return Err(SessionEnded);
+                        return Err(SessionEnded(Some(mute())));
                     }
-                    self.beat(&subscription, Beat::Due).await?;
+                    self.beat(Beat::Due).await?;
                     next_beat.as_mut().reset(tokio::time::Instant::now() + self.intervals.heartbeat);
                 }
             }
         }
     }
 
+    fn send(&mut self, kind: Kind) -> impl Future<Output = Result<(), StreamEnded>> {
+        send(&mut self.replies, kind, &self.service)
+    }
+
     /// Whether the newest published list was already sent. A list is published again when it gets more signatures.
-    fn is_offered(&self, subscription: &Subscription) -> bool {
-        let newest = subscription.lists.borrow();
-        let Some((newest, sent)) = newest.as_ref().zip(self.sent.as_ref()) else {
-            return false;
-        };
+    fn is_offered(&self, newest: &Publication) -> bool {
+        let Some(sent) = &self.sent else { return false };
         let same = sent.digest == newest.encoding(self.live.protocol).digest;
         same && sent.rank >= newest.held().rank && sent.answer != Answer::Nack
     }
 
     /// Sends the newest list, unless the router holds a newer one than this controller knows. If the router does not
     /// hold the preceding lists that it needs to accept the newest one, these are sent first.
-    async fn offer(&mut self, subscription: &mut Subscription) -> Result<(), SessionEnded> {
-        let newest = subscription.lists.borrow_and_update().clone();
-        let Some(newest) = newest else { return Ok(()) };
+    async fn offer(&mut self, newest: &Publication) -> Result<(), StreamEnded> {
         let held = self.live.held();
         if held.is_some_and(|held| held.is_ahead_of(&newest.held().held_version())) {
             return Ok(());
@@ -265,25 +233,29 @@ impl Session {
                 }
             }
         }
-        self.send_list(&newest).await
+        self.send_list(newest).await
     }
 
-    async fn serve_operators(&mut self, requests: Requests, subscription: &Subscription) -> Result<(), SessionEnded> {
-        let newest = subscription.lists.borrow().clone();
-        if let Some(newest) = newest.filter(|_| requests.reset_trust) {
-            self.send_list_as(&newest, true).await?;
+    async fn serve_requests(&mut self, requests: Requests) -> Result<(), StreamEnded> {
+        if let Some(newest) = self.service.publisher.newest() {
+            if requests.offer && !self.is_offered(&newest) {
+                self.offer(&newest).await?;
+            }
+            if requests.reset_trust {
+                self.send_list_as(&newest, true).await?;
+            }
         }
         if requests.diagnose {
-            self.beat(subscription, Beat::Diagnose).await?;
+            self.beat(Beat::Diagnose).await?;
         }
         Ok(())
     }
 
-    async fn send_list(&mut self, list: &Publication) -> Result<(), SessionEnded> {
+    async fn send_list(&mut self, list: &Publication) -> Result<(), StreamEnded> {
         self.send_list_as(list, false).await
     }
 
-    async fn send_list_as(&mut self, list: &Publication, reset_trust: bool) -> Result<(), SessionEnded> {
+    async fn send_list_as(&mut self, list: &Publication, reset_trust: bool) -> Result<(), StreamEnded> {
         let (encoded, rank) = (list.encoding(self.live.protocol), list.held().rank);
         let (nonce, digest) = (self.offers.make(list.held().list.version()), encoded.digest);
         // Only the first list of a session is not sent to all sessions at once.
@@ -291,13 +263,12 @@ impl Session {
             .sent
             .as_ref()
             .map_or(0, |_| ack_after_ms(self.service.publisher.occupied()));
-        self.sender
-            .send(Kind::Update(ListUpdate {
-                reset_trust,
-                ack_after_ms,
-                ..encoded.update(nonce)
-            }))
-            .await?;
+        self.send(Kind::Update(ListUpdate {
+            reset_trust,
+            ack_after_ms,
+            ..encoded.update(nonce)
+        }))
+        .await?;
         self.sent = Some(SentOffer {
             nonce,
             digest,
@@ -310,7 +281,7 @@ impl Session {
 
     /// Sends a heartbeat. The interval grows with the number of sessions, also for existing ones, because otherwise the
     /// first thousand would keep the short interval.
-    async fn beat(&mut self, subscription: &Subscription, why: Beat) -> Result<(), SessionEnded> {
+    fn beat(&mut self, why: Beat) -> impl Future<Output = Result<(), StreamEnded>> {
         if self.paced {
             self.intervals = SessionIntervals::of(self.service.publisher.occupied(), self.service.timeouts.heartbeat);
             // A router restarts its interval at each change. If every heartbeat brought one, it might never send.
@@ -318,32 +289,31 @@ impl Session {
                 self.intervals = self.intervals.aligned(since_1970());
             }
         }
-        let newest = subscription.lists.borrow().clone();
+        let newest = self.service.publisher.newest();
         let digest = newest.as_ref().map(|newest| newest.encoding(self.live.protocol).digest);
         let (serving, diagnose) = (&self.service.serving, why == Beat::Diagnose);
         let heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), self.intervals, diagnose);
-        self.sender.send(heartbeat).await
+        self.send(heartbeat)
     }
 
-    async fn handle(&mut self, message: RouterMessage, subscription: &mut Subscription) -> Result<(), SessionEnded> {
+    async fn handle(&mut self, message: RouterMessage) -> Result<(), SessionEnded> {
         match message.kind {
             Some(FromRouter::Ack(ack)) => self.acknowledged(&ack),
-            Some(FromRouter::Nack(nack)) => self.refused(&nack).await?,
+            Some(FromRouter::Nack(nack)) => self.refused(&nack)?,
             Some(FromRouter::Heartbeat(mut heartbeat)) => {
                 if let Some(conditions) = heartbeat.conditions.take() {
                     self.service.feed.set_conditions(&self.live.router, conditions);
                 }
                 convert::record_heartbeat(&self.live, heartbeat);
-                let newest = subscription.lists.borrow().clone();
-                if newest.is_some_and(|newest| self.missed(&newest)) {
-                    self.offer(subscription).await?;
+                if let Some(newest) = self.service.publisher.newest().filter(|newest| self.missed(newest)) {
+                    self.offer(&newest).await?;
                 }
             }
             Some(FromRouter::Events(report)) => self.record_events(report).await?,
             Some(FromRouter::Hello(_)) => {
                 let why = convert::invalid("the session already had a hello", "open a new session instead");
-                self.sender.send_last(Ok(why)).await;
-                return Err(SessionEnded);
+                self.send(why).await?;
+                return Err(SessionEnded(None));
             }
             // A newer router may send a message that this build does not know. It can be ignored.
             None => self.live.hear(|_| {}),
@@ -385,7 +355,7 @@ impl Session {
     }
 
     /// Handles a rejected list. Each rejection is an event, so only one is accepted for each offer.
-    async fn refused(&mut self, nack: &Nack) -> Result<(), SessionEnded> {
+    fn refused(&mut self, nack: &Nack) -> Result<(), SessionEnded> {
         match self.offers.answer(nack.nonce) {
             AnswerMatch::Offer(_) => {}
             AnswerMatch::Late => {
@@ -395,10 +365,12 @@ impl Session {
             AnswerMatch::Unexpected => {
                 let message = "the rejection belongs to no offer, or to one that was already answered";
                 let hint = "answer each offer once, with its nonce";
-                self.sender
-                    .send_last(Err(refusal(Code::InvalidArgument, "invalid", message, hint)))
-                    .await;
-                return Err(SessionEnded);
+                return Err(SessionEnded(Some(refusal(
+                    Code::InvalidArgument,
+                    "invalid",
+                    message,
+                    hint,
+                ))));
             }
         }
         let (reason, message) = (
@@ -416,15 +388,11 @@ impl Session {
     }
 
     /// Records events that the router reports. The router repeats events that are not accepted.
-    async fn record_events(&mut self, report: EventReport) -> Result<(), SessionEnded> {
+    async fn record_events(&mut self, report: EventReport) -> Result<(), StreamEnded> {
         self.live.hear(|_| {});
         let instance = report.instance;
         match self.service.feed.take(&self.live.router, report) {
-            Some(number) => {
-                self.sender
-                    .send(Kind::EventsTaken(EventsTaken { instance, number }))
-                    .await
-            }
+            Some(number) => self.send(Kind::EventsTaken(EventsTaken { instance, number })).await,
             None => Ok(()),
         }
     }
@@ -465,22 +433,19 @@ impl Session {
         })
     }
 
-    async fn leave(&self, farewell: Farewell, incoming: &mut Streaming<RouterMessage>) {
+    async fn leave(&mut self, farewell: Farewell, incoming: &mut Streaming<RouterMessage>) -> Result<(), SessionEnded> {
         let draining = matches!(farewell, Farewell::Draining { .. } | Farewell::Move { .. });
         if let Farewell::Draining { spread } | Farewell::Move { spread, .. } = farewell {
             let share = f64::from(self.service.serving.node().random()) / f64::from(u32::MAX);
             tokio::time::sleep(spread.mul_f64(share)).await;
         }
-        self.sender.send_last(Ok(convert::goodbye(farewell))).await;
+        self.send(convert::goodbye(farewell)).await?;
         tracing::debug!(router = %self.live.router, "sent goodbye to the router");
         if draining {
             // The router closes the session after it has opened another one.
             let closed = async { while let Ok(Some(_)) = incoming.message().await {} };
-            tokio::select! {
-                () = closed => {}
-                () = self.sender.to_router.closed() => {}
-                () = tokio::time::sleep(STAYS_AFTER_GOODBYE) => {}
-            }
+            let _ = tokio::time::timeout(STAYS_AFTER_GOODBYE, closed).await;
         }
+        Ok(())
     }
 }

@@ -26,7 +26,7 @@ impl Tasks {
 
     /// The same, as a part of the task of the calling connection.
     pub(super) fn spawn_in_connection(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        super::connection_task::spawn(self.watched(name, Box::pin(task)));
+        super::server::connection_task::spawn(self.watched(name, Box::pin(task)));
     }
 
     /// Has one type for all tasks. Otherwise tokio's code for tasks would be compiled again for each of them.

@@ -1,5 +1,6 @@
 //! The state of a router's session, which the router service and the list publisher share.
 
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -63,15 +64,19 @@ pub struct LiveSession {
     pub protocol: ProtocolVersion,
     pub opened: Instant,
     facts: Mutex<Facts>,
-    ending: watch::Sender<Option<Farewell>>,
     requests: Mutex<Requests>,
+    /// The only signal that wakes the session, because each one costs memory and time in every round of its loop.
     requested: Notify,
-    diagnosis: watch::Sender<Diagnosis>,
+    diagnosis: OnceLock<watch::Sender<Diagnosis>>,
 }
 
-/// What operators want from a session.
+/// What the controller and its operators want from a session.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Requests {
+    /// End, for this reason.
+    pub farewell: Option<Farewell>,
+    /// Offer the published list, which has changed.
+    pub offer: bool,
     /// Offer the list again, and ask the router to accept it whatever it held before.
     pub reset_trust: bool,
     /// Ask the router for its diagnosis.
@@ -131,18 +136,16 @@ impl LiveSession {
             signers: Vec::new(),
             last_refusal: String::new(),
         };
-        let (software_version, ending) = (excerpt(software_version, TEXT_CHARS_MAX), watch::Sender::new(None));
         Self {
             router,
             boot,
-            software_version,
+            software_version: excerpt(software_version, TEXT_CHARS_MAX),
             protocol,
             opened: Instant::now(),
             facts: facts.into(),
-            ending,
             requests: Mutex::default(),
             requested: Notify::new(),
-            diagnosis: watch::Sender::default(),
+            diagnosis: OnceLock::new(),
         }
     }
 
@@ -170,27 +173,29 @@ impl LiveSession {
     /// Ends the session. Returns whether it was not ending before; the first reason is the one that the router
     /// receives.
     pub fn end(&self, farewell: Farewell) -> bool {
-        self.ending
-            .send_if_modified(|ending| ending.is_none() && ending.replace(farewell).is_none())
+        self.request(|requests| requests.farewell.is_none() && requests.farewell.replace(farewell).is_none())
     }
 
-    /// The reason why this session ends, once it has to. Reasons that concern all sessions come separately.
+    /// The reason why this session ends, once it has to.
     #[must_use]
-    pub fn ending(&self) -> watch::Receiver<Option<Farewell>> {
-        self.ending.subscribe()
+    pub fn ending(&self) -> Option<Farewell> {
+        self.requests.lock().farewell
+    }
+
+    /// Lets the session offer the published list.
+    pub fn list_changed(&self) {
+        self.request(|requests| requests.offer = true);
     }
 
     /// Offers the list again, and asks the router to accept it whatever it held before.
     pub fn reset_trust(&self) {
-        self.requests.lock().reset_trust = true;
-        self.requested.notify_one();
+        self.request(|requests| requests.reset_trust = true);
     }
 
     /// Asks the router for its diagnosis. It needs a deadline, because a router may ignore the request.
     pub async fn diagnose(&self) -> Diagnosis {
-        let mut diagnosis = self.diagnosis.subscribe();
-        self.requests.lock().diagnose = true;
-        self.requested.notify_one();
+        let mut diagnosis = self.diagnosis.get_or_init(Default::default).subscribe();
+        self.request(|requests| requests.diagnose = true);
         // The sender lives as long as this session.
         let _ = diagnosis.changed().await;
         diagnosis.borrow().clone()
@@ -198,13 +203,24 @@ impl LiveSession {
 
     /// Passes on a diagnosis. One that no operator waits for is dropped.
     pub fn diagnosed(&self, diagnosis: Diagnosis) {
-        let _ = self.diagnosis.send(diagnosis);
+        if let Some(waiting) = self.diagnosis.get() {
+            let _ = waiting.send(diagnosis);
+        }
     }
 
-    /// Waits for requests of operators. Cancel safe.
+    /// Waits for requests. Each is returned once, except a farewell. Cancel safe.
     pub async fn requests(&self) -> Requests {
         self.requested.notified().await;
-        std::mem::take(&mut self.requests.lock())
+        let mut requests = self.requests.lock();
+        let taken = std::mem::take(&mut *requests);
+        requests.farewell = taken.farewell;
+        taken
+    }
+
+    fn request<T>(&self, add: impl FnOnce(&mut Requests) -> T) -> T {
+        let added = add(&mut self.requests.lock());
+        self.requested.notify_one();
+        added
     }
 }
 

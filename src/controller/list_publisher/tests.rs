@@ -92,11 +92,11 @@ fn check_faulty_encoding(wrong: ProtocolVersion, number: usize, fault: fn(Bytes)
             }
         }
     }));
-    let subscription = publisher.subscribe(session("edge-1", 1)).unwrap();
+    let lists = publisher.published();
     assert!(publisher.publish(&list(3, 5), &[]));
     broken.store(true, Ordering::Relaxed);
     assert!(!publisher.publish(&list(3, 9), &[]), "{case}");
-    let seen = subscription.lists.borrow().clone().unwrap();
+    let seen = lists.borrow().clone().unwrap();
     assert_eq!(*seen.held().list, list(3, 5), "{case}");
     assert_eq!(publisher.newest(), Some(seen));
     let withheld = events
@@ -163,15 +163,14 @@ fn encodes_a_list_once_per_protocol_for_all_sessions() {
         counted.fetch_add(1, Ordering::Relaxed);
         list_codec::encode(list, protocol)
     }));
-    let subscriptions: Vec<_> = (0..100)
+    let _subscriptions: Vec<_> = (0..100)
         .map(|n| publisher.subscribe(session(&format!("edge-{n}"), 1)).unwrap())
         .collect();
     assert!(publisher.publish(&list(3, 5), &[]));
     assert!(publisher.publish(&list(3, 5), &[]));
     assert_eq!(encodings.load(Ordering::Relaxed), 2);
-    let first = subscriptions[0].lists.borrow().clone().unwrap();
-    for subscription in &subscriptions {
-        assert!(Arc::ptr_eq(&first, subscription.lists.borrow().as_ref().unwrap()));
+    for session in publisher.sessions() {
+        assert!(futures::FutureExt::now_or_never(session.requests()).is_some_and(|requests| requests.offer));
     }
 }
 
@@ -181,7 +180,7 @@ fn a_newer_session_of_a_router_ends_the_older_one() {
     let (older, newer) = (session("edge-1", 1), session("edge-1", 2));
     let first = publisher.subscribe(older.clone()).unwrap();
     let second = publisher.subscribe(newer.clone()).unwrap();
-    assert!(older.ending().borrow().is_some() && newer.ending().borrow().is_none());
+    assert!(older.ending().is_some() && newer.ending().is_none());
     assert_eq!(superseded(&events), 1);
     drop(first);
     assert!(Arc::ptr_eq(&publisher.sessions()[0], &newer), "the newer session stays");
@@ -195,7 +194,7 @@ fn reports_no_event_when_the_same_process_reconnects() {
     let older = session("edge-1", 1);
     let _first = publisher.subscribe(older.clone()).unwrap();
     let _second = publisher.subscribe(session("edge-1", 1)).unwrap();
-    assert!(older.ending().borrow().is_some());
+    assert!(older.ending().is_some());
     assert_eq!(superseded(&events), 0);
 }
 
@@ -237,10 +236,11 @@ fn limits_and_releases_the_watches_of_one_router() {
 #[test]
 fn a_closed_publisher_keeps_its_first_reason() {
     let (publisher, _) = publisher(Codec::default());
-    let subscription = publisher.subscribe_watcher(None).unwrap();
+    let open = session("edge-2", 1);
+    let _subscription = publisher.subscribe(open.clone()).unwrap();
     publisher.close(Farewell::NotMember);
     publisher.drain(FAREWELL_SPREAD);
-    assert_eq!(*subscription.closing.borrow(), Some(Farewell::NotMember));
+    assert_eq!([publisher.closing(), open.ending()], [Some(Farewell::NotMember); 2]);
     assert_eq!(
         publisher.subscribe(session("edge-1", 1)).unwrap_err(),
         NotServing::NotMember

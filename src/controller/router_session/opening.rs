@@ -2,20 +2,21 @@
 
 use std::sync::Arc;
 
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
-use super::sender::unreadable;
 use crate::guard::wrong_identity;
 use crate::list_publisher::Subscription;
 use crate::routers::Routers;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::negotiation::negotiate;
+use pilothouse_domain::text::excerpt;
 use pilothouse_proto::router::RouterMessage;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_rpc::convert::session::{self as convert, Opening, PACED, SessionIntervals};
-use pilothouse_rpc::session::LiveSession;
+use pilothouse_rpc::session::{LiveSession, TEXT_CHARS_MAX};
+use pilothouse_rpc::status::refusal;
 
 /// A session that has been accepted.
 pub(super) struct Opened {
@@ -85,4 +86,14 @@ pub(super) async fn open(
         paced,
         welcome,
     })
+}
+
+/// The last message to a router whose own one could not be decoded.
+pub(super) fn unreadable(status: &Status) -> Status {
+    let (code, reason) = match status.code() {
+        Code::OutOfRange | Code::ResourceExhausted => (Code::ResourceExhausted, "oversized"),
+        _ => (Code::InvalidArgument, "invalid"),
+    };
+    let hint = "send messages of pilothouse.router.v1 within 256 KiB";
+    refusal(code, reason, excerpt(status.message(), TEXT_CHARS_MAX), hint)
 }

@@ -21,7 +21,7 @@ tokio::task_local! {
 }
 
 /// Adds a future to the task of the calling connection. Panics outside of [`run`].
-pub(super) fn spawn(future: BoxFuture<'static, ()>) {
+pub(crate) fn spawn(future: BoxFuture<'static, ()>) {
     SPAWNED.with(|spawned| spawned.borrow_mut().push(future));
 }
 

@@ -1,0 +1,66 @@
+//! The place of one session or watch in the publisher.
+
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::ListPublisher;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::negotiation::ProtocolVersion;
+use pilothouse_rpc::session::LiveSession;
+
+/// A session or watch that counts towards the controller's limit until this is dropped. That frees only its own place: a
+/// newer session of the same router stays.
+#[derive(Debug)]
+pub struct Subscription {
+    publisher: Arc<ListPublisher>,
+    owner: Owner,
+}
+
+#[derive(Debug)]
+enum Owner {
+    Session(Arc<LiveSession>),
+    /// The router, if it is known.
+    Watcher(Option<RouterId>),
+}
+
+impl Subscription {
+    pub(super) const fn of_session(publisher: Arc<ListPublisher>, session: Arc<LiveSession>) -> Self {
+        let owner = Owner::Session(session);
+        Self { publisher, owner }
+    }
+
+    pub(super) const fn of_watcher(publisher: Arc<ListPublisher>, router: Option<RouterId>) -> Self {
+        let owner = Owner::Watcher(router);
+        Self { publisher, owner }
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let mut occupancy = self.publisher.occupancy.lock();
+        match &self.owner {
+            Owner::Watcher(router) => {
+                occupancy.watchers -= 1;
+                let watches = router.clone().map(|router| occupancy.watches.entry(router));
+                if let Some(Entry::Occupied(mut watches)) = watches {
+                    *watches.get_mut() -= 1;
+                    if *watches.get() == 0 {
+                        let ended = LiveSession::new(watches.remove_entry().0, None, "", ProtocolVersion::FLAT, None);
+                        occupancy.departures.add(ended.into(), Instant::now());
+                    }
+                }
+            }
+            Owner::Session(session) => {
+                let newest = occupancy.sessions.get(&session.router);
+                if newest.is_some_and(|newest| Arc::ptr_eq(newest, session)) {
+                    occupancy.sessions.remove(&session.router);
+                    occupancy.departures.add(session.clone(), Instant::now());
+                } else {
+                    occupancy.remove_leaving(&session.router);
+                }
+            }
+        }
+        self.publisher.count(&occupancy);
+    }
+}

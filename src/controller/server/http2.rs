@@ -1,0 +1,148 @@
+//! One HTTP/2 connection: accepts its calls, and ends it if the client no longer responds.
+
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use h2::server::{Builder, Connection};
+use h2::{Ping, PingPong, Reason};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Sleep, sleep, timeout};
+
+use super::{Call, Client, HEADER_BYTES_MAX, Handler, KEEPALIVE};
+use pilothouse_ops::http::ByteStream;
+
+/// Most concurrent streams of a connection.
+const STREAMS_PER_CONNECTION_MAX: u32 = 128;
+/// Bytes that a client may send on a stream before they are read: a quarter of the largest message.
+const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
+/// The same for all streams of a connection together.
+const CONNECTION_WINDOW_BYTES: u32 = 256 * 1024;
+/// Streams that a client may open and reset before they are accepted.
+const PENDING_RESETS_MAX: usize = 32;
+
+pub(super) async fn serve(io: Box<dyn ByteStream>, client: Client, handler: Handler) {
+    let heard = Arc::new(AtomicBool::new(false));
+    let socket = Socket {
+        io,
+        heard: heard.clone(),
+        has_begun: false,
+    };
+    let Some(mut connection) = handshake(socket).await else {
+        return;
+    };
+    let mut keepalive = Keepalive {
+        heard,
+        pings: connection.ping_pong().expect("this is the first call"),
+        deadline: pin!(sleep(KEEPALIVE)),
+        has_pinged: false,
+    };
+    let mut stop = pin!(client.stop.cancelled().fuse());
+    let ended = std::future::poll_fn(|cx| {
+        if stop.poll_unpin(cx).is_ready() {
+            connection.graceful_shutdown();
+        }
+        loop {
+            match connection.poll_accept(cx)? {
+                Poll::Ready(Some((request, response))) => handler(Call::new(request, response, &client)),
+                Poll::Ready(None) => return Poll::Ready(Ok::<_, h2::Error>(())),
+                Poll::Pending if keepalive.has_expired(cx) => connection.abrupt_shutdown(Reason::NO_ERROR),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+    });
+    if let Err(error) = ended.await {
+        tracing::debug!(%error, "a connection failed");
+    }
+}
+
+/// Boxed, so that its memory is not reserved for the life of the connection.
+fn handshake(socket: Socket) -> impl Future<Output = Option<Box<Connection<Socket, Bytes>>>> {
+    let handshake = Builder::new()
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        .handshake(socket);
+    Box::pin(timeout(KEEPALIVE, handshake).map(|done| {
+        let failed = |error: &h2::Error| tracing::debug!(%error, "a connection failed");
+        done.ok()?.inspect_err(failed).ok().map(Box::new)
+    }))
+}
+
+/// Pings a silent client. Each sign of life moves the deadline, so it never wakes the connection of a live router.
+struct Keepalive<'a> {
+    heard: Arc<AtomicBool>,
+    pings: PingPong,
+    deadline: Pin<&'a mut Sleep>,
+    has_pinged: bool,
+}
+
+impl Keepalive<'_> {
+    /// Whether the client has just failed to respond to a ping.
+    fn has_expired(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.heard.swap(false, Ordering::Relaxed) {
+            self.has_pinged = false;
+            self.deadline.as_mut().reset(Instant::now() + KEEPALIVE);
+        }
+        while self.deadline.as_mut().poll(cx).is_ready() {
+            self.deadline.as_mut().reset(Instant::now() + KEEPALIVE);
+            if std::mem::replace(&mut self.has_pinged, true) {
+                return true;
+            }
+            // h2 sends a ping only after the response to the previous one was taken.
+            let _ = self.pings.poll_pong(cx);
+            let _ = self.pings.send_ping(Ping::opaque());
+        }
+        false
+    }
+}
+
+/// Notes that bytes have arrived.
+struct Socket {
+    io: Box<dyn ByteStream>,
+    heard: Arc<AtomicBool>,
+    has_begun: bool,
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let read = std::task::ready!(Pin::new(&mut self.io).poll_read(cx, buf));
+        self.heard.store(true, Ordering::Relaxed);
+        self.has_begun = true;
+        Poll::Ready(read)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write_vectored(cx, parts)
+    }
+
+    /// h2 asks once at the start how large a message may be that shares a write with others: 256 bytes after a yes, which
+    /// is less than a list, and 1 KiB after a no. Later, a yes saves a second write for each larger message.
+    fn is_write_vectored(&self) -> bool {
+        self.has_begun && self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,142 @@
+//! The two directions of a call's stream, with flow control.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{BufMut as _, Bytes};
+use h2::{Reason, RecvStream, SendStream};
+use http::{HeaderMap, HeaderValue};
+use hyper::body::{Body, Frame};
+use prost::Message;
+use tonic::Status;
+
+/// A flag for compression and a length precede each message ("gRPC over HTTP2").
+const PREFIX_BYTES: usize = 5;
+
+/// The client is gone, or does not read.
+#[derive(Debug)]
+pub(crate) struct StreamEnded;
+
+impl From<h2::Error> for StreamEnded {
+    fn from(_: h2::Error) -> Self {
+        Self
+    }
+}
+
+/// What the client sends. It may send more when this is read.
+pub(super) struct RequestBody(pub(super) RecvStream);
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(data) = ready!(self.0.poll_data(cx)?) else {
+            return Poll::Ready(None);
+        };
+        self.0.flow_control().release_capacity(data.len())?;
+        Poll::Ready(Some(Ok(Frame::data(data))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+}
+
+/// The messages of a response. Dropping it ends the call successfully.
+pub(crate) struct Replies {
+    stream: SendStream<Bytes>,
+    error: Option<Status>,
+}
+
+impl Replies {
+    pub(super) const fn new(stream: SendStream<Bytes>) -> Self {
+        Self { stream, error: None }
+    }
+
+    /// Sends a message as soon as the client's window has room. So at most one waits in this process beyond that window.
+    /// Resets the stream if that takes longer than `within`.
+    pub(crate) fn send<'a, M: Message>(
+        &'a mut self,
+        message: &M,
+        within: Duration,
+    ) -> impl Future<Output = Result<(), StreamEnded>> + use<'a, M> {
+        let bytes = framed(message);
+        async move {
+            self.stream.reserve_capacity(1);
+            if self.stream.capacity() == 0 {
+                // Boxed, so that a session does not reserve the memory of this timer.
+                let waited = Box::pin(tokio::time::timeout(within, until_room(&mut self.stream))).await;
+                // Trailers would wait behind the unread bytes, and keep them and the stream.
+                let reset = |_: &_| self.stream.send_reset(Reason::CANCEL);
+                waited.inspect_err(reset).map_err(|_| StreamEnded)??;
+            }
+            Ok(self.stream.send_data(bytes, false)?)
+        }
+    }
+
+    /// Sends the only message. It need not wait for room, because the number of calls is limited.
+    pub(super) fn finish_with(mut self, message: &impl Message) {
+        let _ = self.stream.send_data(framed(message), false);
+    }
+
+    pub(crate) fn fail(mut self, error: Status) {
+        self.error = Some(error);
+    }
+
+    /// Returns when the client has cancelled the call, or its connection has ended.
+    pub(crate) async fn cancelled(&mut self) {
+        let _ = poll_fn(|cx| self.stream.poll_reset(cx)).await;
+    }
+}
+
+impl Drop for Replies {
+    fn drop(&mut self) {
+        let mut trailers = HeaderMap::with_capacity(1);
+        trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+        if let Some(error) = &self.error {
+            // It fails only for texts that are not encoded yet, and has set the code before.
+            let _ = error.add_header(&mut trailers);
+        }
+        // It fails if the client is gone.
+        let _ = self.stream.send_trailers(trailers);
+    }
+}
+
+fn framed(message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
+    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+    bytes.put_u8(0);
+    bytes.put_u32(u32::try_from(length).expect("messages to routers have less than a megabyte"));
+    message.encode_raw(&mut bytes);
+    bytes.into()
+}
+
+/// Waits until the client's window has room for a byte.
+async fn until_room(stream: &mut SendStream<Bytes>) -> Result<(), StreamEnded> {
+    stream.reserve_capacity(1);
+    while stream.capacity() == 0 {
+        poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or(StreamEnded)??;
+    }
+    Ok(())
+}
+
+/// Sends the response of a generated service, as fast as the client reads it.
+pub(super) async fn copy(mut body: tonic::body::Body, mut stream: SendStream<Bytes>) -> Result<(), StreamEnded> {
+    loop {
+        let next = poll_fn(|cx| match stream.poll_reset(cx) {
+            Poll::Ready(_) => Poll::Ready(Some(Err(StreamEnded))),
+            Poll::Pending => Pin::new(&mut body).poll_frame(cx).map_err(|_| StreamEnded),
+        });
+        match next.await.transpose()?.map(Frame::into_data) {
+            Some(Ok(data)) => {
+                until_room(&mut stream).await?;
+                stream.send_data(data, false)?;
+            }
+            Some(Err(other)) => return Ok(stream.send_trailers(other.into_trailers().unwrap_or_default())?),
+            None => return Ok(stream.send_data(Bytes::new(), true)?),
+        }
+    }
+}

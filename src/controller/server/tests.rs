@@ -1,0 +1,256 @@
+//! Tests of single connections, in memory and with a paused clock.
+
+use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use http::{Request, Response};
+use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout};
+use tonic::{Code, Status};
+
+use super::*;
+use crate::call_limits::{CALLS_PER_CONNECTION, CANCELLED_CALLS};
+use pilothouse_proto::router::{ListUpdate, WatchRequest};
+
+const PIPE_BYTES: usize = 1024 * 1024;
+/// The preface of a client, and empty settings.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const EMPTY_MESSAGE: &[u8] = &[0; 5];
+const SEND_WITHIN: Duration = Duration::from_secs(1);
+
+struct CountedWrites<W>(W, Arc<AtomicUsize>);
+
+impl<W: AsyncWrite + Unpin> AsyncWrite for CountedWrites<W> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        Pin::new(&mut self.0).poll_write_vectored(cx, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+/// What a test sees of the server's side.
+struct Served {
+    writes: Arc<AtomicUsize>,
+    exceeded_limits: CancellationToken,
+}
+
+fn connect<F: Future<Output = ()> + Send + 'static>(
+    answer: impl Fn(Call) -> F + Send + Sync + 'static,
+) -> (DuplexStream, Served) {
+    let (ours, theirs) = duplex(PIPE_BYTES);
+    let (writes, exceeded_limits) = (Arc::<AtomicUsize>::default(), CancellationToken::new());
+    let client = Client {
+        caller: Caller::Anonymous,
+        limits: CallLimits::new(Arc::default(), None, CALLS_PER_CONNECTION, exceeded_limits.clone()),
+        stop: CancellationToken::new(),
+    };
+    let (reader, writer) = tokio::io::split(theirs);
+    let io = Box::new(tokio::io::join(reader, CountedWrites(writer, writes.clone())));
+    let handler = Arc::new(move |call| connection_task::spawn(answer(call).boxed()));
+    tokio::spawn(connection_task::run(http2::serve(io, client, handler).boxed()));
+    (
+        ours,
+        Served {
+            writes,
+            exceeded_limits,
+        },
+    )
+}
+
+async fn echo(call: Call) {
+    call.unary(PIPE_BYTES, async |_, request: WatchRequest| Ok(request))
+        .await;
+}
+
+async fn client(io: DuplexStream) -> SendRequest<Bytes> {
+    let mut builder = h2::client::Builder::new();
+    let (client, connection) = builder
+        .initial_connection_window_size(1 << 24)
+        .handshake(io)
+        .await
+        .unwrap();
+    tokio::spawn(connection);
+    client
+}
+
+async fn call(client: &mut SendRequest<Bytes>, encoding: &str, body: &[u8]) -> Response<h2::RecvStream> {
+    let request = Request::post("http://test/call").header("grpc-encoding", encoding);
+    let (response, mut stream) = client.send_request(request.body(()).unwrap(), false).unwrap();
+    stream.send_data(Bytes::copy_from_slice(body), true).unwrap();
+    response.await.unwrap()
+}
+
+async fn code(mut response: Response<h2::RecvStream>) -> Code {
+    while response.body_mut().data().await.transpose().unwrap().is_some() {}
+    let trailers = response.body_mut().trailers().await.unwrap();
+    let status = Status::from_header_map(trailers.as_ref().unwrap_or(response.headers()));
+    status.unwrap().code()
+}
+
+fn list(bytes: usize) -> ListUpdate {
+    ListUpdate {
+        list: vec![1; bytes].into(),
+        ..Default::default()
+    }
+}
+
+async fn replies(call: Call) -> Replies {
+    let admitted = call.server_streaming(0, async |_, _: WatchRequest| Ok(())).await;
+    admitted.unwrap().1
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_that_stops_responding_is_closed() {
+    for (sent, closed_after) in [(&PREFACE[..5], KEEPALIVE), (PREFACE, 2 * KEEPALIVE)] {
+        let ((mut io, _), began) = (connect(echo), Instant::now());
+        io.write_all(sent).await.unwrap();
+        let closed = timeout(3 * KEEPALIVE, io.read_to_end(&mut Vec::new())).await.is_ok();
+        assert_eq!((closed, began.elapsed().as_secs()), (true, closed_after.as_secs()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_silent_client_is_pinged_and_it_stays_if_it_responds() {
+    let (io, served) = connect(echo);
+    let (mut client, writes) = (client(io).await, || served.writes.load(Ordering::Relaxed));
+    for (pause, pings) in [[(KEEPALIVE * 3 / 4, 0); 3], [(KEEPALIVE * 7 / 2, 3); 3]].concat() {
+        assert_eq!(code(call(&mut client, "identity", EMPTY_MESSAGE).await).await, Code::Ok);
+        let before = writes();
+        tokio::time::timeout(pause, std::future::pending::<()>())
+            .await
+            .unwrap_err();
+        assert_eq!(writes() - before, pings);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refuses_what_is_not_one_plain_message() {
+    let mut client = client(connect(echo).0).await;
+    let cases = [
+        ("gzip", EMPTY_MESSAGE, Code::Unimplemented),
+        ("identity", &[], Code::Internal),
+        ("identity", &[0; 10], Code::Internal),
+        ("identity", &[0, 0, 0, 0, 2, 8], Code::Internal),
+        ("identity", &[0, 255, 0, 0, 0], Code::OutOfRange),
+    ];
+    for (encoding, body, expected) in cases {
+        assert_eq!(
+            code(call(&mut client, encoding, body).await).await,
+            expected,
+            "{body:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_without_an_answer_ends_at_its_deadline_and_counts_as_cancelled() {
+    let never = |_, _: WatchRequest| std::future::pending::<Result<(), _>>();
+    let (io, served) = connect(move |call| call.unary(0, never));
+    let mut client = client(io).await;
+    for _ in 0..2 * CANCELLED_CALLS.burst {
+        let (began, response) = (Instant::now(), call(&mut client, "identity", EMPTY_MESSAGE).await);
+        assert_eq!(code(response).await, Code::Cancelled);
+        assert_eq!(began.elapsed().as_secs(), ANSWER_WITHIN.as_secs());
+    }
+    assert!(served.exceeded_limits.is_cancelled());
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_was_reset_before_its_refusal_counts_as_cancelled() {
+    let (mut io, served) = connect(async |call: Call| call.refuse(Status::permission_denied("no")));
+    io.write_all(PREFACE).await.unwrap();
+    for id in (1_u32..)
+        .step_by(2)
+        .take(2 * CANCELLED_CALLS.burst as usize)
+        .map(u32::to_be_bytes)
+    {
+        // `POST http://…/`, and then CANCEL.
+        let frames = [
+            &[0, 0, 3, 1, 4][..],
+            &id,
+            &[0x83, 0x86, 0x84],
+            &[0, 0, 4, 3, 0],
+            &id,
+            &[0, 0, 0, 8],
+        ];
+        io.write_all(&frames.concat()).await.unwrap();
+        tokio::task::yield_now().await;
+    }
+    assert!(served.exceeded_limits.is_cancelled());
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_do_not_pile_up_for_a_client_that_does_not_read() {
+    let (report, mut reports) = mpsc::channel(1);
+    let flood = move |call| {
+        let report = report.clone();
+        async move {
+            let (mut replies, mut sent) = (replies(call).await, 0);
+            while sent < 100 && replies.send(&list(10_000), SEND_WITHIN).await.is_ok() {
+                sent += 1;
+            }
+            report.send(sent).await.unwrap();
+        }
+    };
+    let unread = call(&mut client(connect(flood).0).await, "identity", EMPTY_MESSAGE).await;
+    // The window has 65,535 bytes.
+    assert_eq!(reports.recv().await, Some(7));
+    let mut unread = unread.into_body();
+    let end = loop {
+        if let Err(end) = unread.data().await.unwrap() {
+            break end;
+        }
+    };
+    assert_eq!(end.reason(), Some(h2::Reason::CANCEL));
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_lists_share_a_write_and_a_large_one_needs_only_one() {
+    const STREAMS: usize = 20;
+    let (sizes, followed) = watch::channel(0);
+    let (io, served) = connect(move |call| {
+        let mut sizes = followed.clone();
+        async move {
+            let mut replies = replies(call).await;
+            while sizes.changed().await.is_ok() {
+                let list = list(*sizes.borrow());
+                replies.send(&list, SEND_WITHIN).await.unwrap();
+            }
+        }
+    });
+    let (mut client, mut streams) = (client(io).await, Vec::new());
+    for _ in 0..STREAMS {
+        streams.push(call(&mut client, "identity", EMPTY_MESSAGE).await.into_body());
+    }
+    for (bytes, writes) in [(600, 1), (2_000, STREAMS)] {
+        served.writes.store(0, Ordering::Relaxed);
+        sizes.send_replace(bytes);
+        for stream in &mut streams {
+            assert!(stream.data().await.unwrap().unwrap().len() > bytes);
+        }
+        assert_eq!(served.writes.load(Ordering::Relaxed), writes, "{bytes} bytes");
+    }
+}
