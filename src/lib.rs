@@ -59,7 +59,7 @@
 //! - A controller with a wiped directory or a duplicate id cannot tell at its start that it was a member. So it does not exit: it
 //!   stays blank, the members reject it, and it logs every ten seconds what to do.
 //! - A journal in front of sled makes an append one write and one `fdatasync`. Entries reach sled in the background.
-//! - Routers and operators are served directly on h2, without the servers of hyper and tonic: a session writes to its stream.
+//! - gRPC for routers and operators is served directly on h2, without tonic's server: a session writes to its own stream.
 //! - Which start of a member is the latest is part of its announcement, which it writes at each start from feature level 4 on.
 //! - Index 0 of a list version is rejected at every input instead of by type: the field is a plain number.
 //! - A viewer cannot save a snapshot, although that changes nothing: it contains the hashes of join tokens.

@@ -82,14 +82,14 @@ impl CallLimits {
         })
     }
 
-    pub(super) fn begin(self: &Arc<Self>) -> Call {
+    pub(super) fn begin(self: &Arc<Self>) -> PendingCall {
         // An operator's scripts may run many commands at once.
         let router = self
             .bearer
             .as_ref()
             .filter(|bearer| matches!(bearer.role, Role::Router(_)));
         self.count(router, &self.shared.begun, &self.begun, self.calls);
-        Call(Some(self.clone()))
+        PendingCall(Some(self.clone()))
     }
 
     /// Counts a call for a certificate, or else for this connection.
@@ -106,15 +106,15 @@ impl CallLimits {
 }
 
 /// A call in progress. Dropping it before the response counts as cancelled.
-pub(super) struct Call(Option<Arc<CallLimits>>);
+pub(super) struct PendingCall(Option<Arc<CallLimits>>);
 
-impl Call {
+impl PendingCall {
     pub(super) fn answered(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Call {
+impl Drop for PendingCall {
     fn drop(&mut self) {
         if let Some(limits) = &self.0 {
             limits.count(
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     /// Whether a new connection of this router, or one without a certificate, is closed after these calls.
-    fn closes_after(port: &Arc<CertificateCalls>, router: Option<&str>, calls: u32, end: fn(Call)) -> bool {
+    fn closes_after(port: &Arc<CertificateCalls>, router: Option<&str>, calls: u32, end: fn(PendingCall)) -> bool {
         let bearer = router.map(|id| Bearer {
             role: Role::Router(id.parse().unwrap()),
             made_s: 0,
@@ -152,18 +152,18 @@ mod tests {
     #[test]
     fn new_connection_does_not_renew_the_bursts_of_a_router() {
         let (port, burst) = (Arc::default(), CALLS_PER_CONNECTION.burst);
-        assert!(!closes_after(&port, Some("edge-3"), burst, Call::answered));
-        assert!(closes_after(&port, Some("edge-3"), burst, Call::answered));
+        assert!(!closes_after(&port, Some("edge-3"), burst, PendingCall::answered));
+        assert!(closes_after(&port, Some("edge-3"), burst, PendingCall::answered));
         assert!(!closes_after(&port, Some("edge-1"), CANCELLED_CALLS.burst, drop));
         assert!(closes_after(&port, Some("edge-1"), CANCELLED_CALLS.burst, drop));
-        assert!(!closes_after(&port, Some("edge-1"), 100, Call::answered));
+        assert!(!closes_after(&port, Some("edge-1"), 100, PendingCall::answered));
         assert!(!closes_after(&port, Some("edge-2"), CANCELLED_CALLS.burst, drop));
     }
 
     #[test]
     fn too_many_calls_close_the_connection() {
         let (port, burst) = (Arc::default(), CALLS_PER_CONNECTION.burst);
-        assert!(!closes_after(&port, None, burst, Call::answered));
-        assert!(closes_after(&port, None, 2 * burst, Call::answered));
+        assert!(!closes_after(&port, None, burst, PendingCall::answered));
+        assert!(closes_after(&port, None, 2 * burst, PendingCall::answered));
     }
 }

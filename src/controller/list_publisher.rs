@@ -42,7 +42,7 @@ const FAREWELL_SPREAD_PER_SESSION: Duration = Duration::from_micros(500);
 /// Default for the longest spread of farewells; with it, a stop takes at most 8 s.
 pub const FAREWELL_SPREAD: Duration = Duration::from_millis(1_500);
 
-/// The published controller list, which every session follows. Only the latest one is kept; `None` until the first is
+/// The published controller list, which watches follow. Only the latest one is kept; `None` until the first is
 /// published.
 pub type Published = watch::Receiver<Option<Arc<Publication>>>;
 

@@ -91,8 +91,7 @@ impl Ports {
         outside.push(tasks.spawn("admin port", serve(coming, routes, None, stop.clone())));
         if let Some(socket) = socket.as_mut().and_then(AdminSocket::take) {
             let coming = local.incoming(socket, LocalSocket);
-            let routes = admin_routes(controller, &service).into_axum_router();
-            let (routes, pages) = (handler(routes.merge(dashboard.clone()).into()), Some(dashboard.clone()));
+            let (routes, pages) = (handler(admin_routes(controller, &service)), Some(dashboard.clone()));
             outside.push(tasks.spawn("admin socket", serve(coming, routes, pages, stop.clone())));
         }
         drop(entered);
@@ -213,7 +212,7 @@ fn router_handler(controller: &Arc<Controller>, timeouts: SessionTimeouts) -> Ha
     let (control, judge) = (controller.router_service(timeouts), judge(controller));
     let others = handler(other_router_routes(controller));
     Arc::new(move |call| {
-        if !call.path().starts_with(router_service::PATH) {
+        if !call.path().starts_with(router_service::PATH_PREFIX) {
             return others(call);
         }
         match guard::check(&judge, call.path(), &call.caller) {

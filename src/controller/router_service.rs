@@ -12,18 +12,21 @@ use super::router_session;
 use super::routers::Routers;
 use super::server::{Call, Replies, connection_task};
 use pilothouse_domain::access::Caller;
+use pilothouse_domain::controller_list::LIST_BYTES_MAX;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::negotiation::{ProtocolSupport, ProtocolVersion, negotiate};
 use pilothouse_domain::principal::Role;
 use pilothouse_proto::router::{RegisterRequest, RegisterResponse, WatchRequest};
 use pilothouse_rpc::convert::{InvalidRequest, registration};
 use pilothouse_rpc::errors::{NotServing, RegisterError};
+use pilothouse_rpc::list_codec::ENDORSEMENTS_BYTES_MAX;
 use pilothouse_rpc::status::incompatible;
 
-/// Largest message of a router, in bytes.
+/// Largest message in bytes, in both directions. The largest of a controller is a list with its signatures.
 pub const ROUTER_MESSAGE_BYTES_MAX: usize = 256 * 1024;
+const _: () = assert!(LIST_BYTES_MAX + ENDORSEMENTS_BYTES_MAX < ROUTER_MESSAGE_BYTES_MAX);
 /// How the paths of this service begin.
-pub(super) const PATH: &str = "/pilothouse.router.v1.RouterControl/";
+pub(super) const PATH_PREFIX: &str = "/pilothouse.router.v1.RouterControl/";
 
 pub(super) struct RouterService(pub(super) Arc<Routers>);
 
@@ -31,7 +34,7 @@ impl RouterService {
     /// Starts to answer a call that the caller is allowed to make.
     pub(super) fn serve(&self, call: Call) {
         let (routers, tasks) = (self.0.clone(), &self.0.tasks);
-        match call.path().strip_prefix(PATH) {
+        match call.path().strip_prefix(PATH_PREFIX) {
             Some("Register") => {
                 let answer = |caller, request| register(routers, caller, request);
                 connection_task::spawn(Box::pin(call.unary(ROUTER_MESSAGE_BYTES_MAX, answer)));
@@ -50,7 +53,7 @@ impl RouterService {
                     routers.tasks.spawn_in_connection("router watch", watching);
                 }
             })),
-            _ => call.refuse(Status::unimplemented("this version does not know the call")),
+            _ => call.refuse(Status::unimplemented("RouterControl has no such method")),
         }
     }
 }

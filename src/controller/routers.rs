@@ -28,7 +28,7 @@ pub struct SessionTimeouts {
     pub hello: Duration,
     /// Heartbeat interval of both sides.
     pub heartbeat: Duration,
-    /// A stream is closed if the router accepts no message for this long.
+    /// A stream is reset if the router accepts no message for this long.
     pub send: Duration,
     /// Time until a rejected list is offered again.
     pub offer_again: Duration,

@@ -18,8 +18,8 @@ use tonic::{Status, Streaming};
 use tower::Service as _;
 
 use super::streams::{Replies, RequestBody, copy};
-use super::{ANSWER_WITHIN, Client};
-use crate::call_limits;
+use super::{ANSWER_WITHIN, ConnectionContext};
+use crate::call_limits::PendingCall;
 use pilothouse_domain::access::Caller;
 use pilothouse_proto::codec::Codec;
 use pilothouse_proto::elements::Schema;
@@ -35,20 +35,24 @@ pub(crate) struct Call {
 struct Responder {
     response: SendResponse<Bytes>,
     /// `None` once the call has been counted as cancelled.
-    counted: Option<call_limits::Call>,
+    counted: Option<PendingCall>,
     within: Duration,
 }
 
 impl Call {
-    pub(super) fn new(request: Request<RecvStream>, response: SendResponse<Bytes>, client: &Client) -> Self {
+    pub(super) fn new(
+        request: Request<RecvStream>,
+        response: SendResponse<Bytes>,
+        context: &ConnectionContext,
+    ) -> Self {
         Self {
             responder: Responder {
                 response,
-                counted: Some(client.limits.begin()),
+                counted: Some(context.limits.begin()),
                 within: client_timeout(request.headers()).map_or(ANSWER_WITHIN, |asked| asked.min(ANSWER_WITHIN)),
             },
             request: request.map(RequestBody),
-            caller: client.caller.clone(),
+            caller: context.caller.clone(),
         }
     }
 
@@ -61,7 +65,7 @@ impl Call {
     }
 
     /// Answers a request of at most `bytes_max` with one message.
-    pub(crate) async fn unary<M: Decoded, F: Future<Output = Result<impl Message, Status>>>(
+    pub(crate) async fn unary<M: RequestMessage, F: Future<Output = Result<impl Message, Status>>>(
         self,
         bytes_max: usize,
         answer: impl FnOnce(Caller, M) -> F,
@@ -72,7 +76,7 @@ impl Call {
     }
 
     /// Lets `admit` decide on a request of at most `bytes_max`, and begins the response if it agrees.
-    pub(crate) async fn server_streaming<M: Decoded, T, F: Future<Output = Result<T, Status>>>(
+    pub(crate) async fn server_streaming<M: RequestMessage, T, F: Future<Output = Result<T, Status>>>(
         self,
         bytes_max: usize,
         admit: impl FnOnce(Caller, M) -> F,
@@ -92,7 +96,7 @@ impl Call {
     }
 
     /// Begins the response at once. Each message of the client may have `bytes_max`.
-    pub(crate) fn bidirectional<M: Decoded>(self, bytes_max: usize) -> Option<(Streaming<M>, Replies)> {
+    pub(crate) fn bidirectional<M: RequestMessage>(self, bytes_max: usize) -> Option<(Streaming<M>, Replies)> {
         match messages(self.request, bytes_max) {
             Ok(messages) => Some((messages, self.responder.accept()?)),
             Err(error) => {
@@ -112,9 +116,9 @@ impl Call {
         match self.responder.wait_for(answer).await {
             Some(Ok(response)) => {
                 let (head, body) = response.into_parts();
-                let is_all = body.is_end_stream();
-                let stream = self.responder.begin(Response::from_parts(head, ()), is_all);
-                if let Some(stream) = stream.filter(|_| !is_all) {
+                let end_of_stream = body.is_end_stream();
+                let stream = self.responder.begin(Response::from_parts(head, ()), end_of_stream);
+                if let Some(stream) = stream.filter(|_| !end_of_stream) {
                     // If it fails, dropping the stream resets it.
                     let _ = copy(body, stream).await;
                 }
@@ -155,19 +159,19 @@ impl Responder {
     }
 
     /// Sends the header of the response. That fails if the client has reset the stream, and the call counts as cancelled.
-    fn begin(mut self, head: Response<()>, is_all: bool) -> Option<SendStream<Bytes>> {
-        let stream = self.response.send_response(head, is_all).ok()?;
-        self.counted.into_iter().for_each(call_limits::Call::answered);
+    fn begin(mut self, head: Response<()>, end_of_stream: bool) -> Option<SendStream<Bytes>> {
+        let stream = self.response.send_response(head, end_of_stream).ok()?;
+        self.counted.into_iter().for_each(PendingCall::answered);
         Some(stream)
     }
 }
 
 /// A message that can be decoded within the limits of [`Codec`].
-pub(crate) trait Decoded: Message + Schema + Default + 'static {}
+pub(crate) trait RequestMessage: Message + Schema + Default + 'static {}
 
-impl<M: Message + Schema + Default + 'static> Decoded for M {}
+impl<M: Message + Schema + Default + 'static> RequestMessage for M {}
 
-fn messages<M: Decoded>(request: Request<RequestBody>, bytes_max: usize) -> Result<Streaming<M>, Status> {
+fn messages<M: RequestMessage>(request: Request<RequestBody>, bytes_max: usize) -> Result<Streaming<M>, Status> {
     if request
         .headers()
         .get("grpc-encoding")
@@ -188,7 +192,7 @@ fn messages<M: Decoded>(request: Request<RequestBody>, bytes_max: usize) -> Resu
 }
 
 /// Waits for the end of the request too, so that the response need not reset the stream.
-async fn only_message<M: Decoded>(request: Request<RequestBody>, bytes_max: usize) -> Result<M, Status> {
+async fn only_message<M: RequestMessage>(request: Request<RequestBody>, bytes_max: usize) -> Result<M, Status> {
     let mut messages = messages(request, bytes_max)?;
     match (messages.message().await?, messages.message().await?) {
         (Some(message), None) => Ok(message),

@@ -11,32 +11,37 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 use tower::Service as _;
 
-use super::{ANSWER_WITHIN, Client, HEADER_BYTES_MAX, Handler, KEEPALIVE, http2};
+use super::{ANSWER_WITHIN, ConnectionContext, HEADER_BYTES_MAX, Handler, KEEPALIVE, http2};
 use pilothouse_ops::http::ByteStream;
 
 /// How a client of HTTP/2 begins (RFC 9113, section 3.4). No other request has this method.
 const HTTP2_BEGINS: [u8; 4] = *b"PRI ";
 
 /// Serves one connection in the protocol that its first bytes show.
-pub(super) async fn serve_both(mut io: Box<dyn ByteStream>, client: Client, handler: Handler, pages: axum::Router) {
+pub(super) async fn serve_both(
+    mut io: Box<dyn ByteStream>,
+    context: ConnectionContext,
+    handler: Handler,
+    pages: axum::Router,
+) {
     let mut first = [0; HTTP2_BEGINS.len()];
     let reading = timeout(KEEPALIVE, io.read_exact(&mut first));
-    let Some(Ok(Ok(_))) = client.stop.run_until_cancelled(reading).await else {
+    let Some(Ok(Ok(_))) = context.stop.run_until_cancelled(reading).await else {
         return;
     };
     let (reader, writer) = tokio::io::split(io);
     let io = Box::new(tokio::io::join(Cursor::new(first).chain(reader), writer));
     if first == HTTP2_BEGINS {
-        http2::serve(io, client, handler).await;
-    } else if let Err(error) = serve(io, client, pages).await {
+        http2::serve(io, context, handler).await;
+    } else if let Err(error) = serve(io, context, pages).await {
         tracing::debug!(%error, "a connection failed");
     }
 }
 
-async fn serve(io: Box<dyn ByteStream>, client: Client, pages: axum::Router) -> hyper::Result<()> {
+async fn serve(io: Box<dyn ByteStream>, context: ConnectionContext, pages: axum::Router) -> hyper::Result<()> {
     let service = service_fn(|mut request: Request<Incoming>| {
-        client.limits.begin().answered();
-        request.extensions_mut().insert(client.caller.clone());
+        context.limits.begin().answered();
+        request.extensions_mut().insert(context.caller.clone());
         let answer = timeout(ANSWER_WITHIN, pages.clone().call(request));
         async {
             let late = |_| {
@@ -53,7 +58,7 @@ async fn serve(io: Box<dyn ByteStream>, client: Client, pages: axum::Router) -> 
         .serve_connection(TokioIo::new(io), service);
     tokio::select! {
         ended = &mut serving => ended,
-        () = client.stop.cancelled() => {
+        () = context.stop.cancelled() => {
             std::pin::Pin::new(&mut serving).graceful_shutdown();
             serving.await
         }

@@ -13,7 +13,7 @@ use h2::{Ping, PingPong, Reason};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use super::{Call, Client, HEADER_BYTES_MAX, Handler, KEEPALIVE};
+use super::{Call, ConnectionContext, HEADER_BYTES_MAX, Handler, KEEPALIVE};
 use pilothouse_ops::http::ByteStream;
 
 /// Most concurrent streams of a connection.
@@ -25,30 +25,30 @@ const CONNECTION_WINDOW_BYTES: u32 = 256 * 1024;
 /// Streams that a client may open and reset before they are accepted.
 const PENDING_RESETS_MAX: usize = 32;
 
-pub(super) async fn serve(io: Box<dyn ByteStream>, client: Client, handler: Handler) {
-    let heard = Arc::new(AtomicBool::new(false));
+pub(super) async fn serve(io: Box<dyn ByteStream>, context: ConnectionContext, handler: Handler) {
+    let has_received = Arc::new(AtomicBool::new(false));
     let socket = Socket {
         io,
-        heard: heard.clone(),
-        has_begun: false,
+        has_received: has_received.clone(),
+        has_read: false,
     };
     let Some(mut connection) = handshake(socket).await else {
         return;
     };
     let mut keepalive = Keepalive {
-        heard,
+        has_received,
         pings: connection.ping_pong().expect("this is the first call"),
         deadline: pin!(sleep(KEEPALIVE)),
         has_pinged: false,
     };
-    let mut stop = pin!(client.stop.cancelled().fuse());
+    let mut stop = pin!(context.stop.cancelled().fuse());
     let ended = std::future::poll_fn(|cx| {
         if stop.poll_unpin(cx).is_ready() {
             connection.graceful_shutdown();
         }
         loop {
             match connection.poll_accept(cx)? {
-                Poll::Ready(Some((request, response))) => handler(Call::new(request, response, &client)),
+                Poll::Ready(Some((request, response))) => handler(Call::new(request, response, &context)),
                 Poll::Ready(None) => return Poll::Ready(Ok::<_, h2::Error>(())),
                 Poll::Pending if keepalive.has_expired(cx) => connection.abrupt_shutdown(Reason::NO_ERROR),
                 Poll::Pending => return Poll::Pending,
@@ -77,7 +77,7 @@ fn handshake(socket: Socket) -> impl Future<Output = Option<Box<Connection<Socke
 
 /// Pings a silent client. Each sign of life moves the deadline, so it never wakes the connection of a live router.
 struct Keepalive<'a> {
-    heard: Arc<AtomicBool>,
+    has_received: Arc<AtomicBool>,
     pings: PingPong,
     deadline: Pin<&'a mut Sleep>,
     has_pinged: bool,
@@ -86,7 +86,7 @@ struct Keepalive<'a> {
 impl Keepalive<'_> {
     /// Whether the client has just failed to respond to a ping.
     fn has_expired(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.heard.swap(false, Ordering::Relaxed) {
+        if self.has_received.swap(false, Ordering::Relaxed) {
             self.has_pinged = false;
             self.deadline.as_mut().reset(Instant::now() + KEEPALIVE);
         }
@@ -106,15 +106,15 @@ impl Keepalive<'_> {
 /// Notes that bytes have arrived.
 struct Socket {
     io: Box<dyn ByteStream>,
-    heard: Arc<AtomicBool>,
-    has_begun: bool,
+    has_received: Arc<AtomicBool>,
+    has_read: bool,
 }
 
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let read = std::task::ready!(Pin::new(&mut self.io).poll_read(cx, buf));
-        self.heard.store(true, Ordering::Relaxed);
-        self.has_begun = true;
+        self.has_received.store(true, Ordering::Relaxed);
+        self.has_read = true;
         Poll::Ready(read)
     }
 }
@@ -135,7 +135,7 @@ impl AsyncWrite for Socket {
     /// h2 asks once at the start how large a message may be that shares a write with others: 256 bytes after a yes, which
     /// is less than a list, and 1 KiB after a no. Later, a yes saves a second write for each larger message.
     fn is_write_vectored(&self) -> bool {
-        self.has_begun && self.io.is_write_vectored()
+        self.has_read && self.io.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

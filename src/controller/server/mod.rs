@@ -1,7 +1,7 @@
 //! The server for routers and operators, with all its limits. It does not know the services.
 //!
-//! HTTP/2 is h2's work. hyper and tonic's server are left out: they put a channel, a buffer and two futures between a
-//! session and its stream, and all of them are cold when a list goes to 10,000 routers.
+//! h2 implements HTTP/2. The gRPC servers of hyper and tonic are not used: they put a channel, a buffer and two futures
+//! between a session and its stream, and none of these is in the processor's cache when a list goes to 10,000 routers.
 
 mod call;
 pub(super) mod connection_task;
@@ -42,7 +42,7 @@ pub(super) fn handler(routes: Routes) -> Handler {
 }
 
 /// What the calls of one connection share.
-struct Client {
+struct ConnectionContext {
     caller: Caller,
     limits: Arc<CallLimits>,
     stop: CancellationToken,
@@ -60,7 +60,7 @@ pub(super) async fn serve<Io: ByteStream>(
     let mut incoming = Box::pin(incoming.take_until(stop.clone().cancelled_owned()));
     while let Some(connection) = incoming.next().await {
         let Ok(connection) = connection else { continue };
-        let client = Client {
+        let context = ConnectionContext {
             caller: connection.caller().clone(),
             limits: connection.call_limits(calls.clone()),
             // Each has its own token, because every poll locks it.
@@ -68,8 +68,10 @@ pub(super) async fn serve<Io: ByteStream>(
         };
         let (io, handler) = (Box::new(connection), handler.clone());
         let serving = match pages.clone() {
-            None => open.track_future(http2::serve(io, client, handler)).boxed(),
-            Some(pages) => open.track_future(http1::serve_both(io, client, handler, pages)).boxed(),
+            None => open.track_future(http2::serve(io, context, handler)).boxed(),
+            Some(pages) => open
+                .track_future(http1::serve_both(io, context, handler, pages))
+                .boxed(),
         };
         tokio::spawn(connection_task::run(serving));
     }

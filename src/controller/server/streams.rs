@@ -25,7 +25,7 @@ impl From<h2::Error> for StreamEnded {
     }
 }
 
-/// What the client sends. It may send more when this is read.
+/// The body of a request. Reading it lets the client send more.
 pub(super) struct RequestBody(pub(super) RecvStream);
 
 impl Body for RequestBody {
@@ -97,7 +97,7 @@ impl Drop for Replies {
         let mut trailers = HeaderMap::with_capacity(1);
         trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
         if let Some(error) = &self.error {
-            // It fails only for texts that are not encoded yet, and has set the code before.
+            // It cannot fail, because tonic encodes the message and the details.
             let _ = error.add_header(&mut trailers);
         }
         // It fails if the client is gone.

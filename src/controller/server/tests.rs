@@ -62,7 +62,7 @@ fn connect<F: Future<Output = ()> + Send + 'static>(
 ) -> (DuplexStream, Served) {
     let (ours, theirs) = duplex(PIPE_BYTES);
     let (writes, exceeded_limits) = (Arc::<AtomicUsize>::default(), CancellationToken::new());
-    let client = Client {
+    let context = ConnectionContext {
         caller: Caller::Anonymous,
         limits: CallLimits::new(Arc::default(), None, CALLS_PER_CONNECTION, exceeded_limits.clone()),
         stop: CancellationToken::new(),
@@ -70,7 +70,7 @@ fn connect<F: Future<Output = ()> + Send + 'static>(
     let (reader, writer) = tokio::io::split(theirs);
     let io = Box::new(tokio::io::join(reader, CountedWrites(writer, writes.clone())));
     let handler = Arc::new(move |call| connection_task::spawn(answer(call).boxed()));
-    tokio::spawn(connection_task::run(http2::serve(io, client, handler).boxed()));
+    tokio::spawn(connection_task::run(http2::serve(io, context, handler).boxed()));
     (
         ours,
         Served {
@@ -133,7 +133,7 @@ async fn client_that_stops_responding_is_closed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_silent_client_is_pinged_and_it_stays_if_it_responds() {
+async fn pings_only_a_silent_client() {
     let (io, served) = connect(echo);
     let (mut client, writes) = (client(io).await, || served.writes.load(Ordering::Relaxed));
     for (pause, pings) in [[(KEEPALIVE * 3 / 4, 0); 3], [(KEEPALIVE * 7 / 2, 3); 3]].concat() {
@@ -147,7 +147,7 @@ async fn only_a_silent_client_is_pinged_and_it_stays_if_it_responds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refuses_what_is_not_one_plain_message() {
+async fn rejects_compressed_missing_extra_or_oversized_messages() {
     let mut client = client(connect(echo).0).await;
     let cases = [
         ("gzip", EMPTY_MESSAGE, Code::Unimplemented),

@@ -24,7 +24,8 @@ pub struct RouterTable {
 
 #[derive(Clone)]
 struct Chunk {
-    /// The packed id with which it began. Smaller ones are in earlier chunks, so a search need not read its records.
+    /// The packed id with which it began, so that a search need not read its records. Smaller ids belong to earlier
+    /// chunks, if there are any.
     floor: [u8; 1 + NAME_BYTES_MAX],
     /// Packed records without gaps, in the order of their arrival, so that a new one moves no other.
     bytes: Vec<u8>,
@@ -305,6 +306,7 @@ mod tests {
             let mut pushed = RouterTable::default();
             prop_assert!(model.iter().all(|(id, bytes)| push(&mut pushed, id, *bytes)));
             prop_assert!(table == pushed && pushed.len() == model.len(), "chunks do not matter");
+            prop_assert!(model.keys().all(|id| pushed.contains(id)));
         }
     }
 
