@@ -96,7 +96,7 @@ def check_keyboard(browser):
     roles = ("button", "searchbox", "combobox", "progressbar", "table", "region")
     nodes = browser.devtools("Accessibility.getFullAXTree")["nodes"]
     names = [(node["role"]["value"], node["name"]["value"]) for node in nodes if node.get("role", {}).get("value") in roles]
-    assert len(set(names)) == len(names) > len(controls) > 10 and all(name for _, name in names), names
+    assert len(set(names)) == len(names) > len(controls) > 10 and all(name for _, name in names), (len(controls), names)
 
 
 def act(browser, label, command, plan):
@@ -124,6 +124,9 @@ def use(cluster, browser):
     browser.post("/url", url=cluster.address(1, "http"))
     converges(browser)
     browser.shows("#next:enabled", "Next")
+    # The controllers arrive independently of the routers.
+    for follower in (2, 3):
+        browser.shows(f"[aria-label='Transfer leadership to controller-{follower}']", "Transfer")
     check_keyboard(browser)
     first = browser.text("#routers td")
     browser.press(ENTER, on="#next")
