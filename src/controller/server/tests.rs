@@ -220,7 +220,8 @@ async fn messages_do_not_pile_up_for_a_client_that_does_not_read() {
     assert_eq!(reports.recv().await, Some(7));
     let mut unread = unread.into_body();
     let end = loop {
-        if let Err(end) = unread.data().await.unwrap() {
+        let next = timeout(SEND_WITHIN, unread.data()).await.expect("the stream ends");
+        if let Err(end) = next.unwrap() {
             break end;
         }
     };
