@@ -27,7 +27,10 @@ pub async fn first<T, E, F: Future<Output = Result<T, E>>>(
     while more || !running.is_empty() {
         let may_start = more && running.len() < schedule.concurrent_max;
         let attempt = async {
-            sleep_until(next).await;
+            // A timer fires at the next tick at the earliest, which would delay each connection by a millisecond or two.
+            if next > Instant::now() {
+                sleep_until(next).await;
+            }
             attempts.next().await
         };
         tokio::select! {
@@ -85,16 +88,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn starts_the_next_attempt_immediately_after_a_failure() {
-        let began = Instant::now();
-        let long = Schedule {
-            interval: Duration::from_secs(60),
-            ..SCHEDULE
-        };
-        let (won, _) = first(stream::iter([attempt(Err(1)), attempt(Ok(2))]), long)
-            .await
-            .unwrap();
-        assert!(won == 2 && began.elapsed() < long.interval);
+    async fn waits_for_no_timer_at_first_or_after_a_failure() {
+        let won = first(stream::iter([attempt(Err(1)), attempt(Ok(2))]), SCHEDULE).now_or_never();
+        assert!(matches!(won, Some(Ok((2, _)))));
     }
 
     #[tokio::test]
