@@ -47,6 +47,8 @@ pub const REDEMPTION_WITHIN: Duration = Duration::from_secs(10);
 pub const REDEMPTION_HOPS_MAX: u32 = 2;
 /// Longest wait for one response of the leader.
 const FORWARD_WITHIN: Duration = Duration::from_secs(3);
+/// Longest wait for the list whose addresses a token names. A new cluster publishes it a moment after it has a leader.
+const FIRST_LIST_WITHIN: Duration = Duration::from_secs(3);
 
 /// The cluster's decision about a token.
 type Judgement = Result<RedemptionKind, TokenRefusal>;
@@ -320,6 +322,8 @@ impl Enroller {
             .map_err(|why| invalid("the id", &why))?;
         let trust = self.authority.trust.as_ref().ok_or(AdminError::NoTrust)?;
         let trust_domain = TrustDomain::new(trust.domain()).map_err(|why| invalid("the trust domain", &why))?;
+        let mut published = self.publisher.published();
+        let _ = tokio::time::timeout(FIRST_LIST_WITHIN, published.wait_for(Option::is_some)).await;
         let controllers = self.router_endpoints(CONTROLLERS_IN_TOKEN_MAX);
         if controllers.is_empty() {
             return Err(AdminError::NoLeader);
