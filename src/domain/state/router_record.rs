@@ -47,8 +47,8 @@ pub struct RouterRecord<'a> {
 
 impl<'a> RouterRecord<'a> {
     /// Names and values, sorted by name.
-    pub fn labels(&self) -> impl Iterator<Item = (String, String)> + use<'a> {
-        self.labels.each(|label| (label.text().into(), label.text().into()))
+    pub fn labels(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
+        self.labels.each(|label| (label.text(), label.text()))
     }
 
     /// Public keys, in the order of the registration.
@@ -70,7 +70,7 @@ impl<'a> RouterRecord<'a> {
             sequence: self.sequence,
             software_version: self.software_version.into(),
             protocols: self.protocols,
-            labels: self.labels().collect(),
+            labels: self.labels().map(|(name, value)| (name.into(), value.into())).collect(),
             keys: self.keys(),
         }
     }

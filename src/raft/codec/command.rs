@@ -146,7 +146,7 @@ pub(super) fn decode_level(level: u32) -> Result<FeatureLevel, CodecError> {
     })
 }
 
-fn encode_registration(registration: &Registration) -> store::Registration {
+pub(super) fn encode_registration(registration: &Registration) -> store::Registration {
     store::Registration {
         router_id: registration.router.to_string(),
         boot_id: registration.boot.to_bytes().into(),

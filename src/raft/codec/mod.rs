@@ -6,6 +6,7 @@
 
 mod command;
 mod membership;
+mod router_record;
 mod snapshot;
 #[cfg(test)]
 mod tests;

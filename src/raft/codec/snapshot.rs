@@ -11,11 +11,11 @@ use super::command::{
     encode_announcement, encode_identity,
 };
 use super::membership::decode_id;
-use super::{CodecError, check_level, decode_router_id, membership, token};
+use super::{CodecError, check_level, decode_router_id, membership, router_record, token};
 use pilothouse_domain::command::Registration;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::RouterId;
-use pilothouse_domain::state::{AppliedMembership, ClusterState, LogPosition, RouterHistory, RouterRecord};
+use pilothouse_domain::state::{AppliedMembership, ClusterState, LogPosition, RouterHistory};
 use pilothouse_proto::{elements, store};
 
 /// Largest record. A greater length means damage.
@@ -23,10 +23,7 @@ const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Encodes a state as length-delimited records.
 pub fn encode_snapshot(state: &ClusterState) -> impl Iterator<Item = Vec<u8>> {
-    let routers = state
-        .routers
-        .iter()
-        .map(|record| encode_router(record).encode_length_delimited_to_vec());
+    let routers = state.routers.iter().map(|record| router_record::encode(&record));
     let banned = state.banned.iter().map(|router| encode_banned(router, 0));
     let certified = state
         .certified_since_s
@@ -255,29 +252,6 @@ fn decode_position(log_id: store::LogId) -> LogPosition {
     LogPosition {
         term: log_id.term,
         index: log_id.index,
-    }
-}
-
-fn encode_router(record: RouterRecord<'_>) -> store::RouterRecord {
-    let history = &record.history;
-    store::RouterRecord {
-        registration: Some(store::Registration {
-            router_id: record.router.into(),
-            boot_id: record.boot.to_bytes().into(),
-            sequence: record.sequence,
-            software_version: record.software_version.into(),
-            protocol_min: record.protocols.min().get(),
-            protocol_max: record.protocols.max().get(),
-            labels: record.labels().collect(),
-            keys: membership::encode_keys(&record.keys()),
-        }),
-        registered_ms: history.registered_ms,
-        updated_ms: history.updated_ms,
-        superseded_boots: history
-            .superseded_boots
-            .iter()
-            .map(|boot| boot.to_bytes().into())
-            .collect(),
     }
 }
 

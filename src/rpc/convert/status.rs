@@ -149,7 +149,11 @@ pub fn router(
         current: held.as_ref().is_some_and(current),
         controllers: sessions.iter().map(|(controller, _)| *controller).collect(),
         last_heard_ms: latest.map(|session| session.last_heard_ms),
-        labels: record.map(|record| record.labels().collect()).unwrap_or_default(),
+        labels: record
+            .iter()
+            .flat_map(|record| record.labels())
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect(),
         registered_ms: record.map_or(0, |record| record.history.registered_ms),
         updated_ms: record.map_or(0, |record| record.history.updated_ms),
         source: latest.map(|session| session.source.clone()).unwrap_or_default(),
