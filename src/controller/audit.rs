@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::event_feed::{EventFeed, own_source};
 use super::leader::Origin;
-use super::memory;
-use super::tasks::Tasks;
+use super::memory::AuditFiles;
+use super::tasks::{Tasks, blocking};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::Request;
 use pilothouse_domain::rate_limit::{Bucket, Rate};
@@ -19,15 +21,16 @@ use pilothouse_ops::events::{AUDIT, EventRecord, Phase, Section, Severity, since
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::change::RequestedChange;
 use pilothouse_rpc::errors::AdminError;
-use pilothouse_storage::SideFile;
 
 /// Longest time that a response waits for the disk. The log contains the same entry.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
-/// How often the file is written. Entries that arrive meanwhile are written together.
+/// How often entries are appended. Those that arrive meanwhile are written together.
 const WRITES: Rate = Rate {
-    burst: 4,
-    every_ms: 100,
+    burst: 16,
+    every_ms: 20,
 };
+/// Time after which an appended entry moves to the file with all entries.
+const REWRITE_AFTER: Duration = Duration::from_secs(5);
 
 /// What an operator asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,7 +90,7 @@ pub(super) struct Audit {
 /// Entries on their way to the disk.
 #[derive(Debug)]
 struct Entries {
-    file: SideFile,
+    files: Mutex<AuditFiles>,
     /// Identifies the entries of this start of the process, together with their numbers.
     instance: u64,
     numbers: AtomicU64,
@@ -97,10 +100,10 @@ struct Entries {
 }
 
 impl Audit {
-    pub(super) fn new(node: Node, feed: Arc<EventFeed>, tasks: Tasks, file: SideFile) -> Self {
+    pub(super) fn new(node: Node, feed: Arc<EventFeed>, tasks: Tasks, files: AuditFiles) -> Self {
         let (kept, written) = (watch::Sender::new(0), watch::Sender::new(0));
         let entries = Entries {
-            file,
+            files: Mutex::new(files),
             instance: rand::random(),
             numbers: AtomicU64::new(1),
             kept,
@@ -117,17 +120,35 @@ impl Audit {
     /// Writes entries until the controller stops.
     pub(super) async fn follow(self) {
         let mut kept = self.entries.kept.subscribe();
-        let (mut writes, began) = (Bucket::default(), tokio::time::Instant::now());
+        // Entries may have been kept before this task began.
+        kept.mark_changed();
+        let (mut writes, began) = (Bucket::default(), Instant::now());
         while kept.changed().await.is_ok() {
-            while let Err(soon) = writes.take(WRITES, millis(began.elapsed())) {
-                tokio::time::sleep(Duration::from_millis(soon.retry_after_ms)).await;
+            let due = Instant::now() + REWRITE_AFTER;
+            kept.mark_changed();
+            while Instant::now() < due && timeout_at(due, kept.changed()).await.is_ok() {
+                while let Err(soon) = writes.take(WRITES, millis(began.elapsed())) {
+                    sleep(Duration::from_millis(soon.retry_after_ms)).await;
+                }
+                let until = *kept.borrow_and_update();
+                // After a failed write, no response waits any longer: the next write contains its entries.
+                self.write(AuditFiles::append).await;
+                self.entries.written.send_replace(until);
             }
-            let until = *kept.borrow_and_update();
-            let entries = self.feed.read(|archive| archive.of(Section::Audit).cloned().collect());
-            // After a failed write, no response waits any longer: the next write contains all entries.
-            memory::save(&self.entries.file, entries, self.node.me().id).await;
-            self.entries.written.send_replace(until);
+            if !self.rewrite().await {
+                kept.mark_changed();
+            }
         }
+    }
+
+    /// Moves all entries to the file that every build reads, and returns whether it could.
+    pub(super) async fn rewrite(&self) -> bool {
+        self.write(AuditFiles::rewrite).await
+    }
+
+    async fn write(&self, write: fn(&mut AuditFiles, &EventFeed, Option<ControllerId>) -> bool) -> bool {
+        let (entries, feed, me) = (self.entries.clone(), self.feed.clone(), self.node.me().id);
+        blocking(move || write(&mut entries.files.lock(), &feed, me)).await
     }
 
     /// Records an operator's action with its outcome, and returns once the entry is on disk.
@@ -174,7 +195,7 @@ impl Audit {
         });
         let mut written = self.entries.written.subscribe();
         let written = written.wait_for(|written| *written >= until);
-        if tokio::time::timeout(WRITTEN_WITHIN, written).await.is_err() {
+        if timeout(WRITTEN_WITHIN, written).await.is_err() {
             tracing::warn!("an audit entry is not on disk yet; responding without waiting for it");
         }
     }

@@ -102,8 +102,8 @@ impl Controller {
         let serving = Serving::new(node.clone(), publisher.clone(), events.clone());
         let leader = Leader::new(serving.clone(), security.clone());
         let feed = Arc::new(EventFeed::new(foundation.saved.archive, foundation.alerts));
-        let audit_file = Files::of(&config.data_dir).audit;
-        let audit = Audit::new(node.clone(), feed.clone(), tasks.clone(), audit_file);
+        let audit_files = Files::of(&config.data_dir).audit;
+        let audit = Audit::new(node.clone(), feed.clone(), tasks.clone(), audit_files);
         let (rate_limits, changing) = (Arc::new(RateLimits::default()), Arc::default());
         let endorsed = (security.store().cloned(), SideFile::endorsed(&config.data_dir));
         let endorsing = Endorsing::new(serving.clone(), publisher.clone(), events.clone(), endorsed);

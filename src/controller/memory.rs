@@ -1,7 +1,8 @@
-//! Saves events and the audit trail in two files of the data directory. A controller starts even without them, and only
-//! audit entries wait for the disk.
+//! Saves events and the audit trail in the data directory. A controller starts even without these files, and only audit
+//! entries wait for the disk.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,13 +10,14 @@ use std::time::Duration;
 use prost::Message;
 
 use super::event_feed::{EventFeed, SavedEvents, own_source, router_of};
+use super::tasks::blocking;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_ops::LogThrottle;
 use pilothouse_ops::events::{Archive, CLUSTER, EventRecord, Events, Kind, Phase, Section, since_1970};
 use pilothouse_proto::store::KeptEvents;
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::events::{kept, to_admin};
-use pilothouse_storage::SideFile;
+use pilothouse_storage::{AppendFile, SideFile};
 
 /// Most reported events that are saved; these are the newest.
 const REPORTED_SAVED_MAX: usize = 256;
@@ -27,21 +29,26 @@ const UNSEEN_END: u64 = 1 << 32;
 /// Limits how often failed writes are logged.
 static SAVE_FAILURES: LogThrottle = LogThrottle::new();
 
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct Files {
     pub(super) events: SideFile,
-    pub(super) audit: SideFile,
+    pub(super) audit: AuditFiles,
 }
 
 impl Files {
     pub(super) fn of(data_dir: &Path) -> Self {
         Self {
             events: SideFile::events(data_dir),
-            audit: SideFile::audit(data_dir),
+            audit: AuditFiles {
+                all: SideFile::audit(data_dir),
+                newest: AppendFile::audit(data_dir),
+                written: 0,
+                rewritten: 0,
+            },
         }
     }
 
-    /// Reads both files. Blocks on the disk.
+    /// Reads the files. Blocks on the disk.
     pub(super) fn load(&self) -> SavedEvents {
         let (reported, mut earlier): (Vec<_>, Vec<_>) = read(&self.events)
             .into_iter()
@@ -50,7 +57,7 @@ impl Files {
         let sections = [
             (Section::Earlier, earlier),
             (Section::Reported, reported),
-            (Section::Audit, read(&self.audit)),
+            (Section::Audit, self.audit.load()),
         ];
         let mut archive = Archive::default();
         for (section, records) in sections {
@@ -60,14 +67,75 @@ impl Files {
     }
 }
 
-fn read(file: &SideFile) -> Vec<EventRecord> {
-    let payload = match file.load() {
-        Ok(payload) => payload.unwrap_or_default(),
-        Err(error) => {
-            tracing::warn!(file = %file.path().display(), %error, "cannot read earlier events; ignoring them");
-            return Vec::new();
+/// The audit trail on disk. An entry is appended to `newest` with one sync, and moves to `all` a little later, where
+/// older builds look for it too.
+#[derive(Debug)]
+pub(super) struct AuditFiles {
+    all: SideFile,
+    newest: AppendFile,
+    /// Arrival number of the last entry that is on disk.
+    written: u64,
+    /// The same for `all`.
+    rewritten: u64,
+}
+
+impl AuditFiles {
+    fn load(&self) -> Vec<EventRecord> {
+        let (mut entries, newest) = (read(&self.all), decode(self.newest.path(), self.newest.load()));
+        if !newest.is_empty() {
+            entries.extend(newest);
+            // An older build may have run since they were appended.
+            entries.sort_by_key(|entry| entry.at);
         }
-    };
+        entries
+    }
+
+    /// Saves the entries that arrived since the last write, and returns whether it could. Blocks on the disk.
+    pub(super) fn append(&mut self, feed: &EventFeed, me: Option<ControllerId>) -> bool {
+        let (last, payload) = audit_after(feed, self.written, me);
+        if last > self.written && self.newest.append(&payload).is_err() {
+            return self.rewrite(feed, me);
+        }
+        self.written = last;
+        true
+    }
+
+    /// Saves all entries in one file, and returns whether it could. Blocks on the disk.
+    pub(super) fn rewrite(&mut self, feed: &EventFeed, me: Option<ControllerId>) -> bool {
+        let (last, payload) = audit_after(feed, 0, me);
+        if last == self.rewritten {
+            return true;
+        }
+        if let Err(error) = self.all.save(&payload) {
+            warn_unsaved(self.all.path(), &error);
+            return false;
+        }
+        (self.written, self.rewritten) = (last, last);
+        // If this fails, so does the next append, and its entry is saved here.
+        let _ = self.newest.clear();
+        true
+    }
+}
+
+/// The arrival number of the last audit entry, and the encoding of those after `arrival`.
+fn audit_after(feed: &EventFeed, arrival: u64, me: Option<ControllerId>) -> (u64, Vec<u8>) {
+    let (arrivals, records): (Vec<_>, Vec<_>) = feed.read(|archive| {
+        let entries = archive.of_after(Section::Audit, arrival);
+        entries.map(|(arrival, record)| (arrival, record.clone())).unzip()
+    });
+    (arrivals.last().copied().unwrap_or(arrival), encode(records, me))
+}
+
+fn read(file: &SideFile) -> Vec<EventRecord> {
+    decode(file.path(), file.load().map(Option::unwrap_or_default))
+}
+
+/// Several payloads in a row are one, because protobuf joins repeated fields.
+fn decode(path: &Path, payload: io::Result<Vec<u8>>) -> Vec<EventRecord> {
+    let payload = payload.unwrap_or_else(|error| {
+        tracing::warn!(file = %path.display(), %error, "cannot read earlier events; ignoring them");
+        Vec::new()
+    });
     KeptEvents::decode(payload.as_slice())
         .unwrap_or_default()
         .events
@@ -107,18 +175,15 @@ pub(super) fn member_of(record: &EventRecord) -> Option<(ControllerId, bool)> {
     (down || record.code == Kind::MemberBehind.as_str()).then_some((id, down))
 }
 
-/// Writes a file in the background.
-pub(super) async fn save(file: &SideFile, records: Vec<EventRecord>, me: Option<ControllerId>) {
+fn encode(records: Vec<EventRecord>, me: Option<ControllerId>) -> Vec<u8> {
     let me = me.map_or(0, ControllerId::get);
     let events = records.into_iter().map(|record| to_admin(record, me)).collect();
-    let payload = KeptEvents { events }.encode_to_vec();
-    let written = file.clone();
-    let saved = tokio::task::spawn_blocking(move || written.save(&payload)).await;
-    let saved = saved.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()));
-    if let Err(error) = &saved
-        && SAVE_FAILURES.allow()
-    {
-        tracing::warn!(file = %file.path().display(), %error, "cannot save events; a restart will lose the newest");
+    KeptEvents { events }.encode_to_vec()
+}
+
+fn warn_unsaved(path: &Path, error: &io::Error) {
+    if SAVE_FAILURES.allow() {
+        tracing::warn!(file = %path.display(), %error, "cannot save events; a restart will lose the newest");
     }
 }
 
@@ -166,7 +231,10 @@ impl EventSaver {
             .cloned()
             .chain(reported.into_iter().rev())
             .collect();
-        save(&self.file, records, self.node.me().id).await;
+        let (file, payload) = (self.file.clone(), encode(records, self.node.me().id));
+        if let Err(error) = blocking(move || file.save(&payload)).await {
+            warn_unsaved(self.file.path(), &error);
+        }
     }
 }
 
@@ -219,12 +287,28 @@ mod tests {
     }
 
     #[test]
+    fn appended_entries_are_merged_by_time_and_only_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut files = Files::of(folder.path());
+        let entries = |numbers: [u64; 2]| numbers.map(|number| record(number, Phase::Occurred, Finding::DiskHangs));
+        files.audit.all.save(&encode(entries([1, 3]).into(), None)).unwrap();
+        files.audit.newest.clear().unwrap();
+        files
+            .audit
+            .newest
+            .append(&encode(entries([1, 2]).into(), None))
+            .unwrap();
+        let archive = files.load().archive;
+        assert!(archive.of(Section::Audit).map(|entry| entry.number).eq([1, 2, 3]));
+    }
+
+    #[test]
     fn ignores_damaged_files() {
         let folder = tempfile::tempdir().unwrap();
         let files = Files::of(folder.path());
         assert_eq!(files.load().archive.after(0, 9).count(), 0);
         std::fs::write(files.events.path(), "nonsense").unwrap();
-        files.audit.save(b"\xff\xff nonsense").unwrap();
+        files.audit.all.save(b"\xff\xff nonsense").unwrap();
         assert_eq!(files.load().archive.after(0, 9).count(), 0);
     }
 }

@@ -64,10 +64,8 @@ impl RunningController {
 
     async fn stop_raft(&self) {
         self.controller.tasks.stop();
-        if tokio::time::timeout(RAFT_STOPS_WITHIN, self.controller.node.shutdown())
-            .await
-            .is_err()
-        {
+        let stopped = futures::future::join(self.controller.node.shutdown(), self.controller.audit.rewrite());
+        if tokio::time::timeout(RAFT_STOPS_WITHIN, stopped).await.is_err() {
             tracing::warn!("stopping: Raft did not stop in time; what was acknowledged is on disk");
         }
     }

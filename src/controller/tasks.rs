@@ -66,6 +66,12 @@ impl Tasks {
     }
 }
 
+/// Runs `work` on a blocking thread, and propagates its panic.
+pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

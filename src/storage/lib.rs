@@ -4,7 +4,8 @@
 //! DIR/FORMAT       format version, incarnation and, once assigned, cluster, epoch and controller id
 //! DIR/STARTS       counts the starts, so that other controllers detect a directory restored from an older copy
 //! DIR/ENDORSED     the published controller list with its signatures
-//! DIR/EVENTS       the newest events; DIR/AUDIT: the newest audit entries
+//! DIR/EVENTS       the newest events
+//! DIR/AUDIT        the audit trail; DIR/AUDIT-NEWEST: entries that it does not have yet
 //! DIR/LOCK         locked while a process uses the directory
 //! DIR/log/         `journal-0`, `journal-1`: the write-ahead journal, where every write goes first
 //!                  sled database: tree `meta` (header, vote, committed, purged), tree `log` (index -> record)
@@ -22,6 +23,7 @@
 //! | [`mod@format`] | the format marker |
 //! | `starts` | the count of starts |
 //! | `side_file` | files that are replaced as a whole: published list, events, audit |
+//! | `append_file` | a file that grows by one sync at a time: the newest audit entries |
 //! | [`log`] | the trait that all log engines implement |
 //! | [`journaled_log`] | the log that a controller uses: journal and memtables in front of sled |
 //! | `journal`, `journal_group` | the write-ahead journal and its encoding |
@@ -38,6 +40,7 @@
 //! | [`replacement`] | atomic replacement of a whole data directory |
 //! | [`error`], [`fatal`] | errors, and the handler of a failed disk |
 
+mod append_file;
 pub mod directory;
 pub mod disk;
 pub mod error;
@@ -65,6 +68,7 @@ mod stored_vote;
 pub mod sync_watch;
 mod vote_mark;
 
+pub use append_file::AppendFile;
 pub use directory::{Directory, DirectoryOptions};
 pub use error::{LogError, OpenError, SnapshotError};
 pub use fatal::OnFatal;

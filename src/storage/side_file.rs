@@ -45,7 +45,7 @@ impl SideFile {
         }
     }
 
-    /// `AUDIT`: the newest audit entries. Same limit as for events.
+    /// `AUDIT`: the audit trail. Same limit as for events.
     #[must_use]
     pub fn audit(directory: &Path) -> Self {
         Self {

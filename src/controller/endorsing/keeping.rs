@@ -3,6 +3,7 @@
 use prost::Message;
 
 use super::Endorsing;
+use crate::tasks::blocking;
 use pilothouse_domain::acceptance::Content;
 use pilothouse_domain::controller_list::ControllerList;
 use pilothouse_domain::endorsement::{Rank, rank};
@@ -36,9 +37,7 @@ impl Endorsing {
     pub(super) async fn restore(&self) {
         let Some(store) = &self.store else { return };
         let file = self.file.clone();
-        let loaded = tokio::task::spawn_blocking(move || file.load()).await;
-        let loaded = loaded.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()));
-        let payload = match loaded {
+        let payload = match blocking(move || file.load()).await {
             Ok(Some(payload)) => payload,
             Ok(None) => return,
             Err(error) => {
@@ -87,8 +86,7 @@ impl Endorsing {
             return;
         }
         let (file, written) = (self.file.clone(), payload.clone());
-        let saved = tokio::task::spawn_blocking(move || file.save(&written)).await;
-        match saved.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic())) {
+        match blocking(move || file.save(&written)).await {
             Ok(()) => {
                 self.gathered.lock().saved(payload);
                 self.saved.send_replace(Some(version));

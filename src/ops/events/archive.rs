@@ -72,6 +72,15 @@ impl Archive {
             .map(|kept| &kept.record)
     }
 
+    /// The events of a section that arrived after the given arrival number, oldest first, each with its own number.
+    pub fn of_after(&self, section: Section, arrival: u64) -> impl Iterator<Item = (u64, &EventRecord)> {
+        let later = self
+            .kept
+            .iter()
+            .filter(move |kept| kept.section == section && kept.arrival > arrival);
+        later.map(|kept| (kept.arrival, &kept.record))
+    }
+
     /// The position of the entry that must go before `new` can be added, if the section is full.
     fn oldest_to_go(&self, section: Section, new: &EventRecord) -> Option<usize> {
         let place = |goes: &dyn Fn(&EventRecord) -> bool| {

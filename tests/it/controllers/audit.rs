@@ -2,14 +2,19 @@
 
 use std::path::Path;
 
+use nix::sys::signal::Signal;
 use pilothouse::controller::listeners::AdminSocket;
 use pilothouse::domain::ids::RouterId;
 use pilothouse::proto::admin::change_request::Change;
 use pilothouse::proto::admin::{CreateTokenRequest, EventsResponse};
+use pilothouse::proto::store::KeptEvents;
 use pilothouse::rpc::client::AdminClient;
+use pilothouse::storage::SideFile;
 use pilothouse::tls::Security;
+use prost::Message as _;
 
 use super::cluster::{Cluster, eventually};
+use crate::support::SOON;
 use crate::support::fleet::Fleet;
 
 /// The audit entries of a controller: source, subject, action, operator, asked controller and outcome of each.
@@ -109,20 +114,43 @@ async fn user_of_the_local_socket_is_audited_by_uid() {
 #[tokio::test(flavor = "multi_thread")]
 async fn audit_entry_survives_a_kill_right_after_the_answer() {
     let mut fleet = Fleet::found(1).await;
+    // The first entry creates the files, and the second is appended.
+    assert_eq!(fleet.cli(&["routers", "forget", "edge-0", "--ban"]).await.code, 0);
     assert_eq!(fleet.cli(&["routers", "forget", "edge-1", "--ban"]).await.code, 0);
     fleet.controllers[0].1.kill().await;
     fleet.controllers[0].1.run();
     fleet.settled(1).await;
     let shown = fleet.cli(&["events", "--audit", "-o", "json"]).await.json();
     let events = shown["events"].as_array().unwrap();
-    assert_eq!(events.len(), 1, "nothing else is shown there: {shown}");
-    let message = events[0]["message"].as_str().unwrap();
+    assert_eq!(events.len(), 2, "nothing else is shown there: {shown}");
+    let message = events[1]["message"].as_str().unwrap();
     assert_eq!(message, "a plain-text caller asked to ban router edge-1: done");
     let others = eventually("the other events are shown without it", async || {
         let shown = fleet.cli(&["events", "-o", "json"]).await;
         (shown.code == 0).then(|| shown.json()["events"].as_array().unwrap().clone())
     });
     assert!(others.await.iter().all(|event| event["code"] != "audit"));
+}
+
+/// Older builds read only the file with all entries.
+#[tokio::test(flavor = "multi_thread")]
+async fn appended_entries_move_to_the_whole_file_soon_and_at_a_stop() {
+    let mut fleet = Fleet::found(1).await;
+    let file = SideFile::audit(&fleet.data("controller-1"));
+    let saved = || {
+        KeptEvents::decode(&*file.load().unwrap().unwrap())
+            .unwrap()
+            .events
+            .len()
+    };
+    for router in ["edge-1", "edge-2"] {
+        assert_eq!(fleet.cli(&["routers", "forget", router, "--ban"]).await.code, 0);
+    }
+    eventually("the file has both", async || (saved() == 2).then_some(())).await;
+    assert_eq!(fleet.cli(&["routers", "forget", "edge-3", "--ban"]).await.code, 0);
+    fleet.controllers[0].1.process().signal(Signal::SIGTERM);
+    fleet.controllers[0].1.ended(SOON).await;
+    assert_eq!(saved(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
