@@ -107,9 +107,14 @@ impl LogStore {
         self.shared.durable.subscribe()
     }
 
-    /// The entry that was appended last.
+    /// The entry that was appended last. It may have been truncated since.
     pub(super) fn appended(&self) -> watch::Receiver<Option<LogId>> {
         self.shared.appended.subscribe()
+    }
+
+    /// The last entry of the log, or else the last purged one.
+    pub(super) fn last(&self) -> Option<LogId> {
+        self.cache(|cache| cache.last)
     }
 
     pub(super) fn sizes(&self) -> &LogSizes {

@@ -17,6 +17,7 @@ use super::types::TypeConfig;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Member;
+use pilothouse_domain::starts::Start;
 use pilothouse_proto::peer::{AppendRequest, Header, IdentifyRequest, Party};
 
 /// How often each member is identified. Shorter than the delay before an outdated copy is reported, because the report
@@ -24,12 +25,21 @@ use pilothouse_proto::peer::{AppendRequest, Header, IdentifyRequest, Party};
 const IDENTIFY_INTERVAL: Duration = Duration::from_secs(2);
 /// Longest time to wait for its response.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Most voters that connect in advance: each takes four places of the peer port, which has 32 with 512 descriptors.
+const CONNECTED_VOTERS_MAX: usize = 7;
 
 /// Identifies all other members until the node stops. Raft's own messages are not enough, because followers contact
 /// each other only for elections.
 pub(super) async fn run(node: Node) {
+    let mut connected = Vec::new();
     loop {
-        join_all(others(&node).iter().map(|member| identify(&node, member))).await;
+        let check = async |member: Member| {
+            let process = (member.id, identify(&node, &member).await?);
+            let is_needed = may_elect_together(&node, member.id);
+            (is_needed && (connected.contains(&process) || connect(&node, &member).await)).then_some(process)
+        };
+        let checked = join_all(others(&node).into_iter().map(check)).await;
+        connected = checked.into_iter().flatten().collect();
         tokio::time::sleep(IDENTIFY_INTERVAL).await;
     }
 }
@@ -48,19 +58,38 @@ fn others(node: &Node) -> Vec<Member> {
     })
 }
 
-async fn identify(node: &Node, member: &Member) {
-    let Some(pool) = node.pool() else { return };
-    let mut client = pool.channel(member, Traffic::Relay).client();
-    let Ok(Ok(answer)) = timeout(IDENTIFY_TIMEOUT, client.identify(IdentifyRequest {})).await else {
-        return;
-    };
-    let Ok(record) = PeerRecord::from_wire(answer.into_inner()) else {
-        return;
-    };
+/// Returns the start of the member's process, if its build counts them; `None` if the member does not respond.
+async fn identify(node: &Node, member: &Member) -> Option<Option<Start>> {
+    let record = ask(node, member, Traffic::Relay).await?;
     if let Err(rejection) = node.check_record(member, &record) {
         node.inner.log_rejection(&rejection);
-        pool.reconnect(member.id);
+        node.pool()?.reconnect(member.id);
+        return None;
     }
+    Some(record.start.map(|lineage| lineage.start))
+}
+
+/// Whether this controller and the other one are voters of a cluster of the usual size.
+fn may_elect_together(node: &Node, other: ControllerId) -> bool {
+    let voters = node.read(|state| Some(state.membership.as_ref()?.membership.voters()));
+    let voters = voters.unwrap_or_default();
+    voters.len() <= CONNECTED_VOTERS_MAX
+        && voters.contains(&other)
+        && node.me().id.is_some_and(|me| voters.contains(&me))
+}
+
+/// Opens the connections that a change of the leader needs. Otherwise writes would wait for two handshakes in a row: one
+/// for the votes, and one for the first entry.
+async fn connect(node: &Node, member: &Member) -> bool {
+    let kinds = [Traffic::Control, Traffic::Heartbeat, Traffic::Replication];
+    let answers = join_all(kinds.map(|traffic| ask(node, member, traffic))).await;
+    answers.iter().all(Option::is_some)
+}
+
+async fn ask(node: &Node, member: &Member, traffic: Traffic) -> Option<PeerRecord> {
+    let mut client = node.pool()?.channel(member, traffic).client();
+    let answer = timeout(IDENTIFY_TIMEOUT, client.identify(IdentifyRequest {})).await;
+    PeerRecord::from_wire(answer.ok()?.ok()?.into_inner()).ok()
 }
 
 impl Node {

@@ -33,7 +33,7 @@ const APPENDS_UNANSWERED_MAX: usize = 64;
 /// Longest time for a response, which the follower sends after an fsync. For the first message it includes connecting.
 const APPEND_RESPONSE_MS_MAX: u64 = 3_000;
 
-type SessionResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(super) type SessionResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// An append stream that is open or being opened.
 pub(super) struct AppendStream {

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
+use futures::{Stream, StreamExt as _, stream};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout};
 use openraft::network::{Backoff, RPCOption};
@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 
 use super::append::{AppendSession, AppendStream};
 use super::convert::{self, MalformedMessage};
+use super::match_search::MatchSearch;
 use super::peer_channel::{ChannelPool, PeerChannel, Traffic};
 use super::{commit_delay, snapshot_pieces, snapshot_stream};
 use crate::snapshot::RaftSnapshot;
@@ -43,6 +44,7 @@ impl Network {
             traffic,
             channel: None,
             stream: None,
+            search: MatchSearch::up_to(None),
         }
     }
 }
@@ -51,7 +53,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Client;
 
     async fn new_client(&mut self, _target: u64, node: &Member) -> Client {
-        self.client(node, Traffic::Replication)
+        // Raft's core waits for this call, so the log is still that of this leader.
+        Client {
+            search: MatchSearch::up_to(self.pool.log().last()),
+            ..self.client(node, Traffic::Replication)
+        }
     }
 
     async fn new_heartbeat_client(&mut self, _target: u64, node: &Member) -> Client {
@@ -72,6 +78,7 @@ pub(crate) struct Client {
     channel: Option<Arc<PeerChannel>>,
     /// The append stream, which outlives openraft's sessions.
     stream: Option<AppendStream>,
+    search: MatchSearch,
 }
 
 impl Client {
@@ -125,10 +132,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let (prev, input) = (rpc.prev_log_id, Box::pin(futures::stream::once(async { rpc })));
+        let (prev, input) = (rpc.prev_log_id, Box::pin(stream::once(async { rpc })));
         let mut answers = self.stream_append(input, option).await?;
         let mut last = Ok(prev);
-        while let Some(answer) = futures::StreamExt::next(&mut answers).await {
+        while let Some(answer) = answers.next().await {
             last = answer?;
         }
         Ok(last.into())
@@ -145,18 +152,27 @@ impl RaftNetworkV2<TypeConfig> for Client {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        Box::pin(async move {
-            let Self {
-                pool,
-                node,
-                traffic,
-                channel,
-                stream,
-            } = self;
-            let channel = channel.get_or_insert_with(|| pool.channel(node, *traffic));
-            let input = Box::pin(commit_delay::delayed(input, pool.log().appended()));
-            Ok(AppendSession::start(pool, channel, stream, input))
-        })
+        let Self {
+            pool,
+            node,
+            traffic,
+            channel,
+            stream,
+            search,
+        } = self;
+        let channel = &**channel.get_or_insert_with(|| pool.channel(node, *traffic));
+        let mut input = Box::pin(commit_delay::delayed(input, pool.log().appended()).fuse());
+        // Inside the stream, because openraft cancels only its wait for a response.
+        let session = async move {
+            let first = if search.is_over() { None } else { input.next().await };
+            if let Some(request) = &first
+                && let Some(answer) = search.skip(request, (pool, channel, stream)).await
+            {
+                return stream::iter([answer]).boxed();
+            }
+            AppendSession::start(pool, channel, stream, stream::iter(first).chain(input))
+        };
+        Box::pin(std::future::ready(Ok(stream::once(session).flatten().boxed())))
     }
 
     async fn vote(

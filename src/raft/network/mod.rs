@@ -9,6 +9,7 @@
 //! | `client` | openraft's network interface |
 //! | `append` | client side of log replication: one long-lived stream |
 //! | `commit_delay` | lets the commit of registrations travel with the next entry |
+//! | `match_search` | shortens a new leader's search for the end of a member's log |
 //! | `snapshot_pieces` | resumable snapshot transfer, both sides |
 //! | `snapshot_stream` | snapshot transfer for older builds, both sides |
 //! | `service` | the server: a message reaches openraft only after [`super::identity`] has accepted its sender |
@@ -30,6 +31,7 @@ mod commit_delay;
 mod convert;
 pub mod dial;
 pub(crate) mod discovery;
+mod match_search;
 pub(crate) mod peer_channel;
 #[doc(hidden)]
 pub mod reencode;

@@ -165,3 +165,63 @@ async fn dead_member_is_dialed_with_pauses_and_delays_no_write() {
     nodes.heal(down);
     nodes.caught_up(down, leader).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn followers_connect_to_each_other_before_an_election() {
+    let nodes = Nodes::found(3).await;
+    let ports: Vec<_> = nodes
+        .followers()
+        .await
+        .iter()
+        .map(|at| nodes.controllers[*at].port())
+        .collect();
+    // Connections of the founding do not count, and a member that was away is connected again.
+    nodes.network.cut(ports[1]);
+    nodes.network.forget_dials();
+    let dialed = async |count| {
+        let dials = || nodes.network.dials(ports[0], ports[1]);
+        eventually("the follower dials", SOON, async || {
+            expect(dials() >= count, || dials().to_string())
+        })
+        .await;
+    };
+    dialed(1).await;
+    nodes.network.heal(ports[1]);
+    nodes.network.forget_dials();
+    // To identify it, and for votes, heartbeats and entries.
+    dialed(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_leader_does_not_search_through_a_matching_log() {
+    const ENTRY_BYTES: usize = 4_000;
+    let nodes = Nodes::found(3).await;
+    for number in 0..256 {
+        let change = registrations(&format!("edge-{number}"), 1, ENTRY_BYTES);
+        nodes.controllers[nodes.leader().await]
+            .node()
+            .propose(change)
+            .await
+            .unwrap();
+    }
+    let (old, followers) = (nodes.leader().await, nodes.followers().await);
+    let [new, other] = followers[..] else { unreachable!() };
+    nodes.caught_up(new, old).await;
+    nodes.caught_up(other, old).await;
+    let carried = || nodes.network.carried(nodes.controllers[other].port());
+    let (before, successor) = (carried(), nodes.controllers[new].id());
+    nodes.controllers[old]
+        .node()
+        .transfer_leadership(successor)
+        .await
+        .unwrap();
+    let change = || registrations("after", 1, 0);
+    eventually("the new leader writes", SOON, async || {
+        nodes.controllers[new].node().propose(change()).await
+    })
+    .await;
+    nodes.caught_up(other, new).await;
+    // Each step of the search carries eight entries. There are six steps, and the last two are not skipped.
+    let entries = (carried() - before) / ENTRY_BYTES as u64;
+    assert!(entries < 28, "{entries} entries were sent again");
+}
