@@ -20,6 +20,7 @@ FAULTS = HEALTHY, DOWN, PAUSED, SLOW = "healthy", "down", "paused", f"with {SLOW
 CHANGES = 7
 CHANGE = "change until the last follower has it"
 REST_S_MIN = 3
+IDLE_PERCENT_MAX = 20
 # How long the probe continues after a change of the leader.
 PROBE_S = 0.3
 
@@ -157,9 +158,16 @@ def snapshots(cluster, records, seconds):
         wait_above(cluster.LEARNER, cluster.APPLIED, applied)
         wait_above(cluster.LEARNER, cluster.SNAPSHOT_RECEIVED, 0)
 
-    leader = cluster.launch(cluster.FREQUENT_SNAPSHOTS)
+    def launch_until_idle(settings):
+        """Members of Pilothouse hash their state after a start, which would disturb the writes to compare with."""
+        leader = cluster.launch(settings)
+        busy = lambda member: processor_percent(cluster.processes[member].pid, SETTLE_S) > IDLE_PERCENT_MAX
+        wait_until(lambda: not any(map(busy, cluster.MEMBERS)), "idle members", SNAPSHOT_S_MAX)
+        return leader
+
+    leader = launch_until_idle(cluster.FREQUENT_SNAPSHOTS)
     yield from writes_during("frequent snapshots", take_snapshots)
-    leader = cluster.launch(cluster.ACCEPTS_LEARNER)
+    leader = launch_until_idle(cluster.ACCEPTS_LEARNER)
     yield from writes_during("no forced snapshot", lambda: time.sleep(seconds))
     elapsed_s = yield from writes_during("snapshot to an empty learner", fill_learner)
     yield result("snapshot to an empty learner: start until caught up", elapsed_s, "s", records, "records")
