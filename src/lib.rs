@@ -59,6 +59,8 @@
 //! - A controller with a wiped directory or a duplicate id cannot tell at its start that it was a member. So it does not exit: it
 //!   stays blank, the members reject it, and it logs every ten seconds what to do.
 //! - A journal in front of sled makes an append one write and one `fdatasync`. Entries reach sled in the background.
+//! - Raft has one worker thread and one batch of registrations in flight: more of either was slower.
+//! - A new leader answers most steps of openraft's search for a member's last entry itself, after one request for the end.
 //! - gRPC for routers and operators is served directly on h2, without tonic's server: a session writes to its own stream.
 //! - Which start of a member is the latest is part of its announcement, which it writes at each start from feature level 4 on.
 //! - Index 0 of a list version is rejected at every input instead of by type: the field is a plain number.

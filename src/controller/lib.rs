@@ -184,7 +184,8 @@ impl RunningController {
         listeners: Listeners,
         parts: ControllerParts,
     ) -> Result<Self, ControllerError> {
-        let operators = pilothouse_raft::Threads::start("operators").map_err(StartError::Runtime)?;
+        let operators =
+            pilothouse_raft::Threads::start("operators", ports::OPERATOR_WORKERS).map_err(StartError::Runtime)?;
         let advertise = listeners.advertise(&config.advertise, config.tls.scheme())?;
         let security = config.tls.open_with_retry().await?;
         let certified = certified(&security, &config.bootstrap)?;
@@ -195,8 +196,7 @@ impl RunningController {
             ..pilothouse_storage::DirectoryOptions::default()
         };
         let open = move || Directory::open_with(&path, storage).map(|directory| (directory, Files::of(&path).load()));
-        let opened = tokio::task::spawn_blocking(open).await;
-        let (directory, saved) = opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
+        let (directory, saved) = tasks::blocking(open).await?;
         let dialer = parts.dialer.unwrap_or_else(|| Arc::new(Dialer(security.clone())));
         let seams = Seams {
             check_list: Arc::new(|list| list_codec::judge(list, None)),

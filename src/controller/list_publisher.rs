@@ -189,7 +189,8 @@ impl ListPublisher {
         let session = |(_, session): &(_, Arc<LiveSession>)| session.clone();
         let sessions = match RouterId::new(only) {
             Ok(router) => departures.sessions.get(&router).map(session).into_iter().collect(),
-            Err(_) => departures.sessions.values().map(session).collect(),
+            Err(_) if only.is_empty() => departures.sessions.values().map(session).collect(),
+            Err(_) => Vec::new(),
         };
         (sessions, departures.complete_for())
     }

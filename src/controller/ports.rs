@@ -32,6 +32,10 @@ use pilothouse_tls::ListenerKind;
 const PEER_CONNECTIONS_PER_IDENTITY_MAX: usize = 64;
 /// How often the gRPC health service checks whether routers are served.
 const HEALTH_EVERY: Duration = Duration::from_millis(200);
+/// Most handshakes of the peer port in one round of tasks. They share Raft's worker, and a heartbeat needs several rounds.
+const PEER_HANDSHAKES_MAX: usize = 4;
+/// Worker threads for the requests of operators: one may be busy with a long one.
+pub(super) const OPERATOR_WORKERS: usize = 2;
 /// Time between a ban and the end of the open connections.
 const BANNED_CLOSED_AFTER: Duration = Duration::from_millis(400);
 /// The same for a removed controller. It may have forwarded its own removal, whose response also waits until the removed
@@ -166,6 +170,7 @@ fn port_connections(controller: &Controller) -> [Connections; 5] {
         "peer",
         Limits {
             per_identity: PEER_CONNECTIONS_PER_IDENTITY_MAX,
+            handshakes: PEER_HANDSHAKES_MAX,
             ..Limits::of(places.peers)
         },
     );

@@ -33,7 +33,7 @@ use pilothouse_proto::relay::{
     SessionsRequest, SessionsResponse, TryLevelRequest, TryLevelResponse,
 };
 use pilothouse_proto::router::RegisterResponse;
-use pilothouse_raft::Node;
+use pilothouse_raft::{Node, off_worker};
 use pilothouse_rpc::convert::{InvalidRequest, registration, token, upgrade};
 use pilothouse_rpc::errors::RegisterError;
 
@@ -159,7 +159,10 @@ impl Relay for RelayService {
             let confirmed = self.node().read_barrier(CONFIRMED_WITHIN).await;
             confirmed.map_err(|why| Status::failed_precondition(format!("this controller does not lead: {why}")))?;
         }
-        let pages = self.session_pages(&request);
+        // To list thousands of sessions takes tens of milliseconds, and this is the worker of Raft.
+        let pages = || self.session_pages(&request);
+        let is_long = !request.count_only && request.only.is_empty() || request.list_index > 0;
+        let pages = if is_long { off_worker(pages) } else { pages() };
         Ok(Response::new(Box::pin(futures::stream::iter(
             pages.into_iter().map(Ok),
         ))))
@@ -184,7 +187,7 @@ impl Relay for RelayService {
 
     async fn endorse(&self, request: Request<EndorseRequest>) -> Result<Response<EndorseResponse>, Status> {
         let (by, request) = self.admit(request, |request| request.header.as_ref())?;
-        Ok(Response::new(self.endorsing.endorse(by, request)))
+        Ok(Response::new(off_worker(|| self.endorsing.endorse(by, request))))
     }
 
     async fn membership(&self, request: Request<MembershipRequest>) -> Result<Response<MembershipResponse>, Status> {

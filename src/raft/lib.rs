@@ -88,4 +88,4 @@ pub use peer_tracker::RejectedMember;
 pub use settings::{Bootstrap, InitialMember, NodeSettings, Seams};
 pub use snapshot::Trial;
 pub use status::{Progress, RaftRole, Status};
-pub use threads::Threads;
+pub use threads::{Threads, off_worker};

@@ -20,6 +20,7 @@ use super::codec::{self, CodecError};
 use super::log_sizes::LogSizes;
 use super::network::bounds::{BaseTerm, TermAndIndexBounds};
 use super::recent_entries::RecentEntries;
+use super::threads::off_worker;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use pilothouse_proto::store;
 use pilothouse_storage::{Directory, Flusher, Log, LogError, MetaKey, Record};
@@ -175,7 +176,7 @@ impl LogStore {
     fn entries(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
         match self.cache(|cache| cache.recent.range(start, end, bytes_max)) {
             Some(recent) => Ok(recent),
-            None => read(self.log(), start, end, bytes_max),
+            None => off_worker(|| read(self.log(), start, end, bytes_max)),
         }
     }
 

@@ -55,7 +55,7 @@ impl Node {
     }
 
     /// The runtime of Raft. Peer connections run here too, so that router sessions cannot delay heartbeats.
-    pub(super) fn runtime(&self) -> &tokio::runtime::Handle {
+    pub fn runtime(&self) -> &tokio::runtime::Handle {
         &self.inner.threads.handle
     }
 

@@ -16,7 +16,7 @@ use super::peer_tracker::PeerTracker;
 use super::settings::{NodeSettings, Seams};
 use super::state_machine::{AppliedState, StateMachine};
 use super::status::{LeaderContact, Status};
-use super::threads::Threads;
+use super::threads::{RAFT_WORKERS, Threads};
 use super::timekeeping::Timekeeper;
 use super::types::TypeConfig;
 use pilothouse_ops::{KeyedLogThrottle, Latency};
@@ -62,7 +62,7 @@ impl NodeInner {
         let lineage = directory.lineage().clone();
         let threads = match seams.runtime.clone() {
             Some(given) => Threads::borrowed(given),
-            None => Threads::start("raft").map_err(StartError::Runtime)?,
+            None => Threads::start("raft", RAFT_WORKERS).map_err(StartError::Runtime)?,
         };
         let clocks = Arc::new(Timekeeper::new(Arc::clone(&seams.clock)));
         Ok(Self {

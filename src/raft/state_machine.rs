@@ -4,23 +4,27 @@
 //! applied. A list is published once its entry is durable on this controller's disk. If a membership gives no valid
 //! list, the error is reported and the previous list stays published.
 
+mod snapshot_builder;
+
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt as _};
 use openraft::alias::{SnapshotOf, StoredMembershipOf};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft::{EntryPayload, OptionalSend};
 use parking_lot::RwLock;
 use tokio::sync::{broadcast, watch};
 
+pub use self::snapshot_builder::SnapshotBuilder;
 use super::codec;
 use super::log_store::{Durable, LogStore};
 use super::snapshot::{self, Meta};
 use super::state_digest::StateHasher;
+use super::threads::off_worker;
 use super::types::{Entry, LogId, TypeConfig};
 use pilothouse_domain::command::{Change, Outcome, RegistrationEffect};
 use pilothouse_domain::controller_list::{Defect, ListState};
@@ -33,6 +37,8 @@ use pilothouse_storage::{Directory, IoMode, OnFatal, SnapshotFile, SnapshotFiles
 
 /// How many registrations a subscriber may lag behind: several full log entries.
 const REGISTRATIONS_BUFFERED_MAX: usize = 4_096;
+/// Longest time for which entries are applied before other tasks get their turn.
+const APPLY_TURN: Duration = Duration::from_millis(2);
 /// Interval between attempts to write a snapshot while the disk is full.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -80,6 +86,11 @@ impl AppliedState {
     /// Reads the applied state. `f` must be quick: the state machine waits for it.
     pub fn read<T>(&self, f: impl FnOnce(&ClusterState) -> T) -> T {
         f(&self.state.read())
+    }
+
+    /// A copy that shares the records of routers. Bans and tokens are copied, which can take tens of milliseconds.
+    fn copy(&self) -> ClusterState {
+        off_worker(|| self.read(ClusterState::clone))
     }
 
     pub(super) fn member(&self, id: ControllerId) -> Option<Member> {
@@ -287,9 +298,7 @@ impl StateMachine {
         }
         if announces {
             // No entry is applied concurrently, so this is the state right after the announcement.
-            self.applied
-                .hasher
-                .hash(self.io_mode, || self.applied.read(ClusterState::clone));
+            self.applied.hasher.hash(self.io_mode, || self.applied.copy());
         }
         applied
     }
@@ -340,10 +349,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut turn = Instant::now();
         while let Some(entry) = entries.next().await {
             let (entry, responder) = entry?;
             let index = entry.log_id.index;
-            let began = std::time::Instant::now();
+            let began = Instant::now();
             let (outcome, list_may_change) = self.apply_entry(entry);
             self.applied.latency.record(began.elapsed());
             if list_may_change {
@@ -353,31 +363,22 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if let Some(responder) = responder {
                 responder.send(outcome);
             }
+            // A long backlog must not keep heartbeats waiting.
+            if turn.elapsed() > APPLY_TURN {
+                tokio::task::yield_now().await;
+                turn = Instant::now();
+            }
         }
         Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder {
-            // Copied here, between two entries. A later reader of the state would block the next entry, and with it all
-            // other readers.
-            state: Some(self.applied.read(ClusterState::clone)),
-            applied: self.applied.clone(),
-            snapshots: self.snapshots.clone(),
-            durable: self.durable.clone(),
-            disk_full_retry_interval: self.disk_full_retry_interval,
-            io_mode: self.io_mode,
-            on_fatal: self.on_fatal.clone(),
-            waits_for_space: false,
-        }
+        SnapshotBuilder::new(self, false)
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         // With `force`, openraft waits for the snapshot; otherwise it can wait for disk space.
-        Some(SnapshotBuilder {
-            waits_for_space: !force,
-            ..self.get_snapshot_builder().await
-        })
+        Some(SnapshotBuilder::new(self, !force))
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, file: SnapshotFile) -> Result<(), io::Error> {
@@ -413,78 +414,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<TypeConfig, SnapshotFile>>, io::Error> {
         let newest = self.applied.newest_snapshot();
         Ok(newest.map(|(meta, snapshot)| SnapshotOf::<TypeConfig, _> { meta, snapshot }))
-    }
-}
-
-/// Writes a snapshot of the applied state.
-///
-/// openraft treats every error of a builder as a storage failure and stops. A full disk is no such failure: the log has
-/// its own reserve and continues without a snapshot. The builder therefore waits and retries until there is space.
-#[derive(Debug)]
-pub struct SnapshotBuilder {
-    /// The state when openraft requested the snapshot. The first attempt takes it.
-    state: Option<ClusterState>,
-    applied: Arc<AppliedState>,
-    snapshots: SnapshotFiles,
-    /// Closes together with the log.
-    durable: watch::Receiver<Durable>,
-    disk_full_retry_interval: Duration,
-    io_mode: IoMode,
-    on_fatal: OnFatal,
-    waits_for_space: bool,
-}
-
-impl SnapshotBuilder {
-    async fn attempt(&mut self) -> Result<Result<(Meta, SnapshotFile), snapshot::Error>, io::Error> {
-        // A retry uses the current state, so that no copy is kept in memory while it waits.
-        let state = self
-            .state
-            .take()
-            .unwrap_or_else(|| self.applied.read(ClusterState::clone));
-        let snapshots = self.snapshots.clone();
-        let build = move || {
-            let file = snapshot::write(&snapshots, &state)?;
-            let content = |source| snapshot::Error::Content {
-                path: file.path().to_path_buf(),
-                source,
-            };
-            Ok((snapshot::meta_of(&state).map_err(content)?, file))
-        };
-        run_blocking(self.io_mode, build).await
-    }
-
-    /// Waits for the next attempt. Fails if the log is closed meanwhile, because another process may then own the
-    /// directory.
-    async fn wait_for_retry(&mut self) -> Result<(), io::Error> {
-        let closed = async { while self.durable.changed().await.is_ok() {} };
-        match tokio::time::timeout(self.disk_full_retry_interval, closed).await {
-            Ok(()) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the log is closed")),
-            Err(_) => Ok(()),
-        }
-    }
-}
-
-impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    type SnapshotData = SnapshotFile;
-
-    async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, SnapshotFile>, io::Error> {
-        let (meta, file) = loop {
-            match self.attempt().await? {
-                Ok(built) => break built,
-                Err(full) if full.is_transient() => {
-                    self.applied.skipped_snapshots.fetch_add(1, Ordering::Relaxed);
-                    let retry_after_s = self.disk_full_retry_interval.as_secs();
-                    tracing::error!(error = %full, retry_after_s, "cannot write a snapshot, so the log keeps growing");
-                    if !self.waits_for_space {
-                        return Err(full.into());
-                    }
-                    self.wait_for_retry().await?;
-                }
-                Err(error) => return Err(raised(&self.on_fatal, error)),
-            }
-        };
-        self.applied.keep_snapshot(meta.clone(), file.clone());
-        Ok(SnapshotOf::<TypeConfig, _> { meta, snapshot: file })
     }
 }
 

@@ -31,7 +31,10 @@ pub struct SnapshotFiles {
 struct Inner {
     directory: PathBuf,
     free_space: FreeSpace,
+    /// Never held during disk I/O, because Raft reads it.
     kept: Mutex<Generations>,
+    /// Held while old files are removed.
+    pruning: Mutex<()>,
     /// Numbers the incomplete files.
     partials: AtomicU64,
 }
@@ -63,6 +66,7 @@ impl SnapshotFiles {
             directory: directory.to_path_buf(),
             free_space,
             kept,
+            pruning: Mutex::default(),
             partials: 0.into(),
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -132,6 +136,8 @@ impl SnapshotFiles {
             }
             kept.newest = Some(installed.clone());
         }
+        drop(kept);
+        let _turn = self.inner.pruning.lock();
         prune(&self.inner.directory, COMPLETE, KEPT_MAX)?;
         Ok(installed)
     }

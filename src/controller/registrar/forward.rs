@@ -38,12 +38,17 @@ pub(super) async fn run(way: Leader, mut queue: mpsc::Receiver<RegistrationToFor
                 if received == 0 {
                     return;
                 }
+                // Lets ready tasks queue their registrations.
+                tokio::task::yield_now().await;
+                batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(FORWARDED_MAX - received));
                 // Registrations whose clients have given up are not forwarded.
                 batch.retain(|waiting| !waiting.answer.is_closed());
                 let batch = std::mem::take(&mut batch);
                 // Without another leader, the callers repeat them.
                 if let Location::At(at) = way.locate() {
-                    leader = Some(at);
+                    if leader.replace(at) != Some(at) {
+                        calls.clear();
+                    }
                     calls.push(forward(way.node(), at, batch));
                 }
             }

@@ -1,7 +1,8 @@
 //! Batches registrations on the leader: many share one log entry, and those that change nothing need none.
 //!
 //! Only one batch is written at a time, while the next one fills. So batches grow with the load, a single registration
-//! waits for no others, and nothing is in flight when a registration is judged.
+//! waits for no others, and nothing is in flight when a registration is judged. A second batch in flight only makes them
+//! smaller, and was a tenth slower.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +42,7 @@ pub(super) struct QueuedRegistration {
 }
 
 /// The outcome of a registration in a batch.
+#[derive(Clone)]
 pub(super) enum BatchOutcome {
     Judged(Result<RegistrationEffect, RegistrationRefusal>),
     /// Leadership was lost, or there is no majority. It may have been written all the same.
@@ -60,6 +62,8 @@ pub(super) async fn run(
 ) {
     let mut left_over = None;
     while let Some(first) = next(&mut left_over, &mut queue).await {
+        // Lets ready tasks queue their registrations: an entry costs the cluster as much as many registrations.
+        tokio::task::yield_now().await;
         let mut batch = vec![first];
         let mut bytes = batch[0].bytes;
         while batch.len() < REGISTRATIONS_PER_ENTRY_MAX {
@@ -71,8 +75,6 @@ pub(super) async fn run(
             }
             batch.push(waiting);
         }
-        // Registrations whose clients have given up are not written.
-        batch.retain(|waiting| !waiting.answer.is_closed());
         settle(&node, &metrics, &arrivals, batch).await;
     }
 }
@@ -99,59 +101,53 @@ pub(super) fn size(registration: &Registration) -> usize {
     FIXED_BYTES_MAX + texts + labels.sum::<usize>() + keys.sum::<usize>()
 }
 
-/// Answers the registrations that need no log entry, and writes the others.
+/// Writes the registrations that need a log entry, and answers the others.
 async fn settle(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<QueuedRegistration>) {
-    let mut judged = judge(node, batch);
-    // That a registration is known or refused counts only if this controller still leads and its state is the newest.
-    if judged.iter().any(|(_, judgement)| !needs_entry(judgement)) {
-        let waiting: Vec<_> = judged.into_iter().map(|(waiting, _)| waiting).collect();
-        if node.read_barrier(BARRIER_WITHIN).await.is_err() {
-            waiting
-                .into_iter()
-                .for_each(|waiting| answer(waiting, BatchOutcome::NotWritten));
-            return;
-        }
-        judged = judge(node, waiting);
+    let (changing, others) = judge(node, batch);
+    let committed = write(node, metrics, arrivals, changing).await;
+    if others.is_empty() {
+        return;
     }
-    let (to_write, settled): (Vec<_>, Vec<_>) = judged.into_iter().partition(|(_, judgement)| needs_entry(judgement));
+    let others = others.into_iter().map(|(waiting, _)| waiting).collect();
+    // That a registration is known or refused counts only if this controller still leads and its state is the newest. An
+    // entry that it has just committed proves both.
+    if !committed && node.read_barrier(BARRIER_WITHIN).await.is_err() {
+        return answer_all(others, BatchOutcome::NotWritten);
+    }
+    let (changing, settled) = judge(node, others);
     for (waiting, judgement) in settled {
         metrics.registration(&judgement);
         answer(waiting, BatchOutcome::Judged(judgement));
     }
-    if to_write.is_empty() {
-        return;
-    }
-    match node.disk_shortage() {
-        Some(short) => to_write
-            .into_iter()
-            .for_each(|(waiting, _)| answer(waiting, BatchOutcome::NoRoom(short))),
-        None => {
-            write(
-                node,
-                metrics,
-                arrivals,
-                to_write.into_iter().map(|(waiting, _)| waiting).collect(),
-            )
-            .await
-        }
-    }
+    write(node, metrics, arrivals, changing).await;
 }
 
-fn judge(node: &Node, batch: Vec<QueuedRegistration>) -> Vec<(QueuedRegistration, Judgement)> {
+/// Separates the registrations that need a log entry from the others, and drops those whose clients have given up.
+fn judge(
+    node: &Node,
+    batch: Vec<QueuedRegistration>,
+) -> (Vec<QueuedRegistration>, Vec<(QueuedRegistration, Judgement)>) {
+    let (mut changing, mut others) = (Vec::with_capacity(batch.len()), Vec::new());
     node.read(|state| {
-        batch
-            .into_iter()
-            .map(|w| (state.judge(&w.registration), w))
-            .map(|(j, w)| (w, j))
-            .collect()
-    })
+        for waiting in batch.into_iter().filter(|waiting| !waiting.answer.is_closed()) {
+            match state.judge(&waiting.registration) {
+                Ok(RegistrationEffect::New | RegistrationEffect::Updated) => changing.push(waiting),
+                judgement => others.push((waiting, judgement)),
+            }
+        }
+    });
+    (changing, others)
 }
 
-fn needs_entry(judgement: &Judgement) -> bool {
-    matches!(judgement, Ok(RegistrationEffect::New | RegistrationEffect::Updated))
-}
-
-async fn write(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<QueuedRegistration>) {
+/// Answers all registrations, and returns whether an entry with them was committed and applied.
+async fn write(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<QueuedRegistration>) -> bool {
+    if batch.is_empty() {
+        return false;
+    }
+    if let Some(short) = node.disk_shortage() {
+        answer_all(batch, BatchOutcome::NoRoom(short));
+        return false;
+    }
     let registrations = batch.iter().map(|waiting| waiting.registration.clone()).collect();
     metrics.registration_entry();
     let spans: Vec<_> = batch
@@ -170,20 +166,21 @@ async fn write(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<Q
                 }
                 answer(waiting, BatchOutcome::Judged(outcome));
             }
+            return true;
         }
         Ok((at, outcome)) => {
             tracing::error!(?at, %outcome, "registrations returned the outcome of another command; report this");
-            batch
-                .into_iter()
-                .for_each(|waiting| answer(waiting, BatchOutcome::NotWritten));
         }
         Err(error) => {
             tracing::debug!(%error, registrations = batch.len(), "could not write registrations; clients will retry");
-            batch
-                .into_iter()
-                .for_each(|waiting| answer(waiting, BatchOutcome::NotWritten));
         }
     }
+    answer_all(batch, BatchOutcome::NotWritten);
+    false
+}
+
+fn answer_all(batch: Vec<QueuedRegistration>, outcome: BatchOutcome) {
+    batch.into_iter().for_each(|waiting| answer(waiting, outcome.clone()));
 }
 
 fn answer(waiting: QueuedRegistration, gathered: BatchOutcome) {

@@ -16,6 +16,7 @@ use super::peer_channel::{ChannelPool, PeerChannel};
 use super::snapshot_stream::{INSTALL_MS_MAX, install, internal, read};
 use crate::node::Node;
 use crate::node_inner::RaftHandle;
+use crate::threads::off_worker;
 use crate::types::{TypeConfig, Vote};
 use pilothouse_domain::retry::Backoff;
 use pilothouse_domain::timing::millis;
@@ -273,7 +274,7 @@ pub(super) async fn remove_abandoned(incoming: IncomingSnapshot) {
             .as_ref()
             .is_some_and(|partial| partial.last_piece.elapsed() >= PARTIAL_KEPT_FOR)
         {
-            *incoming = None;
+            off_worker(|| *incoming = None);
         }
     }
 }

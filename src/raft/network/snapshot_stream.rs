@@ -127,7 +127,8 @@ pub(super) async fn receive(
         let _ = newest.subscribe().wait_for(|newest| *newest != own).await;
     };
     let receive = async {
-        let mut partial = PartialSnapshot::new(node.inner.directory.snapshots().receive().map_err(internal)?);
+        let files = node.inner.directory.snapshots();
+        let mut partial = PartialSnapshot::new(blocking(move || files.receive()).await?);
         let mut chunk = first;
         loop {
             let last = chunk.last;
