@@ -225,3 +225,28 @@ async fn new_leader_does_not_search_through_a_matching_log() {
     let entries = (carried() - before) / ENTRY_BYTES as u64;
     assert!(entries < 28, "{entries} entries were sent again");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_leader_finds_the_end_of_a_log_that_lags() {
+    let nodes = Nodes::found(3).await;
+    let lagging = nodes.followers().await[0];
+    nodes.cut(lagging);
+    for number in 0..64 {
+        let leader = nodes.controllers[nodes.leader_except(&[lagging]).await].node();
+        leader
+            .propose(registrations(&format!("edge-{number}"), 1, 0))
+            .await
+            .unwrap();
+    }
+    let old = nodes.leader_except(&[lagging]).await;
+    let new = (0..3).find(|place| ![old, lagging].contains(place)).unwrap();
+    let successor = nodes.controllers[new].id();
+    nodes.controllers[old]
+        .node()
+        .transfer_leadership(successor)
+        .await
+        .unwrap();
+    nodes.heal(lagging);
+    nodes.caught_up(lagging, new).await;
+    assert_eq!(nodes.controllers[lagging].node().read(|state| state.routers.len()), 64);
+}
