@@ -247,8 +247,17 @@ class Pilothouse(Cluster):
 
     def wait_for_member(self, member):
         wait_until(lambda: self.metric(member, "pilothouse_list_index"), "a published list")
+        wait_until(lambda: self.accepts_sessions(member), "readiness")
         if not self.tls:
             super().wait_for_member(member)
+
+    def accepts_sessions(self, member):
+        url = f"{self.url(member, self.METRICS_PORT)}/readyz"
+        try:
+            with urllib.request.urlopen(url, timeout=METRICS_S_MAX, context=self.tls):
+                return True
+        except urllib.error.HTTPError:
+            return False
 
     def add_learner(self, leader):
         self.start(self.LEARNER)
