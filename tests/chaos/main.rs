@@ -7,7 +7,6 @@
 #![allow(clippy::print_stdout, reason = "what was measured is shown with --nocapture")]
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -20,7 +19,7 @@ use tokio::time::{Instant, interval, timeout};
 
 use crate::support::fleet::Fleet;
 use crate::support::probe::{client, registration};
-use crate::support::process::PROGRAM;
+use crate::support::process::{PROGRAM, write_script};
 use crate::support::{eventually, expect};
 
 #[allow(dead_code, reason = "shared with the integration tests, which use all of it")]
@@ -69,15 +68,8 @@ fn slow(program: &Path, folder: &Path) -> PathBuf {
     let path = folder.join("slow");
     let inject = format!("fsync,fdatasync:delay_exit={SLOW_SYNC_US}");
     let trace = "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace=fsync,fdatasync";
-    std::fs::write(
-        &path,
-        format!(
-            "#!/bin/sh\nexec {trace} -e inject={inject} '{}' \"$@\"\n",
-            program.display()
-        ),
-    )
-    .unwrap();
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o700)).unwrap();
+    let script = format!("exec {trace} -e inject={inject} '{}' \"$@\"", program.display());
+    write_script(&path, &script);
     path
 }
 

@@ -1,13 +1,12 @@
 //! `pilothouse demo --scenario rolling-upgrade`, over mutual TLS: it exits with 0 for a real older binary, and with 1
 //! for one that reports a wrong version.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
 use super::builds;
-use crate::support::process::PROGRAM;
+use crate::support::process::{PROGRAM, write_script};
 
 /// Longest run of the demo, which has its own limit of two minutes.
 const END_WITHIN: Duration = Duration::from_secs(150);
@@ -68,11 +67,10 @@ async fn the_demo_fails_if_the_older_binary_reports_a_wrong_version() {
     let liar = folder.path().join("pilothouse");
     let older = builds::older().remove(0);
     let text = format!(
-        "#!/bin/sh\n[ \"$1\" = --version ] && echo pilothouse 0.0.9 && exit\nexec {} \"$@\"\n",
+        "[ \"$1\" = --version ] && echo pilothouse 0.0.9 && exit\nexec {} \"$@\"",
         older.program.display()
     );
-    std::fs::write(&liar, text).unwrap();
-    std::fs::set_permissions(&liar, std::fs::Permissions::from_mode(0o700)).unwrap();
+    write_script(&liar, &text);
     let (code, said) = upgraded_from(&liar).await;
     assert_eq!(code, Some(1), "{said}");
     assert!(said.contains("instead of 0.0.9"), "{said}");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::support::fleet::{Fleet, Unit, cli};
-use crate::support::process::PROGRAM;
+use crate::support::process::{PROGRAM, write_script};
 
 /// A refusal has to be quick, because the operator is waiting.
 const REFUSED_WITHIN: Duration = Duration::from_secs(10);
@@ -63,8 +63,7 @@ fn open_to_others(path: &Path) -> Vec<String> {
 async fn data_is_private_to_its_owner_for_every_umask() {
     let folder = TempDir::new().unwrap();
     let careless = folder.path().join("pilothouse");
-    fs::write(&careless, format!("#!/bin/sh\numask 000\nexec {PROGRAM} \"$@\"\n")).unwrap();
-    fs::set_permissions(&careless, fs::Permissions::from_mode(0o700)).unwrap();
+    write_script(&careless, &format!("umask 000\nexec {PROGRAM} \"$@\""));
     let mut fleet = Fleet::found_by(&careless, "", 1).await;
     fleet.router("edge-1");
     fleet.routers_are_current().await;

@@ -253,8 +253,6 @@ async fn keep(mut output: ChildStderr, mut log: BoundedLog) {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     const UNIT: Unit = Unit::Router(1);
@@ -262,8 +260,19 @@ mod tests {
     /// Children that run a shell script, with a layout for them.
     fn children(folder: &Path, script: &str) -> (Children, Layout) {
         let program = folder.join("program");
-        std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o700)).unwrap();
+        // Another process writes it. A child that another test starts meanwhile would inherit the open file from this
+        // one, and Linux runs no file that is open for writing.
+        let write = r#"printf '#!/bin/sh\n%s\n' "$1" > "$0" && chmod 700 "$0""#;
+        let mut shell = std::process::Command::new("sh");
+        assert!(
+            shell
+                .args(["-c", write])
+                .arg(&program)
+                .arg(script)
+                .status()
+                .unwrap()
+                .success()
+        );
         let layout = Layout {
             folder: folder.to_owned(),
             base_port: 20_000,

@@ -27,6 +27,16 @@ pub(crate) fn command(program: &Path) -> Command {
     command
 }
 
+/// Creates a program that runs `script` in a shell.
+///
+/// Another process writes it. A child that another test starts meanwhile would inherit the open file from this one, and
+/// Linux runs no file that is open for writing.
+pub(crate) fn write_script(path: &Path, script: &str) {
+    let write = r#"printf '#!/bin/sh\n%s\n' "$1" > "$0" && chmod 700 "$0""#;
+    let written = Command::new("sh").args(["-c", write]).arg(path).arg(script).status();
+    assert!(written.unwrap().success(), "cannot write {}", path.display());
+}
+
 /// A process whose log goes to a file. It may be running, paused or ended.
 #[derive(Debug)]
 pub(crate) struct Process {
