@@ -135,6 +135,10 @@ mod tests {
         let (reader, writer) = io::pipe().unwrap();
         assert!(!is_closed(writer.as_fd()));
         drop(reader);
-        assert!(is_closed(writer.as_fd()));
+        // The child of another test may have inherited the reader for a moment.
+        let began = std::time::Instant::now();
+        while !is_closed(writer.as_fd()) {
+            assert!(began.elapsed().as_secs() < 10, "the pipe still counts as open");
+        }
     }
 }

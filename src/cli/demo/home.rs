@@ -1,12 +1,13 @@
 //! Chooses and locks the folder and ports of a demo, and cleans up at the end.
 
 use std::fs::{File, OpenOptions, TryLockError};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use rand::Rng as _;
 use serde::{Deserialize, Serialize};
+use tokio::net::TcpSocket;
 
 use super::layout::{BASE_PORT_END, Layout, names};
 
@@ -260,8 +261,13 @@ fn free_base_port(request: &HomeRequest) -> anyhow::Result<u16> {
     bail!("found no free ports in {BASE_PORT_ATTEMPTS_MAX} attempts: give some with --base-port")
 }
 
+/// Binds without listening: a child that starts meanwhile inherits the socket for a moment, and would keep the port.
 fn is_free(port: u16) -> bool {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+    let bind = |socket: TcpSocket| {
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, port).into())
+    };
+    TcpSocket::new_v4().and_then(bind).is_ok()
 }
 
 #[cfg(test)]
@@ -346,7 +352,7 @@ mod tests {
                 .contains("another demo runs")
         );
 
-        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, home.layout.ports(1).admin)).unwrap();
+        let taken = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, home.layout.ports(1).admin)).unwrap();
         let same_ports = HomeRequest {
             base_port: Some(home.layout.base_port),
             ..request(None)

@@ -162,11 +162,11 @@ mod tests {
 
     #[tokio::test]
     async fn port_is_free_as_soon_as_it_has_stopped() {
-        let port = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-            .unwrap()
-            .local_addr()
-            .unwrap()
-            .port();
+        // It does not listen, so it only keeps the port from outgoing connections.
+        let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+        reserved.set_reuseaddr(true).unwrap();
+        reserved.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let port = reserved.local_addr().unwrap().port();
         let claim = Claim {
             controller_id: 1,
             cluster_id: Vec::new(),
@@ -177,6 +177,10 @@ mod tests {
             .unwrap()
             .stop()
             .await;
-        std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        // The child of another test may have inherited the listener for a moment. No task runs during this wait.
+        let began = std::time::Instant::now();
+        while let Err(error) = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
+            assert!(began.elapsed().as_secs() < 10, "{error}");
+        }
     }
 }

@@ -116,8 +116,8 @@ async fn grpc_health_and_reflection_answer_on_the_router_port() {
 async fn operators_on_the_host_use_a_socket_that_only_they_can_open() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("admin.sock");
-    // The socket of a dead process.
-    drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
+    // The socket of a dead process. It never listens, because the child of another test may inherit it for a moment.
+    tokio::net::UnixSocket::new_stream().unwrap().bind(&path).unwrap();
     let socket = AdminSocket::bind(&path).await.unwrap();
     let mode = std::fs::metadata(&path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode, 0o600);

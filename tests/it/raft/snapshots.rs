@@ -113,6 +113,7 @@ async fn damaged_snapshot_is_replaced_by_the_previous_one() {
     let mut snapshots: Vec<_> = std::fs::read_dir(folder.path().join("snapshots"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"))
         .collect();
     snapshots.sort();
     assert_eq!(snapshots.len(), 2, "{snapshots:?}");

@@ -3,8 +3,10 @@
 //! Port 0 does not work for them: while a process is down, the system could give its port to an outgoing connection.
 //! These ports are below the range for outgoing connections.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicU16, Ordering};
+
+use tokio::net::TcpSocket;
 
 /// The first port.
 const FIRST: u16 = 16_000;
@@ -18,7 +20,10 @@ pub(crate) fn free_port() -> u16 {
     let begin = u16::try_from(std::process::id() * 61 % u32::from(COUNT)).unwrap();
     for _ in 0..COUNT {
         let offset = begin.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT;
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, FIRST + offset)).is_ok() {
+        // It does not listen: the child of another test may inherit it for a moment, and would keep the port.
+        let probe = TcpSocket::new_v4().unwrap();
+        probe.set_reuseaddr(true).unwrap();
+        if probe.bind((Ipv4Addr::LOCALHOST, FIRST + offset).into()).is_ok() {
             return FIRST + offset;
         }
     }
