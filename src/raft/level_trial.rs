@@ -16,8 +16,9 @@ use pilothouse_domain::membership::Member;
 use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_domain::state_digest::{Checkpoint, Checkpoints};
 
-/// Longest time to wait for a hash after its announcement: a million routers take about a second.
-pub const STATE_HASH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest time to wait for a hash after its announcement: a million routers take about a second, without the pauses
+/// for writes.
+pub const STATE_HASH_TIMEOUT: Duration = Duration::from_secs(10).saturating_add(super::pace::HASH_PACED_MAX);
 
 impl Node {
     /// The announcement of this controller's build; `None` while the controller has no id.

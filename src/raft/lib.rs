@@ -28,6 +28,7 @@
 //! | [`codec`] | encoding of entries, votes and snapshots |
 //! | `encoded_command` | a command with its encoding |
 //! | [`state_digest`] | hashes of the applied state, to detect diverged replicas |
+//! | `pace` | snapshots and hashes pause while entries are applied |
 //! | `level_trial` | checks whether the members are ready for a new feature level |
 //! | [`recovery`] | state of a stopped controller, and a data directory for a single survivor |
 //! | [`timekeeping`] | the time in the log, and the members' clocks |
@@ -57,6 +58,7 @@ mod measurements;
 pub mod network;
 pub mod node;
 mod node_inner;
+mod pace;
 mod peer_checks;
 pub mod peer_record;
 pub mod peer_tracker;

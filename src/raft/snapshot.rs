@@ -76,7 +76,16 @@ impl Error {
 
 /// Writes a state as the newest snapshot. It is durable when this returns.
 pub fn write(files: &SnapshotFiles, state: &ClusterState) -> Result<SnapshotFile, Error> {
-    Ok(files.install(&copy(files, state)?)?)
+    write_in_steps(files, state, &mut || ())
+}
+
+/// The same, with a call of `after_step` for each record that is written and each chunk that is verified.
+pub(super) fn write_in_steps(
+    files: &SnapshotFiles,
+    state: &ClusterState,
+    after_step: &mut dyn FnMut(),
+) -> Result<SnapshotFile, Error> {
+    Ok(files.install(&copy_in_steps(files, state, after_step)?)?)
 }
 
 /// Result of a successful trial of a feature level.
@@ -104,6 +113,14 @@ pub fn try_level(files: &SnapshotFiles, state: &ClusterState, level: FeatureLeve
 
 /// Writes a state to a temporary file, which is removed when the returned handle is dropped.
 pub fn copy(files: &SnapshotFiles, state: &ClusterState) -> Result<SnapshotFile, Error> {
+    copy_in_steps(files, state, &mut || ())
+}
+
+fn copy_in_steps(
+    files: &SnapshotFiles,
+    state: &ClusterState,
+    after_step: &mut dyn FnMut(),
+) -> Result<SnapshotFile, Error> {
     let position = state.applied.ok_or(Error::NothingApplied)?;
     let mut writer = files.create(position)?;
     let path = || PathBuf::from(format!("of {}.{}", position.term, position.index));
@@ -114,8 +131,9 @@ pub fn copy(files: &SnapshotFiles, state: &ClusterState) -> Result<SnapshotFile,
             source,
         };
         writer.write_all(&record).map_err(failed)?;
+        after_step();
     }
-    Ok(writer.finish()?)
+    Ok(writer.finish_in_steps(after_step)?)
 }
 
 pub fn read(file: &SnapshotFile) -> Result<ClusterState, Error> {

@@ -11,7 +11,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
 use super::codec::encode_snapshot;
-use pilothouse_domain::state::ClusterState;
+use super::pace;
+use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_domain::state_digest::{Checkpoint, Checkpoints, StateHash};
 use pilothouse_storage::IoMode;
 
@@ -23,8 +24,15 @@ const HASHING_MAX: usize = 2;
 
 #[must_use]
 pub fn hash(state: &ClusterState) -> StateHash {
+    hash_in_steps(state, || ())
+}
+
+fn hash_in_steps(state: &ClusterState, mut after_step: impl FnMut()) -> StateHash {
     let mut hash = Sha256::new();
-    encode_snapshot(state).for_each(|record| hash.update(record));
+    for record in encode_snapshot(state) {
+        hash.update(record);
+        after_step();
+    }
     StateHash {
         scheme: STATE_HASH_SCHEME,
         sha256: hash.finalize().into(),
@@ -46,16 +54,24 @@ impl StateHasher {
         self.0.checkpoints.subscribe()
     }
 
-    /// Hashes the state that `state` returns, unless [`HASHING_MAX`] states are being hashed already.
-    pub(super) fn hash(&self, io_mode: IoMode, state: impl FnOnce() -> ClusterState) {
+    /// Hashes the state that `state` returns, unless [`HASHING_MAX`] states are being hashed already. It pauses
+    /// while `applied` advances.
+    pub(super) fn hash(
+        &self,
+        io_mode: IoMode,
+        state: impl FnOnce() -> ClusterState,
+        applied: impl Fn() -> Option<LogPosition> + Send + 'static,
+    ) {
         let Some(permit) = self.permit() else { return };
         let state = state();
         let Some(position) = state.applied else { return };
         let shared = self.0.clone();
         let job = move || {
+            // Without a free permit it hurries, so that the next announcement gets its hash.
+            let writes = || applied().filter(|_| shared.running.load(Ordering::Relaxed) < HASHING_MAX);
             let checkpoint = Checkpoint {
                 position,
-                hash: hash(&state),
+                hash: hash_in_steps(&state, pace::beside(writes, pace::HASH_PACED_MAX)),
             };
             shared.checkpoints.send_modify(|kept| kept.keep(checkpoint));
             drop(permit);
@@ -85,7 +101,6 @@ impl Drop for Permit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pilothouse_domain::state::LogPosition;
 
     fn state(index: u64) -> ClusterState {
         ClusterState {
@@ -97,8 +112,8 @@ mod tests {
     #[test]
     fn a_hash_is_kept_with_its_log_position() {
         let hasher = StateHasher::default();
-        hasher.hash(IoMode::Inline, || state(7));
-        hasher.hash(IoMode::Inline, || state(9));
+        hasher.hash(IoMode::Inline, || state(7), || None);
+        hasher.hash(IoMode::Inline, || state(9), || None);
         let kept: Vec<_> = hasher.checkpoints().borrow().since(None).copied().collect();
         assert_eq!(kept.iter().map(|kept| kept.position.index).collect::<Vec<_>>(), [7, 9]);
         assert_eq!(kept[0].hash, hash(&state(7)));
@@ -106,13 +121,28 @@ mod tests {
     }
 
     #[test]
+    fn a_long_hash_watches_the_applied_entries() {
+        let (hasher, looks, mut large) = (StateHasher::default(), Arc::new(AtomicUsize::new(0)), state(7));
+        large
+            .banned
+            .extend((0..50_000).map(|number| format!("edge-{number}").parse().unwrap()));
+        let counted = looks.clone();
+        let applied = move || {
+            counted.fetch_add(1, Ordering::Relaxed);
+            None
+        };
+        hasher.hash(IoMode::Inline, || large, applied);
+        assert!(looks.load(Ordering::Relaxed) > 1);
+    }
+
+    #[test]
     fn at_most_two_states_are_hashed_concurrently() {
         let hasher = StateHasher::default();
         let permits: Vec<_> = (0..HASHING_MAX).map(|_| hasher.permit().unwrap()).collect();
-        hasher.hash(IoMode::Inline, || unreachable!("the state is not even copied"));
+        hasher.hash(IoMode::Inline, || unreachable!("the state is not even copied"), || None);
         assert_eq!(hasher.checkpoints().borrow().since(None).count(), 0);
         drop(permits);
-        hasher.hash(IoMode::Inline, || state(7));
+        hasher.hash(IoMode::Inline, || state(7), || None);
         assert_eq!(hasher.checkpoints().borrow().since(None).count(), 1);
     }
 }

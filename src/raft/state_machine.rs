@@ -93,6 +93,12 @@ impl AppliedState {
         off_worker(|| self.read(ClusterState::clone))
     }
 
+    /// Returns a function that tells which entry was applied last.
+    fn position(self: &Arc<Self>) -> impl Fn() -> Option<LogPosition> + use<> {
+        let applied = self.clone();
+        move || applied.read(|state| state.applied)
+    }
+
     pub(super) fn member(&self, id: ControllerId) -> Option<Member> {
         self.read(|state| state.membership.as_ref()?.membership.member(id).cloned())
     }
@@ -298,7 +304,9 @@ impl StateMachine {
         }
         if announces {
             // No entry is applied concurrently, so this is the state right after the announcement.
-            self.applied.hasher.hash(self.io_mode, || self.applied.copy());
+            self.applied
+                .hasher
+                .hash(self.io_mode, || self.applied.copy(), self.applied.position());
         }
         applied
     }

@@ -27,8 +27,8 @@ pub const SNAPSHOT_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
 pub const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
 /// Most bytes that are written between two syncs. One sync of a whole snapshot would keep the disk from the log for longer
-/// than an election timeout.
-const UNSYNCED_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// than an election timeout, and each sync of the log waits for about this much.
+const UNSYNCED_BYTES_MAX: u64 = 1024 * 1024;
 
 const MAGIC: &[u8; 8] = b"PH\x89SNAP\n";
 const HEADER_BYTES: usize = 8 + 1 + 8 + 8;
@@ -64,6 +64,10 @@ impl Drop for RemoveOnDrop {
 impl SnapshotFile {
     /// Opens a snapshot and verifies all of it.
     pub fn open(path: &Path) -> Result<Self, SnapshotError> {
+        Self::open_in_steps(path, &mut || ())
+    }
+
+    fn open_in_steps(path: &Path, after_step: &mut dyn FnMut()) -> Result<Self, SnapshotError> {
         let damaged = |reason: &str| SnapshotError::Damaged {
             path: path.to_path_buf(),
             reason: reason.to_owned(),
@@ -85,8 +89,10 @@ impl SnapshotFile {
             return Err(damaged("its length does not match"));
         }
         let mut hash = Sha256::new();
-        let covered = (&file).take(length_bytes - DIGEST_BYTES as u64);
-        io::copy(&mut BufReader::with_capacity(CHUNK_BYTES_MAX, covered), &mut hash).map_err(&read)?;
+        let mut covered = BufReader::with_capacity(CHUNK_BYTES_MAX, (&file).take(length_bytes - DIGEST_BYTES as u64));
+        while io::copy(&mut covered.by_ref().take(CHUNK_BYTES_MAX as u64), &mut hash).map_err(&read)? > 0 {
+            after_step();
+        }
         let sha256: [u8; DIGEST_BYTES] = hash.finalize().into();
         if sha256 != *stated {
             return Err(damaged("its checksum does not match"));
@@ -191,13 +197,18 @@ impl SnapshotWriter {
     }
 
     /// Makes the snapshot durable and verifies it. Until the caller installs it, its file is removed with the last clone.
-    pub fn finish(mut self) -> Result<SnapshotFile, SnapshotError> {
+    pub fn finish(self) -> Result<SnapshotFile, SnapshotError> {
+        self.finish_in_steps(&mut || ())
+    }
+
+    /// The same, with a call of `after_step` for each chunk that is verified.
+    pub fn finish_in_steps(mut self, after_step: &mut dyn FnMut()) -> Result<SnapshotFile, SnapshotError> {
         let write = failed("write", &self.partial.path);
         self.buffer.extend(self.content_bytes.to_be_bytes());
         self.spill().map_err(&write)?;
         let digest: [u8; DIGEST_BYTES] = self.hash.clone().finalize().into();
         self.partial.append(&digest).map_err(&write)?;
-        self.partial.finish()
+        self.partial.finish(after_step)
     }
 
     fn spill(&mut self) -> io::Result<()> {
@@ -255,7 +266,7 @@ impl SnapshotReceiver {
     /// Makes the snapshot durable and verifies it. The caller installs it, once it knows that the log does not
     /// contradict it.
     pub fn finish(self) -> Result<SnapshotFile, SnapshotError> {
-        self.partial.finish()
+        self.partial.finish(&mut || ())
     }
 }
 
@@ -301,11 +312,11 @@ impl PartialFile {
         Ok(())
     }
 
-    fn finish(self) -> Result<SnapshotFile, SnapshotError> {
+    fn finish(self, after_step: &mut dyn FnMut()) -> Result<SnapshotFile, SnapshotError> {
         self.file.sync_all().map_err(failed("sync", &self.path))?;
         Ok(SnapshotFile {
             _uninstalled: Some(self.uninstalled),
-            ..SnapshotFile::open(&self.path)?
+            ..SnapshotFile::open_in_steps(&self.path, after_step)?
         })
     }
 }
@@ -363,11 +374,11 @@ mod tests {
     fn large_snapshot_is_synced_in_steps() {
         let directory = tempfile::tempdir().unwrap();
         let mut receiver = SnapshotFiles::open(directory.path()).unwrap().receive().unwrap();
-        let synced_mib = [(); 9].map(|()| {
-            receiver.append(&vec![0; CHUNK_BYTES_MAX]).unwrap();
+        let synced_mib = [(); 5].map(|()| {
+            receiver.append(&vec![0; CHUNK_BYTES_MAX / 2]).unwrap();
             receiver.partial.synced_bytes >> 20
         });
-        assert_eq!(synced_mib, [0, 0, 0, 4, 4, 4, 4, 8, 8]);
+        assert_eq!(synced_mib, [0, 1, 1, 2, 2]);
     }
 
     #[test]

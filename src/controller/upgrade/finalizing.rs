@@ -178,12 +178,14 @@ impl Upgrade {
             return Ok(current);
         }
         let position = self.node().take_checkpoint().await.map_err(unproposed)?;
+        // All members hash at the same time.
+        let until = Instant::now() + pilothouse_raft::STATE_HASH_TIMEOUT;
         let unhashed = || AdminError::StepFailed {
             step: "comparing the states".into(),
             reason: "this controller could not hash its own state in time".into(),
         };
         let own = self.node().checkpoint_at(position).await.ok_or_else(unhashed)?;
-        let compared = self.observations_at(own).await;
+        let compared = self.observations_at(own, until).await;
         let _turn = self.changing.try_lock().map_err(|_| AdminError::ChangeInProgress)?;
         let seen = self.with_current_builds(compared).await;
         let left = self.node().read(|state| blockers(state, level, &seen));

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use tokio::time::Instant;
 
 use self::watching::{Soak, SoakIntervals};
 use super::audit::Audit;
@@ -70,7 +71,7 @@ impl Upgrade {
     }
 
     /// Observes every member, but compares the hashes at one position and waits for members that have none there yet.
-    pub(super) async fn observations_at(&self, own: Checkpoint) -> Observations {
+    pub(super) async fn observations_at(&self, own: Checkpoint, until: Instant) -> Observations {
         let theirs = |id| async move {
             let asking = async {
                 loop {
@@ -81,9 +82,7 @@ impl Upgrade {
                     tokio::time::sleep(HASHES_EVERY).await;
                 }
             };
-            let hash = tokio::time::timeout(pilothouse_raft::STATE_HASH_TIMEOUT, asking)
-                .await
-                .ok()?;
+            let hash = tokio::time::timeout_at(until, asking).await.ok()?;
             Some(Checkpoints::from_iter([hash]))
         };
         self.observe(&Checkpoints::from_iter([own]), theirs).await

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::{AppliedState, StateMachine, raised, run_blocking};
 use crate::log_store::Durable;
+use crate::pace;
 use crate::snapshot::{self, Meta};
 use crate::types::TypeConfig;
 use pilothouse_domain::state::ClusterState;
@@ -52,9 +53,10 @@ impl SnapshotBuilder {
     async fn attempt(&mut self) -> Result<Result<(Meta, SnapshotFile), snapshot::Error>, io::Error> {
         // A retry uses the current state, so that no copy is kept in memory while it waits.
         let state = self.state.take().unwrap_or_else(|| self.applied.copy());
-        let snapshots = self.snapshots.clone();
+        let (snapshots, writes) = (self.snapshots.clone(), self.applied.position());
         let build = move || {
-            let file = snapshot::write(&snapshots, &state)?;
+            let mut pause = pace::beside(writes, pace::SNAPSHOT_PACED_MAX);
+            let file = snapshot::write_in_steps(&snapshots, &state, &mut pause)?;
             let content = |source| snapshot::Error::Content {
                 path: file.path().to_path_buf(),
                 source,
