@@ -59,9 +59,13 @@ impl Registrar {
     pub(super) fn start(leader: Leader, metrics: Metrics, arrivals: Arrivals, traces: Traces, tasks: &Tasks) -> Self {
         let node = leader.node().clone();
         let (queue, waiting) = mpsc::channel(QUEUE_MAX);
-        // On Raft's runtime, one batch follows the other without waiting behind the calls of routers.
+        // On Raft's runtime, a batch reaches the log without a change of threads.
+        let calls = tokio::runtime::Handle::current();
         let entered = node.runtime().enter();
-        tasks.spawn("registrations", gather::run(node.clone(), metrics, arrivals, waiting));
+        tasks.spawn(
+            "registrations",
+            gather::run(calls, node.clone(), metrics, arrivals, waiting),
+        );
         drop(entered);
         let (to_leader, waiting) = mpsc::channel(QUEUE_MAX);
         tasks.spawn("forwarded registrations", forward::run(leader.clone(), waiting));

@@ -2,11 +2,12 @@
 //!
 //! Only one batch is written at a time, while the next one fills. So batches grow with the load, a single registration
 //! waits for no others, and nothing is in flight when a registration is judged. A second batch in flight only makes them
-//! smaller, and was a tenth slower.
+//! smaller, which is slower.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::findings::Arrivals;
@@ -28,6 +29,11 @@ pub(super) const REGISTRATION_BYTES_PER_ENTRY_MAX: usize = 256 * 1024;
 const FIXED_BYTES_MAX: usize = 72;
 /// Most bytes of the tags, lengths and numbers of a label or key.
 const PART_BYTES_MAX: usize = 24;
+/// After a batch of this many registrations, the next one first waits for the calls that have already arrived, unless
+/// it is full.
+const BUSY_BATCH_MIN: usize = 8;
+/// Longest wait for those calls to be read.
+const CALLS_READ_WITHIN: Duration = Duration::from_millis(5);
 /// Longest wait for the confirmation that this controller still leads.
 const BARRIER_WITHIN: Duration = Duration::from_secs(2);
 
@@ -53,17 +59,21 @@ pub(super) enum BatchOutcome {
 
 type Judgement = Result<RegistrationEffect, RegistrationRefusal>;
 
-/// Writes batches until the queue is closed.
+/// Writes batches until the queue is closed. `calls` is the runtime that reads the calls of routers.
 pub(super) async fn run(
+    calls: Handle,
     node: Node,
     metrics: Metrics,
     arrivals: Arrivals,
     mut queue: mpsc::Receiver<QueuedRegistration>,
 ) {
-    let mut left_over = None;
+    let (mut left_over, mut may_grow) = (None, false);
     while let Some(first) = next(&mut left_over, &mut queue).await {
         // Lets ready tasks queue their registrations: an entry costs the cluster as much as many registrations.
         tokio::task::yield_now().await;
+        if may_grow && queue.len() + 1 < REGISTRATIONS_PER_ENTRY_MAX {
+            let _ = tokio::time::timeout(CALLS_READ_WITHIN, calls.spawn(tokio::task::yield_now())).await;
+        }
         let mut batch = vec![first];
         let mut bytes = batch[0].bytes;
         while batch.len() < REGISTRATIONS_PER_ENTRY_MAX {
@@ -75,6 +85,7 @@ pub(super) async fn run(
             }
             batch.push(waiting);
         }
+        may_grow = batch.len() >= BUSY_BATCH_MIN && left_over.is_none();
         settle(&node, &metrics, &arrivals, batch).await;
     }
 }

@@ -208,6 +208,25 @@ async fn isolated_leader_does_not_answer_unchanged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn failed_write_does_not_confirm_the_known_registrations_of_its_batch() {
+    let cluster = Cluster::of(3).await;
+    let leader = &cluster.controllers[cluster.leader().await];
+    let call = |name: &str, number| register(leader.router, registration(&format!("{name}-{number}"), 1, 1));
+    for number in 0..16 {
+        call("known", number).await.unwrap();
+    }
+    cluster.network.cut(leader.peer.port());
+    // From then on writes fail at once, so that many batches follow each other.
+    eventually("the lease has ended", async || {
+        leader.running().node().live_leader().is_none().then_some(())
+    })
+    .await;
+    let calls = (0..16).flat_map(|number| [call("new", number), call("known", number)].map(Box::pin));
+    let answer = tokio::time::timeout(Duration::from_secs(1), futures::future::select_ok(calls)).await;
+    assert!(!matches!(answer, Ok(Ok(_))), "a registration was confirmed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn non_member_cannot_report_a_removal() {
     let mut cluster = Cluster::of(2).await;
     let (_, header) = relay(&cluster, 1, 0);
