@@ -5,7 +5,9 @@
 //! if that matches, so does every earlier entry (Raft's Log Matching property), and no further step needs the network.
 //!
 //! A skipped step is answered with the entry *before* those that it carries. openraft takes only an acknowledgement of
-//! the carried ones for a sign of life, so no such answer renews a lease or passes a read barrier.
+//! the carried ones for a sign of life, so no such answer renews a lease or passes a read barrier. That is true only
+//! of the pinned version: openraft 0.10.2 counts such an answer, and begins its search at the end by itself. Remove this
+//! module with that upgrade.
 
 use futures::{StreamExt as _, stream};
 use openraft::raft::{AppendEntriesRequest, StreamAppendError};
