@@ -193,10 +193,7 @@ impl Controller {
             "list defects",
             following::defects(node.clone(), events.clone(), metrics.clone()),
         );
-        tasks.follow(
-            "raft metrics",
-            following::raft(serving.clone(), events.clone(), metrics.clone()),
-        );
+        tasks.follow("leaders", following::leaders(serving.clone(), events.clone()));
         tasks.follow(
             "catch up",
             following::changes(serving.clone(), leader.clone(), events.clone()),

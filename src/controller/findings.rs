@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
 pub use self::disk::ELECTION_PARTS;
-pub(super) use self::leadership::Leaders;
 pub(super) use self::limits::usage;
 pub(super) use self::routers::Arrivals;
 use super::addresses::AddressCheck;

@@ -1,11 +1,10 @@
-//! Tasks that follow Raft: they report what it applies as metrics and events, and notice when this controller has caught
+//! Tasks that follow Raft: they report its leaders and what it applies, and notice when this controller has caught
 //! up.
 
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::findings::Leaders;
 use super::leader::Leader;
 use super::metrics::Metrics;
 use super::serving::{Serving, Stage};
@@ -13,8 +12,6 @@ use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_ops::events::{Event, Events};
 use pilothouse_raft::Node;
 
-/// How often the leader metric is refreshed while Raft reports no change.
-const LEADER_LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Longest time to wait for the leader's applied index, and then to reach it. While this controller is far behind, the
 /// leader may change, and the next attempt asks the new one.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
@@ -39,17 +36,19 @@ pub(super) async fn defects(node: Node, events: Events, metrics: Metrics) {
     }
 }
 
-/// Reports each leader, and Raft's metrics.
-pub(super) async fn raft(serving: Serving, events: Events, metrics: Metrics) {
-    let mut leaders = Leaders::default();
+/// Reports each leader. Every controller does, because one that is killed may not have had the time to do so itself.
+pub(super) async fn leaders(serving: Serving, events: Events) {
+    let (node, mut last) = (serving.node(), None);
     loop {
-        let leader = serving.leader().leader;
-        let raft = serving.node().status();
-        metrics.raft(&raft, leader);
-        leaders.look(leader, &raft, &events);
-        metrics.snapshots_without_room(serving.node().skipped_snapshots());
-        // Losing a leader changes nothing in Raft's status, so it is checked regularly.
-        let _ = timeout(LEADER_LOOK_EVERY, serving.node().await_status(|now| *now != *raft)).await;
+        let raft = node
+            .await_status(|raft| raft.leader.is_some() && raft.leader == serving.leader().leader)
+            .await;
+        let (Some(leader), term) = (raft.leader, raft.term) else {
+            continue;
+        };
+        let before = last.replace(leader).filter(|last| *last != leader);
+        events.raise(Event::LeaderChanged { leader, before, term });
+        node.await_term_after(term).await;
     }
 }
 

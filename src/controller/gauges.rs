@@ -12,7 +12,9 @@ use super::findings::usage;
 use super::leader::Leader;
 use super::maintenance::{membership, tolerance};
 use super::sessions::Sessions;
+use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::negotiation::ProtocolRange;
+use pilothouse_domain::state::LogPosition;
 
 pub(super) fn register(registry: &mut Registry, leader: Leader, sessions: Sessions) {
     let (node, registry) = (leader.node(), registry.sub_registry_with_prefix("pilothouse"));
@@ -41,6 +43,11 @@ impl fmt::Debug for Gauges {
 
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        for (name, help, value) in self.raft() {
+            encoder
+                .encode_descriptor(name, help, None, MetricType::Gauge)?
+                .encode_gauge(&value)?;
+        }
         for (name, help, value) in self.single() {
             let Some(value) = value else { continue };
             encoder
@@ -61,6 +68,42 @@ impl Collector for Gauges {
 type Family = (&'static str, &'static str, &'static str, BTreeMap<String, u64>);
 
 impl Gauges {
+    fn raft(&self) -> [(&'static str, &'static str, u64); 9] {
+        let (node, leader) = (self.leader.node(), self.sessions.serving.leader().leader);
+        let (raft, index) = (node.status(), |at: Option<LogPosition>| at.map_or(0, |at| at.index));
+        [
+            (
+                "raft_leader",
+                "Id of the known leader, or 0",
+                leader.map_or(0, ControllerId::get),
+            ),
+            ("raft_has_leader", "1 while a leader is known", leader.is_some().into()),
+            ("raft_leads", "1 while this controller leads", raft.leads().into()),
+            ("raft_term", "Raft term", raft.term),
+            (
+                "raft_last_log_index",
+                "Index of the last log entry",
+                raft.last_log.unwrap_or(0),
+            ),
+            (
+                "raft_committed_index",
+                "Highest known committed index",
+                index(raft.committed),
+            ),
+            ("raft_applied_index", "Last applied index", index(raft.applied)),
+            (
+                "raft_purged_index",
+                "Index of the last purged log entry",
+                index(raft.purged),
+            ),
+            (
+                "snapshots_without_room",
+                "Snapshots of the log that were skipped since the start because the disk was too full",
+                node.skipped_snapshots(),
+            ),
+        ]
+    }
+
     /// A value that is unknown is absent.
     fn single(&self) -> [(&'static str, &'static str, Option<f64>); 6] {
         let node = self.leader.node();

@@ -13,10 +13,8 @@ use pilothouse_domain::acceptance::Refusal;
 use pilothouse_domain::command::{RegistrationEffect, RegistrationRefusal};
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::feature::FeatureLevel;
-use pilothouse_domain::ids::ControllerId;
 use pilothouse_ops::Latency;
 use pilothouse_ops::events::since_1970;
-use pilothouse_raft::Status;
 
 /// A label whose values are names from the code, never external input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -48,14 +46,6 @@ type Count = Gauge<u64, AtomicU64>;
 /// A controller's metrics. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Metrics {
-    leader: Count,
-    has_leader: Count,
-    leads: Count,
-    term: Count,
-    last_log: Count,
-    committed: Count,
-    applied: Count,
-    purged: Count,
     sessions: Count,
     watchers: Count,
     ahead: Count,
@@ -71,7 +61,6 @@ pub struct Metrics {
     level: Count,
     level_newest: Count,
     states_differ: Count,
-    snapshots_without_room: Count,
     backed_up: Count,
     acknowledgements: Latency,
 }
@@ -81,7 +70,6 @@ impl Metrics {
     #[must_use]
     pub fn new(registry: &mut Registry) -> Self {
         let m = Self::default();
-        m.register_raft(registry);
         m.register_routers(registry);
         registry.register(
             "pilothouse_connections_refused",
@@ -100,45 +88,6 @@ impl Metrics {
             "Time from a commit to each acknowledgement",
         );
         m
-    }
-
-    fn register_raft(&self, registry: &mut Registry) {
-        registry.register(
-            "pilothouse_raft_leader",
-            "Id of the known leader, or 0",
-            self.leader.clone(),
-        );
-        registry.register(
-            "pilothouse_raft_has_leader",
-            "1 while a leader is known",
-            self.has_leader.clone(),
-        );
-        registry.register(
-            "pilothouse_raft_leads",
-            "1 while this controller leads",
-            self.leads.clone(),
-        );
-        registry.register("pilothouse_raft_term", "Raft term", self.term.clone());
-        registry.register(
-            "pilothouse_raft_last_log_index",
-            "Index of the last log entry",
-            self.last_log.clone(),
-        );
-        registry.register(
-            "pilothouse_raft_committed_index",
-            "Highest known committed index",
-            self.committed.clone(),
-        );
-        registry.register(
-            "pilothouse_raft_applied_index",
-            "Last applied index",
-            self.applied.clone(),
-        );
-        registry.register(
-            "pilothouse_raft_purged_index",
-            "Index of the last purged log entry",
-            self.purged.clone(),
-        );
     }
 
     fn register_routers(&self, registry: &mut Registry) {
@@ -204,32 +153,10 @@ impl Metrics {
             self.states_differ.clone(),
         );
         registry.register(
-            "pilothouse_snapshots_without_room",
-            "Snapshots of the log that were skipped since the start because the disk was too full",
-            self.snapshots_without_room.clone(),
-        );
-        registry.register(
             "pilothouse_backup_time_seconds",
             "Time of the last complete backup, in seconds since 1970, or 0",
             self.backed_up.clone(),
         );
-    }
-
-    pub(super) fn raft(&self, status: &Status, leader: Option<ControllerId>) {
-        let index =
-            |position: Option<pilothouse_domain::state::LogPosition>| position.map_or(0, |position| position.index);
-        self.leader.set(leader.map_or(0, ControllerId::get));
-        self.has_leader.set(u64::from(leader.is_some()));
-        self.leads.set(u64::from(status.leads()));
-        self.term.set(status.term);
-        self.last_log.set(status.last_log.unwrap_or(0));
-        self.committed.set(index(status.committed));
-        self.applied.set(index(status.applied));
-        self.purged.set(index(status.purged));
-    }
-
-    pub(super) fn snapshots_without_room(&self, since_start: u64) {
-        self.snapshots_without_room.set(since_start);
     }
 
     pub(super) fn backed_up(&self, saved: SystemTime) {

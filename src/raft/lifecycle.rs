@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
+use tokio::time::Instant;
 
 use super::errors::StartError;
 use super::network::client::Network;
@@ -139,16 +140,21 @@ async fn watch_status(node: Node, raft: RaftHandle) {
                 now.running_state.as_ref().err().map(ToString::to_string),
             )
         };
+        let (term, next) = (status.term, Instant::now() + STATUS_INTERVAL);
         inner.status.send_replace(Arc::new(status));
+        inner
+            .term
+            .send_if_modified(|known| std::mem::replace(known, term) != term);
         if let Some(reason) = ended {
             return stopped(reason);
         }
-        let _ = tokio::time::timeout(STATUS_INTERVAL, leadership.changed()).await;
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() {
                 return stopped("Raft's core task panicked".to_owned());
             },
             () = inner.contact.next() => {}
         }
+        // Only after a change, so that an idle controller is not woken by this timer too.
+        let _ = tokio::time::timeout_at(next, leadership.changed()).await;
     }
 }

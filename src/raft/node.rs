@@ -90,6 +90,12 @@ impl Node {
         }
     }
 
+    /// Waits until the status has a later term. The caller sets the deadline.
+    pub async fn await_term_after(&self, term: u64) {
+        // The sender lives as long as `self`.
+        let _ = self.inner.term.subscribe().wait_for(|now| *now > term).await;
+    }
+
     /// The controller list of the newest applied membership: committed, and durable on this controller's disk.
     /// `Unknown` before the first.
     pub fn lists(&self) -> watch::Receiver<Arc<ListState>> {

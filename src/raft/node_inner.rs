@@ -36,6 +36,8 @@ pub(super) struct NodeInner {
     pub(super) log: LogStore,
     pub(super) peers: Arc<PeerTracker>,
     pub(super) status: watch::Sender<Arc<Status>>,
+    /// The term of the status, for tasks that each heartbeat should not wake.
+    pub(super) term: watch::Sender<u64>,
     pub(super) contact: LeaderContact,
     rejections: KeyedLogThrottle,
     pub(super) links: Arc<Links>,
@@ -73,6 +75,7 @@ impl NodeInner {
             log: log.clone(),
             peers: Arc::new(PeerTracker::new(lineage)),
             status: watch::Sender::default(),
+            term: watch::Sender::default(),
             contact: LeaderContact::default(),
             rejections: KeyedLogThrottle::new(),
             links: Arc::default(),

@@ -1,5 +1,4 @@
-//! Reports each new leader, and a missing one: a follower without contact to a leader, or a leader without contact to a
-//! majority.
+//! Reports a missing leader: a follower without contact to a leader, or a leader without contact to a majority.
 
 use std::time::Duration;
 
@@ -8,34 +7,7 @@ use crate::serving::Serving;
 use crate::sessions::Sessions;
 use pilothouse_domain::debounce::{Debounce, DebounceDelays};
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_ops::events::{Event, Events, Finding};
-use pilothouse_raft::Status;
-
-/// The last leader that this controller has reported. Every controller reports each leader, because one that is killed
-/// may not have had the time to do so itself.
-#[derive(Debug, Default)]
-pub(crate) struct Leaders {
-    last: Option<ControllerId>,
-    term: u64,
-}
-
-impl Leaders {
-    pub(crate) fn look(&mut self, leader: Option<ControllerId>, raft: &Status, events: &Events) {
-        let Some(leader) = leader.filter(|heard| raft.leader == Some(*heard) && raft.term > self.term) else {
-            return;
-        };
-        let before = self.last.filter(|last| *last != leader);
-        events.raise(Event::LeaderChanged {
-            leader,
-            before,
-            term: raft.term,
-        });
-        *self = Self {
-            last: Some(leader),
-            term: raft.term,
-        };
-    }
-}
+use pilothouse_ops::events::Finding;
 
 /// Whether a leader is missing.
 #[derive(Debug, Default)]
