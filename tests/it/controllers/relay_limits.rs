@@ -216,13 +216,14 @@ async fn failed_write_does_not_confirm_the_known_registrations_of_its_batch() {
         call("known", number).await.unwrap();
     }
     cluster.network.cut(leader.peer.port());
-    // From then on writes fail at once, so that many batches follow each other.
+    // From then on writes fail at once.
     eventually("the lease has ended", async || {
         leader.running().node().live_leader().is_none().then_some(())
     })
     .await;
     let calls = (0..16).flat_map(|number| [call("new", number), call("known", number)].map(Box::pin));
-    let answer = tokio::time::timeout(Duration::from_secs(1), futures::future::select_ok(calls)).await;
+    // A batch of known ones alone waits 2 s for its barrier. All others then share the next batch.
+    let answer = tokio::time::timeout(Duration::from_secs(3), futures::future::select_ok(calls)).await;
     assert!(!matches!(answer, Ok(Ok(_))), "a registration was confirmed");
 }
 
