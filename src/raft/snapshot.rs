@@ -241,6 +241,21 @@ mod tests {
     }
 
     #[test]
+    fn writing_can_pause_after_each_record_and_while_it_verifies() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = SnapshotFiles::open(directory.path()).unwrap();
+        let state = ClusterState {
+            applied: Some(LogPosition { term: 1, index: 7 }),
+            level: Some(FeatureLevel::ONE),
+            banned: ["edge-1", "edge-2"].map(|id| id.parse().unwrap()).into(),
+            ..ClusterState::default()
+        };
+        let (records, mut steps) = (encode_snapshot(&state).count(), 0);
+        write_in_steps(&files, &state, &mut || steps += 1).unwrap();
+        assert!(steps > records, "{steps} steps for {records} records");
+    }
+
+    #[test]
     fn a_trial_leaves_no_file_and_detects_a_state_that_changes() {
         let directory = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::open(directory.path()).unwrap();

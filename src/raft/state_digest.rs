@@ -68,7 +68,7 @@ impl StateHasher {
         let shared = self.0.clone();
         let job = move || {
             // Without a free permit it hurries, so that the next announcement gets its hash.
-            let writes = || applied().filter(|_| shared.running.load(Ordering::Relaxed) < HASHING_MAX);
+            let writes = || (shared.running.load(Ordering::Relaxed) < HASHING_MAX).then(&applied);
             let checkpoint = Checkpoint {
                 position,
                 hash: hash_in_steps(&state, pace::beside(writes, pace::HASH_PACED_MAX)),
@@ -133,6 +133,14 @@ mod tests {
         };
         hasher.hash(IoMode::Inline, || large, applied);
         assert!(looks.load(Ordering::Relaxed) > 1);
+    }
+
+    #[test]
+    fn a_hash_with_the_last_permit_ignores_the_applied_entries() {
+        let hasher = StateHasher::default();
+        let _others: Vec<_> = (1..HASHING_MAX).map(|_| hasher.permit().unwrap()).collect();
+        hasher.hash(IoMode::Inline, || state(7), || unreachable!("it would pause for them"));
+        assert_eq!(hasher.checkpoints().borrow().since(None).count(), 1);
     }
 
     #[test]
