@@ -1,9 +1,11 @@
-//! The registered routers, sorted by id. A router takes about 50 bytes beside its id, version and labels.
+//! The registered routers, sorted by id. A router takes about 55 bytes beside its id, version and labels.
 //!
 //! Records lie packed in chunks, which clones of the table share. A chunk is copied when it changes while a clone still
 //! uses it, so a snapshot of a million routers begins with some thousand reference counts.
 
+use std::cmp::Ordering;
 use std::fmt;
+use std::iter::zip;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -13,6 +15,7 @@ use crate::ids::NAME_BYTES_MAX;
 
 /// Most bytes of a chunk with several records. Smaller chunks make cloning slower, larger ones each removal.
 const CHUNK_BYTES_MAX: usize = 32 * 1024;
+const SHARES_FEWER: &str = "the shared bytes only become fewer";
 
 /// The records of routers by their id. Cheap to clone.
 #[derive(Clone, Default)]
@@ -27,10 +30,21 @@ struct Chunk {
     /// The packed id with which it began, so that a search need not read its records. Smaller ids belong to earlier
     /// chunks, if there are any.
     floor: [u8; 1 + NAME_BYTES_MAX],
+    /// All ids in it begin with this many bytes of that one.
+    shared: usize,
     /// Packed records without gaps, in the order of their arrival, so that a new one moves no other.
     bytes: Vec<u8>,
     /// Where each of them lies, sorted by id.
-    spans: Vec<Range<u32>>,
+    spans: Vec<Span>,
+}
+
+#[derive(Clone, Copy)]
+struct Span {
+    /// The four bytes of the id that follow the shared ones. They decide most steps of a search, each of which would
+    /// otherwise read a record that is not in the processor's cache.
+    head: u32,
+    start: u32,
+    length: u32,
 }
 
 impl RouterTable {
@@ -133,9 +147,7 @@ impl RouterTable {
             return (0, Err(0));
         };
         let place = later.partition_point(|chunk| router_of(&chunk.floor) <= router.as_bytes());
-        let Chunk { bytes, spans, .. } = &*self.chunks[place];
-        let at = spans.binary_search_by_key(&router.as_bytes(), |span| router_of(&bytes[span.start as usize..]));
-        (place, at)
+        (place, self.chunks[place].search(router.as_bytes()))
     }
 }
 
@@ -144,13 +156,44 @@ impl Chunk {
     fn beginning_with(record: &[u8], bytes: usize) -> Self {
         Self {
             floor: std::array::from_fn(|at| record.get(at).copied().unwrap_or_default()),
+            shared: router_of(record).len(),
             bytes: Vec::with_capacity(bytes),
             spans: Vec::new(),
         }
     }
 
     fn span(&self, at: usize) -> Range<usize> {
-        self.spans[at].start as usize..self.spans[at].end as usize
+        let Span { start, length, .. } = self.spans[at];
+        start as usize..(start + length) as usize
+    }
+
+    fn search(&self, router: &[u8]) -> Result<usize, usize> {
+        let head = self.head(router);
+        self.spans.binary_search_by(|span| {
+            let by_head = head.map_or(Ordering::Equal, |head| span.head.cmp(&head));
+            by_head.then_with(|| router_of(&self.bytes[span.start as usize..]).cmp(router))
+        })
+    }
+
+    /// The head of an id, padded with zeros; `None` if it lacks the shared bytes.
+    fn head(&self, router: &[u8]) -> Option<u32> {
+        let rest = router.strip_prefix(&router_of(&self.floor)[..self.shared])?;
+        Some(u32::from_be_bytes(std::array::from_fn(|at| {
+            rest.get(at).copied().unwrap_or_default()
+        })))
+    }
+
+    /// The head of an id that is about to be added. It may share fewer bytes, and then all heads change.
+    fn admit(&mut self, router: &[u8]) -> u32 {
+        self.head(router).unwrap_or_else(|| {
+            self.shared = zip(router, router_of(&self.floor))
+                .take_while(|(one, other)| one == other)
+                .count();
+            for at in 0..self.spans.len() {
+                self.spans[at].head = self.head(router_of(self.record(at))).expect(SHARES_FEWER);
+            }
+            self.head(router).expect(SHARES_FEWER)
+        })
     }
 
     fn record(&self, at: usize) -> &[u8] {
@@ -171,18 +214,23 @@ impl Chunk {
             }
             self.remove(found);
         }
-        let (Ok(at) | Err(at), start) = (at, self.bytes.len());
+        let (Ok(at) | Err(at)) = at;
+        let span = Span {
+            head: self.admit(router_of(record)),
+            start: self.bytes.len() as u32,
+            length: record.len() as u32,
+        };
         self.bytes.reserve_exact(record.len());
         self.bytes.extend_from_slice(record);
-        self.spans.insert(at, start as u32..self.bytes.len() as u32);
+        self.spans.insert(at, span);
     }
 
     fn remove(&mut self, at: usize) {
         self.bytes.drain(self.span(at));
         self.bytes.shrink_to_fit();
         let gap = self.spans.remove(at);
-        for span in self.spans.iter_mut().filter(|span| span.start >= gap.end) {
-            *span = span.start - gap.len() as u32..span.end - gap.len() as u32;
+        for span in self.spans.iter_mut().filter(|span| span.start > gap.start) {
+            span.start -= gap.length;
         }
     }
 
@@ -301,12 +349,36 @@ mod tests {
             prop_assert!(table.after(&id).map(|record| record.router).eq(later));
             for Chunk { bytes, spans, .. } in table.chunks.iter().map(Arc::as_ref) {
                 prop_assert!(spans.len() == 1 || (1..=CHUNK_BYTES_MAX).contains(&bytes.len()));
-                prop_assert_eq!(bytes.capacity(), spans.iter().map(Range::len).sum::<usize>());
+                prop_assert_eq!(bytes.capacity(), spans.iter().map(|span| span.length as usize).sum::<usize>());
             }
             let mut pushed = RouterTable::default();
             prop_assert!(model.iter().all(|(id, bytes)| push(&mut pushed, id, *bytes)));
             prop_assert!(table == pushed && pushed.len() == model.len(), "chunks do not matter");
             prop_assert!(model.keys().all(|id| pushed.contains(id)));
+        }
+    }
+
+    proptest! {
+        #![proptest_config(crate::tests::cases(256))]
+        /// Such ids share many bytes, differ only behind their heads, and are beginnings of each other.
+        #[test]
+        fn similar_ids_are_sorted_and_found(ids in prop::collection::vec((0..9usize, 0..4usize, 0..9usize), 1..80)) {
+            let id = |(before, letter, after)| "a".repeat(before) + ["-", "a", "b", "z"][letter] + &"a".repeat(after);
+            let (mut table, mut model) = (RouterTable::default(), Model::new());
+            for id in ids.into_iter().map(id) {
+                let known = model.remove(&id).is_some();
+                prop_assert_eq!(table.remove(&id), known);
+                if !known {
+                    insert(&mut table, &id, 2_000);
+                    model.insert(id, 2_000);
+                }
+            }
+            prop_assert!(table.iter().map(entry).eq(model.clone()));
+            // An operator may begin a listing after any text.
+            for text in ["", "\0", "a\0", "aaaaa\0\0", "aaaaaab", "ä"] {
+                let later = model.keys().filter(|id| id.as_str() > text);
+                prop_assert!(table.after(text).map(|record| record.router).eq(later));
+            }
         }
     }
 
