@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use super::codec::{self, CodecError};
 use super::log_sizes::LogSizes;
 use super::network::bounds::{BaseTerm, TermAndIndexBounds};
+use super::pace::CatchUp;
 use super::recent_entries::RecentEntries;
 use super::threads::off_worker;
 use super::types::{Entry, LogId, TypeConfig, Vote};
@@ -28,10 +29,14 @@ use pilothouse_storage::{Directory, Flusher, Log, LogError, MetaKey, Record};
 /// Most bytes of entries that are read at once for a peer: a quarter of the largest peer message, so that one more
 /// entry of the largest size still fits.
 pub const REPLICATED_BYTES_MAX: usize = 1024 * 1024;
+/// The same for a peer that is so far behind that its entries come from the disk: about a millisecond of work.
+const CATCH_UP_BYTES_MAX: usize = 128 * 1024;
 
 #[derive(Debug, Clone)]
 pub struct LogStore {
     shared: Arc<Shared>,
+    /// openraft has a clone for each member that it replicates to.
+    catch_up: CatchUp,
 }
 
 #[derive(Debug)]
@@ -101,6 +106,7 @@ impl LogStore {
         };
         Ok(Self {
             shared: Arc::new(shared),
+            catch_up: CatchUp::default(),
         })
     }
 
@@ -228,7 +234,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.entries(start, end, REPLICATED_BYTES_MAX)?)
+        if let Some(recent) = self.cache(|cache| cache.recent.range(start, end, REPLICATED_BYTES_MAX)) {
+            return Ok(recent);
+        }
+        let old = self.entries(start, end, CATCH_UP_BYTES_MAX)?;
+        let appended = self.appended();
+        self.catch_up.after_read(old.len() as u64, appended).await;
+        Ok(old)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

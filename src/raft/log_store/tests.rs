@@ -3,14 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::EntryPayload;
+use futures::FutureExt as _;
 use openraft::storage::{IOFlushed, RaftLogStorage as _};
 use openraft::type_config::TypeConfigExt as _;
+use openraft::{EntryPayload, RaftLogReader as _};
 use prost::Message as _;
 
-use super::LogStore;
+use super::{CATCH_UP_BYTES_MAX, LogStore};
 use crate::codec::{self, log_id_at};
 use crate::types::{Entry, TypeConfig, Vote};
+use pilothouse_domain::command::{Change, Command, Registration};
+use pilothouse_domain::ids::BootId;
+use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::state::LogPosition;
 use pilothouse_storage::{Flusher, IoMode, Log as _, LogError, MemoryDisk, MemoryLog, MetaKey, OnFatal, Record};
 
@@ -158,4 +162,48 @@ async fn an_entry_that_needs_a_newer_build_stops_the_start() {
         matches!(&rejected, LogError::Unreadable { what, .. } if what == "log entry 0"),
         "{rejected}"
     );
+}
+
+#[tokio::test]
+async fn old_entries_are_read_in_small_parts_with_pauses_and_recent_ones_at_once() {
+    let large = |index| Entry {
+        payload: EntryPayload::Normal(registration_of(CATCH_UP_BYTES_MAX / 20).into()),
+        ..entry(index)
+    };
+    let log = Arc::new(MemoryLog::new());
+    let record = |index| Record {
+        index,
+        bytes: codec::encode_entry(&large(index)),
+    };
+    log.append(&(0..100).map(record).collect::<Vec<_>>()).unwrap();
+    let mut store = store(&log);
+    let mut reader = store.get_log_reader().await;
+    assert_eq!(reader.limited_get_log_entries(0, 100).await.unwrap().len(), 19);
+
+    store.append([large(100)], IOFlushed::noop()).await.unwrap();
+    let mut paused = Box::pin(reader.limited_get_log_entries(19, 100));
+    assert!(futures::poll!(&mut paused).is_pending());
+    assert_eq!(paused.await.unwrap().len(), 19);
+
+    for new in [101..130, 130..131] {
+        store.append(new.map(large), IOFlushed::noop()).await.unwrap();
+        let recent = reader.limited_get_log_entries(100, 130).now_or_never();
+        assert_eq!(recent.expect("no pause").unwrap().len(), 30);
+    }
+}
+
+fn registration_of(bytes: usize) -> Command {
+    let registration = Registration {
+        router: "edge-1".parse().unwrap(),
+        boot: BootId::from_u128(1),
+        sequence: 1,
+        software_version: "v".repeat(bytes),
+        protocols: ProtocolRange::SUPPORTED,
+        labels: Default::default(),
+        keys: Vec::new(),
+    };
+    Command {
+        time_ms: 0,
+        change: Change::Register(vec![registration.into()]),
+    }
 }
