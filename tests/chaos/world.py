@@ -87,6 +87,9 @@ class Router(Daemon):
     def __init__(self, binary, folder, number):
         super().__init__(binary, "router", folder / f"router-{number}")
         self.number, self.histories = number, []
+        # Real routers have their own processors. Here, hundreds that save a list at once would starve the switch and the
+        # controllers for seconds, whatever the fault is.
+        self.command = ["nice", "-n", "19", *self.command]
         self.begin_history()
 
     def begin_history(self):
