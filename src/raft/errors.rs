@@ -57,6 +57,9 @@ fn leader_hint(leader: Option<ControllerId>) -> String {
 pub enum ChangeError {
     #[error("this controller does not lead{}", leader_hint(*leader))]
     NotLeader { leader: Option<ControllerId> },
+    /// It still leads, but its lease has ended.
+    #[error("no majority of the controllers can be reached: bring them back")]
+    NoQuorum,
     #[error("the membership changed since this was planned: look at `pilothouse cluster members`, then try again")]
     Stale,
     #[error("another membership change is in progress: wait until `pilothouse cluster status` shows one voter set")]

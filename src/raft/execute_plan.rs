@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError};
 use openraft::raft::ChangeMembershipRequest;
 use openraft::{ChangeMembers, Precondition};
 use tokio::time::Instant;
@@ -22,6 +22,11 @@ use pilothouse_domain::state::LogPosition;
 
 /// Longest time for one membership change, including both of its entries.
 const CHANGE_MS_MAX: u64 = 10_000;
+/// How much of that time a leader waits for its lease. A busy machine loses it for a moment without an election, which
+/// would leave a plan half done.
+const LEASE_WAIT_MS_MAX: u64 = 4_000;
+/// How often the change is tried meanwhile.
+const LEASE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait until a member has applied an entry.
 const APPLIED_MS_MAX: u64 = 5_000;
 /// How often the member is asked meanwhile.
@@ -110,18 +115,27 @@ fn one(member: &Member) -> BTreeMap<u64, Member> {
 /// Runs in a separate task to the end, so that a cancelled caller does not leave a change half done.
 async fn change(node: &Node, members: MemberChanges, last: LogPosition) -> Result<LogPosition, ChangeError> {
     let raft = node.running().map_err(|reason| ChangeError::NotRunning { reason })?;
-    let guard = Precondition::LastMembershipLogId {
-        last_membership_log_id: Some(log_id_at(last)),
-    };
-    let request = ChangeMembershipRequest::<TypeConfig>::new(members, true).with_preconditions([guard]);
     let _changing = node.inner.changing.read().await;
-    let task = node
-        .runtime()
-        .spawn(async move { raft.change_membership_with_payload(request).await });
+    let lease_deadline = Instant::now() + Duration::from_millis(LEASE_WAIT_MS_MAX);
+    let task = node.runtime().spawn(async move {
+        loop {
+            // It also keeps a repetition from changing the membership twice.
+            let guard = Precondition::LastMembershipLogId {
+                last_membership_log_id: Some(log_id_at(last)),
+            };
+            let request = ChangeMembershipRequest::<TypeConfig>::new(members.clone(), true).with_preconditions([guard]);
+            match raft.change_membership_with_payload(request).await.map_err(change_error) {
+                Ok(outcome) => return Ok(position(outcome.uniform.log_id())),
+                Err(ChangeError::NoQuorum) if Instant::now() < lease_deadline => {
+                    tokio::time::sleep(LEASE_RETRY_INTERVAL).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    });
     let deadline = Duration::from_millis(CHANGE_MS_MAX);
     match tokio::time::timeout(deadline, task).await {
-        Ok(Ok(Ok(outcome))) => Ok(position(outcome.uniform.log_id())),
-        Ok(Ok(Err(error))) => Err(change_error(error)),
+        Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) => Err(ChangeError::NotRunning { reason: STOPPED }),
         Err(_) => Err(ChangeError::Deadline { deadline }),
     }
@@ -129,8 +143,11 @@ async fn change(node: &Node, members: MemberChanges, last: LogPosition) -> Resul
 
 fn change_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ChangeError {
     match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => ChangeError::NotLeader {
-            leader: forward.leader_id.and_then(ControllerId::new),
+        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => match forward.reason {
+            ForwardReason::LeaseExpired => ChangeError::NoQuorum,
+            ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => ChangeError::NotLeader {
+                leader: forward.leader_id.and_then(ControllerId::new),
+            },
         },
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(forward)) => ChangeError::Unknown {
             leader: forward.leader_id.and_then(ControllerId::new),

@@ -1,6 +1,8 @@
 //! Membership changes whose leader is lost before they complete, and members that moved.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
+use std::time::Duration;
 
 use pilothouse::domain::controller_list::ListState;
 use pilothouse::domain::ids::ControllerId;
@@ -84,6 +86,31 @@ async fn rejects_a_step_based_on_an_outdated_membership() {
         nodes.controllers[leader].node().execute_step(&late, planned_upon).await,
         Err(ChangeError::Stale)
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_step_waits_a_moment_for_a_silent_majority() {
+    // Of two voters, the follower cannot win an election alone.
+    let nodes = Nodes::found(2).await;
+    let (leader, follower) = (nodes.leader().await, nodes.followers().await[0]);
+    let (id, controller) = (nodes.controllers[leader].id(), &nodes.controllers[leader]);
+    let (node, last) = (controller.node(), controller.applied_membership().unwrap());
+    let member = node.read(|state| state.membership.as_ref()?.membership.member(id).cloned());
+    let step = Step::ReplaceMember(member.unwrap());
+    let lease = Duration::from_millis(node.settings().election_max_ms);
+    nodes.cut(follower);
+    eventually("the lease has ended", SOON, async || {
+        let age = node.status().leader_contact_age();
+        expect(age > Some(lease * 2), || format!("{age:?}"))
+    })
+    .await;
+    assert_eq!(node.execute_step(&step, last).await, Err(ChangeError::NoQuorum));
+
+    let mut change = pin!(node.execute_step(&step, last));
+    let early = tokio::time::timeout(Duration::from_millis(100), &mut change).await;
+    assert!(early.is_err(), "it did not wait: {early:?}");
+    nodes.heal(follower);
+    assert!(change.await.unwrap() > last);
 }
 
 #[tokio::test(flavor = "multi_thread")]
