@@ -90,9 +90,11 @@ async fn rejects_a_step_based_on_an_outdated_membership() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_step_waits_a_moment_for_a_silent_majority() {
-    // Of two voters, the follower cannot win an election alone.
     let nodes = Nodes::found(2).await;
     let (leader, follower) = (nodes.leader().await, nodes.followers().await[0]);
+    // A leader without a lease would vote for the returning follower.
+    let port = |place: usize| nodes.controllers[place].port();
+    nodes.network.one_way(port(leader), port(follower));
     let (id, controller) = (nodes.controllers[leader].id(), &nodes.controllers[leader]);
     let (node, last) = (controller.node(), controller.applied_membership().unwrap());
     let member = node.read(|state| state.membership.as_ref()?.membership.member(id).cloned());

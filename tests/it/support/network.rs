@@ -101,6 +101,13 @@ impl Network {
         state.close(|ends| ends.contains(&one) && ends.contains(&other));
     }
 
+    /// Lets only the first controller dial the second, for good.
+    pub(crate) fn one_way(&self, from: u16, to: u16) {
+        let mut state = self.state();
+        state.separated.insert((to, from));
+        state.close(|ends| *ends == [to, from]);
+    }
+
     /// Delays the responses of this controller until they are released.
     pub(crate) fn hold_responses(&self, port: u16) {
         self.state().held.insert(port, Vec::new());
