@@ -9,14 +9,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
+use futures::{FutureExt as _, Stream, TryFutureExt as _};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
 use self::requests::{checked, filtered_page, invalid, page, router_ids};
-use self::routing::{forwarded_newer, hops, origin};
+use self::routing::{hops, origin};
 use super::audit::{Action, Audit};
 use super::backup::Snapshots;
 use super::cluster_events::ClusterEvents;
@@ -25,7 +25,7 @@ use super::coalesced::Coalesced;
 use super::enrolment::Enroller;
 use super::fleet::Fleet;
 use super::inspection::Inspector;
-use super::leader::{Leader, Place, forwarded};
+use super::leader::Leader;
 use super::membership::{MembershipChanges, pass_on};
 use super::sessions::Sessions;
 use super::tasks::Tasks;
@@ -121,13 +121,21 @@ impl Admin for AdminService {
         let (origin, request) = (origin(&request), request.into_inner());
         let asked = change::from_wire(request.clone()).map_err(|why| invalid("the request", why))?;
         let (report, progress) = mpsc::channel(PROGRESS_MAX);
-        match self.leader.place_of(&origin).await? {
-            Place::Here => self.membership.start(asked, request, origin, report).await?,
-            Place::There(leader, mut client) => {
-                let stream = client.change(request).await.map_err(|error| forwarded(leader, error))?;
+        let there = |leader, mut client: AdminClient| {
+            let (request, report) = (request.clone(), report.clone());
+            async move {
+                let stream = client.change(request).await?;
                 self.tasks.spawn("forwarded change", pass_on(leader, stream, report));
+                Ok(())
             }
-        }
+            .boxed()
+        };
+        let here = || {
+            self.membership
+                .start(asked.clone(), request.clone(), origin.clone(), report.clone())
+                .boxed()
+        };
+        self.on_leader(&origin, there, here).await?;
         Ok(messages(progress))
     }
 
@@ -147,8 +155,8 @@ impl Admin for AdminService {
         let (origin, to) = (origin(&request), ControllerId::new(request.into_inner().to));
         let whom = to.map_or_else(|| "another controller".to_owned(), |to| format!("controller {to}"));
         let action = Action::new("transfer_leadership", &whom, format!("hand leadership to {whom}"));
-        let there = |mut leader: AdminClient| async move { leader.transfer(to).await };
-        let here = |this: Self| async move { decisions::transfer(&this.leader, to).await.map(Some) };
+        let there = move |mut leader: AdminClient| async move { leader.transfer(to).await };
+        let here = move |this: Self| async move { decisions::transfer(&this.leader, to).await.map(Some) };
         let leader = self
             .decide(origin, action, there, here)
             .await?
@@ -178,7 +186,7 @@ impl Admin for AdminService {
             ("forget_router", "forget")
         };
         let (action, asked) = (about_router(name, verb, &router), router.clone());
-        let there = |mut leader: AdminClient| async move {
+        let there = move |mut leader: AdminClient| async move {
             if ban {
                 leader.ban(&asked).await
             } else {
@@ -198,7 +206,7 @@ impl Admin for AdminService {
         let (origin, request) = (origin(&request), request.into_inner());
         let router = RouterId::new(request.id).map_err(InvalidRequest::from)?;
         let (action, asked) = (about_router("allow_router", "lift the ban of", &router), router.clone());
-        let there = |mut leader: AdminClient| async move { leader.allow(&asked).await };
+        let there = move |mut leader: AdminClient| async move { leader.allow(&asked).await };
         let here = move |this: Self| async move { decisions::allow(&this.leader, router).await };
         Ok(Response::new(AllowRouterResponse {
             existed: self.decide(origin, action, there, here).await?,
@@ -215,7 +223,7 @@ impl Admin for AdminService {
         };
         let action = Action::new(name, format!("admin {admin}"), format!("{verb} admin {admin}"));
         let asked = admin.clone();
-        let there = |mut leader: AdminClient| async move { leader.ban_admin(&asked, lift).await };
+        let there = move |mut leader: AdminClient| async move { leader.ban_admin(&asked, lift).await };
         let here = move |this: Self| async move { decisions::ban_admin(&this.leader, admin, lift).await };
         Ok(Response::new(BanAdminResponse {
             changed: self.decide(origin, action, there, here).await?,
@@ -233,14 +241,14 @@ impl Admin for AdminService {
         };
         let action = Action::new("create_token", &subject, format!("create a join token for {subject}"));
         let asked = request.clone();
-        let there = |mut leader: AdminClient| async move { leader.create_token(asked).await };
+        let there = move |mut leader: AdminClient| async move { leader.create_token(asked).await };
         let here = move |this: Self| async move { this.enroller.create_token(request).await };
         Ok(Response::new(self.decide(origin, action, there, here).await?))
     }
 
     async fn reset_time(&self, request: Request<ResetTimeRequest>) -> Result<Response<ResetTimeResponse>, Status> {
         let action = Action::new("reset_time", "cluster", "reset the replicated time");
-        let there = |mut leader: AdminClient| async move { leader.reset_time().await };
+        let there = move |mut leader: AdminClient| async move { leader.reset_time().await };
         let here = |this: Self| async move { decisions::reset_time(&this.leader).await };
         Ok(Response::new(self.decide(origin(&request), action, there, here).await?))
     }
@@ -280,20 +288,21 @@ impl Admin for AdminService {
     ) -> Result<Response<Self::FinalizeUpgradeStream>, Status> {
         let (origin, request) = (origin(&request), request.into_inner());
         let (report, progress) = mpsc::channel(PROGRESS_MAX);
-        match self.leader.place_of(&origin).await? {
-            Place::Here => {
-                _ = self
-                    .tasks
-                    .spawn("upgrade", self.upgrade.clone().finalize(request, origin, report))
-            }
-            Place::There(leader, mut client) => {
-                let stream = client
-                    .finalize_upgrade(request)
-                    .await
-                    .map_err(|error| forwarded_newer(leader, error))?;
+        let there = |leader, mut client: AdminClient| {
+            let report = report.clone();
+            async move {
+                let stream = client.finalize_upgrade(request).await?;
                 self.tasks.spawn("forwarded upgrade", pass_on(leader, stream, report));
+                Ok(())
             }
-        }
+            .boxed()
+        };
+        let here = || {
+            let finalize = self.upgrade.clone().finalize(request, origin.clone(), report.clone());
+            let confirmed = self.leader.confirm();
+            confirmed.map_ok(|()| _ = self.tasks.spawn("upgrade", finalize)).boxed()
+        };
+        self.on_leader(&origin, there, here).await?;
         Ok(messages(progress))
     }
 
@@ -330,7 +339,7 @@ impl Admin for AdminService {
             "routers",
             format!("{verb} {} routers ({})", ids.len(), ids.join(", ")),
         );
-        let there = |mut leader: AdminClient| async move { Ok(leader.forget_routers(request).await?.existed) };
+        let there = move |mut leader: AdminClient| async move { Ok(leader.forget_routers(request).await?.existed) };
         let here = move |this: Self| async move { decisions::forget_all(&this.leader, routers, ban).await };
         Ok(Response::new(ForgetRoutersResponse {
             existed: self.decide(origin, action, there, here).await?,
@@ -351,25 +360,28 @@ impl Admin for AdminService {
     async fn plan_change(&self, request: Request<ChangeRequest>) -> Result<Response<ChangePlan>, Status> {
         let (origin, request) = (origin(&request), request.into_inner());
         let asked = change::from_wire(request.clone()).map_err(|why| invalid("the request", why))?;
-        Ok(Response::new(match self.leader.place_of(&origin).await? {
-            Place::Here => self.membership.plan(asked, request.accept_stranded_routers).await?,
-            Place::There(leader, mut client) => client
-                .plan_change(request)
-                .await
-                .map_err(|error| forwarded_newer(leader, error))?,
-        }))
+        let there = |_, mut leader: AdminClient| {
+            let request = request.clone();
+            async move { leader.plan_change(request).await }.boxed()
+        };
+        let here = || {
+            self.membership
+                .plan(asked.clone(), request.accept_stranded_routers)
+                .boxed()
+        };
+        Ok(Response::new(self.on_leader(&origin, there, here).await?))
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<ChangePlan>, Status> {
         let (origin, request) = (origin(&request), request.into_inner());
-        let (id, this) = (change::controller(request.controller)?, self.clone());
+        let id = change::controller(request.controller)?;
         let (name, verb) = if request.lift {
             ("undrain_controller", "undrain")
         } else {
             ("drain_controller", "drain")
         };
         let action = Action::new(name, format!("controller {id}"), format!("{verb} controller {id}"));
-        let drain = async move {
+        let drain = move |this: Self| async move {
             // Two drains at once would each count on the other's controller.
             let _turn = this
                 .membership
@@ -378,13 +390,12 @@ impl Admin for AdminService {
                 .map_err(|_| AdminError::ChangeInProgress)?;
             maintenance::drain(&this.leader, &this.sessions, id, request).await
         };
-        Ok(Response::new(match self.leader.place_of(&origin).await? {
-            Place::Here if request.dry_run => drain.await?,
-            Place::Here => self.audit.run(origin, action, drain).await?,
-            Place::There(leader, mut client) => client
-                .drain(request)
-                .await
-                .map_err(|error| forwarded_newer(leader, error))?,
+        let there = move |mut leader: AdminClient| async move { leader.drain(request).await };
+        Ok(Response::new(if request.dry_run {
+            let here = || drain(self.clone()).boxed();
+            self.on_leader(&origin, |_, leader| there(leader).boxed(), here).await?
+        } else {
+            self.decide(origin, action, there, drain).await?
         }))
     }
 
@@ -428,7 +439,7 @@ impl Admin for AdminService {
         let (origin, request) = (origin(&request), request.into_inner());
         let id = request.id.parse().map_err(|why| invalid("the token id", why))?;
         let action = Action::new("revoke_token", format!("token {id}"), format!("revoke token {id}"));
-        let there = |mut leader: AdminClient| async move { leader.revoke_token(request).await };
+        let there = move |mut leader: AdminClient| async move { leader.revoke_token(request).await };
         let here = move |this: Self| async move { decisions::revoke_token(&this.leader, id).await };
         Ok(Response::new(self.decide(origin, action, there, here).await?))
     }

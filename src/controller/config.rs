@@ -126,6 +126,14 @@ pub struct RaftFile {
     pub priority: Option<u32>,
 }
 
+impl RaftFile {
+    /// The timeouts that follow from the profile and from the keys that are set, whether or not they are valid.
+    #[must_use]
+    pub fn times(&self) -> RaftTimes {
+        validation::raft(self, &mut Default::default())
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct UpgradeFile {

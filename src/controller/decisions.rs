@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 
-use super::leader::{Leader, unproposed};
+use super::leader::Leader;
 use pilothouse_domain::command::{Change, Outcome};
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{AdminId, ControllerId, RouterId, TokenId};
@@ -22,26 +22,20 @@ const BUILDS_KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Hands leadership to a controller, by default to the voter that has caught up the furthest. Returns the new leader.
 pub(super) async fn transfer(leader: &Leader, to: Option<ControllerId>) -> Result<ControllerId, AdminError> {
+    let node = leader.node();
     leader.await_first_answers().await;
-    let none_fits = || AdminError::TransferFailed {
-        reason: "no other voter is live and caught up".into(),
+    let failed = |reason| AdminError::TransferFailed { reason };
+    let transferred = match to {
+        Some(to) if Some(to) != node.me().id && node.read(|state| state.drained.contains(&to)) => {
+            return Err(failed(format!("controller {to} is drained")));
+        }
+        Some(to) => node.transfer_leadership(to).await.map(|()| to),
+        None => node.hand_over(node.read(|state| state.drained.clone())).await,
     };
-    let to = to.or_else(|| leader.successor()).ok_or_else(none_fits)?;
-    if Some(to) == leader.node().me().id {
-        return Ok(to);
-    }
-    if leader.node().read(|state| state.drained.contains(&to)) {
-        return Err(AdminError::TransferFailed {
-            reason: format!("controller {to} is drained"),
-        });
-    }
-    leader.node().transfer_leadership(to).await.map_err(|why| match why {
+    transferred.map_err(|why| match why {
         ChangeError::NotLeader { .. } => AdminError::NoLeader,
-        why => AdminError::TransferFailed {
-            reason: why.to_string(),
-        },
-    })?;
-    Ok(to)
+        why => failed(why.to_string()),
+    })
 }
 
 /// Deletes a router's registration, and with `ban` also bans it. Returns whether it was registered.
@@ -112,7 +106,7 @@ pub(super) async fn ban_admin(leader: &Leader, admin: AdminId, lift: bool) -> Re
 
 /// Writes a decision about a router or an admin, and returns whether it changed anything.
 async fn decide(leader: &Leader, change: Change) -> Result<bool, AdminError> {
-    match leader.node().propose(change).await.map_err(unproposed)? {
+    match leader.propose(change).await? {
         (_, Outcome::Forgotten { existed } | Outcome::Banned { existed } | Outcome::Allowed { existed }) => Ok(existed),
         (_, Outcome::AdminBanned { changed }) => Ok(changed),
         (_, Outcome::Refused(refusal)) => Err(refusal.into()),
@@ -134,12 +128,7 @@ pub(super) async fn write_token(leader: &Leader, token: Token) -> Result<u64, Ad
     leader
         .node()
         .read(|state| state.judge_token(&token, state.time_ms.max(clock_ms)))?;
-    match leader
-        .node()
-        .propose(Change::CreateToken(token))
-        .await
-        .map_err(unproposed)?
-    {
+    match leader.propose(Change::CreateToken(token)).await? {
         (_, Outcome::TokenCreated(outcome)) => Ok(outcome?),
         (_, outcome) => Err(AdminError::StepFailed {
             step: "the token".into(),
@@ -160,11 +149,7 @@ pub(super) async fn revoke_token(leader: &Leader, id: TokenId) -> Result<admin::
     let Some(before) = users() else {
         return Ok(admin::RevokeTokenResponse::default());
     };
-    leader
-        .node()
-        .propose(Change::RevokeToken(id))
-        .await
-        .map_err(unproposed)?;
+    leader.propose(Change::RevokeToken(id)).await?;
     Ok(admin::RevokeTokenResponse {
         existed: true,
         users: users().unwrap_or(before),
@@ -183,7 +168,7 @@ pub(super) async fn reset_time(leader: &Leader) -> Result<admin::ResetTimeRespon
         return Ok(admin::ResetTimeResponse { before_ms, time_ms });
     }
     tracing::warn!(before_ms, time_ms, "an operator resets the replicated time");
-    match node.propose(Change::ResetTime { time_ms }).await.map_err(unproposed)? {
+    match leader.propose(Change::ResetTime { time_ms }).await? {
         (_, Outcome::TimeReset { before_ms }) => Ok(admin::ResetTimeResponse { before_ms, time_ms }),
         (_, Outcome::Refused(refusal)) => Err(refusal.into()),
         (_, outcome) => Err(AdminError::StepFailed {

@@ -5,19 +5,23 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::peers;
 use super::serving::Serving;
+use pilothouse_domain::command::{Change, Outcome};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::Refusal;
 use pilothouse_domain::retry::{Backoff, delay};
+use pilothouse_domain::state::LogPosition;
 use pilothouse_raft::{Node, ProposeError, Status};
 use pilothouse_rpc::client::{AdminClient, ClientError};
 use pilothouse_rpc::errors::{AdminError, ForwardedError};
-use pilothouse_rpc::status::message_and_hint;
+use pilothouse_rpc::status::{NO_LEADER, message_and_hint};
 use pilothouse_tls::Security;
 
 /// Most times that a request is forwarded: once to the leader, once more if leadership moved meanwhile, and once after
@@ -25,9 +29,9 @@ use pilothouse_tls::Security;
 const HOPS_MAX: u32 = 3;
 /// Longest wait for the confirmation that this controller leads and has applied everything.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(2);
-/// Longest wait for a leader before a change is rejected. An election takes less, and without a majority waiting does
-/// not help.
-const LEADER_WITHIN: Duration = Duration::from_secs(4);
+/// Longest wait for a leader that can write, before a change is rejected. An election takes less, and without a
+/// majority waiting does not help.
+pub(super) const LEADER_WITHIN: Duration = Duration::from_secs(4);
 /// A controller that receives a forwarded request but does not lead waits this long to become the leader, before it
 /// forwards the request further. A handover takes a fraction of this time.
 const LEADS_WITHIN: Duration = Duration::from_millis(500);
@@ -119,21 +123,20 @@ impl Leader {
         attempt: impl Fn() -> F,
     ) -> Option<T> {
         let deadline = Instant::now() + within;
-        for round in 0.. {
+        let mut round = 0;
+        loop {
             let asked = self.node.status().leader;
-            match timeout_at(deadline, attempt()).await {
-                Ok(None) => {}
-                Ok(decided) => return decided,
-                Err(_) => return None,
+            if let Some(decided) = timeout_at(deadline, attempt()).await.ok()? {
+                return Some(decided);
             }
             let pause = delay(Backoff::PEER, round, self.node.random());
-            if Instant::now() + pause >= deadline {
+            let has_moved = timeout_at(deadline.min(Instant::now() + pause), self.moved_from(asked)).await;
+            if Instant::now() >= deadline {
                 return None;
             }
-            // Retry at once when another leader is known, and after the pause in any case.
-            let _ = timeout(pause, self.moved_from(asked)).await;
+            // The failures of one leader say nothing about the next.
+            round = if has_moved.is_ok() { 0 } else { round + 1 };
         }
-        None
     }
 
     /// Waits until a leader other than this one is known.
@@ -143,17 +146,57 @@ impl Leader {
             .await;
     }
 
+    /// The leader of a term after this one, if it is known by the deadline.
+    pub(super) async fn elected_after(&self, term: u64, deadline: Instant) -> Option<ControllerId> {
+        let elected = self.node.await_status(|raft| raft.term > term && has_leader(raft));
+        timeout_at(deadline, elected).await.ok()?.leader
+    }
+
     /// Confirms that this controller leads, so that later reads show everything that the cluster has agreed on.
     pub(super) async fn confirm(&self) -> Result<(), AdminError> {
-        self.node.read_barrier(CONFIRMED_WITHIN).await.map_err(unproposed)
+        // A read that timed out has changed nothing.
+        let repeatable = |error| match error {
+            ProposeError::Deadline { .. } => ProposeError::NoQuorum,
+            error => error,
+        };
+        self.with_lease(|| Box::pin(self.node.read_barrier(CONFIRMED_WITHIN).map_err(repeatable)))
+            .await
+    }
+
+    /// Writes an operator's decision, and waits until it is applied.
+    pub(super) async fn propose(&self, change: Change) -> Result<(LogPosition, Outcome), AdminError> {
+        self.with_lease(|| self.node.propose(change.clone())).await
+    }
+
+    /// Repeats an attempt while this leader has no lease, which a slow disk or a busy machine causes for a moment. Such
+    /// an attempt has written nothing.
+    pub(super) async fn with_lease<'a, T>(
+        &self,
+        attempt: impl Fn() -> BoxFuture<'a, Result<T, ProposeError>>,
+    ) -> Result<T, AdminError> {
+        let deadline = Instant::now() + LEADER_WITHIN;
+        loop {
+            match attempt().await {
+                Err(ProposeError::NoQuorum) if Instant::now() < deadline => {}
+                outcome => return outcome.map_err(unproposed),
+            }
+            // The pause does not grow: the attempt is local, and the lease may be short again.
+            tokio::time::sleep(delay(Backoff::PEER, 0, self.node.random())).await;
+        }
     }
 
     /// Waits until this controller has applied everything that the leader had applied when asked, and returns that
-    /// index.
+    /// index. If that leader is lost, it asks the next one.
     pub(super) async fn catch_up(&self, within: Duration) -> Result<u64, AdminError> {
-        timeout(within, self.catch_up_now(within))
-            .await
-            .unwrap_or(Err(AdminError::NoLeader))
+        let deadline = Instant::now() + within;
+        let next_leader_by = deadline.min(Instant::now() + LEADER_WITHIN);
+        loop {
+            let term = self.node.status().term;
+            match timeout_at(deadline, self.catch_up_now(within)).await {
+                Ok(Err(_)) if self.elected_after(term, next_leader_by).await.is_some() => {}
+                outcome => return outcome.unwrap_or(Err(AdminError::NoLeader)),
+            }
+        }
     }
 
     async fn catch_up_now(&self, within: Duration) -> Result<u64, AdminError> {
@@ -190,8 +233,8 @@ impl Leader {
     }
 
     /// Where a change is served, which the leader records with its operator. During an election, this waits for the
-    /// outcome, for a limited time.
-    pub(super) async fn place_of(&self, origin: &Origin) -> Result<Place, AdminError> {
+    /// outcome until the deadline.
+    pub(super) async fn place_of(&self, origin: &Origin, deadline: Instant) -> Result<Place, AdminError> {
         if let Err(AdminError::NotMember) = self.place(origin.hops) {
             return Err(AdminError::NotMember);
         }
@@ -204,10 +247,7 @@ impl Leader {
             let _ = timeout(LEADS_WITHIN, moved).await;
         }
         // If there is still no leader after that, `place` returns the error.
-        let settled = self
-            .node
-            .await_status(|raft| raft.leads() || (raft.leader.is_some() && raft.leader != raft.id));
-        let _ = timeout(LEADER_WITHIN, settled).await;
+        let _ = timeout_at(deadline, self.node.await_status(has_leader)).await;
         match self.place(origin.hops)? {
             Place::There(leader, _) => Ok(Place::There(leader, Box::new(self.client_for(leader, origin)?))),
             Place::Here => Ok(Place::Here),
@@ -292,23 +332,24 @@ impl Leader {
         let caught_up: BTreeSet<_> = self.node.status().caught_up(LIVE_WITHIN).collect();
         self.node.read(|state| &caught_up - &state.drained)
     }
+}
 
-    /// The live voter that has caught up the furthest, other than this controller. A drained one comes last.
-    pub(super) fn successor(&self) -> Option<ControllerId> {
-        let raft = self.node.status();
-        let voters = self
-            .node
-            .read(|state| state.membership.as_ref().map(|applied| applied.membership.voters()))?;
-        let drained = self.node.read(|state| state.drained.clone());
-        let fit = |id: &ControllerId| Some(*id) != raft.id && voters.contains(id);
-        raft.live(LIVE_WITHIN)
-            .filter(fit)
-            .min_by_key(|id| (drained.contains(id), raft.lag_entries(*id).unwrap_or(u64::MAX)))
+/// The vote of a leader that has stepped down still names it.
+fn has_leader(raft: &Status) -> bool {
+    raft.leads() || (raft.leader.is_some() && raft.leader != raft.id)
+}
+
+/// Whether a request failed because the leader was lost, so that the next one may serve it.
+pub(super) fn lost_its_leader(error: &AdminError) -> bool {
+    match error {
+        AdminError::NoLeader | AdminError::LeaderUnreachable { .. } | AdminError::TooManyHops { .. } => true,
+        AdminError::Forwarded(error) => error.reason == NO_LEADER,
+        _ => false,
     }
 }
 
 /// The error for a proposal that was not written.
-pub(super) fn unproposed(error: ProposeError) -> AdminError {
+fn unproposed(error: ProposeError) -> AdminError {
     match error {
         ProposeError::NotRunning { .. } => AdminError::NotMember,
         ProposeError::TooLarge { .. } => AdminError::Invalid {

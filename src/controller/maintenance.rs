@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::leader::{LIVE_WITHIN, Leader, unproposed};
+use super::leader::{LIVE_WITHIN, Leader};
 use super::list_publisher::send_away;
 use super::peers;
 use super::sessions::{GATHER_WITHIN, Sessions};
@@ -130,9 +130,7 @@ pub(super) async fn drain(
         check_reach(sessions, id).await?;
     }
     if !dry_run {
-        node.propose(Change::Drain { controller: id, lift })
-            .await
-            .map_err(unproposed)?;
+        leader.propose(Change::Drain { controller: id, lift }).await?;
     }
     Ok(ChangePlan {
         steps: vec![step],

@@ -16,7 +16,7 @@ pub(super) use self::progress::pass_on;
 use self::progress::{ProgressReporter, Report, describe, failed};
 use super::audit::{Action, Audit, outcome};
 use super::endorsing::Endorsing;
-use super::leader::{LIVE_WITHIN, Leader, Origin, forwarded};
+use super::leader::{LEADER_WITHIN, LIVE_WITHIN, Leader, Origin, forwarded};
 
 use super::maintenance::{check_reach, membership, tolerance};
 use super::peers;
@@ -134,7 +134,7 @@ impl MembershipChanges {
         let (mut turn, action) = (Some(turn), Action::of(&asked));
         let end = match change.make(asked, &origin, &mut turn).await {
             Ok(End::Done(member)) => Ok(change.done(member).await),
-            // The first step handed leadership to another controller, which does the rest.
+            // Leadership has moved to a controller that does the rest.
             Ok(End::HandedOver(leader)) => {
                 drop(turn);
                 return self.continue_on(leader, wire, &origin, reporter).await;
@@ -194,14 +194,18 @@ impl MembershipChange<'_> {
         origin: &Origin,
         turn: &mut Option<OwnedMutexGuard<()>>,
     ) -> Result<End, AdminError> {
-        let action = Action::of(&asked);
-        let (request, _) = self.prepare(asked).await?;
-        // A change has several steps, and this controller may not live to see the last.
-        self.changes.audit.record(origin, action, "started".into()).await;
-        // Planned again, because a member may have failed while this one waited for its disk.
-        if let Some(next) = self.run_steps(self.plan(&request)?).await? {
-            return Ok(End::HandedOver(next));
-        }
+        let (term, deadline) = (self.node().status().term, Instant::now() + LEADER_WITHIN);
+        let request = match self.prepare_and_run(asked, origin).await {
+            Ok((request, None)) => request,
+            Ok((_, Some(next))) => return Ok(End::HandedOver(next)),
+            // Nothing was changed, so the next leader can make the whole change.
+            Err(AdminError::NoLeader) => {
+                *turn = None;
+                let next = self.changes.leader.elected_after(term, deadline).await;
+                return next.map(End::HandedOver).ok_or(AdminError::NoLeader);
+            }
+            Err(error) => return Err(error),
+        };
         let voters = self.node().read(membership).voters().len();
         if !promoted(&request).is_empty() && voters.is_multiple_of(2) {
             let fewer = voters.saturating_sub(1);
@@ -218,6 +222,21 @@ impl MembershipChange<'_> {
             self.await_caught_up(id).await.map_err(|why| added_but(id, why))?;
         }
         Ok(End::Done(id))
+    }
+
+    /// Returns the request, and the new leader if the first step has handed leadership over.
+    async fn prepare_and_run(
+        &self,
+        asked: RequestedChange,
+        origin: &Origin,
+    ) -> Result<(Request, Option<ControllerId>), AdminError> {
+        let action = Action::of(&asked);
+        let (request, _) = self.prepare(asked).await?;
+        // A change has several steps, and this controller may not live to see the last.
+        self.changes.audit.record(origin, action, "started".into()).await;
+        // Planned again, because a member may have failed while this one waited for its disk.
+        let next = self.run_steps(self.plan(&request)?).await?;
+        Ok((request, next))
     }
 
     /// Everything before the first step. It changes nothing.
@@ -310,12 +329,14 @@ impl MembershipChange<'_> {
         for step in &plan.steps {
             let what = describe(step, absent);
             self.reporter.report(what.clone()).await;
+            let is_unchanged = precondition == plan.precondition;
+            let failure = |why| match why {
+                ChangeError::NotLeader { .. } if is_unchanged => AdminError::NoLeader,
+                why => failed(&what, &why),
+            };
             match step {
                 Step::HandOver { to } => {
-                    self.node()
-                        .transfer_leadership(*to)
-                        .await
-                        .map_err(|why| failed(&what, &why))?;
+                    self.node().transfer_leadership(*to).await.map_err(failure)?;
                     return Ok(Some(*to));
                 }
                 Step::NotifyRemoved(member) => {
@@ -336,7 +357,7 @@ impl MembershipChange<'_> {
                         })?;
                     }
                     let done = self.execute(step, precondition).await;
-                    precondition = done.map_err(|why| failed(&what, &why))?;
+                    precondition = done.map_err(failure)?;
                 }
             }
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::RunningController;
 use super::serving::Stage;
+use pilothouse_raft::ChangeError;
 
 /// Longest stop, after which a service manager may kill the process. A longer `drain_s` is added to it.
 pub const STOP_WITHIN: Duration = Duration::from_secs(8);
@@ -34,14 +35,11 @@ impl RunningController {
     }
 
     async fn hand_over(&self) {
-        let leads = self.controller.node.status().leads();
-        let Some(to) = self.controller.leader.successor().filter(|_| leads) else {
-            return;
-        };
-        match tokio::time::timeout(HAND_OVER_WITHIN, self.controller.node.transfer_leadership(to)).await {
-            Ok(Ok(())) => tracing::info!(%to, "stopping: leadership handed over"),
-            Ok(Err(error)) => tracing::warn!(%to, %error, "stopping: leadership was not handed over"),
-            Err(_) => tracing::warn!(%to, "stopping: leadership was not handed over in time"),
+        match tokio::time::timeout(HAND_OVER_WITHIN, self.controller.node.hand_over([].into())).await {
+            Ok(Ok(to)) => tracing::info!(%to, "stopping: leadership handed over"),
+            Ok(Err(ChangeError::NotLeader { .. } | ChangeError::NotRunning { .. } | ChangeError::NoSuccessor)) => {}
+            Ok(Err(error)) => tracing::warn!(%error, "stopping: leadership was not handed over"),
+            Err(_) => tracing::warn!("stopping: leadership was not handed over in time"),
         }
     }
 

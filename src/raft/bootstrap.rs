@@ -7,7 +7,6 @@
 //! founder continues where it stopped. If it finds any trace of another cluster, it does not form one.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use tokio::time::Duration;
 
@@ -74,7 +73,7 @@ impl Node {
         settings.check()?;
         directory.check_owner(settings.id, None)?;
         let node = Self {
-            inner: Arc::new(NodeInner::new(settings, directory, seams)?),
+            inner: NodeInner::new(settings, directory, seams)?.into(),
         };
         if node.me().is_blank() {
             log_blank(&node);

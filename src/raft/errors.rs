@@ -94,6 +94,8 @@ pub enum ChangeError {
     NotHere,
     #[error("this controller {reason}")]
     NotRunning { reason: &'static str },
+    #[error("no other voter is live and caught up")]
+    NoSuccessor,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

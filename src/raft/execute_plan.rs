@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError};
 use openraft::raft::ChangeMembershipRequest;
 use openraft::{ChangeMembers, Precondition};
@@ -13,17 +14,18 @@ use super::codec::{log_id_at, position};
 use super::errors::{ChangeError, PeerError};
 use super::network::discovery;
 use super::node::{Node, STOPPED};
-use super::types::TypeConfig;
+use super::node_inner::RaftHandle;
+use super::types::{LogId, TypeConfig};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, Incarnation};
-use pilothouse_domain::membership::{Member, Role};
-use pilothouse_domain::membership_change::{CAUGHT_UP_LAG_ENTRIES_MAX, Step};
+use pilothouse_domain::membership::Member;
+use pilothouse_domain::membership_change::Step;
 use pilothouse_domain::state::LogPosition;
 
 /// Longest time for one membership change, including both of its entries.
 const CHANGE_MS_MAX: u64 = 10_000;
-/// How much of that time a leader waits for its lease. A busy machine loses it for a moment without an election, which
-/// would leave a plan half done.
+/// How long a leader waits for its lease before each entry. A busy machine loses it for a moment without an election,
+/// which would leave a plan half done.
 const LEASE_WAIT_MS_MAX: u64 = 4_000;
 /// How often the change is tried meanwhile.
 const LEASE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -44,7 +46,15 @@ type MemberChanges = ChangeMembers<u64, Member>;
 impl Node {
     /// Executes one step of a membership plan. `last` is the position of the last membership entry; the step fails if
     /// there is a newer one. Returns the position afterwards: the precondition of the next step.
-    pub async fn execute_step(&self, step: &Step, last: LogPosition) -> Result<LogPosition, ChangeError> {
+    pub fn execute_step<'a>(
+        &'a self,
+        step: &'a Step,
+        last: LogPosition,
+    ) -> BoxFuture<'a, Result<LogPosition, ChangeError>> {
+        Box::pin(self.execute(step, last))
+    }
+
+    async fn execute(&self, step: &Step, last: LogPosition) -> Result<LogPosition, ChangeError> {
         match step {
             Step::HandOver { to } => self.transfer_leadership(*to).await.map(|()| last),
             Step::AddLearner(member) => {
@@ -70,42 +80,6 @@ impl Node {
             Step::NotifyRemoved(_) => Err(ChangeError::NotHere),
         }
     }
-
-    /// Transfers leadership to a live, caught-up voter, and waits until it leads.
-    pub async fn transfer_leadership(&self, to: ControllerId) -> Result<(), ChangeError> {
-        let raft = self.running().map_err(|reason| ChangeError::NotRunning { reason })?;
-        let now = self.status();
-        if !now.leads() {
-            return Err(ChangeError::NotLeader { leader: now.leader });
-        }
-        if now.id == Some(to) {
-            return Ok(());
-        }
-        let voter = self.read(|state| {
-            let members = state.membership.as_ref().map(|applied| &applied.membership);
-            members.is_some_and(|members| members.member(to).is_some() && members.role(to) == Role::Voter)
-        });
-        let unfit = |reason| Err(ChangeError::UnfitSuccessor { to, reason });
-        if !voter {
-            return unfit("does not vote");
-        }
-        let lease = Duration::from_millis(self.settings().election_max_ms);
-        if !now.live(lease).any(|id| id == to) {
-            return unfit("does not answer");
-        }
-        if now.lag_entries(to).is_none_or(|lag| lag > CAUGHT_UP_LAG_ENTRIES_MAX) {
-            return unfit("is not caught up");
-        }
-        let stopped = |_| ChangeError::NotRunning { reason: STOPPED };
-        raft.trigger().transfer_leader(to.get()).await.map_err(stopped)?;
-        let timeout = self.settings().leader_change_timeout();
-        let settled = self.await_status(|status| status.leader.is_some() && status.leader != now.id);
-        match tokio::time::timeout(timeout, settled).await {
-            Ok(status) if status.leader == Some(to) => Ok(()),
-            Ok(_) => unfit("lost the election to another voter"),
-            Err(_) => Err(ChangeError::Deadline { deadline: timeout }),
-        }
-    }
 }
 
 fn one(member: &Member) -> BTreeMap<u64, Member> {
@@ -116,29 +90,65 @@ fn one(member: &Member) -> BTreeMap<u64, Member> {
 async fn change(node: &Node, members: MemberChanges, last: LogPosition) -> Result<LogPosition, ChangeError> {
     let raft = node.running().map_err(|reason| ChangeError::NotRunning { reason })?;
     let _changing = node.inner.changing.read().await;
-    let lease_deadline = Instant::now() + Duration::from_millis(LEASE_WAIT_MS_MAX);
-    let task = node.runtime().spawn(async move {
-        loop {
-            // It also keeps a repetition from changing the membership twice.
-            let guard = Precondition::LastMembershipLogId {
-                last_membership_log_id: Some(log_id_at(last)),
-            };
-            let request = ChangeMembershipRequest::<TypeConfig>::new(members.clone(), true).with_preconditions([guard]);
-            match raft.change_membership_with_payload(request).await.map_err(change_error) {
-                Ok(outcome) => return Ok(position(outcome.uniform.log_id())),
-                Err(ChangeError::NoQuorum) if Instant::now() < lease_deadline => {
-                    tokio::time::sleep(LEASE_RETRY_INTERVAL).await;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    });
+    let task = node.runtime().spawn(write_change(raft, members, log_id_at(last)));
     let deadline = Duration::from_millis(CHANGE_MS_MAX);
     match tokio::time::timeout(deadline, task).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) => Err(ChangeError::NotRunning { reason: STOPPED }),
         Err(_) => Err(ChangeError::Deadline { deadline }),
     }
+}
+
+/// Writes the entries of a change, if the newest membership is still that of entry `last`.
+async fn write_change(raft: RaftHandle, members: MemberChanges, last: LogId) -> Result<LogPosition, ChangeError> {
+    let error = match write_with_lease(&raft, &members, last).await {
+        Ok(position) => return Ok(position),
+        Err(error) => error,
+    };
+    let Some(joint) = own_joint_entry(&raft, &members, last).await else {
+        return Err(error);
+    };
+    // A joint entry that takes longer than the lease to commit is followed by a rejected second entry.
+    let finished = match error {
+        ChangeError::NoQuorum => write_with_lease(&raft, &MemberChanges::AddVoterIds([].into()), joint).await,
+        error => Err(error),
+    };
+    finished.map_err(|error| match error {
+        ChangeError::NotLeader { leader } => ChangeError::Unknown { leader },
+        error => error,
+    })
+}
+
+/// Repeats a change while the leader has no lease and has written nothing of it.
+async fn write_with_lease(raft: &RaftHandle, members: &MemberChanges, last: LogId) -> Result<LogPosition, ChangeError> {
+    let deadline = Instant::now() + Duration::from_millis(LEASE_WAIT_MS_MAX);
+    loop {
+        let guard = Precondition::LastMembershipLogId {
+            last_membership_log_id: Some(last),
+        };
+        let request = ChangeMembershipRequest::<TypeConfig>::new(members.clone(), true).with_preconditions([guard]);
+        match raft.change_membership_with_payload(request).await.map_err(change_error) {
+            Ok(outcome) => return Ok(position(outcome.uniform.log_id())),
+            Err(ChangeError::NoQuorum)
+                if Instant::now() < deadline && own_joint_entry(raft, members, last).await.is_none() =>
+            {
+                tokio::time::sleep(LEASE_RETRY_INTERVAL).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// The newest membership entry, if it follows `last` and is the joint entry on the way to these voters.
+async fn own_joint_entry(raft: &RaftHandle, members: &MemberChanges, last: LogId) -> Option<LogId> {
+    let MemberChanges::ReplaceAllVoters(voters) = members else {
+        return None;
+    };
+    // The metrics may not show the entry yet.
+    let newest = raft.with_raft_state(|state| state.membership_state.effective().clone());
+    let newest = newest.await.ok()?;
+    let is_own = matches!(newest.get_joint_config().as_slice(), [_, next] if next == voters);
+    newest.log_id().filter(|entry| is_own && *entry != last)
 }
 
 fn change_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ChangeError {

@@ -14,6 +14,7 @@
 //! | `bootstrap` | starts a node; how a blank controller forms or joins a cluster |
 //! | `leader_loop` | what a leader does periodically |
 //! | `succession` | replaces a leader that crashed when its lease ends |
+//! | `leadership_transfer` | transfers leadership to another voter |
 //! | `handover` | a leader without a working disk or a quorum transfers leadership |
 //! | [`settings`] | settings of a node, and the dependencies that tests replace |
 //! | [`status`], [`errors`] | the current Raft status, and the errors of this module |
@@ -46,6 +47,7 @@ mod execute_plan;
 mod handover;
 pub mod identity;
 mod leader_loop;
+mod leadership_transfer;
 mod level_trial;
 mod lifecycle;
 pub mod links;

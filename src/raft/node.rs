@@ -20,7 +20,7 @@ use super::links::{Links, timing_to_wire};
 use super::network::dial::{self, Dial};
 use super::network::discovery;
 use super::network::peer_channel::{ChannelPool, Traffic};
-use super::node_inner::{NodeInner, RaftHandle};
+use super::node_inner::{RaftHandle, SharedInner};
 use super::peer_record::PeerRecord;
 use super::settings::{Bootstrap, NodeSettings};
 use super::state_machine::ListDefect;
@@ -46,7 +46,7 @@ pub(super) const STOPPED: &str = "has stopped";
 
 #[derive(Clone)]
 pub struct Node {
-    pub(super) inner: Arc<NodeInner>,
+    pub(super) inner: SharedInner,
 }
 
 impl Node {

@@ -1,5 +1,7 @@
 //! The state that all clones of a `Node` share. It does not know the tasks that act on it.
 
+use std::borrow::Borrow;
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use openraft::Raft;
@@ -27,6 +29,26 @@ pub(super) const TRIALS_MAX: usize = 1;
 
 /// openraft's handle with our types.
 pub(super) type RaftHandle = Raft<TypeConfig, StateMachine>;
+
+/// [`NodeInner`] behind a trait object, which is `Send` by its type. Otherwise the compiler proves that through all of
+/// openraft's types, again for each future that holds a node. For the same reason, a node boxes its futures that use
+/// openraft.
+#[derive(Clone)]
+pub(super) struct SharedInner(Arc<dyn Borrow<NodeInner> + Send + Sync>);
+
+impl From<NodeInner> for SharedInner {
+    fn from(inner: NodeInner) -> Self {
+        Self(Arc::new(inner))
+    }
+}
+
+impl Deref for SharedInner {
+    type Target = NodeInner;
+
+    fn deref(&self) -> &NodeInner {
+        (*self.0).borrow()
+    }
+}
 
 pub(super) struct NodeInner {
     pub(super) settings: NodeSettings,

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use openraft::LinearizerOption;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 
@@ -23,7 +24,11 @@ const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Node {
     /// Proposes a change, and waits until this controller has applied it.
-    pub async fn propose(&self, change: Change) -> Result<(LogPosition, Outcome), ProposeError> {
+    pub fn propose(&self, change: Change) -> BoxFuture<'_, Result<(LogPosition, Outcome), ProposeError>> {
+        Box::pin(self.propose_in_time(change))
+    }
+
+    async fn propose_in_time(&self, change: Change) -> Result<(LogPosition, Outcome), ProposeError> {
         let raft = self.running().map_err(|reason| ProposeError::NotRunning { reason })?;
         let command = EncodedCommand::from(Command {
             time_ms: self.clock_ms(),
@@ -85,10 +90,10 @@ impl Node {
 
     /// Confirms that this controller leads, and waits until it has applied everything that was committed when this was
     /// called. A read afterwards is not stale.
-    pub async fn read_barrier(&self, deadline: Duration) -> Result<(), ProposeError> {
-        let raft = self.running().map_err(|reason| ProposeError::NotRunning { reason })?;
-        let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(deadline);
-        let barrier = async {
+    pub fn read_barrier(&self, deadline: Duration) -> BoxFuture<'_, Result<(), ProposeError>> {
+        let barrier = async move {
+            let raft = self.running().map_err(|reason| ProposeError::NotRunning { reason })?;
+            let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(deadline);
             let position = match raft.get_read_linearizer(option).await {
                 Ok(position) => position,
                 Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
@@ -102,9 +107,10 @@ impl Node {
             let stopped = |_| ProposeError::NotRunning { reason: STOPPED };
             position.await_ready(&raft).await.map(drop).map_err(stopped)
         };
-        tokio::time::timeout(deadline, barrier)
-            .await
-            .unwrap_or(Err(ProposeError::Deadline { deadline }))
+        Box::pin(async move {
+            let confirmed = tokio::time::timeout(deadline, barrier).await;
+            confirmed.unwrap_or(Err(ProposeError::Deadline { deadline }))
+        })
     }
 }
 

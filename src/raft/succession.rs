@@ -30,7 +30,7 @@ pub(super) async fn run(node: Node, raft: RaftHandle) {
 fn lost_leader(node: &Node) -> Option<(Instant, u32)> {
     let status = node.status();
     let (leader, me) = (status.leader?, status.id?);
-    let voters = node.read(|state| Some(state.membership.as_ref()?.membership.voters()))?;
+    let voters = node.voters();
     let earlier = voters.iter().filter(|id| **id != leader && **id < me).count();
     let is_candidate = leader != me && voters.contains(&me);
     is_candidate.then_some((node.inner.contact.at()?, u32::try_from(earlier).unwrap_or(u32::MAX)))

@@ -177,7 +177,14 @@ impl AdminClient {
 
     /// Returns the builds of all members, the feature level, and what prevents raising it.
     pub async fn upgrade(&mut self, request: UpgradeRequest) -> Result<UpgradeResponse, ClientError> {
-        self.ask_all(request, call!(upgrade)).await
+        if !request.plan {
+            return self.ask_all(request, call!(upgrade)).await;
+        }
+        // A plan starts a trial on every member, and a member runs one at a time. So it goes to the best controller only.
+        if self.targets.len() > 1 {
+            self.status().await?;
+        }
+        self.ask(request, call!(upgrade)).await
     }
 
     /// Raises the feature level. The last progress message contains `done`.

@@ -16,6 +16,8 @@ use pilothouse_domain::upgrade::Blocker;
 
 /// The reason with which a controller rejects a request that its leader does not know yet.
 pub const LEADER_TOO_OLD: &str = "leader_too_old";
+/// The reason of a request that found no leader with a majority.
+pub const NO_LEADER: &str = "no_leader";
 const REASON: &str = "pilothouse-reason";
 const HINT: &str = "pilothouse-hint";
 
@@ -152,7 +154,7 @@ impl From<RegisterError> for Status {
             RegisterError::Refused(why) => registration_refused(&why),
             RegisterError::NoLeader { .. } => refusal(
                 Code::Unavailable,
-                "no_leader",
+                NO_LEADER,
                 message,
                 "repeat the same registration, which is safe; `pilothouse cluster status` shows the leader",
             ),
@@ -275,7 +277,7 @@ impl From<AdminError> for Status {
             AdminError::Invalid { .. } => (InvalidArgument, "invalid", ""),
             AdminError::NoLeader => (
                 Unavailable,
-                "no_leader",
+                NO_LEADER,
                 "try again in a moment; if this continues, a majority of the voters is down: start them",
             ),
             AdminError::NotMember => (

@@ -299,33 +299,23 @@ async fn closes_a_connection_whose_peer_accepts_no_data() {
     connection.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn delays_only_the_identity_that_connects_too_often() {
     let pace = Rate {
         burst: 2,
         every_ms: 200,
     };
     let connections = Connections::new(Limits::of(16).with_pace(pace), Counter::default());
-    let began = std::time::Instant::now();
-    let mut open = Vec::new();
+    let (began, mut open) = (tokio::time::Instant::now(), Vec::new());
     for caller in ["edge-1", "edge-1", "edge-2", "edge-2"].map(router) {
         open.push(through(&connections, caller).await);
     }
-    assert!(
-        began.elapsed() < Duration::from_millis(150),
-        "both have two at once: {:?}",
-        began.elapsed()
-    );
-    open.push(through(&connections, router("edge-1")).await);
-    assert!(
-        began.elapsed() >= Duration::from_millis(150),
-        "the third waits: {:?}",
-        began.elapsed()
-    );
     for plain in [Caller::Plain, Caller::Local(0), Caller::Anonymous] {
-        let (before, _) = (std::time::Instant::now(), through(&connections, plain).await);
-        assert!(before.elapsed() < Duration::from_millis(150));
+        through(&connections, plain).await;
     }
+    assert_eq!(began.elapsed(), Duration::ZERO, "both have two at once");
+    open.push(through(&connections, router("edge-1")).await);
+    assert!(began.elapsed() >= Duration::from_millis(200), "the third waits");
 }
 
 #[tokio::test]

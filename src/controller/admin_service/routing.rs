@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
 use super::{ADMIN_REQUEST_BYTES_MAX, AdminService, SHOW_WITHIN};
 use crate::audit::Action;
 use crate::guard::caller;
-use crate::leader::{Location, Origin, Place, forwarded};
+use crate::leader::{LEADER_WITHIN, Location, Origin, Place, forwarded, lost_its_leader};
 use crate::view::View;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::ids::ControllerId;
@@ -46,7 +49,7 @@ pub(super) fn origin<T>(request: &Request<T>) -> Origin {
 }
 
 /// The error of a leader for a request that its build may not know.
-pub(super) fn forwarded_newer(leader: ControllerId, error: ClientError) -> AdminError {
+fn forwarded_newer(leader: ControllerId, error: ClientError) -> AdminError {
     match error {
         ClientError::Refused {
             code: Code::Unimplemented,
@@ -62,23 +65,50 @@ impl AdminService {
         AdminServer::new(self).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX)
     }
 
+    /// Serves a request `here` if this controller leads, or else forwards it. If that leader hands over or is lost, the
+    /// next one gets the request, which must be safe to repeat.
+    pub(super) async fn on_leader<'a, T>(
+        &self,
+        origin: &Origin,
+        there: impl Fn(ControllerId, AdminClient) -> BoxFuture<'a, Result<T, ClientError>>,
+        here: impl Fn() -> BoxFuture<'a, Result<T, AdminError>>,
+    ) -> Result<T, Status> {
+        let deadline = Instant::now() + LEADER_WITHIN;
+        loop {
+            let place = self.leader.place_of(origin, deadline).await?;
+            let term = self.leader.node().status().term;
+            let outcome = match place {
+                Place::There(id, client) => there(id, *client).await.map_err(|error| forwarded_newer(id, error)),
+                Place::Here => here().await,
+            };
+            if !outcome.as_ref().is_err_and(lost_its_leader)
+                || self.leader.elected_after(term, deadline).await.is_none()
+            {
+                return Ok(outcome?);
+            }
+        }
+    }
+
     /// Serves an operator's decision on the leader, where it is recorded, or forwards it.
     pub(super) async fn decide<T, There, Here>(
         &self,
         origin: Origin,
         action: Action,
-        there: impl FnOnce(AdminClient) -> There,
-        here: impl FnOnce(Self) -> Here,
+        there: impl FnOnce(AdminClient) -> There + Clone,
+        here: impl FnOnce(Self) -> Here + Clone,
     ) -> Result<T, Status>
     where
         T: Send + 'static,
-        There: Future<Output = Result<T, ClientError>>,
+        There: Future<Output = Result<T, ClientError>> + Send + 'static,
         Here: Future<Output = Result<T, AdminError>> + Send + 'static,
     {
-        match self.leader.place_of(&origin).await? {
-            Place::There(leader, client) => Ok(there(*client).await.map_err(|error| forwarded_newer(leader, error))?),
-            Place::Here => Ok(self.audit.run(origin, action, here(self.clone())).await?),
-        }
+        let here = || {
+            self.audit
+                .run(origin.clone(), action.clone(), here.clone()(self.clone()))
+                .boxed()
+        };
+        self.on_leader(&origin, |_, client| there.clone()(client).boxed(), here)
+            .await
     }
 
     /// Serves a read on the leader, or else here, with a statement of how current the response is.

@@ -383,7 +383,7 @@ fn profile(file: &RaftFile, problems: &mut Problems) -> Profile {
     })
 }
 
-fn raft(file: &RaftFile, problems: &mut Problems) -> RaftTimes {
+pub(super) fn raft(file: &RaftFile, problems: &mut Problems) -> RaftTimes {
     let Timing {
         heartbeat_ms,
         election_min_ms,

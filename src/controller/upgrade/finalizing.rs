@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Upgrade;
 use crate::audit::{Action, outcome};
-use crate::leader::{Origin, unproposed};
+use crate::leader::Origin;
 use pilothouse_domain::command::{Change, Outcome};
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::upgrade::{Blocker, blockers, newest};
@@ -76,7 +76,7 @@ async fn send_progress(report: &Report, message: String) {
 }
 
 impl Upgrade {
-    /// Raises the level at an operator's request.
+    /// Raises the level at an operator's request. The caller has confirmed that this controller leads.
     pub(crate) async fn finalize(
         self: Arc<Self>,
         request: admin::FinalizeUpgradeRequest,
@@ -105,7 +105,6 @@ impl Upgrade {
         request: admin::FinalizeUpgradeRequest,
         report: &Report,
     ) -> Result<FeatureLevel, AdminError> {
-        self.leader.confirm().await?;
         let deadline = Instant::now() + FINALIZE_WAIT_MAX;
         loop {
             let level = self.await_possible(request, deadline, report).await?;
@@ -177,7 +176,10 @@ impl Upgrade {
         {
             return Ok(current);
         }
-        let position = self.node().take_checkpoint().await.map_err(unproposed)?;
+        let position = self
+            .leader
+            .with_lease(|| Box::pin(self.node().take_checkpoint()))
+            .await?;
         // All members hash at the same time.
         let until = Instant::now() + pilothouse_raft::STATE_HASH_TIMEOUT;
         let unhashed = || AdminError::StepFailed {
@@ -192,7 +194,7 @@ impl Upgrade {
         if !left.is_empty() {
             return Err(AdminError::UpgradeBlocked { level, blockers: left });
         }
-        match self.node().propose(Change::Raise(level)).await.map_err(unproposed)? {
+        match self.leader.propose(Change::Raise(level)).await? {
             (position, Outcome::Raised(level)) => {
                 tracing::info!(level = level.get(), index = position.index, "raised the feature level");
                 Ok(level)

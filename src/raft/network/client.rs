@@ -227,6 +227,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let channel = self.control();
         let message = convert::transfer(&req, channel.header());
+        // Requests for a transfer are a heartbeat apart, and writes wait for them.
+        channel.backoff.reset();
         let call = async {
             let answer = channel.client().transfer_leader(message).await?.into_inner();
             channel.check_answer(answer.from.as_ref())?;

@@ -389,7 +389,7 @@ impl BackoffGate {
     }
 
     /// Lets the next attempt start now. The failure count stays, so the next failure still has a long interval.
-    fn reset(&self) {
+    pub(super) fn reset(&self) {
         if self.lock().retry_at.take().is_some() {
             self.opened.notify_waiters();
         }
