@@ -136,9 +136,9 @@ mod tests {
         assert!(!is_closed(writer.as_fd()));
         drop(reader);
         // The child of another test may have inherited the reader for a moment.
-        let began = std::time::Instant::now();
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
         while !is_closed(writer.as_fd()) {
-            assert!(began.elapsed().as_secs() < 10, "the pipe still counts as open");
+            assert!(std::time::Instant::now() < deadline, "the pipe still counts as open");
         }
     }
 }

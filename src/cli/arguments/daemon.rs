@@ -215,5 +215,10 @@ fn key_value(pair: &str) -> Result<(String, Value), String> {
     let (key, value) = pair
         .split_once('=')
         .ok_or("write it as KEY=VALUE, as in raft.heartbeat_ms=150")?;
-    Ok((key.trim().to_owned(), parse_value(value)))
+    let value = match parse_value(value) {
+        // `10_20` and `0x1f` may be names. Only the key can tell.
+        Value::Number(number) if number.to_string() != value.trim() => value.trim().into(),
+        parsed => parsed,
+    };
+    Ok((key.trim().to_owned(), value))
 }

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::configured::layered;
 use crate::arguments::{ConfigCommand, Output, Role};
-use crate::config_layers::RawConfig;
+use crate::config_layers::{MergedConfig, RawConfig, Setting};
 use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -22,7 +22,7 @@ pub(super) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitS
         None => detect_role(show.config.as_deref())?,
     };
     let settings = match role {
-        Role::Controller => layered::<ControllerFile>(show.config.clone(), show.flags.values())?.settings,
+        Role::Controller => with_timeouts(layered(show.config.clone(), show.flags.values())?),
         Role::Router => layered::<RouterFile>(show.config.clone(), show.flags.values())?.settings,
     };
     let view = EffectiveConfig {
@@ -35,6 +35,20 @@ pub(super) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitS
         (Output::Table, false) => plain(&view),
     })?;
     Ok(ExitStatus::Done)
+}
+
+/// The settings, with the timeouts that the profile determines.
+fn with_timeouts(mut config: MergedConfig<ControllerFile>) -> Vec<Setting> {
+    let times = config.written.raft.times();
+    for setting in &mut config.settings {
+        setting.value = match setting.key.as_str() {
+            "raft.heartbeat_ms" => times.heartbeat_ms.into(),
+            "raft.election_min_ms" => times.election_min_ms.into(),
+            "raft.election_max_ms" => times.election_max_ms.into(),
+            _ => continue,
+        };
+    }
+    config.settings
 }
 
 /// Detects the role of a configuration file: the one that knows more of its keys.

@@ -31,7 +31,7 @@ use pilothouse_tls::ControllerTlsFile;
 /// After a panic, the controller has this long to report the failed task and to stop on its own.
 const PANIC_NAMED_WITHIN: Duration = Duration::from_secs(1);
 /// Output of `controller example-config`.
-pub(super) const EXAMPLE: &str = include_str!("../../../tests/data/example-controller.toml");
+pub(super) const EXAMPLE: &str = include_str!("example-controller.toml");
 
 pub(super) fn dispatch(command: ControllerCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {

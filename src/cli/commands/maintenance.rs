@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::membership::consent;
 use super::reach::{CHANGE_MAX, REPEAT_EVERY, connect, request, within};
+use super::recovering::confirm;
 use super::status;
 use crate::arguments::{Change, Output, Reach};
 use crate::console::Console;
@@ -27,7 +28,7 @@ pub(super) async fn drain(asked: DrainRequest, change: &Change, console: Console
             client.drain(DrainRequest { dry_run, ..asked }).await
         })
     };
-    if !consent(&send(true).await?, change, console)? {
+    if !consent(&send(true).await?, change, confirm, console)? {
         return Ok(ExitStatus::Done);
     }
     let tolerance = send(false).await?.failure_tolerance_after;

@@ -1,5 +1,7 @@
 //! Changes of the membership: their plan, the operator's consent, and their progress.
 
+use std::io::IsTerminal as _;
+
 use super::fleet::converge;
 use super::reach::{CHANGE_MAX, WAIT_MAX, connect, request, within};
 use super::recovering::confirm;
@@ -90,7 +92,7 @@ pub(super) async fn replace(
         plan.steps
             .extend(votes.then(|| "making it a voter once it has caught up".to_owned()));
         plan.steps.push(format!("removing controller {old}"));
-        return consent(&plan, &change, console).map(|_| ExitStatus::Done);
+        return consent(&plan, &change, confirm, console).map(|_| ExitStatus::Done);
     }
     let change = Change { wait: true, ..change };
     // A replacement that was interrupted continues with the controller that it had added.
@@ -126,7 +128,12 @@ const fn lowers(plan: &ChangePlan) -> bool {
 }
 
 /// Shows the plan of a dry run, or asks about one that lowers the failure tolerance. Returns whether to carry it out.
-pub(super) fn consent(plan: &ChangePlan, change: &Change, console: Console) -> Result<bool, Failure> {
+pub(super) fn consent(
+    plan: &ChangePlan,
+    change: &Change,
+    ask: fn(Console) -> Result<(), Failure>,
+    console: Console,
+) -> Result<bool, Failure> {
     if change.dry_run {
         console.data(&match change.reach.output.output {
             Output::Json => json(plan),
@@ -134,9 +141,21 @@ pub(super) fn consent(plan: &ChangePlan, change: &Change, console: Console) -> R
         })?;
     } else if lowers(plan) && !change.yes {
         console.note(&format!("this would mean:\n{}", cluster::plan(plan).trim_end()));
-        confirm(console)?;
+        ask(console)?;
     }
     Ok(!change.dry_run)
+}
+
+/// Scripts for version 0.2 remove and demote without `--yes`, which it does not know.
+fn confirm_on_a_terminal(console: Console) -> Result<(), Failure> {
+    if std::io::stdin().is_terminal() {
+        return confirm(console);
+    }
+    let warning = console.err_paint(Tone::Doubtful, "warning:");
+    console.note(&format!(
+        "{warning} continuing without a confirmation, because stdin is not a terminal"
+    ));
+    Ok(())
 }
 
 async fn is_wanted(asked: &ChangeRequest, change: &Change, console: Console) -> Result<bool, Failure> {
@@ -152,9 +171,9 @@ async fn is_wanted(asked: &ChangeRequest, change: &Change, console: Console) -> 
     {
         Err(ClientError::Refused { reason, .. }) if is_too_old(&reason) && !change.dry_run => {
             console.note("this may lower the failure tolerance, or strand routers: the controllers are too old to say");
-            confirm(console).map(|()| true)
+            confirm_on_a_terminal(console).map(|()| true)
         }
-        plan => consent(&plan?, change, console),
+        plan => consent(&plan?, change, confirm_on_a_terminal, console),
     }
 }
 

@@ -34,7 +34,7 @@ const PROXIES: [&str; 4] = ["ALL_PROXY", "all_proxy", "HTTPS_PROXY", "https_prox
 const SPACE_WANTED_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Output of `router example-config`.
-pub(super) const EXAMPLE: &str = include_str!("../../../tests/data/example-router.toml");
+pub(super) const EXAMPLE: &str = include_str!("example-router.toml");
 
 pub(super) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {

@@ -7,6 +7,7 @@
 mod environment;
 mod error;
 mod keyed;
+mod lenient;
 mod nearest;
 mod origins;
 
@@ -100,28 +101,59 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
         })?;
         overlay(&mut merged, values);
     }
-    let variables = layers.environment.iter().filter_map(|(variable, text)| {
-        Some((
-            environment::key(variable)?,
-            parse_value(text),
-            Origin::Environment(variable.clone()),
-        ))
-    });
-    let flags = layers
-        .flags
-        .iter()
-        .map(|flag| (flag.key.clone(), flag.value.clone(), Origin::Flag(flag.flag.clone())));
-    for (key, value, origin) in variables.chain(flags) {
-        // `a.b` becomes `{a: {b: value}}`.
-        let values = key
-            .rsplitn(KEY_PARTS_MAX, '.')
-            .fold(value, |inner, part| json!({ part: inner }));
-        origins.add(&values, &origin);
-        overlay(&mut merged, values);
+    let mut overrides = overrides(layers);
+    loop {
+        let (mut merged, mut origins) = (merged.clone(), origins.clone());
+        for Override { key, origin, value, .. } in &overrides {
+            // `a.b` becomes `{a: {b: value}}`.
+            let values = key
+                .rsplitn(KEY_PARTS_MAX, '.')
+                .fold(value.clone(), |inner, part| json!({ part: inner }));
+            origins.add(&values, origin);
+            overlay(&mut merged, values);
+        }
+        let (key, value, why) = match keyed::deserialize(&merged) {
+            Ok(written) => return Ok(with_settings(written, &merged, origins)),
+            Err(misfit) => misfit,
+        };
+        let misfit = overrides.iter_mut().rfind(|set| origins::contains(&set.key, &key));
+        match misfit.and_then(|set| Some((set.other_readings.pop()?, set))) {
+            Some((next, set)) => set.value = next,
+            None => return Err(error::explain(&key, value, &why.to_string(), &origins, &known)),
+        }
     }
-    let written = keyed::deserialize(&merged)
-        .map_err(|(key, value, why)| error::explain(&key, value, &why.to_string(), &origins, &known))?;
-    let settings = flatten("", &merged).into_iter();
+}
+
+/// A variable or a flag.
+struct Override {
+    key: String,
+    origin: Origin,
+    value: Value,
+    /// What its text means if the value does not fit the key; the last comes first.
+    other_readings: Vec<Value>,
+}
+
+fn overrides(layers: &Layers) -> Vec<Override> {
+    let variables = layers.environment.iter().filter_map(|(variable, text)| {
+        Some(Override {
+            key: environment::key(variable)?,
+            origin: Origin::Environment(variable.clone()),
+            value: parse_value(text),
+            other_readings: vec![lenient::parse(text)],
+        })
+    });
+    let readings = |text| vec![lenient::parse(text), parse_value(text)];
+    let flags = layers.flags.iter().map(|flag| Override {
+        key: flag.key.clone(),
+        origin: Origin::Flag(flag.flag.clone()),
+        value: flag.value.clone(),
+        other_readings: flag.value.as_str().map(readings).unwrap_or_default(),
+    });
+    variables.chain(flags).collect()
+}
+
+fn with_settings<T>(written: T, merged: &Value, origins: Origins) -> MergedConfig<T> {
+    let settings = flatten("", merged).into_iter();
     let settings = settings
         .map(|(key, value)| Setting {
             origin: origins.exact(&key),
@@ -129,11 +161,11 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
             value,
         })
         .collect();
-    Ok(MergedConfig {
+    MergedConfig {
         written,
         settings,
         origins,
-    })
+    }
 }
 
 fn read(path: &Path) -> Result<ImDocument<String>, LoadError> {

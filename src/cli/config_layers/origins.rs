@@ -73,7 +73,7 @@ impl Origins {
 }
 
 /// Whether `key` is `outer` or in it.
-fn contains(outer: &str, key: &str) -> bool {
+pub(super) fn contains(outer: &str, key: &str) -> bool {
     key.strip_prefix(outer)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }

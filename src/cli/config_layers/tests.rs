@@ -229,3 +229,39 @@ fn variables_of_operator_commands_are_ignored() {
             .is_ok()
     );
 }
+
+#[test]
+fn a_value_that_does_not_fit_as_toml_is_read_as_in_version_0_2() {
+    let case = written("")
+        .env("PILOTHOUSE_SEEDS", "[https://a:7002,https://b:7002]")
+        .env("PILOTHOUSE_LABELS", "{rack=a7}")
+        .env("PILOTHOUSE_NAME", "10_20")
+        .env("PILOTHOUSE_SESSIONS", "03")
+        .flag("members", "--set", "[{id=01}]");
+    let expected = json!({
+        "name": "10_20", "sessions": 3, "seeds": ["https://a:7002", "https://b:7002"], "members": [{ "id": 1 }],
+        "listen": { "peer": null, "http": "h" }, "labels": { "rack": "a7" },
+    });
+    let loaded = case.load().unwrap();
+    assert_eq!(json!(loaded.written), expected);
+    assert_eq!(
+        loaded.origins.of("labels.rack").to_string(),
+        "environment PILOTHOUSE_LABELS"
+    );
+}
+
+#[test]
+fn a_value_that_fits_as_toml_keeps_that_meaning() {
+    let case = written("")
+        .env("PILOTHOUSE_NAME", "[a,b]")
+        .env("PILOTHOUSE_LISTEN__PEER", "'a b'")
+        .env("PILOTHOUSE_LISTEN__HTTP", "01")
+        .flag("sessions", "--set", "0x1f");
+    let File {
+        name, listen, sessions, ..
+    } = case.load().unwrap().written;
+    assert_eq!(
+        json!([name, listen.peer, listen.http, sessions]),
+        json!(["[a,b]", "a b", "01", 31])
+    );
+}

@@ -178,9 +178,9 @@ mod tests {
             .stop()
             .await;
         // The child of another test may have inherited the listener for a moment. No task runs during this wait.
-        let began = std::time::Instant::now();
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
         while let Err(error) = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
-            assert!(began.elapsed().as_secs() < 10, "{error}");
+            assert!(std::time::Instant::now() < deadline, "{error}");
         }
     }
 }
