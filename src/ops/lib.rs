@@ -17,6 +17,7 @@ pub mod log_filter;
 pub mod log_queue;
 pub mod log_throttle;
 pub mod process;
+mod renamed;
 pub mod service_manager;
 
 pub use check::Check;
@@ -25,4 +26,6 @@ pub use http::{HttpService, Incoming, serve};
 pub use latency::Latency;
 pub use liveness::Liveness;
 pub use log_throttle::{KeyedLogThrottle, LogThrottle};
+#[doc(hidden)]
+pub use renamed::*;
 pub use service_manager::{ReadySignal, ServiceStatus};

@@ -25,11 +25,18 @@ use super::status::AgentStatus;
 use super::telemetry::Telemetry;
 use super::{outage_alarm, outputs, status_line};
 use pilothouse_domain::acceptance::HeldList;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::principal::Role;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_net::Resolver;
 use pilothouse_ops::events::{Event, Events};
 use pilothouse_ops::{KeyedLogThrottle, Liveness, ServiceStatus};
 use pilothouse_tls::certificate_monitor::{self, CertificateMetrics};
+
+// Its path in version 0.2.
+#[cfg(feature = "http")]
+#[doc(hidden)]
+pub use crate::run;
 
 /// Delay before a restart after a panic, so that a panic that repeats at once does not cause a busy loop.
 const RESTART: Backoff = Backoff {
@@ -51,6 +58,18 @@ pub enum AgentError {
     /// The task that restarts the agent's parts is gone.
     #[error("the router agent ended unexpectedly: this is a bug; start it again and report it")]
     Ended,
+    #[doc(hidden)]
+    #[deprecated(note = "never returned: the agent starts, raises a condition and retries")]
+    #[error("cannot listen on {at}")]
+    Listen { at: String, source: std::io::Error },
+    #[doc(hidden)]
+    #[deprecated(note = "never returned: the agent starts, raises a condition and retries")]
+    #[error(transparent)]
+    Tls(#[from] pilothouse_tls::CredentialsError),
+    #[doc(hidden)]
+    #[deprecated(note = "never returned: the agent starts, raises a condition and retries")]
+    #[error("the certificate is that of {certificate}, but this is router {id}")]
+    OtherCertificate { certificate: Role, id: RouterId },
 }
 
 /// Dependencies of an [`Agent`] that tests and simulations replace. Use [`AgentParts::default`] otherwise.
@@ -426,3 +445,7 @@ impl AgentRuntime {
         None
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use `AgentParts`")]
+pub type Parts = AgentParts;

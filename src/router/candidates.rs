@@ -206,5 +206,9 @@ impl Circumstances {
     }
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use `KnownControllers`")]
+pub type Known = KnownControllers;
+
 #[cfg(test)]
 mod tests;

@@ -43,6 +43,7 @@ pub mod list_store;
 pub mod metrics;
 mod outage_alarm;
 pub mod outputs;
+mod renamed;
 mod renewing;
 #[cfg(test)]
 mod sequences;
@@ -58,6 +59,8 @@ pub use agent::{Agent, AgentError, AgentParts};
 pub use http::{listen, run};
 pub use outage_alarm::NO_CONTROLLER_AFTER;
 pub use pilothouse_tls::TlsFile;
+#[doc(hidden)]
+pub use renamed::*;
 pub use sessions::{ConnectError, Connected, Connector, TcpConnector, Timing};
 
 /// Version of this build, as routers report it to controllers.

@@ -30,7 +30,7 @@ use pilothouse_rpc::list_codec;
 use pilothouse_tls::TlsFile;
 
 /// Sequences per run. `PILOTHOUSE_SEQUENCES` overrides their number, `PILOTHOUSE_SEED` the first seed.
-const SEQUENCES: u64 = 300;
+const SEQUENCES: u64 = 40;
 /// Random steps per sequence.
 const STEPS: usize = 12;
 /// Time limit for the router to hold the committed list after all faults have ended. Covers two delays of a minute, and

@@ -45,7 +45,7 @@ pub enum BootstrapError {
 impl BootstrapClient {
     /// Accepts any server. The caller must not send secrets.
     pub fn accept_any_server_certificate() -> Result<Self, BootstrapError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::provider::ring();
         Self::with(&provider, ServerTrust::AnyCertificate)
     }
 
@@ -72,7 +72,7 @@ impl BootstrapClient {
             .iter()
             .try_for_each(|issuer| roots.add(issuer.clone()))
             .map_err(unusable)?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::provider::ring();
         let anchors = TrustAnchors::new(domain, &provider, roots, None, None).map_err(BootstrapError::Unusable)?;
         let texts: Vec<String> = trusted
             .iter()

@@ -117,7 +117,7 @@ impl Credentials {
     /// Loads all files and checks that they fit together. Accepts an expired certificate: the peers decide whether it
     /// still counts.
     pub fn load(files: &CredentialFiles) -> Result<Self, CredentialsError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::provider::ring();
         let chain = certificates(&files.certificate)?;
         let at = || files.certificate.clone();
         let leaf = read_leaf(&chain[0]).map_err(|why| CredentialsError::InvalidLeaf { path: at(), why })?;
@@ -178,7 +178,7 @@ impl Credentials {
 
     /// Copies these credentials with another certificate chain and key (both PEM), keeping the trust anchors.
     pub fn with_identity(&self, chain: &str, key: &PrivateKey) -> Result<Self, String> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::provider::ring();
         let chain: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes())
             .collect::<Result<_, _>>()
             .map_err(|why| format!("the certificate is not readable PEM ({why})"))?;

@@ -28,6 +28,7 @@ pub mod endorsement;
 pub mod enrol;
 mod handshake;
 pub mod identity;
+mod provider;
 pub mod renewal;
 pub mod security;
 pub mod store;
@@ -46,3 +47,7 @@ pub use handshake::ListenerKind;
 pub use security::{ControllerConnection, PeerCheck, Security, Stream, expect_controller, failure_kind};
 pub use store::{CredentialStore, Reload};
 pub use validity::{Expiry, Validity};
+
+#[doc(hidden)]
+#[deprecated(note = "use `CredentialsError`")]
+pub type MaterialError = CredentialsError;

@@ -17,7 +17,10 @@ pub use self::offered::{OfferedController, OfferedList};
 pub use self::version::{Digest, DigestScheme, Epoch, ListVersion};
 use super::endpoint::Endpoint;
 use super::ids::{ClusterId, ControllerId, ControllerName, Incarnation, RecoveryId, Zone};
-use super::membership::{Member, Membership, PublicKey, Role};
+use super::membership::{Member, Membership};
+// Also their paths in version 0.2.
+#[doc(hidden)]
+pub use super::membership::{PublicKey, Role};
 
 /// Most controllers in a list. During a joint change, the list contains the members of both configurations.
 pub const CONTROLLERS_MAX: usize = 64;

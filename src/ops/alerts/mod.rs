@@ -43,7 +43,9 @@ use outbox::Outbox;
 use webhook::{PostError, Webhook};
 
 use super::LogThrottle;
-use super::config::AlertsConfig;
+// Also their paths in version 0.2.
+#[doc(hidden)]
+pub use super::config::{AlertsConfig, AlertsFile};
 use super::events::{EventRecord, Events, NumberedEvent, Phase, since_1970};
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_domain::timing::millis;

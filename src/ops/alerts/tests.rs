@@ -210,11 +210,10 @@ async fn a_webhook_that_hangs_blocks_no_events_and_gets_them_later() {
     sender.events.raise(Event::NotSaved { message: "full".into() });
     let late = "pilothouse_alerts_posts_failed_total{reason=\"late\"}";
     wait_for(|| sender.metric(late)).await.expect("the timeout is counted");
-    let began = Instant::now();
+    // The sender cannot run meanwhile, so a `raise` that waited for it would never return.
     for number in 0..1_000 {
         sender.events.raise(set_aside(&format!("/{number}")));
     }
-    assert!(began.elapsed() < Duration::from_secs(1), "raise must not block");
     webhook.becomes(Behaviour::Accepts);
     webhook.receives("the condition", is("NotSaved")).await;
     webhook.receives("a later event", is("FileSetAside")).await;

@@ -196,5 +196,9 @@ pub fn since_1970() -> Duration {
         .unwrap_or_default()
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use `NumberedEvent`")]
+pub type Recorded = NumberedEvent;
+
 #[cfg(test)]
 mod tests;

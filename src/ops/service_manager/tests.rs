@@ -198,6 +198,14 @@ async fn sends_changed_statuses_at_a_limited_rate() {
     manager.receive_until("STATUS=leader", 1).await;
 }
 
+async fn finishes_before_its_timeout(notifier: NotifierHandle) {
+    tokio::time::pause();
+    let began = tokio::time::Instant::now();
+    notifier.finish().await;
+    assert!(LAST_NOTIFICATION_TIMEOUT > began.elapsed());
+    tokio::time::resume();
+}
+
 #[tokio::test]
 async fn a_stopping_daemon_still_sends_watchdog_notifications() {
     let (manager, service_manager) = Manager::new();
@@ -209,9 +217,7 @@ async fn a_stopping_daemon_still_sends_watchdog_notifications() {
     manager.receive_until("STOPPING=1", 1).await;
     let received = manager.receive_until("WATCHDOG=1", 3).await;
     assert_eq!(count(&received, "STOPPING=1"), 0, "it is sent once");
-    let began = Instant::now();
-    notifier.finish().await;
-    assert!(began.elapsed() < LAST_NOTIFICATION_TIMEOUT, "nothing was left to send");
+    finishes_before_its_timeout(notifier).await;
     assert_eq!(count(&manager.receive_rest().await, "STOPPING=1"), 0);
 }
 
@@ -242,9 +248,7 @@ async fn does_not_wait_for_a_manager_that_does_not_read() {
     }
     let (ready, notifier) = service_manager.notify_in_background(CancellationToken::new());
     ready.notify(FakeDaemon::new().status());
-    let began = Instant::now();
-    notifier.finish().await;
-    assert!(began.elapsed() < LAST_NOTIFICATION_TIMEOUT);
+    finishes_before_its_timeout(notifier).await;
     let received = manager.receive_rest().await;
     assert!(received.iter().all(|line| line == "X=1"), "{received:?}");
 }

@@ -298,6 +298,10 @@ fn classify(status: &Status) -> AttemptError {
     }
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use `IssuedCredentials`")]
+pub type Granted = IssuedCredentials;
+
 #[cfg(test)]
 mod tests {
     use super::*;

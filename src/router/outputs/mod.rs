@@ -155,6 +155,10 @@ fn write(path: &Path, view: &ListView, disk: &dyn Disk) -> std::io::Result<()> {
     disk.replace(path, made, &bytes)
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use `ops::command::CommandError`")]
+pub type CommandError = pilothouse_ops::command::CommandError;
+
 #[cfg(test)]
 mod tests {
     use super::*;

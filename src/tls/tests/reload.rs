@@ -26,7 +26,7 @@ async fn next(reports: &mut mpsc::Receiver<Reload>) -> Reload {
         .expect("a report")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follow_finds_a_change_that_came_right_after_opening() {
     let trust = Trust::new();
     let first = issue(&wanted(ROUTER), &trust.routers);
@@ -42,7 +42,7 @@ async fn follow_finds_a_change_that_came_right_after_opening() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn open_with_retry_waits_for_the_end_of_a_replacement() {
     let trust = Trust::new();
     let (first, second) = (
@@ -84,7 +84,7 @@ fn error_names_the_type_of_an_unsupported_key() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn uses_valid_replacements_and_reports_invalid_ones() {
     let trust = Trust::new();
     let first = issue(&wanted(ROUTER), &trust.routers);
@@ -138,7 +138,7 @@ async fn uses_valid_replacements_and_reports_invalid_ones() {
     following.await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keeps_a_valid_certificate_instead_of_one_that_peers_reject() {
     let usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
     let cases = [
@@ -180,7 +180,7 @@ async fn keeps_a_valid_certificate_instead_of_one_that_peers_reject() {
     futures::future::join_all(cases.map(rejects)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn uses_a_renewed_certificate_although_the_own_clock_is_late() {
     let trust = Trust::new();
     let first = issue(&wanted(ROUTER), &trust.routers);
