@@ -8,7 +8,7 @@ cd "$(dirname "$0")/../.."
 if [[ -z ${BINARY:-} ]]; then
     cargo fetch --locked >&2
     source docker/packages/flags.sh
-    cargo build --locked --release --bin pilothouse >&2
+    cargo build --locked --release --package pilothouse >&2
     BINARY=${CARGO_TARGET_DIR:-target}/$CARGO_BUILD_TARGET/release/pilothouse
 fi
 if [[ ! -f $BINARY ]]; then

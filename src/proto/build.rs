@@ -9,12 +9,13 @@ const AS_JSON: &str = "admin.v1.StatusResponse admin.v1.View admin.v1.VoterSet a
     admin.v1.NotAsked router.v1.ReportedEvent router.v1.Fact router.v1.Diagnosis router.v1.Candidate";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    // `schemas` links to `proto/`, so that the packaged crate contains these files.
     let sources =
-        ["router", "admin", "peer", "relay", "store", "enrolment"].map(|name| format!("../../proto/{name}.proto"));
+        ["router", "admin", "peer", "relay", "store", "enrolment"].map(|name| format!("schemas/{name}.proto"));
     for source in &sources {
         println!("cargo::rerun-if-changed={source}");
     }
-    let descriptors = protox::compile(&sources, ["../../proto"])?;
+    let descriptors = protox::compile(&sources, ["schemas"])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), prost_bytes(&descriptors))?;
     let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone())?;

@@ -27,4 +27,4 @@ generatorOptions:
 images:
   # Set your registry (newName) and the digest in an overlay.
   - name: pilothouse
-    newTag: 0.5.0
+    newTag: 0.6.0
