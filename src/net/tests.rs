@@ -8,13 +8,16 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::resolver::{ADDRESSES_MAX, LOOKUPS_MAX};
 use super::*;
 use pilothouse_domain::endpoint::Endpoint;
 
 const WITHIN: Duration = Duration::from_secs(2);
+/// A deadline that outlasts any test, and the longest wait of a test.
+const NEVER: Duration = Duration::from_secs(3_600);
+const SOON: Duration = Duration::from_secs(30);
 /// Deadline of a look-up. It is longer than the time after which one counts as late.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// An address without a listener, which refuses connections.
@@ -57,8 +60,12 @@ impl Lookup for ScriptedLookup {
 }
 
 fn resolver() -> (Resolver, Arc<ScriptedLookup>) {
+    resolver_with(LOOKUP_TIMEOUT)
+}
+
+fn resolver_with(lookup_timeout: Duration) -> (Resolver, Arc<ScriptedLookup>) {
     let scripted = Arc::new(ScriptedLookup::default());
-    (Resolver::new(scripted.clone(), LOOKUP_TIMEOUT), scripted)
+    (Resolver::new(scripted.clone(), lookup_timeout), scripted)
 }
 
 /// Listens on a loopback address and returns the port.
@@ -103,10 +110,9 @@ async fn a_silent_or_wrong_address_does_not_block_the_right_one() {
     let (_first, port) = listen([127, 0, 0, 1], 0).await;
     let (_second, _) = listen([127, 0, 0, 2], port).await;
     scripted.script("ctl.test", &[(0, DEAD), (0, ip(1)), (0, ip(2))], Some(Ok(())));
-    let began = Instant::now();
     let to = endpoint("ctl.test", port);
-    assert_eq!(dial(&resolver, &to, handshake(Some(ip(1)), None)).await, Ok(ip(2)));
-    assert!(began.elapsed() < WITHIN, "it waited for the silent address");
+    let dialed = timeout(SOON, connect(&resolver, &to, NEVER, handshake(Some(ip(1)), None))).await;
+    assert_eq!(dialed.expect("it waited for the silent address"), Ok(ip(2)));
     assert_eq!(dial(&resolver, &to, handshake(None, Some(ip(1)))).await, Ok(ip(2)));
 }
 
@@ -134,7 +140,7 @@ async fn tries_an_address_that_arrives_after_others_failed() {
 
 #[tokio::test]
 async fn uses_the_last_good_address_when_nameservers_fail_or_are_silent() {
-    let (resolver, scripted) = resolver();
+    let (resolver, scripted) = resolver_with(NEVER);
     let (_listener, port) = listen([127, 0, 0, 1], 0).await;
     let to = endpoint("ctl.test", port);
     scripted.script("ctl.test", &[(0, ip(1))], Some(Ok(())));
@@ -142,9 +148,8 @@ async fn uses_the_last_good_address_when_nameservers_fail_or_are_silent() {
     scripted.script("ctl.test", &[], Some(Err("refused".into())));
     assert_eq!(dial(&resolver, &to, handshake(None, None)).await, Ok(ip(1)));
     scripted.script("ctl.test", &[], None);
-    let began = Instant::now();
-    assert_eq!(dial(&resolver, &to, handshake(None, None)).await, Ok(ip(1)));
-    assert!(began.elapsed() < LOOKUP_TIMEOUT, "it waited for the nameservers");
+    let dialed = timeout(SOON, dial(&resolver, &to, handshake(None, None))).await;
+    assert_eq!(dialed.expect("it waited for the nameservers"), Ok(ip(1)));
 }
 
 #[tokio::test]
@@ -186,7 +191,7 @@ async fn a_look_up_ends_at_its_deadline_and_the_error_names_the_stage() {
     scripted.script("ctl.test", &[], None);
     let began = Instant::now();
     let to = endpoint("ctl.test", 1);
-    let dialling = tokio::time::timeout(LOOKUP_TIMEOUT * 3, dial(&resolver, &to, handshake(None, None)));
+    let dialling = timeout(LOOKUP_TIMEOUT * 3, dial(&resolver, &to, handshake(None, None)));
     let error = dialling.await.expect("a look-up has a deadline").unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -217,7 +222,7 @@ async fn limits_concurrent_look_ups() {
         let (resolver, to) = (&resolver, to(number));
         async move { dial(resolver, &to, handshake(None, None)).await }
     });
-    let dials = tokio::time::timeout(LOOKUP_TIMEOUT / 2, futures::future::join_all(dials)).await;
+    let dials = timeout(LOOKUP_TIMEOUT / 2, futures::future::join_all(dials)).await;
     assert!(dials.is_err(), "the look-ups go on");
     assert_eq!(scripted.asked(), LOOKUPS_MAX);
 }
@@ -258,14 +263,17 @@ async fn limits_the_addresses_of_a_name() {
 
 #[test]
 fn runtime_shutdown_does_not_wait_for_look_ups() {
-    let (resolver, scripted) = resolver();
+    let (resolver, scripted) = resolver_with(NEVER);
     scripted.script("ctl.test", &[], None);
-    let began = std::time::Instant::now();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let dialing = async { dial(&resolver, &endpoint("ctl.test", 1), handshake(None, None)).await };
     runtime
-        .block_on(async { tokio::time::timeout(Duration::from_millis(50), dialing).await })
+        .block_on(async { timeout(Duration::from_millis(50), dialing).await })
         .unwrap_err();
-    drop(runtime);
-    assert!(began.elapsed() < Duration::from_secs(5));
+    let (end, ended) = std::sync::mpsc::sync_channel(1);
+    std::thread::spawn(move || {
+        drop(runtime);
+        end.send(())
+    });
+    ended.recv_timeout(SOON).unwrap();
 }

@@ -71,10 +71,14 @@ pub(crate) fn this() -> Build {
     }
 }
 
-/// The older builds to test, newest first: only the newest one, or all with `COMPAT_BUILDS=all`.
+/// The older builds to test: the newest one, or with `COMPAT_BUILDS` either `all` or the start of one commit.
 pub(crate) fn older() -> Vec<Build> {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-    let found = listed().into_iter().rev().map(|line| {
+    let wanted = std::env::var("COMPAT_BUILDS").unwrap_or_else(|_| commits().last().unwrap().to_owned());
+    let lines = listed()
+        .into_iter()
+        .filter(|line| wanted == "all" || line.commit.starts_with(&wanted));
+    let found = lines.map(|line| {
         let program = target.join("compat").join(line.commit).join("pilothouse");
         assert!(
             program.exists(),
@@ -89,11 +93,9 @@ pub(crate) fn older() -> Vec<Build> {
             protocol_max,
         }
     });
-    match std::env::var("COMPAT_BUILDS").as_deref() {
-        Ok("all") => found.collect(),
-        Ok(other) => panic!("COMPAT_BUILDS={other}: set it to `all`, or not at all"),
-        Err(_) => found.take(1).collect(),
-    }
+    let found: Vec<_> = found.collect();
+    assert!(!found.is_empty(), "COMPAT_BUILDS={wanted} names no build of builds.txt");
+    found
 }
 
 fn output(command: &mut Command) -> (bool, String) {

@@ -38,7 +38,8 @@ async fn upgraded_from(older: &Path) -> (Option<i32>, String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_demo_upgrades_an_older_cluster_and_reports_the_result() {
     let _alone = super::ALONE.lock().await;
-    for older in builds::older() {
+    // The build of level 1 has no TLS.
+    for older in builds::older().into_iter().filter(|older| older.levels.1 > 1) {
         let (code, said) = upgraded_from(&older.program).await;
         assert_eq!(code, Some(0), "{said}");
         let went = format!(

@@ -17,7 +17,7 @@ use super::builds::{self, Build};
 use super::frozen::router::{Manner, Router};
 use super::held::{self, Held};
 use super::lists::{Lists, Version};
-use crate::support::fleet::{Fleet, Unit};
+use crate::support::fleet::{Fleet, Unit, steady};
 use crate::support::probe::{Mark, Probe};
 use crate::support::{SOON, eventually, expect, http};
 
@@ -25,10 +25,8 @@ use crate::support::{SOON, eventually, expect, http};
 pub(crate) const CONTROLLERS: usize = 3;
 /// Routers of the tested builds.
 const ROUTERS: [&str; 2] = ["edge-1", "edge-2"];
-/// Longest stop of a process.
-const STOP_WITHIN: Duration = Duration::from_secs(10);
 /// Longest gap in acknowledged writes during any step: the lease, an election, and some reserve for a loaded machine.
-const GAP_MAX: Duration = Duration::from_secs(8);
+const GAP_MAX: Duration = Duration::from_secs(15);
 /// A controller with a smaller lag has caught up: under load, the lag is rarely 0.
 const LAG_MAX: u64 = 64;
 
@@ -47,9 +45,10 @@ pub(crate) struct Mixed {
 }
 
 impl Mixed {
-    /// Starts three controllers and two routers of the older build, and two routers of protocol 1.
-    pub(crate) async fn all_older(older: &Build, tables: &'static str) -> Self {
-        let mut fleet = Fleet::found_by(&older.program, tables, CONTROLLERS).await;
+    /// Starts three controllers and two routers of the older build, and two routers of protocol 1. `raft` has
+    /// further keys of that table.
+    pub(crate) async fn all_older(older: &Build, raft: &str) -> Self {
+        let mut fleet = Fleet::found_by(&older.program, &(steady() + raft), CONTROLLERS).await;
         for id in ROUTERS {
             fleet.router(id);
         }
@@ -158,12 +157,7 @@ impl Mixed {
     /// Makes a controller the leader.
     pub(crate) async fn transfer_to(&self, place: usize) {
         let id = (place + 1).to_string();
-        eventually(&format!("controller {id} leads"), SOON, || async {
-            let answer = self.fleet.cli(&["cluster", "transfer", "--to", &id]).await;
-            let leader = self.status().await?.leader;
-            expect(leader != 0 && place_of(leader) == place, || format!("{answer:?}"))
-        })
-        .await;
+        self.done(&["cluster", "transfer", "--to", &id]).await;
     }
 
     /// Adds a controller of this build as a voter. Returns its index.
@@ -225,7 +219,7 @@ impl Mixed {
     pub(crate) async fn start_is_refused(&mut self, place: usize, build: &Build) {
         let unit = &mut self.fleet.controllers[place].1;
         start(unit, build);
-        let status = unit.ended(SOON).await;
+        let status = unit.ended().await;
         assert_eq!(status.code(), Some(1), "{}", unit.log());
         let says = format!(
             "this build reads up to level {}: start the newer build again",
@@ -434,13 +428,7 @@ impl Mixed {
     }
 
     pub(crate) async fn done(&self, arguments: &[&str]) {
-        // A restarted controller may not know the leader yet, so retry.
-        eventually(&format!("{arguments:?}"), SOON, || async {
-            let answer = self.fleet.cli(arguments).await;
-            let nothing_to_do = answer.err.contains("already");
-            expect(answer.code == 0 || nothing_to_do, || format!("{answer:?}"))
-        })
-        .await;
+        self.fleet.cli(arguments).await.is(0, "");
     }
 
     /// The JSON output of this build's command line, with all running controllers as endpoints.
@@ -477,7 +465,7 @@ async fn ask(program: &Path, arguments: &[&str], endpoints: &str) -> Result<Valu
 
 async fn stop(unit: &mut Unit) {
     unit.process().signal(Signal::SIGTERM);
-    let status = unit.ended(STOP_WITHIN).await;
+    let status = unit.ended().await;
     assert!(status.success(), "{}: {status}", unit.config.display());
 }
 

@@ -7,15 +7,15 @@ use super::builds::{self, Build};
 use super::mixed::Mixed;
 
 /// Frequent snapshots and a short log, so that a controller that was stopped for a moment needs a snapshot.
-const SNAPSHOTS: &str = "[raft]\nsnapshot_every_entries = 100\n";
+const SNAPSHOTS: &str = "snapshot_every_entries = 100\n";
 /// A controller that lacks this many entries gets a snapshot: the leader no longer has them in its log.
 const AWAY_ENTRIES: u64 = 300;
 
 /// Runs the steps with every older build to test.
-async fn with_each(order: &str, tables: &'static str, play: impl AsyncFn(&mut Mixed, &Build, &Build)) {
+async fn with_each(order: &str, raft: &str, play: impl AsyncFn(&mut Mixed, &Build, &Build)) {
     let _alone = super::ALONE.lock().await;
     for older in builds::older() {
-        let mut mixed = Mixed::all_older(&older, tables).await;
+        let mut mixed = Mixed::all_older(&older, raft).await;
         let newer = mixed.newer.clone();
         play(&mut mixed, &older, &newer).await;
         mixed.end(&format!("{order}, from {}", older.version)).await;
@@ -39,16 +39,18 @@ async fn controllers_first_and_the_leader_last() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn routers_first_and_then_the_leader() {
-    with_each("routers first, then the leader", "", async |mixed, _, newer| {
+    with_each("routers first, then the leader", "", async |mixed, older, newer| {
         // New routers connect to old controllers, and a new leader replicates to old followers.
         mixed.replace_routers(newer).await;
         let (leader, followers) = mixed.leader_and_others().await;
         mixed.replace_controller(leader, newer).await;
         mixed.transfer_to(leader).await;
         mixed.change_the_list().await;
-        // These entries raise the feature level to one that both builds support.
-        mixed.done(&["routers", "forget", "edge-9", "--ban"]).await;
-        mixed.done(&["routers", "allow", "edge-9"]).await;
+        if older.levels.1 >= FeatureLevel::TWO.get() {
+            // These entries raise the feature level to one that both builds support.
+            mixed.done(&["routers", "forget", "edge-9", "--ban"]).await;
+            mixed.done(&["routers", "allow", "edge-9"]).await;
+        }
         for place in followers {
             mixed.replace_controller(place, newer).await;
         }

@@ -266,7 +266,7 @@ fn demo_restarts_killed_processes_and_removes_its_temporary_folder() {
 #[test]
 fn children_end_with_a_demo_that_was_killed() {
     let temporary = tempfile::tempdir().unwrap();
-    let base = base_port(7_000..9_500).to_string();
+    let base = base_port(7_100..8_800).to_string();
     let mut demo = Demo::start(
         &["--controllers", "1", "--routers", "1", "--base-port", &base],
         temporary.path(),

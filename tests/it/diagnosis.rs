@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::support::SOON;
-use crate::support::fleet::{Fleet, run};
+use crate::support::fleet::{Fleet, run, steady};
 use crate::support::process::{PROGRAM, command};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -57,7 +57,7 @@ async fn a_host_shows_its_daemon_in_ten_lines_and_checks_itself() {
     fleet.routers[0].1.says("checked disk space").await;
     fs::set_permissions(fleet.data("edge-1"), fs::Permissions::from_mode(0o777)).unwrap();
     for (unit, is, checked) in [
-        (&fleet.controllers[0].1, "leader, list 1.1", "elections allow 80ms"),
+        (&fleet.controllers[0].1, "leader, list 1.1", "elections allow 300ms"),
         (&fleet.routers[0].1, "1.1 (source: newest)", "every user may change"),
     ] {
         let config = unit.config.to_str().unwrap();
@@ -151,7 +151,7 @@ async fn a_bundle_has_what_the_live_controllers_know_and_no_secret() {
         "[backup]\ndir = {:?}\nafter_save = \"false --password hunter2\"\n",
         folder.path()
     );
-    let mut fleet = Fleet::found_by(PROGRAM.as_ref(), backup.leak(), 3).await;
+    let mut fleet = Fleet::found_by(PROGRAM.as_ref(), &(backup + &steady()), 3).await;
     fleet.controllers[0].1.says("backup.after_save for").await;
     fleet.controllers[2].1.kill().await;
     let file = folder.path().join("debug.tar");

@@ -8,10 +8,10 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::support::fleet::Fleet;
-use crate::support::{SOON, eventually, expect};
+use crate::support::{SOON, STEADY, eventually, expect};
 
-/// How long writes are observed beside a copy: several elections.
-const WATCHED: Duration = Duration::from_secs(3);
+/// How long writes are observed beside a copy: the longest time until it stands for election.
+const WATCHED: Duration = Duration::from_millis(2 * STEADY.election_max_ms);
 
 pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
@@ -42,11 +42,7 @@ async fn reported(fleet: &Fleet, code: &str, controller: usize) {
 async fn write(fleet: &Fleet, name: &str, count: usize) {
     for nth in 0..count {
         let router = format!("{name}-{nth}");
-        let forget = async || {
-            let answer = fleet.cli(&["routers", "forget", "--ban", &router]).await;
-            expect(answer.code == 0, || format!("{answer:?}"))
-        };
-        eventually("a write is committed", SOON, forget).await;
+        fleet.cli(&["routers", "forget", "--ban", &router]).await.is(0, "");
     }
 }
 
@@ -91,12 +87,10 @@ async fn copy_beside_the_original_is_reported_and_disturbs_no_write() {
     let (_, _copy) = fleet.double(copied, "copy");
     reported(&fleet, "member_twice", copied + 1).await;
     let before = fleet.status().await;
-    let began = std::time::Instant::now();
-    for round in 0.. {
+    let mut rounds = tokio::time::interval(WATCHED / 3);
+    for round in 0..=3 {
+        rounds.tick().await;
         write(&fleet, &format!("beside-{round}"), 1).await;
-        if began.elapsed() >= WATCHED {
-            break;
-        }
     }
     let after = fleet.settled(3).await;
     assert_eq!(

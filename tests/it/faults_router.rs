@@ -170,7 +170,7 @@ async fn a_fifo_in_place_of_a_saved_list_is_set_aside() {
     assert!(fs::metadata(&current).unwrap().is_file());
     let router = &mut fleet.routers[0].1;
     router.process().signal(Signal::SIGTERM);
-    assert!(router.ended(SOON).await.success(), "{}", router.log());
+    assert!(router.ended().await.success(), "{}", router.log());
 }
 
 fn version(value: &Value) -> Option<(u64, u64)> {

@@ -5,15 +5,11 @@ use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::Duration;
 
 use tempfile::TempDir;
 
 use crate::support::fleet::{Fleet, Unit, cli};
 use crate::support::process::{PROGRAM, write_script};
-
-/// A refusal has to be quick, because the operator is waiting.
-const REFUSED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Every file in a directory, with its bytes.
 fn content(directory: &Path) -> BTreeMap<String, Vec<u8>> {
@@ -31,7 +27,7 @@ fn content(directory: &Path) -> BTreeMap<String, Vec<u8>> {
 
 /// Waits for the refusal, and checks that the log contains these words.
 async fn refused(mut unit: Unit, words: &[&str]) {
-    let status = unit.ended(REFUSED_WITHIN).await;
+    let status = unit.ended().await;
     let log = unit.log();
     assert_eq!(status.code(), Some(1), "{log}");
     for word in words {

@@ -231,10 +231,6 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
             "pilothouse events --follow",
             "timeout 1 pilothouse events --follow || [ $? = 124 ]",
         ),
-        (
-            "pilothouse cluster upgrade plan",
-            "until pilothouse cluster upgrade plan; do sleep 0.5; done",
-        ),
         ("routers show edge-7", "routers show edge-1"),
         ("cluster drain 2", "cluster drain 2 --yes"),
         (

@@ -31,3 +31,4 @@ mod raft;
 mod service_manager;
 mod storage;
 mod support;
+mod surface;

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use pilothouse::net::connect_to;
@@ -14,8 +13,6 @@ use crate::support::{SOON, http, ports};
 
 /// Watchdog interval in microseconds: short enough for a test.
 const WATCHDOG_US: u64 = 400_000;
-/// Longest duration of a stop.
-const STOP_MAX: Duration = Duration::from_secs(8);
 
 /// The notification socket of a service manager.
 struct Manager(UnixDatagram);
@@ -104,7 +101,7 @@ async fn controller_notifies_its_service_manager_from_start_to_stop() {
     }
     unit.process().signal(Signal::SIGTERM);
     manager.hears("STOPPING=1").await;
-    assert_eq!(unit.ended(STOP_MAX).await.code(), Some(0), "{}", unit.log());
+    assert_eq!(unit.ended().await.code(), Some(0), "{}", unit.log());
     assert!(!says(&manager.rest(), "READY=1"), "it reports READY only once");
     assert!(!unit.log().contains("ERROR"), "a stop logs no error: {}", unit.log());
 }
@@ -127,7 +124,7 @@ async fn daemon_that_cannot_serve_never_reports_ready() {
     let _taken = TcpListener::bind(("127.0.0.1", listening.http)).await.unwrap();
     let config = controller(folder.path(), listening, 1);
     let mut unit = Unit::start_with(variables.clone(), "controller", folder.path(), "controller-1", &config);
-    assert_eq!(unit.ended(SOON).await.code(), Some(1));
+    assert_eq!(unit.ended().await.code(), Some(1));
     let heard = manager.rest();
     assert!(says(&heard, "STOPPING=1") && !says(&heard, "READY=1"), "{heard:?}");
 
@@ -140,7 +137,7 @@ async fn daemon_that_cannot_serve_never_reports_ready() {
         data.display()
     );
     let mut unit = Unit::start_with(variables, "router", folder.path(), "edge-1", &config);
-    assert_eq!(unit.ended(SOON).await.code(), Some(1));
+    assert_eq!(unit.ended().await.code(), Some(1));
     let heard = manager.rest();
     assert!(says(&heard, "STOPPING=1") && !says(&heard, "READY=1"), "{heard:?}");
 }
@@ -181,5 +178,5 @@ async fn router_reports_ready_without_any_controller() {
     .await;
     router.process().signal(Signal::SIGTERM);
     manager.hears("STOPPING=1").await;
-    assert_eq!(router.ended(STOP_MAX).await.code(), Some(0), "{}", router.log());
+    assert_eq!(router.ended().await.code(), Some(0), "{}", router.log());
 }

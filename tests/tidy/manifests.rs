@@ -1,5 +1,7 @@
 //! Checks which crate may use what, as far as the manifests do not say it by themselves.
 
+use std::collections::BTreeSet;
+
 use super::source::document;
 
 /// Libraries that only one crate may use, so that the others do not depend on their types.
@@ -89,26 +91,20 @@ fn the_domain_uses_only_derive_macros() {
     );
 }
 
-/// The names of all crates that the router library uses, directly or not.
-fn below_routers(features: &[&str]) -> Vec<String> {
-    let mut tree = std::process::Command::new(env!("CARGO"));
-    tree.args([
-        "tree",
-        "--offline",
-        "--package",
-        "pilothouse-router",
-        "--edges",
-        "normal",
-        "--prefix",
-        "none",
-    ]);
-    let output = tree
-        .args(features)
+fn tree(arguments: &[&str]) -> String {
+    let output = std::process::Command::new(env!("CARGO"))
+        .args(["tree", "--offline", "--prefix", "none"])
+        .args(arguments)
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let text = String::from_utf8(output.stdout).unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The names of all crates that the router library uses, directly or not.
+fn below_routers(features: &[&str]) -> Vec<String> {
+    let text = tree(&[&["--package", "pilothouse-router", "--edges", "normal"], features].concat());
     text.lines()
         .filter_map(|line| line.split(' ').next())
         .map(str::to_owned)
@@ -129,5 +125,24 @@ fn the_router_library_can_be_embedded() {
     assert!(
         embedded.iter().all(|name| name != "axum"),
         "only the feature `http` may use axum: {embedded:?}"
+    );
+}
+
+/// Every crate of a build with its features.
+fn features(edges: &str) -> BTreeSet<String> {
+    let listed = tree(&["--edges", edges, "--format", "{p} {f}"]);
+    listed
+        .lines()
+        .map(|line| line.trim_end_matches(" (*)").to_owned())
+        .collect()
+}
+
+#[test]
+fn tests_reuse_the_build_of_the_product() {
+    let (product, tests) = (features("normal,build"), features("normal,build,dev"));
+    let compiled_twice: Vec<_> = product.difference(&tests).collect();
+    assert!(
+        compiled_twice.is_empty(),
+        "tests turn on more features of these; add them to tests/features/Cargo.toml: {compiled_twice:?}"
     );
 }

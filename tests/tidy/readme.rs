@@ -63,8 +63,8 @@ fn value(expression: &syn::Expr) -> Option<u64> {
     }
 }
 
-/// All constants, each with its file.
-fn constants() -> Vec<(String, String, syn::Expr)> {
+/// The constants of the files that a page names constants of, each with its file.
+fn constants(page: &str) -> Vec<(String, String, syn::Expr)> {
     let of = |file: source::Source| {
         let path = file.path.clone();
         file.code()
@@ -72,17 +72,23 @@ fn constants() -> Vec<(String, String, syn::Expr)> {
             .into_iter()
             .map(move |(name, expression)| (path.clone(), name, expression))
     };
+    // Parsing takes most of the time.
+    let is_named = |rest: &str| {
+        rest.split_once(':')
+            .is_some_and(|(name, _)| page.contains(&format!("::{name}`")))
+    };
     source::all()
         .into_iter()
-        .filter(|file| file.path.starts_with("src/"))
+        .filter(|file| file.path.starts_with("src/") && file.text.split("const ").skip(1).any(is_named))
         .flat_map(of)
         .collect()
 }
 
 #[test]
 fn documented_limits_equal_the_constants() {
-    let rows = table_rows(&document("src/guide/limits.md"), "| limit | value | constant |");
-    let constants = constants();
+    let page = document("src/guide/limits.md");
+    let rows = table_rows(&page, "| limit | value | constant |");
+    let constants = constants(&page);
     assert!(rows.len() >= 80, "only {} limits are listed", rows.len());
     for row in rows {
         let [what, stated, place] = row.as_slice() else {
@@ -113,12 +119,12 @@ fn every_promise_names_tests_that_exist() {
             .collect::<Vec<_>>(),
         numbers
     );
-    let sources: Vec<_> = source::all().into_iter().map(|file| (file.code(), file.path)).collect();
+    let sources = source::all();
     let exists = |test: &str| {
         let (path, name) = test.split_once("::").unwrap_or(("", test));
-        // Properties are functions within a macro, so only their words are known.
-        let declares = |code: &source::Code| code.words.windows(2).any(|two| two[0].0 == "fn" && two[1].0 == name);
-        sources.iter().any(|(code, file)| file.contains(path) && declares(code))
+        let mut files = sources.iter().filter(|file| file.path.contains(path));
+        let declaration = format!("fn {name}(");
+        files.any(|file| file.text.contains(&declaration))
     };
     for (number, text) in promises {
         let items: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("- ")).collect();

@@ -22,6 +22,7 @@ pub(crate) const RULES: &[(&str, Rule)] = &[
     ("names", names),
     ("unfinished", unfinished),
     ("sleeping-test", sleeping_test),
+    ("timed-test", timed_test),
 ];
 
 /// Test functions that poll a condition until a deadline. Only these may sleep.
@@ -131,4 +132,26 @@ fn sleeping_test(_: &Source, code: &Code) -> Vec<Finding> {
     let calls = sleeps.filter(|(_, line)| code.function_at(*line).is_some());
     let message = "do not sleep in tests: wait for a condition with a deadline (`eventually`, `wait_for`)";
     calls.map(|(_, line)| (*line, message.to_owned())).collect()
+}
+
+/// Tests outside of `cargo test` may measure. `SOON` is the deadline of a wait, and a `while` only lets time pass.
+fn timed_test(source: &Source, code: &Code) -> Vec<Finding> {
+    let measuring = ["bench", "chaos", "compat", "costs", "sim", "timing"];
+    if measuring
+        .iter()
+        .any(|folder| source.path.starts_with(&format!("tests/{folder}/")))
+    {
+        return Vec::new();
+    }
+    let limits = |line: &str| {
+        let compared = line
+            .split_once(concat!(".elapsed", "()"))
+            .is_some_and(|(_, rest)| rest.contains(" < "));
+        compared && !line.contains("SOON") && !line.trim_start().starts_with("while ")
+    };
+    let message = "a busy machine breaks this limit: assert the order, pause the clock, or measure in tests/timing";
+    let found = (1..)
+        .zip(source.text.lines())
+        .filter(|(number, line)| code.is_test(*number) && limits(line));
+    found.map(|(number, _)| (number, message.to_owned())).collect()
 }

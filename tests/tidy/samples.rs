@@ -53,6 +53,24 @@ const LITERAL_SAMPLES: &[Sample<'_>] = &[
         "fn wait_for() { sleep(A) }\nfn f() {\n sleep(A)\n}\n",
         &[3],
     ),
+    (
+        "timed-test",
+        "tests/it/a.rs",
+        concat!("fn f() { assert!(a.elapsed", "() < B) }\n"),
+        &[1],
+    ),
+    (
+        "timed-test",
+        "tests/it/a.rs",
+        "fn f() { assert!(a.elapsed() >= B) }\n",
+        &[],
+    ),
+    (
+        "timed-test",
+        "tests/timing/a.rs",
+        concat!("fn f() { assert!(a.elapsed", "() < B) }\n"),
+        &[],
+    ),
 ];
 
 fn found(rule: &str, path: &str, text: &str) -> Vec<usize> {

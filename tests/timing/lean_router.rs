@@ -64,6 +64,7 @@ impl LeanRouter {
         let chain = CertificateDer::pem_slice_iter(chain.as_bytes())
             .map(Result::unwrap)
             .collect();
+        #[allow(deprecated, reason = "the provider of the product")]
         let provider = CryptoProvider {
             kx_groups: vec![&BasePoint],
             ..rustls::crypto::ring::default_provider()

@@ -1,9 +1,10 @@
-//! Tests that measure fractions of a second. They have their own binary because `cargo test` runs one binary at a time,
-//! so no other test loads the machine meanwhile. For the same reason they run one at a time.
+//! Tests of the promises in seconds. They need an optimized build and a quiet machine, so `cargo test` leaves them out
+//! and they run one at a time: `cargo test --release --test timing`.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on must stop")]
 #![allow(clippy::print_stdout, reason = "what was measured is shown with --nocapture")]
 
 mod alerts;
+mod deadlines;
 mod endorsed;
 mod floods;
 mod lean_router;
@@ -34,8 +35,13 @@ const PAUSE: Duration = Duration::from_secs(15);
 const WATCHED: Duration = Duration::from_secs(3);
 /// Longest gap between acknowledged writes when a follower fails.
 const GAP_MAX: Duration = Duration::from_millis(100);
-/// Number of attempts. A busy disk delays single writes by as much, but a fault of the cluster appears every time.
-const ATTEMPTS: usize = 3;
+/// Number of rounds, of which the median counts: a busy disk delays single writes by as much.
+const ROUNDS: usize = 3;
+
+/// A cluster with the default timeouts.
+async fn found(count: usize) -> Fleet {
+    Fleet::found_by(support::process::PROGRAM.as_ref(), "", count).await
+}
 
 /// Pauses a follower and continues it, then kills and restarts it. Returns the longest gap in writes.
 async fn disturb_follower(fleet: &mut Fleet, follower: usize, probe: &Probe) -> Duration {
@@ -71,7 +77,7 @@ async fn disturb_follower(fleet: &mut Fleet, follower: usize, probe: &Probe) -> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_or_killed_follower_causes_no_election_and_no_gap() {
     let _alone = ALONE.lock().await;
-    let mut fleet = Fleet::found(3).await;
+    let mut fleet = found(3).await;
     let leader = fleet.leader().await;
     let before = fleet.status().await;
     let follower = (leader + 1) % 3;
@@ -81,7 +87,7 @@ async fn a_paused_or_killed_follower_causes_no_election_and_no_gap() {
         .collect();
     let probe = Probe::start("probe", &ports);
     let mut gaps = Vec::new();
-    while gaps.len() < ATTEMPTS && gaps.last().is_none_or(|gap| *gap >= GAP_MAX) {
+    for _ in 0..ROUNDS {
         gaps.push(disturb_follower(&mut fleet, follower, &probe).await);
         let after = fleet.settled(3).await;
         assert_eq!(
@@ -90,5 +96,6 @@ async fn a_paused_or_killed_follower_causes_no_election_and_no_gap() {
             "there was an election"
         );
     }
-    assert!(gaps.last().is_some_and(|gap| *gap < GAP_MAX), "{gaps:?}");
+    gaps.sort_unstable();
+    assert!(gaps[ROUNDS / 2] < GAP_MAX, "{gaps:?}");
 }

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use crate::support::fleet::Fleet;
 use crate::support::probe::{client, registration};
 
 /// Default number of routers.
@@ -39,7 +38,7 @@ async fn register(port: u16, number: usize, routers: usize, count: Arc<AtomicUsi
 async fn a_backup_hardly_slows_writes() {
     let _alone = super::ALONE.lock().await;
     let routers = std::env::var("PILOTHOUSE_ROUTERS").map_or(ROUTERS, |routers| routers.parse().unwrap());
-    let (fleet, folder) = (Fleet::found(3).await, tempfile::tempdir().unwrap());
+    let (fleet, folder) = (crate::found(3).await, tempfile::tempdir().unwrap());
     let leader = fleet.leader().await;
     let (port, count) = (fleet.router_ports()[leader], Arc::new(AtomicUsize::new(0)));
     let mut writing = JoinSet::new();

@@ -7,7 +7,6 @@ use hickory_resolver::proto::rr::{RData, Record};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::net::UdpSocket;
-use tokio::time::Instant;
 
 use super::*;
 use crate::{Handshake, connect};
@@ -16,7 +15,7 @@ use pilothouse_domain::endpoint::Endpoint;
 /// Where the listener of each test is.
 const LIVE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// Timeout of a look-up and of a dial.
-const WITHIN: Duration = Duration::from_secs(10);
+const WITHIN: Duration = Duration::from_secs(5);
 /// The queried names, in order.
 type Questions = Arc<Mutex<Vec<String>>>;
 
@@ -100,17 +99,14 @@ async fn queries_the_next_nameserver_if_the_first_is_silent_or_refuses() {
     let folder = TempDir::new().unwrap();
     for first in [Behaviour::Silent, Behaviour::Refusing] {
         let (port, queries) = serve([127, 0, 0, 2], 0, first).await;
-        serve([127, 0, 0, 3], port, Behaviour::Knowing).await;
-        let resolver = host(&folder, "", "nameserver 127.0.0.2\nnameserver 127.0.0.3\n", port);
-        let began = Instant::now();
+        serve([127, 0, 0, 3], port, first).await;
+        serve([127, 0, 0, 4], port, Behaviour::Knowing).await;
+        // A resolver that waits for one nameserver after the other misses the deadline of the look-up.
+        assert!(QUERY_TIMEOUT * 2 > WITHIN);
+        let nameservers = "nameserver 127.0.0.2\nnameserver 127.0.0.3\nnameserver 127.0.0.4\n";
+        let resolver = host(&folder, "", nameservers, port);
         assert_eq!(dial(&resolver, "ctl.test").await, Ok(LIVE), "{first:?}");
         assert!(!queries.lock().is_empty(), "the first one was not queried");
-        // A resolver that waits for one nameserver after the other takes 5 s.
-        assert!(
-            began.elapsed() < Duration::from_secs(3),
-            "{first:?}: {:?}",
-            began.elapsed()
-        );
     }
 }
 

@@ -1,8 +1,5 @@
 //! Webhooks never delay the router: it adopts and rejects lists while its webhook hangs or is down.
 
-use std::time::{Duration, Instant};
-
-use pilothouse::ops::alerts::POST_TIMEOUT;
 use pilothouse::ops::config::AlertsConfig;
 use pilothouse::proto::router::controller_message::Kind;
 use pilothouse::router::Agent;
@@ -14,11 +11,7 @@ use super::scripted::{CLUSTER, Controller, Manner, offer};
 use super::{becomes, config, holds, parts};
 use crate::support::SOON;
 
-/// Shorter than the time for which one hanging post waits.
-const AT_ONCE: Duration = Duration::from_secs(5);
-
 async fn lists_are_judged_at_once(alerts: AlertsConfig) {
-    assert!(AT_ONCE < POST_TIMEOUT);
     let dir = tempfile::tempdir().unwrap();
     let controller = Controller::start(1, Manner::Proper).await;
     let me = (1, &controller.endpoint);
@@ -29,7 +22,6 @@ async fn lists_are_judged_at_once(alerts: AlertsConfig) {
     let agent = Agent::start(config, parts()).await.unwrap();
     controller.offers(offer(1, CLUSTER, 5, &[me]));
     controller.hears_ack(1).await;
-    let began = Instant::now();
     for nonce in 2..10 {
         controller.says_once(Kind::Update(offer(nonce, CLUSTER, 9, &[])));
         controller.hears_nack(nonce).await;
@@ -38,7 +30,12 @@ async fn lists_are_judged_at_once(alerts: AlertsConfig) {
     assert!(before >= 8, "each refusal is an event");
     controller.offers(offer(10, CLUSTER, 9, &[me]));
     becomes(&agent, "it holds the newer list", |status| holds(status, "1.9")).await;
-    assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
+    let mut metrics = String::new();
+    prometheus_client::encoding::text::encode(&mut metrics, agent.registry()).unwrap();
+    assert!(
+        !metrics.contains("posts_failed_total{reason=\"late\"} 1"),
+        "it waited for the timeout of a post"
+    );
 }
 
 #[tokio::test]

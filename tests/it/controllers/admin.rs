@@ -104,7 +104,7 @@ async fn controller_with_other_election_times_is_not_added() {
     let peer = format!("http://{}", cluster.controllers[far].peer);
     let refused = cluster.change(0, Change::Add(AddMember { peer })).await.unwrap_err();
     assert_eq!(reason(&refused), "not_addable");
-    for times in ["heartbeat 100 ms", "heartbeat 600 ms"] {
+    for times in ["heartbeat 300 ms", "heartbeat 600 ms"] {
         assert!(refused.to_string().contains(times), "{refused}");
     }
 }

@@ -14,7 +14,6 @@ use pilothouse::tls::Security;
 use prost::Message as _;
 
 use super::cluster::{Cluster, eventually};
-use crate::support::SOON;
 use crate::support::fleet::Fleet;
 
 /// The audit entries of a controller: source, subject, action, operator, asked controller and outcome of each.
@@ -149,7 +148,7 @@ async fn appended_entries_move_to_the_whole_file_soon_and_at_a_stop() {
     eventually("the file has both", async || (saved() == 2).then_some(())).await;
     assert_eq!(fleet.cli(&["routers", "forget", "edge-3", "--ban"]).await.code, 0);
     fleet.controllers[0].1.process().signal(Signal::SIGTERM);
-    fleet.controllers[0].1.ended(SOON).await;
+    fleet.controllers[0].1.ended().await;
     assert_eq!(saved(), 3);
 }
 

@@ -1,6 +1,6 @@
 //! Banned routers: every controller closes their sessions and rejects them, and a lifted ban leaves nothing behind.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pilothouse::domain::ids::RouterId;
 use pilothouse::proto::admin::ListRoutersRequest;
@@ -12,9 +12,6 @@ use tonic::Code;
 
 use super::cluster::{Cluster, Controller, eventually};
 use super::router::{Session, client, hello, register, registration};
-
-/// A ban ends live sessions within this time.
-const AT_ONCE: Duration = Duration::from_secs(1);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ban_ends_all_sessions_of_a_router_until_it_is_lifted() {
@@ -47,7 +44,6 @@ async fn ban_ends_all_sessions_of_a_router_until_it_is_lifted() {
 
     let mut operator = cluster.controllers[cluster.follower().await].admin_client().await;
     assert!(operator.ban(&edge).await.unwrap(), "the router was registered");
-    let began = Instant::now();
     for mut session in banned {
         let goodbye = session.goodbye().await;
         assert_eq!(goodbye.reason, "banned");
@@ -57,7 +53,6 @@ async fn ban_ends_all_sessions_of_a_router_until_it_is_lifted() {
         );
     }
     assert_eq!(reason_of(&watched.message().await.unwrap_err()), Some("banned"));
-    assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
     assert!(!operator.ban(&edge).await.unwrap(), "a repeated ban changes nothing");
 
     for controller in &cluster.controllers {

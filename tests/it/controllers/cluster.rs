@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use pilothouse::controller::config::{ControllerConfig, ControllerFile, InitialMemberFile, ListenFile, UpgradeFile};
+use pilothouse::controller::config::{
+    ControllerConfig, ControllerFile, InitialMemberFile, ListenFile, RaftFile, UpgradeFile,
+};
 use pilothouse::controller::listeners::{AdminSocket, Listeners};
 use pilothouse::controller::{ControllerParts, RunningController};
 use pilothouse::domain::endpoint::Endpoint;
@@ -23,9 +25,10 @@ use crate::support::clocks::Clocks;
 use crate::support::fleet::{Answer, run};
 use crate::support::network::Network;
 use crate::support::pki::Pki;
+use crate::support::{SOON, STEADY};
 
 /// Longest wait for anything that a test expects.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const PATIENCE: Duration = SOON;
 
 /// Waits until the condition returns a value.
 pub(super) async fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
@@ -84,12 +87,12 @@ pub(super) fn endpoint(address: SocketAddr) -> Endpoint {
 }
 
 /// Controllers, their directories, and the network between them.
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     pub(super) controllers: Vec<Controller>,
     pub(super) network: Network,
     pub(super) clocks: Clocks,
     /// `None` for plain text.
-    pub(super) pki: Option<Pki>,
+    pub(crate) pki: Option<Pki>,
     parts: ControllerParts,
     upgrade: UpgradeFile,
     directory: TempDir,
@@ -119,7 +122,7 @@ impl Cluster {
     }
 
     /// The same over TLS, with certificates of an authority of its own.
-    pub(super) async fn secure(size: usize) -> Self {
+    pub(crate) async fn secure(size: usize) -> Self {
         Self::speaking(
             size,
             ControllerParts::default(),
@@ -246,6 +249,15 @@ impl Cluster {
                 None => self.tls(file.id.unwrap_or(self.controllers.len() as u64 + 1)),
             },
             upgrade: self.upgrade.clone(),
+            raft: match file.raft.profile {
+                Some(_) => file.raft,
+                None => RaftFile {
+                    heartbeat_ms: Some(STEADY.heartbeat_ms),
+                    election_min_ms: Some(STEADY.election_min_ms),
+                    election_max_ms: Some(STEADY.election_max_ms),
+                    ..file.raft
+                },
+            },
             ..file
         };
         let config = file.validate().unwrap();
@@ -317,7 +329,7 @@ impl Cluster {
     }
 
     /// Runs a command, given as one line, through a controller and as an admin.
-    pub(super) async fn run(&self, through: usize, command: &str) -> Answer {
+    pub(crate) async fn run(&self, through: usize, command: &str) -> Answer {
         let access = self.pki.as_ref().map_or_else(
             || "--insecure".to_owned(),
             |pki| format!("--tls-dir {}", pki.directory("admin/alice").display()),

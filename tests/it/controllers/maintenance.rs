@@ -10,6 +10,8 @@ use tempfile::TempDir;
 use super::cluster::{Cluster, endpoint, eventually};
 use super::incidents::fast_reports;
 use super::router::{Session, hello, register, registration};
+use crate::support::fleet::Answer;
+use crate::support::process::{PROGRAM, command};
 
 async fn start(file: RouterFile) -> Agent {
     Agent::start(file.validate().unwrap(), router::AgentParts::default())
@@ -52,11 +54,25 @@ async fn a_removal_that_would_strand_a_recent_router_is_refused() {
     cluster.run(1, "cluster remove 3 --yes").await.is(1, "has just started");
 
     let _elsewhere = Session::welcomed(cluster.controllers[0].router, hello("edge-1", 1)).await;
-    cluster
-        .run(1, "cluster remove 3")
-        .await
-        .is(2, "failure tolerance: 1 now, 0 afterwards");
-    cluster.run(1, "cluster remove 3 --yes").await.is(0, "was removed");
+    // Without a terminal, only a removal and a demotion go ahead unconfirmed.
+    cluster.run(1, "cluster drain 3").await.is(2, "confirm with --yes");
+    let removed = cluster.run(1, "cluster remove 3").await;
+    removed
+        .is(0, "failure tolerance: 1 now, 0 afterwards\nwarning: ")
+        .is(0, "was removed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_demotion_that_lowers_the_tolerance_asks_on_a_terminal() {
+    let cluster = Cluster::of(3).await;
+    let at = cluster.at(cluster.controllers[0].admin).to_string();
+    for (typed, code) in [("n\n", 1), ("y\n", 0)] {
+        let terminal = nix::pty::openpty(None, None).unwrap();
+        nix::unistd::write(&terminal.master, typed.as_bytes()).unwrap();
+        let mut demote = tokio::process::Command::from(command(PROGRAM.as_ref()));
+        demote.args(["cluster", "demote", "3", "--insecure", "--endpoint", &at]);
+        Answer::from(demote.stdin(terminal.slave).output().await.unwrap()).is(code, "continue? [y/N]");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -81,20 +81,19 @@ async fn rejects_invalid_hellos_with_a_protocol_message() {
     assert!(twice.next().await.is_none());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn stuck_router_is_disconnected_and_delays_no_other() {
+/// A controller with this time limit for sending, and the session of a router that does not read.
+async fn with_a_stuck_router(send: Duration) -> (Cluster, Session) {
     let session_timeouts = SessionTimeouts {
-        send: Duration::from_secs(2),
-        ..short_timeouts().session_timeouts
+        send,
+        // The router's silence must not end the session first.
+        heartbeat: send.min(Duration::from_secs(10)),
+        ..SessionTimeouts::default()
     };
-    let mut cluster = Cluster::with(
-        1,
-        ControllerParts {
-            session_timeouts,
-            ..ControllerParts::default()
-        },
-    )
-    .await;
+    let parts = ControllerParts {
+        session_timeouts,
+        ..ControllerParts::default()
+    };
+    let cluster = Cluster::with(1, parts).await;
     let port = cluster.controllers[0].router;
     // The router reads a few bytes and then stops, so every later message to it waits.
     let narrow = tonic::transport::Endpoint::from_shared(format!("http://{port}")).unwrap();
@@ -106,7 +105,23 @@ async fn stuck_router_is_disconnected_and_delays_no_other() {
         (publisher.session_count() == 1).then_some(())
     })
     .await;
+    (cluster, stuck)
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn stuck_router_is_disconnected() {
+    let (cluster, _stuck) = with_a_stuck_router(Duration::from_secs(2)).await;
+    let publisher = cluster.controllers[0].running().publisher();
+    eventually("its session is closed", async || {
+        (publisher.session_count() == 0).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stuck_router_delays_no_other() {
+    let (mut cluster, _stuck) = with_a_stuck_router(Duration::from_secs(600)).await;
+    let port = cluster.controllers[0].router;
     let mut others = Vec::new();
     for n in 0..20 {
         let (mut session, _) = Session::welcomed(port, hello(&format!("edge-{n}"), 1)).await;
@@ -115,19 +130,12 @@ async fn stuck_router_is_disconnected_and_delays_no_other() {
     }
     let newcomer = cluster.newcomer("controller-9").await;
     let peer = format!("http://{}", cluster.controllers[newcomer].peer);
-    let began = std::time::Instant::now();
     cluster.change(0, Change::Add(AddMember { peer })).await.unwrap();
     for session in &mut others {
         session.adopt_until(&[1, 2]).await;
     }
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
-    let stuck = || {
-        publisher
-            .sessions()
-            .iter()
-            .any(|session| session.router.as_str() == "stuck")
-    };
-    eventually("the stuck session is closed", async || (!stuck()).then_some(())).await;
+    let sessions = cluster.controllers[0].running().publisher().sessions();
+    assert!(sessions.iter().any(|session| session.router.as_str() == "stuck"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

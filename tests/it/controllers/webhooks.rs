@@ -1,10 +1,10 @@
 //! Webhooks never delay a controller: it registers routers and offers them lists while its webhook hangs.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pilothouse::domain::ids::RouterId;
-use pilothouse::ops::alerts::{FIRING_MIN, POST_TIMEOUT};
+use pilothouse::ops::alerts::FIRING_MIN;
 use pilothouse::proto::router::register_response::Effect;
 use pilothouse::proto::router::router_message::Kind as Says;
 use pilothouse::proto::router::{Conditions, EventReport, Nack, ReportedEvent, RouterHeartbeat};
@@ -17,12 +17,8 @@ use super::cluster::{Cluster, PATIENCE, eventually};
 use super::router::{Session, hello, register, registration};
 use crate::support::http::get;
 
-/// Shorter than the timeout of a hanging post.
-const AT_ONCE: Duration = Duration::from_secs(5);
-
 #[tokio::test(flavor = "multi_thread")]
 async fn hanging_webhook_delays_no_registration_and_no_list() {
-    assert!(AT_ONCE < POST_TIMEOUT);
     let hangs = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", hangs.local_addr().unwrap());
     let mut cluster = Cluster::of(1).await;
@@ -42,14 +38,17 @@ async fn hanging_webhook_delays_no_registration_and_no_list() {
     stream.read_exact(&mut begun).await.unwrap();
     assert_eq!(&begun, b"POST", "a post has begun and gets no answer");
 
-    let began = Instant::now();
     for number in 2..12 {
         let request = registration(&format!("edge-{number}"), 1, 1);
         assert_eq!(register(controller.router, request).await.unwrap(), Effect::New);
     }
     let (mut other, _) = Session::welcomed(controller.router, hello("edge-2", 1)).await;
     other.update().await;
-    assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
+    let (_, metrics) = get(controller.http.port(), "/metrics").await.unwrap();
+    assert!(
+        !metrics.contains("posts_failed_total{reason=\"late\"} 1"),
+        "it waited for the timeout of the post"
+    );
 }
 
 /// Answers the next request and returns its alerts.
@@ -150,7 +149,7 @@ async fn short_condition_of_a_router_fires_for_a_minimum_time() {
     let seen = (OffsetDateTime::now_utc() + FIRING_MIN).format(&Rfc3339).unwrap();
     assert!(alerts[0]["endsAt"].as_str().unwrap() > seen.as_str(), "{alerts}");
     // The resolve does not follow at once.
-    let end = tokio::time::timeout(AT_ONCE, posted(&webhook)).await;
+    let end = tokio::time::timeout(Duration::from_secs(2), posted(&webhook)).await;
     assert!(end.is_err(), "{end:?}");
 }
 

@@ -1,16 +1,13 @@
 //! Leaders whose disk hangs.
 
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pilothouse::raft::RAFT_STOP_MS_MAX;
 use pilothouse::storage::SyncDelay;
 
-use super::nodes::{Nodes, registrations};
+use super::nodes::{Nodes, registrations, without_elections};
 use crate::support::{SOON, eventually, expect};
-
-/// Longest time from the first sync that hangs to a write through another controller. It takes about 1.5 s.
-const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(15);
 
 /// The disk of one node. A test can make it hang.
 #[derive(Clone, Default)]
@@ -37,7 +34,7 @@ impl Disk {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_a_hanging_disk_hands_over_leadership() {
-    let nodes = Nodes::found(3).await;
+    let nodes = Nodes::tuned(3, without_elections).await;
     let leader = nodes.leader().await;
     nodes.controllers[leader]
         .node()
@@ -45,7 +42,6 @@ async fn leader_with_a_hanging_disk_hands_over_leadership() {
         .await
         .unwrap();
     nodes.controllers[leader].disk.hang();
-    let began = Instant::now();
     // The other nodes' disks are enough for this write.
     let write = nodes.controllers[leader]
         .node()
@@ -55,16 +51,8 @@ async fn leader_with_a_hanging_disk_hands_over_leadership() {
         .expect("it does not wait for the leader's disk")
         .unwrap();
     let next = nodes.leader_except(&[leader]).await;
-    let write = async || {
-        nodes.controllers[next]
-            .node()
-            .propose(registrations("after", 1, 0))
-            .await
-    };
-    eventually("a survivor writes", SOON, write).await;
-    let took = began.elapsed();
-    println!("taken over within {took:?}");
-    assert!(took < TAKEN_OVER_WITHIN, "{took:?}");
+    let write = nodes.controllers[next].node().propose(registrations("after", 1, 0));
+    write.await.unwrap();
     assert_eq!(
         nodes.controllers[next].node().read(|state| state.routers.len()),
         3,

@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use pilothouse::domain::command::Change;
 use pilothouse::domain::ids::ControllerId;
-use pilothouse::raft::settings::{ELECTION_MS_MAX, ELECTION_MS_MIN};
-use pilothouse::raft::{ChangeError, NodeSettings, ProposeError, RaftRole};
+use pilothouse::raft::{ChangeError, ProposeError, RaftRole};
 use tokio::time::timeout;
 
-use super::nodes::{Nodes, registrations};
-use crate::support::{SOON, eventually, expect};
+use super::nodes::{Nodes, brisk, registrations, without_elections};
+use crate::support::{SOON, STEADY, eventually, expect, hands_over};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn returning_follower_does_not_depose_the_leader() {
@@ -24,7 +23,7 @@ async fn returning_follower_does_not_depose_the_leader() {
     let asked = asks();
     // The isolated node asks for votes repeatedly, and no request arrives.
     eventually("it asks for votes", SOON, async || {
-        expect(asks() >= asked + 5, || asks().to_string())
+        expect(asks() >= asked + 2, || asks().to_string())
     })
     .await;
     assert_eq!(
@@ -40,22 +39,17 @@ async fn returning_follower_does_not_depose_the_leader() {
     assert_eq!((leads.status().term, follows.status().term), (before, before));
 }
 
-/// openraft alone would wait for the lease and then for an election timeout, here more than three seconds.
+/// openraft alone would wait for the lease and then for an election timeout. `tests/timing` checks that it does not.
 #[tokio::test(flavor = "multi_thread")]
-async fn crashed_leader_is_replaced_when_its_lease_ends() {
-    const LEASE_MS: u64 = 1_600;
-    let tune = |settings: &mut NodeSettings| (settings.election_min_ms, settings.election_max_ms) = (1_500, LEASE_MS);
-    let mut nodes = Nodes::tuned(3, tune).await;
+async fn crashed_leader_is_not_replaced_before_its_lease_ends() {
+    let mut nodes = Nodes::found(3).await;
     let crashed = nodes.controllers.remove(nodes.leader().await);
     let began = Instant::now();
+    crashed.node().read_barrier(SOON).await.unwrap();
     drop(crashed);
     nodes.leader().await;
     let took = began.elapsed();
-    assert!(
-        took > Duration::from_millis(LEASE_MS / 2),
-        "the lease was not respected: {took:?}"
-    );
-    assert!(took < Duration::from_millis(LEASE_MS + 1_000), "{took:?}");
+    assert!(took > Duration::from_millis(STEADY.election_max_ms / 2), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,31 +67,52 @@ async fn single_voter_leads_without_responses() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_transfer_does_not_wait_for_the_lease() {
-    let nodes = Nodes::found(3).await;
+    let nodes = Nodes::tuned(3, without_elections).await;
     let (from, to) = (nodes.leader().await, nodes.followers().await[1]);
-    let term = nodes.controllers[from].status().term;
-    let successor = nodes.controllers[to].id();
-    eventually("the successor has answered the leader", SOON, async || {
-        let status = nodes.controllers[from].status();
-        let fit = status
-            .live(Duration::from_millis(ELECTION_MS_MAX))
-            .any(|id| id == successor);
-        expect(fit && status.lag_entries(successor).is_some(), || format!("{status:?}"))
-    })
-    .await;
-    let began = Instant::now();
-    nodes.controllers[from]
-        .node()
-        .transfer_leadership(successor)
+    let (from, to) = (&nodes.controllers[from], &nodes.controllers[to]);
+    let term = from.status().term;
+    timeout(SOON, from.node().transfer_leadership(to.id()))
         .await
+        .unwrap()
         .unwrap();
-    let took = began.elapsed();
-    assert!(
-        took < Duration::from_millis(ELECTION_MS_MIN),
-        "an election without a transfer takes at least {ELECTION_MS_MAX} ms: {took:?}"
-    );
-    nodes.controllers[to].becomes(RaftRole::Leader).await;
-    assert_eq!(nodes.controllers[to].status().term, term + 1);
+    to.becomes(RaftRole::Leader).await;
+    assert_eq!(to.status().term, term + 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_is_repeated_until_the_successor_receives_it() {
+    let nodes = Nodes::tuned(3, without_elections).await;
+    let (leader, heir) = (nodes.leader().await, nodes.followers().await[0]);
+    let (from, to) = (&nodes.controllers[leader], &nodes.controllers[heir]);
+    nodes.heard_by_the_leader().await;
+    nodes.cut(heir);
+    let returns = async {
+        hands_over(from.node()).await;
+        let dials = || nodes.network.dials(from.port(), to.port());
+        let before = dials();
+        eventually("requests fail", SOON, async || {
+            expect(dials() > before + 1, String::new)
+        })
+        .await;
+        nodes.heal(heir);
+    };
+    let transfer = timeout(SOON, from.node().transfer_leadership(to.id()));
+    assert_eq!(tokio::join!(transfer, returns).0, Ok(Ok(())));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hand_over_turns_to_the_next_voter_if_the_best_one_is_lost() {
+    let nodes = Nodes::tuned(3, without_elections).await;
+    let (leader, followers) = (nodes.leader().await, nodes.followers().await);
+    let (node, last) = (nodes.controllers[leader].node(), nodes.controllers[followers[1]].id());
+    let drain = Change::Drain {
+        controller: last,
+        lift: false,
+    };
+    node.propose(drain).await.unwrap();
+    nodes.heard_by_the_leader().await;
+    nodes.cut(followers[0]);
+    assert_eq!(timeout(SOON, node.hand_over([].into())).await, Ok(Ok(last)));
 }
 
 /// A reader that held the lock of the status and read it again froze the whole controller, once Raft wrote in between.
@@ -129,13 +144,11 @@ async fn new_leader_can_write_at_once() {
             successor.await_status(pilothouse::raft::Status::leads).await;
             successor.propose(registrations(&format!("edge-{round}"), 1, 0)).await
         };
-        let hand_over = async || {
-            nodes.controllers[from]
-                .node()
-                .transfer_leadership(nodes.controllers[to].id())
-                .await
-        };
-        let (written, _) = tokio::join!(writing, eventually("leadership moves", SOON, hand_over));
+        let hand_over = nodes.controllers[from]
+            .node()
+            .transfer_leadership(nodes.controllers[to].id());
+        let (written, handed) = tokio::join!(writing, hand_over);
+        handed.unwrap();
         written.unwrap();
         (from, to) = (to, from);
     }
@@ -153,7 +166,7 @@ async fn rejects_transfer_to_a_dead_or_unknown_member_or_a_learner() {
     eventually("the leader notices its silence", SOON, async || {
         let live = node
             .status()
-            .live(Duration::from_millis(ELECTION_MS_MAX))
+            .live(Duration::from_millis(STEADY.election_max_ms))
             .any(|id| id == dead);
         expect(!live, || "it counts as alive".to_owned())
     })
@@ -180,13 +193,8 @@ async fn isolated_leader_cannot_read_or_write() {
     ));
     // A read through any controller returns the other leader's writes, because it waits for a read barrier.
     let next = nodes.leader_except(&[leader]).await;
-    let write = async || {
-        nodes.controllers[next]
-            .node()
-            .propose(registrations("edge", 1, 0))
-            .await
-    };
-    eventually("the next leader writes", SOON, write).await;
+    let write = nodes.controllers[next].node().propose(registrations("edge", 1, 0));
+    write.await.unwrap();
     nodes.heal(leader);
     nodes.controllers[leader].becomes(RaftRole::Follower).await;
     nodes.caught_up(leader, next).await;
@@ -205,7 +213,7 @@ async fn isolated_leader_cannot_read_or_write() {
 /// to the entry must not count for the announcement, which is younger than the read.
 #[tokio::test(flavor = "multi_thread")]
 async fn late_responses_do_not_confirm_a_later_read() {
-    // On a busy machine one attempt can miss that order of the responses.
+    // Every round must pass. A single one can miss that order of the responses, and would then prove nothing.
     for _ in 0..3 {
         read_fails_after_late_responses().await;
     }
@@ -260,7 +268,7 @@ async fn read_fails_after_late_responses() {
 /// The only connected majority includes a voter that still hears the old leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_of_a_minority_hands_over() {
-    let nodes = Nodes::found(4).await;
+    let nodes = Nodes::tuned(4, brisk).await;
     let leader = nodes.leader().await;
     for far in &nodes.followers().await[1..] {
         nodes

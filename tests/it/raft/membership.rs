@@ -1,13 +1,12 @@
 //! Membership changes whose leader is lost before they complete, and members that moved.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::time::Duration;
 
 use pilothouse::domain::controller_list::ListState;
 use pilothouse::domain::ids::ControllerId;
 use pilothouse::domain::membership_change::Step;
-use pilothouse::raft::ChangeError;
+use pilothouse::raft::{ChangeError, Node};
 
 use super::nodes::{Nodes, registrations};
 use crate::support::{SOON, eventually, expect};
@@ -88,31 +87,67 @@ async fn rejects_a_step_based_on_an_outdated_membership() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_step_waits_a_moment_for_a_silent_majority() {
-    let nodes = Nodes::found(2).await;
+/// Two voters with a short lease, and the places of the leader and the follower. The follower cannot ask for a vote,
+/// which a leader without a lease would grant.
+async fn pair_without_elections() -> (Nodes, usize, usize) {
+    let nodes = Nodes::tuned(2, |settings| {
+        (settings.election_min_ms, settings.election_max_ms) = (900, 1_000)
+    })
+    .await;
     let (leader, follower) = (nodes.leader().await, nodes.followers().await[0]);
-    // A leader without a lease would vote for the returning follower.
     let port = |place: usize| nodes.controllers[place].port();
     nodes.network.one_way(port(leader), port(follower));
+    (nodes, leader, follower)
+}
+
+async fn lease_ends(node: &Node) {
+    eventually("the lease has ended", SOON, async || {
+        let age = node.status().leader_contact_age();
+        let lease = Duration::from_millis(node.settings().election_max_ms);
+        expect(age > Some(lease), || format!("{age:?}"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_step_waits_a_moment_for_a_silent_majority() {
+    let (nodes, leader, follower) = pair_without_elections().await;
     let (id, controller) = (nodes.controllers[leader].id(), &nodes.controllers[leader]);
     let (node, last) = (controller.node(), controller.applied_membership().unwrap());
     let member = node.read(|state| state.membership.as_ref()?.membership.member(id).cloned());
     let step = Step::ReplaceMember(member.unwrap());
-    let lease = Duration::from_millis(node.settings().election_max_ms);
     nodes.cut(follower);
-    eventually("the lease has ended", SOON, async || {
-        let age = node.status().leader_contact_age();
-        expect(age > Some(lease * 2), || format!("{age:?}"))
-    })
-    .await;
+    lease_ends(node).await;
     assert_eq!(node.execute_step(&step, last).await, Err(ChangeError::NoQuorum));
 
-    let mut change = pin!(node.execute_step(&step, last));
+    let mut change = node.execute_step(&step, last);
     let early = tokio::time::timeout(Duration::from_millis(100), &mut change).await;
     assert!(early.is_err(), "it did not wait: {early:?}");
     nodes.heal(follower);
     assert!(change.await.unwrap() > last);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn joint_change_is_finished_if_the_lease_ends_between_its_entries() {
+    let (nodes, leader, follower) = pair_without_elections().await;
+    let (leader, follower) = (&nodes.controllers[leader], &nodes.controllers[follower]);
+    let (node, last) = (leader.node(), leader.applied_membership().unwrap());
+    let voters = BTreeSet::from([leader.id()]);
+    let step = Step::SetVoters(voters.clone());
+    node.read_barrier(SOON).await.unwrap();
+    follower.disk.hang();
+    let syncs_late = async {
+        let written = async || expect(follower.node().sync_times().is_hung(), || "its disk is idle".to_owned());
+        eventually("the follower writes the joint entry", SOON, written).await;
+        lease_ends(node).await;
+        follower.disk.release();
+    };
+    let position = tokio::join!(node.execute_step(&step, last), syncs_late).0.unwrap();
+    let applied = node.read(|state| state.membership.clone()).unwrap();
+    assert_eq!(
+        (applied.position, applied.membership.voter_sets()),
+        (position, &[voters][..])
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,6 +11,7 @@ use pilothouse::domain::membership::Member;
 use pilothouse::domain::membership_change::Step;
 use pilothouse::domain::negotiation::ProtocolRange;
 use pilothouse::domain::state::LogPosition;
+use pilothouse::domain::timing::Profile;
 use pilothouse::proto::peer::Header;
 use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
 use pilothouse::raft::{Bootstrap, InitialMember, Node, NodeSettings, RaftRole, Seams, Status};
@@ -22,7 +23,7 @@ use tonic::transport::Channel;
 
 use super::disks::Disk;
 use crate::support::network::{Distance, Network};
-use crate::support::{SOON, eventually, expect};
+use crate::support::{SOON, STEADY, eventually, expect};
 
 /// One node and where it listens.
 pub(super) struct Controller {
@@ -146,7 +147,7 @@ impl Nodes {
             initial_level: self.found_at,
             ..Seams::default()
         };
-        let mut settings = settings.clone();
+        let mut settings = settings.clone().with_timing(STEADY);
         // Nothing listens at the last two addresses; they only have to be unique.
         let at = |host: &str| vec![format!("http://{host}:{}", peer.port()).parse().unwrap()];
         (settings.peer, settings.router, settings.admin) = (at("127.0.0.1"), at("127.0.0.2"), at("127.0.0.3"));
@@ -224,6 +225,18 @@ impl Nodes {
         .await;
     }
 
+    /// Waits until the leader knows that every node is live and caught up.
+    pub(super) async fn heard_by_the_leader(&self) {
+        let leader = &self.controllers[self.leader().await];
+        let heard = async || {
+            expect(
+                leader.status().caught_up(SOON).count() == self.controllers.len(),
+                || leader.describe(),
+            )
+        };
+        eventually("the leader has heard from all nodes", SOON, heard).await;
+    }
+
     /// Executes a step on the leader, based on the membership that it has applied.
     pub(super) async fn step(&self, step: &Step) -> LogPosition {
         let leader = &self.controllers[self.leader().await];
@@ -282,6 +295,16 @@ impl Drop for Controller {
         self.disk.release();
         self.node.abort();
     }
+}
+
+/// The default timeouts, for tests of elections that do not mind one more.
+pub(super) fn brisk(settings: &mut NodeSettings) {
+    *settings = settings.clone().with_timing(Profile::Local.timing());
+}
+
+/// A lease that outlasts the test: leadership moves only by a transfer.
+pub(super) fn without_elections(settings: &mut NodeSettings) {
+    (settings.election_min_ms, settings.election_max_ms) = (50_000, 60_000);
 }
 
 /// Settings of one founder of a cluster.

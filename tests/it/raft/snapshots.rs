@@ -35,8 +35,6 @@ const ROUTERS_AN_ENTRY: usize = 128;
 async fn interrupted_snapshot_is_installed_without_a_restart() {
     let nodes = Nodes::tuned(3, |settings| {
         settings.snapshot_every_entries = SNAPSHOT_EVERY;
-        // On a busy machine, an unoptimized build needs longer than the default lease for one of these entries.
-        (settings.election_min_ms, settings.election_max_ms) = (2_000, 3_000);
     })
     .await;
     let (leader, behind) = (nodes.leader().await, nodes.followers().await[0]);

@@ -9,8 +9,8 @@ use pilothouse::storage::{Directory, MetaKey};
 
 use super::writer::{entry, say, start, term};
 
-/// Number of kills.
-const KILLS: usize = 200;
+/// Number of kills, unless the variable `KILLS` has another one. `.ci/long` takes 200.
+const KILLS: usize = 25;
 /// Longest life of the process after its first acknowledgement, in milliseconds.
 const LIFE_MS_MAX: u64 = 40;
 
@@ -38,13 +38,14 @@ impl Acknowledged {
 }
 
 #[test]
-fn no_acknowledged_entry_is_missing_after_200_kills() {
+fn no_acknowledged_entry_is_missing_after_many_kills() {
     let folder = tempfile::tempdir().unwrap();
     let directory = folder.path().join("data");
     let mut acknowledged = Acknowledged::default();
     let seed: u64 = rand::random();
     println!("seed {seed}");
-    for kill in 0..KILLS {
+    let kills = std::env::var("KILLS").map_or(KILLS, |kills| kills.parse().unwrap());
+    for kill in 0..kills {
         // The process runs until its first output, and a random moment longer.
         let (mut child, mut lines, first) = start_writer(&directory);
         acknowledged.note(&first);
@@ -62,7 +63,7 @@ fn no_acknowledged_entry_is_missing_after_200_kills() {
     }
     let Acknowledged { count, last, .. } = acknowledged;
     say(&format!(
-        "{KILLS} kills, {count} acknowledgements, the last entry is {last}: nothing is missing"
+        "{kills} kills, {count} acknowledgements, the last entry is {last}: nothing is missing"
     ));
 }
 

@@ -3,13 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Output};
-use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::process::{PROGRAM, Process, command};
-use super::{SOON, eventually, expect, http, ports};
+use super::{SOON, STEADY, eventually, expect, http, ports};
 
 /// The ports of a controller.
 #[derive(Debug, Clone, Copy)]
@@ -60,6 +59,12 @@ pub(crate) fn founder(folder: &Path, id: usize, peers: &[String], ports: Ports, 
 fn controller(folder: &Path, name: &str, bootstrap: &str, ports: Ports, tls: &str) -> String {
     let (data, listen) = (folder.join(name), ports.listen());
     format!("name = \"{name}\"\ndata_dir = {data:?}\n{bootstrap}\n{listen}[tls]\n{tls}\n")
+}
+
+/// The table `[raft]` with the timeouts of [`STEADY`].
+pub(crate) fn steady() -> String {
+    let (heartbeat, min, max) = (STEADY.heartbeat_ms, STEADY.election_min_ms, STEADY.election_max_ms);
+    format!("[raft]\nheartbeat_ms = {heartbeat}\nelection_min_ms = {min}\nelection_max_ms = {max}\n")
 }
 
 /// A process with its configuration, running or not.
@@ -140,8 +145,8 @@ impl Unit {
     }
 
     /// Waits until the process has ended.
-    pub(crate) async fn ended(&mut self, within: Duration) -> ExitStatus {
-        let status = self.process().exit_within(within).await;
+    pub(crate) async fn ended(&mut self) -> ExitStatus {
+        let status = self.process().exited().await;
         self.process = None;
         status
     }
@@ -215,24 +220,24 @@ pub(crate) struct Fleet {
     /// The executable of new processes.
     pub(crate) program: PathBuf,
     /// Additional tables in the configurations of controllers.
-    tables: &'static str,
+    tables: String,
     folder: TempDir,
 }
 
 impl Fleet {
     /// Founds a cluster and waits until it has a leader and every controller is up.
     pub(crate) async fn found(count: usize) -> Self {
-        Self::found_by(Path::new(PROGRAM), "", count).await
+        Self::found_by(Path::new(PROGRAM), &steady(), count).await
     }
 
-    /// The same, with another build and additional tables in the configurations.
-    pub(crate) async fn found_by(program: &Path, tables: &'static str, count: usize) -> Self {
+    /// The same, with any build and these tables in the configurations. Without `[raft]`, it has the default timeouts.
+    pub(crate) async fn found_by(program: &Path, tables: &str, count: usize) -> Self {
         let (controllers, routers, folder) = (Vec::new(), Vec::new(), TempDir::new().unwrap());
         let mut fleet = Self {
             controllers,
             routers,
             program: program.to_owned(),
-            tables,
+            tables: tables.to_owned(),
             folder,
         };
         let all: Vec<_> = (0..count).map(|_| Ports::free()).collect();
@@ -258,7 +263,7 @@ impl Fleet {
     }
 
     fn start(&mut self, name: &str, ports: Ports, config: String) {
-        let config = config + self.tables;
+        let config = config + &self.tables;
         let unit = Unit::start_by(&self.program, "controller", self.folder.path(), name, &config);
         self.controllers.push((ports, unit));
     }
@@ -306,7 +311,7 @@ impl Fleet {
             let (keys, _) = config.split_once("[listen]").unwrap();
             let [own, theirs] = [name, &format!("controller-{}", of + 1)].map(|name| self.data(name));
             let keys = keys.replace(theirs.to_str().unwrap(), own.to_str().unwrap());
-            keys + &ports.listen() + "[tls]\ninsecure = true\n"
+            keys + &ports.listen() + "[tls]\ninsecure = true\n" + &self.tables
         });
         (ports, unit)
     }

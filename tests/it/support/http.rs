@@ -1,14 +1,10 @@
 //! Requests to the HTTP port of a daemon on this host.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
 
 use pilothouse::net::connect_to;
 use pilothouse::ops::http::client;
 use tokio::time::timeout;
-
-/// Longest wait for an answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// Status and body of `GET path`.
 pub(crate) async fn get(port: u16, path: &str) -> Result<(u16, String), String> {
@@ -16,7 +12,7 @@ pub(crate) async fn get(port: u16, path: &str) -> Result<(u16, String), String> 
         let stream = connect_to(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?;
         client::get(stream, "localhost", path).await
     };
-    let answer = timeout(ANSWER_WITHIN, exchange)
+    let answer = timeout(super::SOON, exchange)
         .await
         .map_err(|_| format!("no answer on port {port}"))?;
     answer.map_err(|error| format!("port {port}: {error}"))

@@ -4,6 +4,8 @@ use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 
+use pilothouse::domain::timing::Timing;
+use pilothouse::raft::{Node, ProposeError};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 pub(crate) mod clocks;
@@ -19,6 +21,12 @@ pub(crate) mod process;
 pub(crate) const POLL: Duration = Duration::from_millis(20);
 /// Longest wait for anything that takes a moment: an election, a join, a restart on a loaded machine.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
+/// The timeouts of test clusters: no stall of a busy machine ends this lease, or causes an election.
+pub(crate) const STEADY: Timing = Timing {
+    heartbeat_ms: 300,
+    election_min_ms: 1_500,
+    election_max_ms: 3_000,
+};
 
 /// Waits until `condition` returns a value, or fails with its last error.
 pub(crate) async fn eventually<T, E, F>(what: &str, within: Duration, mut condition: impl FnMut() -> F) -> T
@@ -42,4 +50,15 @@ where
 /// `Ok` if the condition holds, otherwise a description of the actual state.
 pub(crate) fn expect(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(otherwise()) }
+}
+
+/// Waits until a leader has begun to transfer leadership: from then on it refuses reads.
+pub(crate) async fn hands_over(leader: &Node) {
+    eventually("the leader hands over", SOON, async || {
+        let read = leader.read_barrier(SOON).await;
+        expect(matches!(read, Err(ProposeError::NotLeader { .. })), || {
+            format!("{read:?}")
+        })
+    })
+    .await;
 }

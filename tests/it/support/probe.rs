@@ -16,7 +16,7 @@ use super::{SOON, eventually};
 /// Interval between two registrations.
 const EVERY: Duration = Duration::from_millis(10);
 /// Longest duration of one attempt.
-const DEADLINE: Duration = Duration::from_millis(300);
+const DEADLINE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 struct Ledger {
@@ -47,6 +47,7 @@ impl Probe {
     }
 
     /// Starts a measurement now, after waiting for an acknowledgement, so that the cluster works at this point.
+    #[allow(dead_code, reason = "for the tests of time alone")]
     pub(crate) async fn mark(&self) -> Mark {
         let before = self.acks();
         self.more_acks_than(before).await;
@@ -72,7 +73,13 @@ impl Probe {
         .await;
     }
 
+    /// Waits until twenty more registrations are acknowledged.
+    pub(crate) async fn continues(&self) {
+        self.more_acks_than(self.acks() + 20).await;
+    }
+
     /// Waits until writes were acknowledged for at least this long since the mark.
+    #[allow(dead_code, reason = "for the tests of time alone")]
     pub(crate) async fn acked_for(&self, mark: Mark, at_least: Duration) {
         eventually("writes go on", at_least + SOON, || async {
             let ledger = self.ledger.lock().unwrap();
@@ -87,6 +94,7 @@ impl Probe {
     }
 
     /// The longest time between two acknowledgements since the mark, without the prober's own delays.
+    #[allow(dead_code, reason = "for the tests of time alone")]
     pub(crate) fn longest_gap(&self, since: Mark) -> Duration {
         let ledger = self.ledger.lock().unwrap();
         let acks = ledger.acked.iter().map(|(at, _)| *at).filter(|at| *at >= since.0);

@@ -3,19 +3,16 @@
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::eventually;
+use super::{SOON, eventually};
 
 /// The binary that was built with these tests.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_pilothouse");
 /// Number of log lines that a failed test prints.
 const TAIL_LINES: usize = 25;
-/// Longest time until a killed process is gone.
-const KILLED_WITHIN: Duration = Duration::from_secs(5);
 
 /// A command without input, and without any of our variables from the tests' own environment.
 pub(crate) fn command(program: &Path) -> Command {
@@ -98,7 +95,7 @@ impl Process {
     /// Sends SIGKILL and waits for the end.
     pub(crate) async fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
-        self.exit_within(KILLED_WITHIN).await;
+        self.exited().await;
     }
 
     /// Whether it is still running.
@@ -107,9 +104,9 @@ impl Process {
     }
 
     /// Waits until the process ends.
-    pub(crate) async fn exit_within(&mut self, deadline: Duration) -> ExitStatus {
+    pub(crate) async fn exited(&mut self) -> ExitStatus {
         let what = format!("{} ends", self.name);
-        eventually(&what, deadline, || {
+        eventually(&what, SOON, || {
             let ended = self
                 .child
                 .try_wait()

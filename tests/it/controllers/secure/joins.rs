@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::super::cluster::{Cluster, eventually};
 use crate::cli::pilothouse;
-use crate::support::fleet::Answer;
+use crate::support::fleet::{Answer, steady};
 use crate::support::pki::TRUST_DOMAIN;
 use crate::support::ports::free_port;
 use crate::support::process::Process;
@@ -81,7 +81,9 @@ impl Host {
         for entry in fs::read_dir(self.at("issued")).unwrap().map(|entry| entry.unwrap()) {
             fs::copy(entry.path(), self.at("tls").join(entry.file_name())).unwrap();
         }
-        Process::run("controller", &self.at("controller.toml"), &self.at("log"))
+        let config = self.at("controller.toml");
+        fs::write(&config, fs::read_to_string(&config).unwrap() + &steady()).unwrap();
+        Process::run("controller", &config, &self.at("log"))
     }
 
     fn add(&self) -> Change {

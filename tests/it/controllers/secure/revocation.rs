@@ -24,9 +24,6 @@ use super::enrolment::{Host, token};
 use super::{anonymous_client, channel};
 use crate::support::pki::Pki;
 
-/// Every controller with contact to the leader ends access within this time.
-const ENDS_WITHIN: Duration = Duration::from_secs(1);
-
 async fn session(channel: Channel, router: &str) -> Session {
     let mut session = Session::over(channel).await;
     session.say(Says::Hello(hello(router, 1))).await;
@@ -47,7 +44,7 @@ async fn end_reason(session: &mut Session) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ban_revokes_a_certificate_everywhere_within_a_second() {
+async fn ban_revokes_a_certificate_everywhere() {
     let cluster = Cluster::secure(3).await;
     let pki = cluster.pki.as_ref().unwrap();
     let (mut banned, mut others) = (Vec::new(), Vec::new());
@@ -59,7 +56,6 @@ async fn ban_revokes_a_certificate_everywhere_within_a_second() {
     }
     let mut operator = cluster.admin_of(cluster.follower().await).await;
     operator.ban(&RouterId::new("edge-1").unwrap()).await.unwrap();
-    let began = Instant::now();
     for (session, _) in &mut banned {
         assert_eq!(
             end_reason(session).await.as_deref(),
@@ -67,7 +63,6 @@ async fn ban_revokes_a_certificate_everywhere_within_a_second() {
             "the goodbye names the reason"
         );
     }
-    assert!(began.elapsed() < ENDS_WITHIN, "{:?}", began.elapsed());
     for (_, stolen) in banned {
         // The same channel reconnects, and every call on it is rejected.
         let refused = eventually("the stolen certificate is refused by name", async || {
@@ -88,7 +83,7 @@ async fn ban_revokes_a_certificate_everywhere_within_a_second() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removal_revokes_a_controllers_certificate_within_a_second() {
+async fn removal_revokes_a_controllers_certificate() {
     let cluster = Cluster::secure(3).await;
     let pki = cluster.pki.as_ref().unwrap();
     let leader = cluster.leader().await;
@@ -109,7 +104,6 @@ async fn removal_revokes_a_controllers_certificate_within_a_second() {
         open.push(stolen);
     }
     cluster.change(leader, Change::Remove(id.get())).await.unwrap();
-    let began = Instant::now();
     for stolen in open {
         let reason = eventually("the removed controller is refused by name", async || {
             let refused = RaftPeerClient::new(stolen.clone())
@@ -121,7 +115,6 @@ async fn removal_revokes_a_controllers_certificate_within_a_second() {
         .await;
         assert_eq!(reason, "retired");
     }
-    assert!(began.elapsed() < ENDS_WITHIN, "{:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,0 +1,96 @@
+//! The surface that needs no cluster: commands, flags, variables, configuration keys and events.
+
+use std::path::Path;
+
+use clap::CommandFactory as _;
+use pilothouse::cli::arguments::Arguments;
+use pilothouse::ops::events::Kind;
+use strum::VariantArray as _;
+
+use super::Surface;
+use crate::cli::pilothouse;
+
+/// Adds a command and those below it, under each of their names.
+fn add_command(surface: &mut Surface, name: &str, command: &clap::Command) {
+    let mut words = Vec::new();
+    for argument in command.get_arguments() {
+        let longs = argument
+            .get_long()
+            .into_iter()
+            .chain(argument.get_all_aliases().unwrap_or_default());
+        let mut names: Vec<_> = longs.map(|long| format!("--{long}")).collect();
+        names.extend(argument.get_short().map(|short| format!("-{short}")));
+        names.extend(argument.get_index().map(|index| format!("<{index}>")));
+        for name in names {
+            let takes = if argument.get_action().takes_values() { "=" } else { "" };
+            let values = argument.get_possible_values().into_iter().filter(|_| !takes.is_empty());
+            words.extend(values.map(|value| format!("{name}={}", value.get_name())));
+            // A flag that becomes required loses its word in brackets.
+            words.push(format!("{name}{takes}"));
+            words.extend((!argument.is_required_set()).then(|| format!("[{name}]")));
+        }
+        words.extend(argument.get_env().map(|variable| format!("${}", variable.display())));
+    }
+    for below in command.get_subcommands().filter(|below| below.get_name() != "help") {
+        for alias in below.get_all_aliases().chain([below.get_name()]) {
+            words.push(alias.to_owned());
+            add_command(surface, &format!("{name} {alias}"), below);
+        }
+    }
+    surface.add(name, words);
+}
+
+#[test]
+fn commands_flags_and_variables_stay() {
+    let (mut surface, mut command) = (Surface::default(), Arguments::command());
+    command.build();
+    add_command(&mut surface, "pilothouse", &command);
+    surface.keeps("commands");
+}
+
+#[test]
+fn configuration_keys_stay() {
+    let mut surface = Surface::default();
+    for role in ["controller", "router"] {
+        let shown = pilothouse(&["config", "show", "--role", role, "-o", "json"]).json();
+        let settings = shown["settings"].as_array().unwrap();
+        surface.add(role, settings.iter().map(|setting| setting["key"].as_str().unwrap()));
+        let with_default = settings.iter().filter(|setting| !setting["value"].is_null());
+        surface.add(
+            &format!("{role} defaults"),
+            with_default.map(|setting| setting["key"].as_str().unwrap()),
+        );
+    }
+    surface.keeps("configuration");
+}
+
+#[test]
+fn events_stay() {
+    let mut surface = Surface::default();
+    surface.add("events", Kind::VARIANTS.iter().map(|kind| kind.as_str()));
+    surface.keeps("events");
+}
+
+/// The names that the Rust files below a path register as metrics or as their prefixes.
+fn registered(path: &Path) -> Vec<String> {
+    if let Ok(entries) = std::fs::read_dir(path) {
+        return entries.flat_map(|entry| registered(&entry.unwrap().path())).collect();
+    }
+    let text = std::fs::read_to_string(path).unwrap_or_default();
+    let calls = [".register(", "_with_prefix("]
+        .into_iter()
+        .flat_map(|call| text.split(call).skip(1));
+    let names = calls.filter_map(|call| Some(call.trim_start().strip_prefix('"')?.split_once('"')?.0));
+    names.map(str::to_owned).collect()
+}
+
+/// A metric with labels is absent from `/metrics` until it has counted something, so a healthy cluster hides some.
+#[test]
+fn metrics_of_rare_faults_stay() {
+    let mut surface = Surface::default();
+    surface.add(
+        "registered",
+        registered(concat!(env!("CARGO_MANIFEST_DIR"), "/src").as_ref()),
+    );
+    surface.keeps("metrics");
+}
