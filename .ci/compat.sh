@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# compat.sh [newest|seed]: compiles the older builds listed in tests/compat/builds.txt, or only the newest of them, from
+# compat.sh [newest|seed]: compiles the releases listed in tests/compat/builds.txt, or only the newest of them, from
 # their own sources to target/compat/COMMIT/pilothouse. target/compat/newest links to the last one. Existing builds are
 # kept. `seed` only copies what a build reuses.
 #
@@ -52,13 +52,14 @@ build() {
     local home=$ROOM/$1 built=$ROOM/build/debug/pilothouse
     rm -rf "$ROOM/source"
     mkdir -p "$ROOM/source" "$home"
-    # Only dependencies that were compiled with the same profile can be reused.
-    awk '/^\[/ { dev = /^\[profile\.dev/ } dev' Cargo.toml >"$ROOM/profile.toml"
-    git archive "$1" | tar -x -C "$ROOM/source"
-    # Incremental builds would not be used, and lints are not for old code. The tests turn both features on.
+    git archive "$1" | tar -x --touch -C "$ROOM/source"
+    # Only dependencies that were compiled with the same profile and features can be reused.
+    awk '/^\[/ { dev = /^\[profile\.dev/ } FILENAME == "Cargo.toml" ? dev : !dev' "$ROOM/source/Cargo.toml" Cargo.toml \
+        >"$ROOM/manifest"
+    mv "$ROOM/manifest" "$ROOM/source/Cargo.toml"
+    # Lints are not for old code.
     env -u CARGO_BUILD_TARGET -u RUSTC_WORKSPACE_WRAPPER CARGO_INCREMENTAL=0 cargo build --locked --bin pilothouse \
-        --features serde/rc,tokio/test-util \
-        --config "$ROOM/profile.toml" --config 'profile.dev.package."*".opt-level=0' --config profile.dev.debug=false \
+        --features nix/term,serde/rc,tokio/test-util \
         --manifest-path "$ROOM/source/Cargo.toml" --target-dir "$ROOM/build"
     [[ $("$built" --version) == "pilothouse $2" ]] || fail "commit $1 builds $("$built" --version), $LIST says $2"
     cp "$built" "$home/pilothouse.new"

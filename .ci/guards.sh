@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # guards.sh [NAME...]: removes one guard at a time (tests/guards/NAME.patch) and runs the test that must then fail.
 # Works on a copy of the last commit, so that an interrupted run does not affect the sources; compiled files are kept.
-# Prints the rows of the table in tests/guards/README.md.
+# Without names, SHARE=2/5 takes the second fifth of the patches. Prints the rows of the table in tests/guards/README.md.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -13,6 +13,9 @@ MINUTES_MAX=30
 
 # In the order of the patched files: cargo then compiles the crates below one crate once, and not for each of its guards.
 mapfile -t patches < <(grep --max-count=1 '^+++' tests/guards/*.patch | sort --field-separator=: --key=2 | cut -d: -f1)
+IFS=/ read -r share shares <<<"${SHARE:-1/1}"
+count=$(((${#patches[@]} + shares - 1) / shares))
+patches=("${patches[@]:(share - 1) * count:count}")
 (($#)) || set -- "${patches[@]##*/}"
 rm -rf "$COPY"
 mkdir -p "$COPY"
@@ -26,7 +29,7 @@ change() { (cd "$COPY" && GIT_CEILING_DIRECTORIES=$(dirname "$COPY") git apply -
 run_test() {
     local arguments
     read -r -a arguments <<<"$(sed -n '1s/^test: //p' "tests/guards/$1.patch")"
-    (cd "$COPY" && CARGO_TARGET_DIR=$TARGET/guards/build timeout "${MINUTES_MAX}m" \
+    (cd "$COPY" && CARGO_TARGET_DIR=$TARGET/guards/build CARGO_INCREMENTAL=1 timeout "${MINUTES_MAX}m" \
         cargo test --locked "${@:2}" "${arguments[@]}") >"$TARGET/guards/$1.log" 2>&1
 }
 

@@ -40,6 +40,8 @@ cargo mutants --in-place --no-shuffle --package pilothouse-domain --exclude '**/
 # Names are compared without line numbers. Two survivors of the same name need two entries.
 survivors=$(sed -E 's/:[0-9]+:[0-9]+:/:/' "$WORK/mutants.out/missed.txt" | sort)
 explained=$(awk '/^  [^ ]/ && previous ~ /^src/ { print previous } { previous = $0 }' "$EXPLAINED" | sort)
+# A shard has only some of the survivors.
+[[ $* != *--shard* ]] || explained=$(comm -12 <(echo "$explained") <(echo "$survivors"))
 if ! diff <(echo "$explained") <(echo "$survivors"); then
     echo "==> FAILED: add a test for each survivor (>), and remove each outdated entry (<) from $EXPLAINED" >&2
     exit 1

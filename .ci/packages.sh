@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # packages.sh BINARY: makes the Debian package of this static binary twice, compares the bytes, and tests it in a
-# container with a minimal Debian under systemd: installation, configuration, start, watchdog, upgrade, removal and
+# container with a minimal Debian under systemd: installation, the tour, configuration, start, watchdog, upgrade, removal and
 # purge. Needs a Docker daemon and the distribution's archive; leaves nothing behind.
 
 source "$(dirname "$0")/stages.sh"
@@ -114,6 +114,9 @@ for unit in controller router; do
         >"$work/security" || { cat "$work/security"; fail "$unit is exposed to more than $EXPOSURE_MAX"; }
     say "$unit: $(tail -n 1 "$work/security" | sed 's/^[^O]*//')"
 done
+inside setpriv --reuid 65534 --regid 65534 --clear-groups pilothouse demo --tour >"$work/tour.log" 2>&1 \
+    || { cat "$work/tour.log"; fail "the tour of the installed binary failed"; }
+say "the installed binary plays the tour"
 
 inside bash -e -c '
     pilothouse pki cluster --dir /root/authority --trust-domain example.org --out /root/issued --controllers 1 --routers 1

@@ -9,17 +9,12 @@ export CI=true CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=never RUST_BACKTR
 
 TIMINGS=()
 NOT_RUN=()
-# The stages to run, by the first word of their names; all if empty.
-SELECTED=()
 BEGAN=$SECONDS
 
 # stage NAME MINUTES COMMAND...: runs the command; ends the whole run if it fails or exceeds the limit.
 stage() {
     local name=$1 minutes=$2 began=$SECONDS status=0
     shift 2
-    if ((${#SELECTED[@]} > 0)) && [[ " ${SELECTED[*]} " != *" ${name%% *} "* ]]; then
-        return
-    fi
     printf '\n==> %s: %s\n' "$name" "$*"
     timeout --kill-after=30 "${minutes}m" "$@" || status=$?
     local took="$((SECONDS - began)) s"
@@ -62,7 +57,6 @@ summary() {
     printf '\n'
     printf '    %s\n' "${TIMINGS[@]}"
     printf '==> all %d stages passed in %d s\n' "${#TIMINGS[@]}" "$((SECONDS - BEGAN))"
-    ((${#SELECTED[@]} == 0)) || echo "==> NOT RUN: all stages except ${SELECTED[*]}"
     ((${#NOT_RUN[@]} == 0)) || printf '==> NOT RUN: %s\n' "${NOT_RUN[@]}"
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the missing programs that the tests of .ci/run need, or fails.
+# Installs the missing programs that .ci/run needs, or fails.
 
 source "$(dirname "$0")/stages.sh"
 
@@ -9,8 +9,3 @@ need ip iproute2
 need mount mount
 need unshare util-linux
 need chrt util-linux
-need prometheus-alertmanager prometheus-alertmanager
-need promtool prometheus
-need chromedriver chromium-driver
-need faketime faketime
-need_module ensurepip python3-venv
