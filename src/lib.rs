@@ -67,7 +67,8 @@
 //! - A viewer cannot save a snapshot, although that changes nothing: it contains the hashes of join tokens.
 //! - Traces leave as OTLP/JSON through the HTTP client of the alerts, without the OpenTelemetry SDK: there are few spans.
 //! - The simulation runs the unchanged binary on a preloaded library, not on turmoil: so it includes threads, sled and TLS.
-//! - Tests that depend on tenths of a second are in a binary of their own, `tests/timing`, so that nothing else runs beside them.
+//! - `cargo test` asserts no duration. Promises in seconds are in `tests/timing`, which runs alone on an optimized build.
+//! - Hidden, deprecated items keep the names of version 0.2 for programs that embed a router.
 
 pub use pilothouse_cli as cli;
 pub use pilothouse_conformance as conformance;

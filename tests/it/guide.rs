@@ -161,11 +161,10 @@ fn edited(mut script: String, edits: &[(&str, &str)]) -> String {
     script
 }
 
-/// Runs a script beside the cluster of the README, with its ports, and this build instead of a new one.
+/// Runs a script beside the cluster of the README, with its ports, and with this build on the path.
 async fn run_after_the_readme(script: &str) {
     // A reader types more slowly than a cluster forms.
     let waits = [
-        ("cargo build --release && export PATH=\"$PWD/target/release:$PATH\"", ""),
         (
             "\npilothouse cluster status",
             "\nuntil pilothouse cluster status | grep '^failure tolerance  1'; do sleep 0.2; done",
