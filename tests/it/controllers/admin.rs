@@ -8,6 +8,7 @@ use pilothouse::tls::Security;
 
 use super::cluster::{Cluster, endpoint, eventually};
 use super::router::{Session, hello, register, registration};
+use crate::support::ports::free_port;
 
 fn reason(refused: &ClientError) -> &str {
     match refused {
@@ -43,8 +44,11 @@ async fn routers_see_a_fourth_controller_join_vote_and_leave() {
         .refused()
         .await;
     assert_eq!(refused.reason, "not_member");
-    let events = cluster.controllers[fourth].running().events().kept();
-    assert!(events.iter().any(|kept| kept.event.code() == "removed"));
+    eventually("it reports its removal", async || {
+        let events = cluster.controllers[fourth].running().events().kept();
+        events.iter().any(|kept| kept.event.code() == "removed").then_some(())
+    })
+    .await;
 
     // Its id is never used again.
     let fifth = cluster.newcomer("controller-5").await;
@@ -222,12 +226,7 @@ async fn routers_are_listed_in_pages_and_can_be_forgotten() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_tries_every_endpoint_and_names_unreachable_ones() {
     let cluster = Cluster::of(1).await;
-    let free = tokio::net::TcpListener::bind("127.0.0.1:0")
-        .await
-        .unwrap()
-        .local_addr()
-        .unwrap();
-    let dead = endpoint(free);
+    let dead = endpoint(([127, 0, 0, 1], free_port()).into());
     let mut client = AdminClient::connect(
         &[dead.clone(), endpoint(cluster.controllers[0].admin)],
         None,

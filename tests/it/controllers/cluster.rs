@@ -25,6 +25,7 @@ use crate::support::clocks::Clocks;
 use crate::support::fleet::{Answer, run};
 use crate::support::network::Network;
 use crate::support::pki::Pki;
+use crate::support::ports::free_port;
 use crate::support::{SOON, STEADY};
 
 /// Longest wait for anything that a test expects.
@@ -467,6 +468,6 @@ impl Cluster {
 type Ports = (TcpListener, TcpListener, TcpListener, TcpListener);
 
 async fn ports() -> Ports {
-    let port = || async { TcpListener::bind("127.0.0.1:0").await.unwrap() };
+    let port = || async { TcpListener::bind(("127.0.0.1", free_port())).await.unwrap() };
     (port().await, port().await, port().await, port().await)
 }

@@ -83,7 +83,9 @@ async fn every_controller_shows_the_events_of_the_whole_cluster() {
             (numbers, reported[0].reported_by, reported[0].instance),
             (vec![1, 2], ids[0], INSTANCE)
         );
-        let own = of(&all.events, &format!("controller {}", ids[1]));
+        let mut own = of(&all.events, &format!("controller {}", ids[1]));
+        // A slow disk or link adds events of its own.
+        own.retain(|event| event.told.as_ref().unwrap().code == "session_superseded");
         assert_eq!((own.len(), own[0].reported_by), (1, ids[1]));
         assert_eq!(own[0].told.as_ref().unwrap().subject, "router edge-9");
         assert_eq!(all.not_asked, [], "every controller answered");

@@ -187,16 +187,18 @@ async fn remaining_controllers_report_a_lost_quorum() {
         follower
     };
     drop(cluster.take(leader));
-    shows(&cluster, left, &["no_leader"], &["no_leader began cluster"]).await;
+    // On a busy machine, each start can add a short time without a leader.
+    let latest_is = async |cluster: &Cluster, expected: &str| {
+        eventually(expected, async || {
+            let latest = summaries(&shown(cluster, left, &[]).await, &["no_leader"]).pop()?;
+            (latest == expected).then_some(())
+        })
+        .await;
+    };
+    latest_is(&cluster, "no_leader began cluster").await;
     cluster.restart(leader).await;
     cluster.serves(leader).await;
-    shows(
-        &cluster,
-        left,
-        &["no_leader"],
-        &["no_leader began cluster", "no_leader over cluster"],
-    )
-    .await;
+    latest_is(&cluster, "no_leader over cluster").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -308,7 +310,7 @@ async fn dead_member_raises_an_alert_of_the_cluster() {
         let alerts = alerts.lock().unwrap();
         alerts
             .iter()
-            .find(|alert| alert["subject"] == format!("controller {dead}"))
+            .find(|alert| alert["subject"] == format!("controller {dead}") && alert["alertname"] == "MemberDown")
             .cloned()
     })
     .await;

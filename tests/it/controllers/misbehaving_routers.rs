@@ -17,7 +17,9 @@ use super::sessions::short_timeouts;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_hello_ends_the_stream_with_a_reason() {
-    let cluster = Cluster::with(1, short_timeouts()).await;
+    let mut parts = ControllerParts::default();
+    parts.session_timeouts.hello = Duration::from_millis(200);
+    let cluster = Cluster::with(1, parts).await;
     let mut session = Session::silent(cluster.controllers[0].router).await;
     let refused = session.refused().await;
     assert_eq!(refused.reason, "no_hello");

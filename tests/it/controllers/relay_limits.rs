@@ -1,7 +1,7 @@
 //! Limits between controllers: who may call what, how often a request is forwarded, and what an isolated leader may
 //! answer.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pilothouse::proto::peer::{Header, Party};
 use pilothouse::proto::relay::relay_client::RelayClient;
@@ -103,7 +103,9 @@ async fn request_to_an_upcoming_leader_is_not_sent_back() {
     // This request may not be forwarded again: the controller that receives it carries it out, or it fails.
     let mut client = AdminClient::forwarding(&[endpoint(follows.admin)], Security::default()).after_hops(3);
     let (id, node) = (follows.id().unwrap(), leads.running().node().clone());
-    let (asked, handed) = tokio::join!(client.transfer(Some(id)), async {
+    let began = Instant::now();
+    let asking = async { (client.transfer(Some(id)).await, began.elapsed()) };
+    let ((asked, waited), handed) = tokio::join!(asking, async {
         // The request has to be on its way first, and nothing shows when it has arrived.
         tokio::time::timeout(Duration::from_millis(50), std::future::pending::<()>())
             .await
@@ -111,7 +113,15 @@ async fn request_to_an_upcoming_leader_is_not_sent_back() {
         node.transfer_leadership(id).await
     });
     handed.unwrap();
-    assert_eq!(asked.unwrap(), Some(id), "it leads already, so there is nothing to do");
+    match asked {
+        Ok(leads) => assert_eq!(leads, Some(id), "it leads already, so there is nothing to do"),
+        // On a busy machine the transfer can outlast the half second that a controller waits for it.
+        Err(refused) => assert!(
+            matches!(&refused, ClientError::Refused { reason, .. } if reason == "too_many_hops")
+                && waited >= Duration::from_millis(500),
+            "after {waited:?}: {refused}"
+        ),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -34,7 +34,6 @@ async fn shown(controller: &Controller, router: &str) -> Option<RouterStatus> {
 
 pub(super) fn short_timeouts() -> ControllerParts {
     let session_timeouts = SessionTimeouts {
-        hello: Duration::from_millis(200),
         heartbeat: Duration::from_millis(100),
         ..SessionTimeouts::default()
     };

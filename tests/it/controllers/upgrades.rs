@@ -363,18 +363,19 @@ async fn different_state_is_an_event_and_blocks_finalizing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_is_finalized_automatically_after_its_soak_time() {
-    let cluster = Cluster::finalizing(3, fast_checks(), 1).await;
-    let leader = cluster.leader().await;
+    // This soak time outlasts the test.
+    let patient = Cluster::finalizing(1, fast_checks(), 3_600).await;
     let soaking = eventually("it soaks", async || {
-        let info = report(&cluster, leader, false).await;
-        (info.soaked_ms.is_some() || info.feature_level == NEWEST).then_some(info)
+        let info = report(&patient, 0, false).await;
+        (info.soaked_ms.is_some_and(|soaked| soaked > 500) || info.feature_level == NEWEST).then_some(info)
     })
     .await;
     assert_eq!(
         (soaking.feature_level, soaking.soak_ms),
-        (1, Some(1_000)),
+        (1, Some(3_600_000)),
         "the soak time has not passed yet"
     );
+    let cluster = Cluster::finalizing(3, fast_checks(), 1).await;
     for controller in 0..3 {
         eventually("it is finalized", async || {
             (level(&cluster, controller) == Some(FeatureLevel::SUPPORTED)).then_some(())

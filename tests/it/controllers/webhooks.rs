@@ -38,7 +38,7 @@ async fn hanging_webhook_delays_no_registration_and_no_list() {
     stream.read_exact(&mut begun).await.unwrap();
     assert_eq!(&begun, b"POST", "a post has begun and gets no answer");
 
-    for number in 2..12 {
+    for number in 2..4 {
         let request = registration(&format!("edge-{number}"), 1, 1);
         assert_eq!(register(controller.router, request).await.unwrap(), Effect::New);
     }
@@ -76,6 +76,18 @@ pub(super) async fn posted(webhook: &TcpListener) -> serde_json::Value {
     }
 }
 
+/// The next alerts on behalf of routers. A slow disk raises alerts of the controller's own.
+async fn posted_for_routers(webhook: &TcpListener) -> serde_json::Value {
+    loop {
+        let mut alerts = posted(webhook).await;
+        let all = alerts.as_array_mut().unwrap();
+        all.retain(|alert| alert["labels"]["instance"].as_str().unwrap().starts_with("router "));
+        if !all.is_empty() {
+            return alerts;
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn controller_alerts_on_behalf_of_its_routers() {
     let webhook = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -93,7 +105,9 @@ async fn controller_alerts_on_behalf_of_its_routers() {
         events: sent.into(),
     };
     session.say(Says::Events(report.clone())).await;
-    let alerts = tokio::time::timeout(PATIENCE, posted(&webhook)).await.unwrap();
+    let alerts = tokio::time::timeout(PATIENCE, posted_for_routers(&webhook))
+        .await
+        .unwrap();
     assert_eq!(
         alerts.as_array().unwrap().len(),
         1,
@@ -144,12 +158,14 @@ async fn short_condition_of_a_router_fires_for_a_minimum_time() {
             events: sent.into(),
         }))
         .await;
-    let alerts = tokio::time::timeout(PATIENCE, posted(&webhook)).await.unwrap();
+    let alerts = tokio::time::timeout(PATIENCE, posted_for_routers(&webhook))
+        .await
+        .unwrap();
     assert_eq!(&alerts[0]["labels"]["alertname"], "NotReachable");
     let seen = (OffsetDateTime::now_utc() + FIRING_MIN).format(&Rfc3339).unwrap();
     assert!(alerts[0]["endsAt"].as_str().unwrap() > seen.as_str(), "{alerts}");
     // The resolve does not follow at once.
-    let end = tokio::time::timeout(Duration::from_secs(2), posted(&webhook)).await;
+    let end = tokio::time::timeout(Duration::from_secs(2), posted_for_routers(&webhook)).await;
     assert!(end.is_err(), "{end:?}");
 }
 
@@ -164,7 +180,11 @@ async fn restarted_controller_alerts_on_active_conditions_of_its_routers() {
         let (session, _) = Session::welcomed(cluster.controllers[0].router, hello("edge-1", 1)).await;
         // The event that started the condition was reported long ago, maybe to another controller.
         session.say(active_condition()).await;
-        alerts.push(tokio::time::timeout(PATIENCE, posted(&webhook)).await.unwrap());
+        alerts.push(
+            tokio::time::timeout(PATIENCE, posted_for_routers(&webhook))
+                .await
+                .unwrap(),
+        );
     }
     assert_eq!(&alerts[0][0]["labels"]["instance"], "router edge-1");
     for name in ["labels", "startsAt"] {

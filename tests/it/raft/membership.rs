@@ -35,7 +35,9 @@ async fn next_leader_completes_an_unfinished_joint_change() {
         nodes.controllers[leader].node().clone(),
         nodes.controllers[leader].applied_membership().unwrap(),
     );
-    let log = nodes.controllers[leader].status().last_log;
+    // The published status may be older than the applied state.
+    let applied = node.read(|state| state.applied.map(|applied| applied.index));
+    let log = nodes.controllers[leader].status().last_log.max(applied);
     let change = tokio::spawn(async move { node.execute_step(&Step::SetVoters(ids(1..=4)), last).await });
     eventually("the heir has the joint entry", SOON, async || {
         let heir = nodes.controllers[heir].status();

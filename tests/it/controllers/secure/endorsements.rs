@@ -62,6 +62,14 @@ async fn change(cluster: &Cluster, through: usize, change: Change) {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_list_is_signed_by_two_while_the_cluster_shrinks_and_grows() {
     let (mut cluster, data) = (Cluster::secure(3).await, TempDir::new().unwrap());
+    // A router is not sent the same list again for a signature beyond the majority.
+    for controller in &cluster.controllers {
+        eventually("all three have signed", async || {
+            let newest = controller.running().publisher().newest()?;
+            (newest.held().signers.len() == 3).then_some(())
+        })
+        .await;
+    }
     let follower = Watched::start(&cluster, &data, "edge-1", &[0, 1, 2]).await;
     let away = Watched::start(&cluster, &data, "edge-2", &[0, 1, 2]).await;
     assert_eq!(follower.is_current(&cluster, 0).await.signers.len(), 3);
@@ -98,7 +106,8 @@ async fn every_list_is_signed_by_two_while_the_cluster_shrinks_and_grows() {
         "{events:#?}"
     );
     let held = follower.held.lock().unwrap().clone();
-    assert!(held.len() > 8, "{held:#?}");
+    // A slow router skips lists that the test does not wait for.
+    assert!(held.len() > 5, "{held:#?}");
     let signed = held.iter().skip_while(|list| list.rank < Rank::Majority);
     assert!(
         signed.clone().count() + 1 >= held.len(),

@@ -323,12 +323,12 @@ async fn rejects_a_first_list_of_another_cluster() {
     let host = Host::new();
     assert_eq!(host.enroll(&token(&one, 0, "edge-7").await, &[]).await.code, 0);
     let [tls, config] = [host.at("tls-2"), host.at("router-2.toml")].map(|path| path.display().to_string());
-    let more = ["--tls-dir", &tls, "--config-out", &config, "--timeout", "2"];
+    let more = ["--tls-dir", &tls, "--config-out", &config, "--timeout", "5"];
     let answer = host.enroll(&token(&other, 0, "edge-7").await, &more).await;
     assert_eq!((answer.code, answer.out.as_str()), (1, ""));
     let said = [
         "no list yet",
-        "no controller provided a usable list within 2 s: ",
+        "no controller provided a usable list within 5 s: ",
         "pilothouse router trust",
     ];
     assert!(said.iter().all(|words| answer.err.contains(words)), "{}", answer.err);

@@ -1,5 +1,6 @@
 //! Revoked access: banned routers and removed controllers.
 
+use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -16,9 +17,10 @@ use pilothouse::rpc::client::AdminClient;
 use pilothouse::rpc::status::reason_of;
 use pilothouse::tls::{Security, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 use tonic::transport::Channel;
 
-use super::super::cluster::{Cluster, Controller, eventually};
+use super::super::cluster::{Cluster, Controller, PATIENCE, eventually};
 use super::super::router::{Session, hello, registration};
 use super::enrolment::{Host, token};
 use super::{anonymous_client, channel};
@@ -182,14 +184,33 @@ async fn open_connection(cluster: &Cluster, security: &Security, to: SocketAddr)
     stream
 }
 
+/// Keeps a connection of [`open_connection`] alive until the other side closes it.
+async fn answer_pings(mut stream: Stream) -> io::Result<()> {
+    const PING: u8 = 6;
+    const ACK: u8 = 1;
+    loop {
+        // The first byte of each frame is read already.
+        let mut head = [0; 9];
+        stream.read_exact(&mut head[1..]).await?;
+        let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+        stream.read_exact(&mut payload).await?;
+        if head[3] == PING {
+            head[4] = ACK;
+            stream.write_all(&[&head[..], &payload[..]].concat()).await?;
+            stream.flush().await?;
+        }
+        stream.read_u8().await?;
+    }
+}
+
 /// Whether the other side closes it long before the timeout for silent connections.
 async fn closes(stream: &mut Stream) -> bool {
-    closes_within(stream, Duration::from_secs(5)).await
+    closes_within(stream, Duration::from_secs(10)).await
 }
 
 async fn closes_within(stream: &mut Stream, time: Duration) -> bool {
     let mut rest = Vec::new();
-    tokio::time::timeout(time, stream.read_to_end(&mut rest)).await.is_ok()
+    timeout(time, stream.read_to_end(&mut rest)).await.is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -211,13 +232,22 @@ async fn idle_connections_of_banned_and_removed_clients_are_closed() {
     let mut operator = cluster.admin_of(leader).await;
     operator.ban(&RouterId::new("edge-1").unwrap()).await.unwrap();
     assert!(closes(&mut banned).await, "the banned router's");
-    cluster.change(leader, Change::Remove(victim.get())).await.unwrap();
-    let soon = Duration::from_secs(1);
+    let (node, mut last_seen) = (controller.running().node(), Instant::now());
+    let leaves = eventually("it is no member any more", async || {
+        let now = Instant::now();
+        let is_member = node.read(|state| state.membership.as_ref().unwrap().membership.member(victim).is_some());
+        if is_member {
+            last_seen = now;
+        }
+        (!is_member).then_some(())
+    });
+    let (changed, ()) = tokio::join!(cluster.change(leader, Change::Remove(victim.get())), leaves);
+    changed.unwrap();
+    assert!(closes(&mut removed).await, "the removed controller's");
     assert!(
-        !closes_within(&mut removed, soon).await,
+        last_seen.elapsed() >= Duration::from_secs(2),
         "it may wait for the response to its own removal"
     );
-    assert!(closes(&mut removed).await, "the removed controller's");
     // Such a connection is also closed when it comes back, although it sends nothing that could be rejected. The
     // second round shows this without a recent change of the state.
     for _ in 0..2 {
@@ -228,8 +258,7 @@ async fn idle_connections_of_banned_and_removed_clients_are_closed() {
             controller.peer,
         )
         .await;
-        let kept_at_most = Duration::from_secs(9);
-        assert!(closes_within(&mut banned, kept_at_most).await && closes_within(&mut removed, kept_at_most).await);
+        assert!(closes(&mut banned).await && closes(&mut removed).await);
     }
 }
 
@@ -260,14 +289,16 @@ async fn single_identity_cannot_exhaust_the_peer_port() {
     let stranger = cluster.pki.as_ref().unwrap().security("controller/9");
     let mut open = Vec::new();
     for _ in 0..=PER_IDENTITY_MAX {
-        open.push(open_connection(&cluster, &stranger, cluster.controllers[0].peer).await);
+        // The peer port closes a connection that leaves its pings unanswered, whatever the limit.
+        let stream = open_connection(&cluster, &stranger, cluster.controllers[0].peer).await;
+        open.push(tokio::spawn(answer_pings(stream)));
     }
     assert!(
-        closes(&mut open[0]).await,
+        timeout(PATIENCE, &mut open[0]).await.is_ok(),
         "the oldest connection of an identity makes room for its next"
     );
     assert!(
-        !closes_within(&mut open[1], Duration::from_millis(300)).await,
+        timeout(Duration::from_millis(300), &mut open[1]).await.is_err(),
         "the others stay open"
     );
 }

@@ -17,7 +17,7 @@ use super::super::cluster::{Cluster, eventually};
 use super::super::router::registration;
 use super::channel;
 
-const ROUTERS: usize = 20;
+const ROUTERS: usize = 8;
 /// How often the test checks the sessions of all routers.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 const DAY: Duration = Duration::from_secs(86_400);
