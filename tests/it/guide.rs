@@ -6,7 +6,7 @@ use std::process::Output;
 
 use pilothouse::guide::PAGES;
 
-use crate::support::fleet::{Answer, Fleet};
+use crate::support::fleet::{Answer, Fleet, steady};
 use crate::support::process::PROGRAM;
 
 /// The command blocks of a page, by the name in the marker before each.
@@ -179,12 +179,14 @@ async fn run_after_the_readme(script: &str) {
         &waits,
     );
     let script = format!("trap 'kill $(jobs -p) || true; wait' EXIT\n{readme}{script}");
+    // With the default timeouts, a stall of the machine causes an election in the middle of a command.
+    let script = script.replace("[listen]\n", &format!("{}[listen]\n", steady()));
     let folder = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
     let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
     let mut shell = tokio::process::Command::new("timeout");
     shell
-        .args(["--foreground", "60", "bash", "-euxc", &script])
+        .args(["--foreground", "180", "bash", "-euxc", &script])
         .current_dir(folder.path())
         .env("PATH", path);
     let Output { status, stdout, stderr } = shell.output().await.unwrap();
