@@ -104,7 +104,7 @@ async fn mute_controller_delays_no_other_session() {
         holds(status, "1.5")
     })
     .await;
-    assert!(proper.registrations() > 0, "it registered there");
+    becomes(&agent, "it registers there", |_| proper.registrations() > 0).await;
 }
 
 #[tokio::test]

@@ -46,7 +46,13 @@ async fn stays_on_its_controller_when_no_controller_has_a_leader() {
             base: Duration::from_millis(400),
             cap: Duration::from_secs(30),
         };
-        let timing = Timing { improve, ..TIMING };
+        // Heartbeats are the clock of this test, so it follows the controllers' short interval.
+        let heartbeat = (Duration::ZERO, TIMING.heartbeat.1);
+        let timing = Timing {
+            heartbeat,
+            improve,
+            ..TIMING
+        };
         // The longest random pause, so that the count does not depend on chance.
         let parts = AgentParts {
             timing,

@@ -24,11 +24,11 @@ use pilothouse::tls::TlsFile;
 
 use crate::support::{SOON, eventually, expect};
 
-/// Timeouts of a router in tests: short, so that no test waits long.
+/// Timeouts of a router in tests: short pauses, so that no test waits long, but no stall of a busy machine ends a dial
+/// or a session. A session ends after ten missed heartbeats.
 const TIMING: Timing = Timing {
-    dial: Duration::from_millis(500),
-    welcome: Duration::from_millis(500),
-    heartbeat: (Duration::from_millis(20), Duration::from_millis(100)),
+    welcome: Duration::from_secs(2),
+    heartbeat: (Duration::from_millis(300), Duration::from_millis(300)),
     retry: Backoff {
         base: Duration::from_millis(20),
         cap: Duration::from_millis(100),

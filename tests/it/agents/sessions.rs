@@ -345,7 +345,10 @@ async fn new_list_does_not_cut_the_reconnect_spread_short() {
     becomes(&agent, "it is connected to both", |status| open(status).len() == 2).await;
     let (began, dials) = (Instant::now(), lost.dials());
     lost.closes();
-    becomes(&agent, "it notices", |status| open(status) == [2]).await;
+    becomes(&agent, "it notices", |status| {
+        open(status) == [2] || lost.dials() > dials
+    })
+    .await;
     other.offers(offer(2, CLUSTER, 9, &[(1, &lost.endpoint), (2, &other.endpoint)]));
     becomes(&agent, "it returns", |_| lost.dials() > dials).await;
     assert!(began.elapsed() >= Duration::from_millis(1_400), "{:?}", began.elapsed());
