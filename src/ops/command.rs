@@ -84,7 +84,21 @@ mod tests {
         let file = folder.path().join("child");
         // The shell waits for this child. Killing only the shell would leave it running.
         let line = "sleep 1000 & echo $! > \"$TO\"; wait";
-        let ended = run(line, Duration::from_secs(1), &[("TO", file.as_os_str())]).await;
+        let variables = [("TO", file.as_os_str())];
+        // The time is up only once the child runs, however slowly the shell starts.
+        let expire = async {
+            while !std::fs::read_to_string(&file).is_ok_and(|pid| pid.ends_with('\n')) {
+                tokio::task::yield_now().await;
+            }
+            tokio::time::pause();
+            tokio::time::advance(WITHIN).await;
+            tokio::time::resume();
+            std::future::pending::<()>().await;
+        };
+        let ended = tokio::select! {
+            ended = run(line, WITHIN, &variables) => ended,
+            () = expire => unreachable!("it never ends"),
+        };
         assert!(matches!(ended, Err(CommandError::TooSlow(_))), "{ended:?}");
         let child = Pid::from_raw(std::fs::read_to_string(&file).unwrap().trim().parse().unwrap());
         // The child is gone, or a zombie that its new parent has not reaped yet.
@@ -92,7 +106,7 @@ mod tests {
             Ok(stat) => !stat.contains(") Z "),
             Err(_) => false,
         };
-        tokio::time::timeout(Duration::from_secs(5), async {
+        tokio::time::timeout(WITHIN, async {
             while alive() {
                 tokio::task::yield_now().await;
             }

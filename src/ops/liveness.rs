@@ -111,7 +111,7 @@ mod tests {
             .expect("the check follows the answers");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_answer_ends_the_report_and_a_poll_that_hangs_causes_one() {
         let (liveness, answers) = (quick(), Arc::new(AtomicBool::new(false)));
         let check = liveness.check();

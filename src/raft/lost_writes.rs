@@ -377,10 +377,14 @@ fn no_acknowledged_write_is_lost_when_disks_lose_unsynced_data() {
     let one = std::env::var("PILOTHOUSE_SEED")
         .ok()
         .map(|seed| seed.parse().expect("a number"));
-    let seeds = one.map_or_else(|| (1..=SEEDS).collect(), |seed| vec![seed]);
-    for seed in seeds {
+    let seeds: Vec<u64> = one.map_or_else(|| (1..=SEEDS).collect(), |seed| vec![seed]);
+    // A seed mostly waits for elections, so all run at once.
+    let start = |seed: u64| {
         let (done, ended) = mpsc::sync_channel(1);
-        let thread = std::thread::spawn(move || run_seed(seed, done));
+        (seed, ended, std::thread::spawn(move || run_seed(seed, done)))
+    };
+    let running: Vec<_> = seeds.into_iter().map(start).collect();
+    for (seed, ended, thread) in running {
         match ended.recv_timeout(SEED_TIMEOUT) {
             Ok(()) => {}
             Err(mpsc::RecvTimeoutError::Timeout) => panic!("seed {seed} hangs"),

@@ -53,7 +53,7 @@ async fn dial(to: &mpsc::Sender<DuplexStream>) -> DuplexStream {
     here
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn closes_silent_connections_but_not_active_ones() {
     let (to, made) = listener();
     let connections = Connections::new(
@@ -188,7 +188,7 @@ async fn one_identity_keeps_only_its_newest_connections() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn limits_connections_time_and_bytes_without_a_certificate() {
     let anonymous = Anonymous {
         connections: 1,

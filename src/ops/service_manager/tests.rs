@@ -125,7 +125,7 @@ impl FakeDaemon {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_starting_daemon_asks_for_more_time_up_to_a_limit() {
     let (manager, service_manager) = Manager::new();
     let (ready, notifier) = service_manager.notify_in_background(CancellationToken::new());
@@ -149,7 +149,7 @@ fn sends_watchdog_notifications_twice_per_timeout() {
     assert_eq!(watchdog_interval(Duration::from_secs(30)), Duration::from_secs(15));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sends_watchdog_notifications_only_while_the_daemon_is_alive() {
     let (manager, service_manager) = Manager::new();
     let (ready, _notifier) = service_manager.notify_in_background(CancellationToken::new());

@@ -207,7 +207,7 @@ async fn limits_how_often_a_controller_replaces_unsigned_lists() {
     panic!("none was refused");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refuses_an_offer_that_was_just_overtaken_without_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = kept(dir.path(), Arc::new(HostDisk));
