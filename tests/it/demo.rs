@@ -15,9 +15,9 @@ use crate::cli::pilothouse;
 use crate::support::process::{PROGRAM, command};
 
 /// From the first process to routers that hold the list, on a machine that is also busy with other work.
-const BEGIN_DEADLINE: Duration = Duration::from_secs(60);
-/// From the signal to the exit: a controller may take 8 s.
-const END_DEADLINE: Duration = Duration::from_secs(30);
+const BEGIN_DEADLINE: Duration = Duration::from_secs(120);
+/// From the signal to the exit: a controller may take 8 s. Before that, a step of the tour takes 20 s to fail.
+const END_DEADLINE: Duration = Duration::from_secs(60);
 /// Lines of a demo that are kept until they are read.
 const LINES_MAX: usize = 10_000;
 
@@ -108,7 +108,11 @@ fn pids(folder: &Path) -> Vec<Pid> {
         .unwrap()
         .map(|entry| entry.unwrap().path().join("pid"));
     let texts = children.filter_map(|pid| std::fs::read_to_string(pid).ok());
-    texts.map(|pid| Pid::from_raw(pid.trim().parse().unwrap())).collect()
+    // A file is empty for a moment while it is written.
+    texts
+        .filter(|pid| !pid.is_empty())
+        .map(|pid| Pid::from_raw(pid.trim().parse().unwrap()))
+        .collect()
 }
 
 fn await_gone(pids: &[Pid]) {
@@ -155,8 +159,12 @@ fn demo_uses_the_given_folder_and_ports_and_exits_cleanly() {
     }
 
     let client = data.join("admin").join("client.toml");
-    let status = pilothouse(&["cluster", "status", "--config", client.to_str().unwrap()]);
-    assert!(status.code == 0 && status.out.contains("controller-3"), "{status:?}");
+    // With the default timeouts, a stall of the machine causes an election.
+    let status = wait_for("the cluster has a leader", BEGIN_DEADLINE, || {
+        let status = pilothouse(&["cluster", "status", "--config", client.to_str().unwrap()]);
+        (status.code == 0).then_some(status)
+    });
+    assert!(status.out.contains("controller-3"), "{status:?}");
     assert!(std::fs::read_to_string(&client).unwrap().contains("insecure = true"));
     assert!(
         !data.join("ca").exists() && !data.join("controller-1").join("tls").exists(),

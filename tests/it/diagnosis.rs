@@ -70,7 +70,9 @@ async fn a_host_shows_its_daemon_in_ten_lines_and_checks_itself() {
                 .count()
                 <= 10
         );
-        run(&["check", "--pre", "--config", config], &[]).await.is(0, checked);
+        let answer = run(&["check", "--pre", "--config", config], &[]).await;
+        crate::cli::passes_but_for_disk_speed(&answer);
+        assert!(answer.out.contains(checked), "{answer:?}");
     }
     let router = ["status", "--config", fleet.routers[0].1.config.to_str().unwrap()];
     let operators_shell = [("PILOTHOUSE_ENDPOINT", "http://127.0.0.1:1")];

@@ -52,8 +52,12 @@ async fn router_sets_a_damaged_list_aside_and_recovers() {
             },
         )
         .await;
-        let log = fleet.routers[0].1.log();
-        assert_eq!(log.matches("file_set_aside").count(), lives, "{damage}: {log}");
+        // Another thread writes the log.
+        eventually(&format!("{damage}: it is logged once"), SOON, || async {
+            let log = fleet.routers[0].1.log();
+            expect(log.matches("file_set_aside").count() == lives, || log)
+        })
+        .await;
         let names = fs::read_dir(&data)
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -62,10 +66,11 @@ async fn router_sets_a_damaged_list_aside_and_recovers() {
             lives,
             "{damage}"
         );
-        assert!(
-            fs::read(&current).unwrap().len() >= good.len(),
-            "{damage}: the list is saved again"
-        );
+        eventually(&format!("{damage}: the list is saved again"), SOON, || async {
+            let saved = fs::read(&current).map_err(|error| error.to_string())?;
+            expect(saved.len() >= good.len(), || format!("{} bytes", saved.len()))
+        })
+        .await;
     }
     fleet.routers_are_current().await;
 }

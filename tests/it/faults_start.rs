@@ -63,6 +63,9 @@ async fn data_is_private_to_its_owner_for_every_umask() {
     let mut fleet = Fleet::found_by(&careless, "", 1).await;
     fleet.router("edge-1");
     fleet.routers_are_current().await;
+    // A running daemon renames files while they are listed.
+    fleet.controllers[0].1.kill().await;
+    fleet.routers[0].1.kill().await;
     for name in ["controller-1", "edge-1"] {
         assert_eq!(open_to_others(&fleet.data(name)), Vec::<String>::new());
     }
@@ -73,7 +76,7 @@ async fn check_recognizes_ports_and_data_of_its_running_controller() {
     let fleet = Fleet::found(1).await;
     let config = fleet.controllers[0].1.config.display().to_string();
     let answer = cli(&["controller", "check", "--config", &config], "").await;
-    assert_eq!(answer.code, 0, "{answer:?}");
+    crate::cli::passes_but_for_disk_speed(&answer);
     assert_eq!(answer.out.matches("in use by the running").count(), 5, "{}", answer.out);
 }
 

@@ -23,19 +23,22 @@ struct Stopped {
 }
 
 impl Stopped {
-    /// Runs a recovery of this directory under strace. Returns whether it succeeded.
+    /// Runs a recovery of this directory, under strace if there are options for it. Returns whether it succeeded.
     fn recover(&self, data: &Path, options: &[&str]) -> bool {
-        let mut strace = Command::new("strace");
-        strace
-            .args(["-f", "-qq", "-e", &format!("trace={CALLS}")])
-            .args(options)
-            .arg(PROGRAM);
-        strace
+        let mut command = Command::new(PROGRAM);
+        if !options.is_empty() {
+            command = Command::new("strace");
+            command
+                .args(["-f", "-qq", "-e", &format!("trace={CALLS}")])
+                .args(options)
+                .arg(PROGRAM);
+        }
+        command
             .args(["controller", "recover", "--yes", "--config"])
             .arg(&self.config)
             .arg("--data-dir")
             .arg(data);
-        let ended = strace.output().expect("strace is installed, as CI requires it");
+        let ended = command.output().expect("strace is installed, as CI requires it");
         let log = String::from_utf8_lossy(&ended.stderr).into_owned();
         assert!(
             ended.status.success() || options.iter().any(|option| option.contains("signal=KILL")),
@@ -100,7 +103,9 @@ async fn killed_recovery_leaves_either_the_old_or_the_new_data() {
     let trace = stopped.folder.path().join("trace");
     assert!(stopped.recover(&stopped.copy("whole"), &["-o", trace.to_str().unwrap()]));
     let trace = std::fs::read_to_string(trace).unwrap();
-    let calls: Vec<_> = trace.lines().filter(|line| line.contains('(')).collect();
+    // strace splits a call that another thread interrupts into two lines.
+    let begins_a_call = |line: &&str| line.contains('(') && !line.contains("resumed>");
+    let calls: Vec<_> = trace.lines().filter(begins_a_call).collect();
     let exchange = calls.iter().position(|line| line.contains("RENAME_EXCHANGE")).unwrap();
     let synced = calls[..exchange]
         .iter()
@@ -134,7 +139,7 @@ async fn killed_recovery_leaves_either_the_old_or_the_new_data() {
             other => panic!("killed at {}: {other:?} in {found:?}", calls[at]),
         }
         // Another attempt succeeds, and the controller's old data is still there.
-        assert!(stopped.recover(&data, &["-o", "/dev/null"]));
+        assert!(stopped.recover(&data, &[]));
         let found = members_in(host);
         assert!(
             found.iter().any(|(_, members)| *members == 3),

@@ -56,10 +56,10 @@ fn on_its_own_host(test: &str, body: impl AsyncFnOnce(&Path)) {
                 "sh",
             ])
             .args(command);
-        unshare.env(FOLDER, folder.path()).output().unwrap()
+        unshare.env(FOLDER, folder.path()).output()
     };
     let allowed = on_host(&["true"]);
-    if !allowed.status.success() {
+    if !allowed.as_ref().is_ok_and(|tried| tried.status.success()) {
         assert!(
             std::env::var_os("REQUIRE_NAMESPACES").is_none(),
             "namespaces are required here: {allowed:?}"
@@ -73,7 +73,8 @@ fn on_its_own_host(test: &str, body: impl AsyncFnOnce(&Path)) {
         "--exact",
         &format!("name_resolution::{test}"),
         "--nocapture",
-    ]);
+    ])
+    .unwrap();
     let said = [ended.stdout, ended.stderr]
         .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
         .concat();

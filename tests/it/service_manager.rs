@@ -125,8 +125,8 @@ async fn daemon_that_cannot_serve_never_reports_ready() {
     let config = controller(folder.path(), listening, 1);
     let mut unit = Unit::start_with(variables.clone(), "controller", folder.path(), "controller-1", &config);
     assert_eq!(unit.ended().await.code(), Some(1));
-    let heard = manager.rest();
-    assert!(says(&heard, "STOPPING=1") && !says(&heard, "READY=1"), "{heard:?}");
+    let heard = [manager.hears("STOPPING=1").await, manager.rest()].concat();
+    assert!(!says(&heard, "READY=1"), "{heard:?}");
 
     let data = folder.path().join("router");
     fs::create_dir(&data).unwrap();
@@ -138,8 +138,8 @@ async fn daemon_that_cannot_serve_never_reports_ready() {
     );
     let mut unit = Unit::start_with(variables, "router", folder.path(), "edge-1", &config);
     assert_eq!(unit.ended().await.code(), Some(1));
-    let heard = manager.rest();
-    assert!(says(&heard, "STOPPING=1") && !says(&heard, "READY=1"), "{heard:?}");
+    let heard = [manager.hears("STOPPING=1").await, manager.rest()].concat();
+    assert!(!says(&heard, "READY=1"), "{heard:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

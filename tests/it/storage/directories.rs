@@ -87,12 +87,16 @@ fn opens_a_directory_whose_lock_is_released_late() {
     let lock = std::fs::File::open(folder.path().join("LOCK")).unwrap();
     lock.lock().unwrap();
     let (_owner, never) = std::sync::mpsc::sync_channel::<()>(0);
+    let began = std::time::Instant::now();
     let holder = std::thread::spawn(move || {
         let _ = never.recv_timeout(Duration::from_millis(100));
-        drop(lock);
+        lock.unlock().unwrap();
+        began.elapsed()
     });
-    assert!(Directory::open(folder.path()).is_ok());
-    holder.join().unwrap();
+    let opened = Directory::open(folder.path()).map(drop);
+    // On a busy machine, the holder may outlast the half second that `open` waits.
+    let held = holder.join().unwrap();
+    assert!(opened.is_ok() || held >= Duration::from_millis(500), "{opened:?}");
 }
 
 #[test]

@@ -32,7 +32,8 @@ fn no_append_and_no_vote_is_acknowledged_before_its_fdatasync() {
         } else if line.contains("journal-reaches") {
             // This file records how far the store has progressed. It is written when the process is idle, and nothing
             // waits for it.
-        } else if line.contains("rename") {
+        } else if line.contains("rename") && !line.contains("resumed>") {
+            // strace splits a call that another thread interrupts, and only the first part names the file.
             assert_eq!(begun, None, "a file is replaced before the acknowledgement: {line}");
         } else if let Some(what) = said(line, "begin ") {
             (begun, synced) = (Some(what), 0);
