@@ -44,7 +44,7 @@
 //! **A new admin call**
 //!
 //! - messages: `proto/admin.proto`, recorded in `tests/data/wire.txt`
-//! - permission: `src/domain/access.rs`; handler: `src/controller/admin_service.rs`; client: `src/rpc/client/plain_calls.rs`
+//! - permission: `src/domain/access.rs`; handler: `src/controller/admin_service.rs`; client: `calls.rs` and `plain_calls.rs` in `src/rpc/client`
 //! - only for a read that picks the freshest of several answers: `src/rpc/view.rs`
 //! - command: the files of its group in `src/cli/arguments` and `src/cli/commands`
 //! - tests that list all calls: `tests/it/controllers/secure/roles.rs`, `tests/it/operator_commands/scripted.rs`

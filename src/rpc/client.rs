@@ -2,14 +2,8 @@
 //!
 //! Controllers forward requests to the leader, so any live member can receive a change.
 
-/// The [`Call`] of one RPC.
-macro_rules! call {
-    ($rpc:ident) => {
-        |mut wire, request| Box::pin(async move { wire.$rpc(request).await })
-    };
-}
-
 mod best;
+mod calls;
 mod error;
 mod plain_calls;
 mod streams;
@@ -24,10 +18,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::net::UnixStream;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
+use self::calls::Call;
 pub use self::error::{ClientError, Target};
 pub use self::streams::{EventStream, Progress};
 use super::status::{hint_of, reason_of};
@@ -70,9 +65,6 @@ pub const HOPS_METADATA: &str = "pilothouse-hops";
 pub const OPERATOR_METADATA: &str = "pilothouse-operator";
 /// Metadata: the controller that received the request from the operator.
 pub const THROUGH_METADATA: &str = "pilothouse-through";
-
-/// Sends one kind of request. It is boxed, so that the code around it is compiled once for all kinds.
-type Call<Q, A> = fn(Wire<Channel>, Request<Q>) -> BoxFuture<'static, Result<Response<A>, Status>>;
 
 /// The controller that a client is connected to.
 type Connection = Option<(Target, Wire<Channel>)>;
@@ -166,25 +158,25 @@ impl AdminClient {
     }
 
     pub async fn status(&mut self) -> Result<StatusResponse, ClientError> {
-        self.ask_all(StatusRequest {}, call!(status)).await
+        self.ask_all(StatusRequest {}, calls::status).await
     }
 
     /// Starts a membership change. The last progress message contains `done`.
     pub async fn change(&mut self, change: ChangeRequest) -> Result<Progress<ChangeProgress>, ClientError> {
-        let stream = self.ask(change, call!(change)).await?;
+        let stream = self.ask(change, calls::change).await?;
         self.progress(stream)
     }
 
     /// Returns the builds of all members, the feature level, and what prevents raising it.
     pub async fn upgrade(&mut self, request: UpgradeRequest) -> Result<UpgradeResponse, ClientError> {
         if !request.plan {
-            return self.ask_all(request, call!(upgrade)).await;
+            return self.ask_all(request, calls::upgrade).await;
         }
         // A plan starts a trial on every member, and a member runs one at a time. So it goes to the best controller only.
         if self.targets.len() > 1 {
             self.status().await?;
         }
-        self.ask(request, call!(upgrade)).await
+        self.ask(request, calls::upgrade).await
     }
 
     /// Raises the feature level. The last progress message contains `done`.
@@ -192,7 +184,7 @@ impl AdminClient {
         &mut self,
         request: FinalizeUpgradeRequest,
     ) -> Result<Progress<UpgradeProgress>, ClientError> {
-        let stream = self.ask(request, call!(finalize_upgrade)).await?;
+        let stream = self.ask(request, calls::finalize_upgrade).await?;
         self.progress(stream)
     }
 
@@ -206,16 +198,16 @@ impl AdminClient {
         let request = TransferRequest {
             to: to.map_or(0, ControllerId::get),
         };
-        let answer = self.ask(request, call!(transfer)).await?;
+        let answer = self.ask(request, calls::transfer).await?;
         Ok(ControllerId::new(answer.leader))
     }
 
     /// Returns one page of routers. Later pages come from the same controller as the first one.
     pub async fn list_routers(&mut self, page: ListRoutersRequest) -> Result<ListRoutersResponse, ClientError> {
         if page.after.is_empty() {
-            return self.ask_all(page, call!(list_routers)).await;
+            return self.ask_all(page, calls::list_routers).await;
         }
-        self.ask(page, call!(list_routers)).await
+        self.ask(page, calls::list_routers).await
     }
 
     /// Deletes a router's registration. Returns whether it was registered.
@@ -231,7 +223,7 @@ impl AdminClient {
     /// Lifts the ban of a router. Returns whether it was banned.
     pub async fn allow(&mut self, router: &RouterId) -> Result<bool, ClientError> {
         let request = AllowRouterRequest { id: router.to_string() };
-        let answer = self.ask(request, call!(allow_router)).await?;
+        let answer = self.ask(request, calls::allow_router).await?;
         Ok(answer.existed)
     }
 
@@ -241,24 +233,24 @@ impl AdminClient {
             id: admin.to_string(),
             lift,
         };
-        let answer = self.ask(request, call!(ban_admin)).await?;
+        let answer = self.ask(request, calls::ban_admin).await?;
         Ok(answer.changed)
     }
 
     pub async fn create_token(&mut self, request: CreateTokenRequest) -> Result<CreateTokenResponse, ClientError> {
-        self.ask(request, call!(create_token)).await
+        self.ask(request, calls::create_token).await
     }
 
     /// Offers the published list to routers that reject it, and asks them to accept it whatever they held before.
     /// Returns the routers that were asked.
     pub async fn reset_trust(&mut self, ids: Vec<String>) -> Result<ResetTrustResponse, ClientError> {
         let request = ResetTrustRequest { ids };
-        self.ask(request, call!(reset_trust)).await
+        self.ask(request, calls::reset_trust).await
     }
 
     /// Sets the replicated time back to the members' clocks.
     pub async fn reset_time(&mut self) -> Result<ResetTimeResponse, ClientError> {
-        self.ask(ResetTimeRequest {}, call!(reset_time)).await
+        self.ask(ResetTimeRequest {}, calls::reset_time).await
     }
 
     /// Returns recent events of every controller that responds, and with `follow` also later ones.
@@ -271,7 +263,7 @@ impl AdminClient {
             self.hops = hops;
         }
         let request = EventsRequest { follow };
-        let stream = self.ask(request, call!(events)).await?;
+        let stream = self.ask(request, calls::events).await?;
         let (at, _) = self.channel().await?;
         Ok(EventStream { at, stream })
     }
@@ -279,7 +271,7 @@ impl AdminClient {
     /// Returns the replicated state as the pieces of a snapshot file. Afterwards the client only uses this controller,
     /// because no other one can continue the same download.
     pub async fn snapshot(&mut self, request: SaveSnapshotRequest) -> Result<Progress<SnapshotPiece>, ClientError> {
-        let stream = self.ask(request, call!(save_snapshot)).await?;
+        let stream = self.ask(request, calls::save_snapshot).await?;
         let (at, _) = self.channel().await?;
         self.targets = vec![at.clone()];
         Ok(Progress { at, stream })
@@ -290,7 +282,7 @@ impl AdminClient {
             id: router.to_string(),
             ban,
         };
-        let answer = self.ask(request, call!(forget_router)).await?;
+        let answer = self.ask(request, calls::forget_router).await?;
         Ok(answer.existed)
     }
 

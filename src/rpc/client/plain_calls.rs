@@ -1,6 +1,6 @@
 //! Calls that pass their messages unchanged; `proto/admin.proto` describes them.
 
-use super::{AdminClient, ClientError};
+use super::{AdminClient, ClientError, calls};
 use pilothouse_proto::admin::{
     ChangePlan, ChangeRequest, DiagnoseRouterRequest, DrainRequest, FindRoutersRequest, ForgetRoutersRequest,
     ForgetRoutersResponse, InspectRequest, Inspection, ListRoutersResponse, ListTokensRequest, ListTokensResponse,
@@ -12,51 +12,51 @@ use pilothouse_proto::router::Diagnosis;
 impl AdminClient {
     pub async fn find_routers(&mut self, request: FindRoutersRequest) -> Result<ListRoutersResponse, ClientError> {
         if request.after.is_empty() {
-            return self.ask_all(request, call!(find_routers)).await;
+            return self.ask_all(request, calls::find_routers).await;
         }
-        self.ask(request, call!(find_routers)).await
+        self.ask(request, calls::find_routers).await
     }
 
     pub async fn summarize_routers(&mut self, request: RouterFilter) -> Result<RouterSummary, ClientError> {
-        self.ask_all(request, call!(summarize_routers)).await
+        self.ask_all(request, calls::summarize_routers).await
     }
 
     pub async fn forget_routers(
         &mut self,
         request: ForgetRoutersRequest,
     ) -> Result<ForgetRoutersResponse, ClientError> {
-        self.ask(request, call!(forget_routers)).await
+        self.ask(request, calls::forget_routers).await
     }
 
     pub async fn diagnose_router(&mut self, request: DiagnoseRouterRequest) -> Result<Diagnosis, ClientError> {
-        self.ask(request, call!(diagnose_router)).await
+        self.ask(request, calls::diagnose_router).await
     }
 
     pub async fn plan_change(&mut self, request: ChangeRequest) -> Result<ChangePlan, ClientError> {
-        self.ask(request, call!(plan_change)).await
+        self.ask(request, calls::plan_change).await
     }
 
     pub async fn drain(&mut self, request: DrainRequest) -> Result<ChangePlan, ClientError> {
-        self.ask(request, call!(drain)).await
+        self.ask(request, calls::drain).await
     }
 
     pub async fn move_sessions(&mut self, request: MoveSessionsRequest) -> Result<MoveSessionsResponse, ClientError> {
-        self.ask(request, call!(move_sessions)).await
+        self.ask(request, calls::move_sessions).await
     }
 
     pub async fn list_tokens(&mut self, request: ListTokensRequest) -> Result<ListTokensResponse, ClientError> {
-        self.ask_all(request, call!(list_tokens)).await
+        self.ask_all(request, calls::list_tokens).await
     }
 
     pub async fn revoke_token(&mut self, request: RevokeTokenRequest) -> Result<RevokeTokenResponse, ClientError> {
-        self.ask(request, call!(revoke_token)).await
+        self.ask(request, calls::revoke_token).await
     }
 
     pub async fn inspect(&mut self, request: InspectRequest) -> Result<Inspection, ClientError> {
-        self.ask(request, call!(inspect)).await
+        self.ask(request, calls::inspect).await
     }
 
     pub async fn set_log_filter(&mut self, request: SetLogFilterRequest) -> Result<SetLogFilterResponse, ClientError> {
-        self.ask(request, call!(set_log_filter)).await
+        self.ask(request, calls::set_log_filter).await
     }
 }
