@@ -32,6 +32,8 @@ const CONNECTS_WITHIN: Duration = Duration::from_secs(1);
 /// Most syncs that are measured, and the time after which no further one begins.
 const SYNCS_MAX: usize = 100;
 const SYNCS_WITHIN: Duration = Duration::from_secs(1);
+/// Fewest syncs, however long they take: one stall must not be the median.
+const SYNCS_MIN: usize = 3;
 /// The beginning of 2026, before this program existed, in seconds since 1970.
 const EARLIEST_S: i64 = 1_767_225_600;
 const MIB: u64 = 1024 * 1024;
@@ -250,7 +252,7 @@ fn existing(directory: &Path) -> &Path {
 /// The median and the longest time to append a page and sync it. The file has no name, so nothing is left behind.
 fn sync_times(directory: &Path) -> io::Result<(Duration, Duration)> {
     let (mut file, mut times, began) = (tempfile::tempfile_in(directory)?, Vec::new(), Instant::now());
-    while times.is_empty() || times.len() < SYNCS_MAX && began.elapsed() < SYNCS_WITHIN {
+    while times.len() < SYNCS_MIN || times.len() < SYNCS_MAX && began.elapsed() < SYNCS_WITHIN {
         let began = Instant::now();
         file.write_all(&[1; 4_096]).and_then(|()| file.sync_data())?;
         times.push(began.elapsed());
