@@ -214,7 +214,11 @@ impl Audit {
             let _ = answer.send(done);
         });
         // Without a result, the task has panicked and the process ends.
-        answered.await.unwrap_or(Err(AdminError::NoLeader))
+        let ended = |_| AdminError::StepFailed {
+            step: "the request".into(),
+            reason: "this controller ended before the outcome was known".into(),
+        };
+        answered.await.map_err(ended)?
     }
 }
 

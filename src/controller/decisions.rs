@@ -48,7 +48,15 @@ pub(super) async fn forget(leader: &Leader, router: RouterId, ban: bool) -> Resu
 pub(super) async fn forget_all(leader: &Leader, routers: Vec<RouterId>, ban: bool) -> Result<u64, AdminError> {
     leader.confirm().await?;
     let each = futures::stream::iter(routers).map(|router| forget_confirmed(leader, router, ban));
-    let existed: Vec<bool> = each.buffer_unordered(FORGOTTEN_AT_ONCE).try_collect().await?;
+    let existed = each.buffer_unordered(FORGOTTEN_AT_ONCE).try_collect().await;
+    let existed: Vec<bool> = existed.map_err(|error| match error {
+        // Some routers may be done, so the next leader must not get the request as if nothing had happened.
+        AdminError::NoLeader => AdminError::StepFailed {
+            step: "the request".into(),
+            reason: "the leader was lost when it may have been half done: repeat the request".into(),
+        },
+        error => error,
+    })?;
     Ok(existed.into_iter().map(u64::from).sum())
 }
 

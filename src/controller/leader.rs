@@ -339,10 +339,11 @@ fn has_leader(raft: &Status) -> bool {
     raft.leads() || (raft.leader.is_some() && raft.leader != raft.id)
 }
 
-/// Whether a request failed because the leader was lost, so that the next one may serve it.
-pub(super) fn lost_its_leader(error: &AdminError) -> bool {
+/// Whether a request was refused for lack of a leader, and so has changed nothing. A leader that did not respond may
+/// have carried it out.
+pub(super) fn found_no_leader(error: &AdminError) -> bool {
     match error {
-        AdminError::NoLeader | AdminError::LeaderUnreachable { .. } | AdminError::TooManyHops { .. } => true,
+        AdminError::NoLeader | AdminError::TooManyHops { .. } => true,
         AdminError::Forwarded(error) => error.reason == NO_LEADER,
         _ => false,
     }
@@ -386,5 +387,21 @@ pub(super) fn forwarded(leader: ControllerId, error: ClientError) -> AdminError 
             leader,
             reason: other.to_string(),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_without_a_response_is_not_repeated() {
+        let silent = AdminError::LeaderUnreachable {
+            leader: ControllerId::new(1).unwrap(),
+            reason: "connection reset".into(),
+        };
+        assert!(!found_no_leader(&silent));
+        assert!(found_no_leader(&unproposed(ProposeError::NotLeader { leader: None })));
+        assert!(!found_no_leader(&unproposed(ProposeError::Unknown { leader: None })));
     }
 }

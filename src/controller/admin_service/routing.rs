@@ -10,7 +10,7 @@ use tonic::{Code, Request, Response, Status};
 use super::{ADMIN_REQUEST_BYTES_MAX, AdminService, SHOW_WITHIN};
 use crate::audit::Action;
 use crate::guard::caller;
-use crate::leader::{LEADER_WITHIN, Location, Origin, Place, forwarded, lost_its_leader};
+use crate::leader::{LEADER_WITHIN, Location, Origin, Place, forwarded, found_no_leader};
 use crate::view::View;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::ids::ControllerId;
@@ -65,8 +65,8 @@ impl AdminService {
         AdminServer::new(self).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX)
     }
 
-    /// Serves a request `here` if this controller leads, or else forwards it. If that leader hands over or is lost, the
-    /// next one gets the request, which must be safe to repeat.
+    /// Serves a request `here` if this controller leads, or else forwards it. If that leader refuses because it
+    /// hands over, the next one gets the request.
     pub(super) async fn on_leader<'a, T>(
         &self,
         origin: &Origin,
@@ -81,7 +81,7 @@ impl AdminService {
                 Place::There(id, client) => there(id, *client).await.map_err(|error| forwarded_newer(id, error)),
                 Place::Here => here().await,
             };
-            if !outcome.as_ref().is_err_and(lost_its_leader)
+            if !outcome.as_ref().is_err_and(found_no_leader)
                 || self.leader.elected_after(term, deadline).await.is_none()
             {
                 return Ok(outcome?);
