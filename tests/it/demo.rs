@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Child;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
@@ -29,14 +29,16 @@ struct Demo {
 
 impl Demo {
     fn start(arguments: &[&str], temporary: &Path) -> Self {
-        let mut process = command(PROGRAM.as_ref())
+        let (reader, writer) = std::io::pipe().unwrap();
+        let process = command(PROGRAM.as_ref())
             .arg("demo")
             .args(arguments)
             .env("TMPDIR", temporary)
-            .stdout(Stdio::piped())
+            .stdout(writer.try_clone().unwrap())
+            .stderr(writer)
             .spawn()
             .unwrap();
-        let out = BufReader::new(process.stdout.take().unwrap());
+        let out = BufReader::new(reader);
         let (sender, lines) = sync_channel(LINES_MAX);
         std::thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
         Self { process, lines }

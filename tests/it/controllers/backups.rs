@@ -18,7 +18,10 @@ async fn backup_is_retried_until_it_is_saved_and_copied_off_the_host() {
     let dir = here.path().join("backups");
     let backup = BackupFile {
         dir: Some(dir.clone()),
-        after_save: Some(format!("cp \"$SNAPSHOT_FILE\" {}/there/", elsewhere.path().display())),
+        after_save: Some(format!(
+            "cp \"$SNAPSHOT_FILE\" {}/there/ 2>/dev/null",
+            elsewhere.path().display()
+        )),
         ..BackupFile::default()
     };
     let controller = cluster

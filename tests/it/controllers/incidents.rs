@@ -260,11 +260,7 @@ async fn orderly_restarts_and_transfers_raise_no_alert() {
         cluster.restart_with_webhook(controller, &url).await;
     }
     let to = cluster.controllers[cluster.follower().await].id();
-    // A follower that is faster than the chosen one may be elected instead; then the operator repeats the request.
-    eventually("leadership is handed over", async || {
-        cluster.controllers[0].admin_client().await.transfer(to).await.ok()
-    })
-    .await;
+    cluster.admin_of(0).await.transfer(to).await.unwrap();
     cluster.leader().await;
     let last = |controller: usize| Event::FileSetAside {
         path: format!("/{controller}"),
@@ -300,10 +296,7 @@ async fn dead_member_raises_an_alert_of_the_cluster() {
         cluster.restart_with_webhook(controller, &url).await;
     }
     let to = cluster.controllers[0].id();
-    eventually("it leads", async || {
-        cluster.controllers[1].admin_client().await.transfer(to).await.ok()
-    })
-    .await;
+    cluster.admin_of(1).await.transfer(to).await.unwrap();
     let dead = cluster.controllers[2].id().unwrap();
     drop(cluster.take(2));
     let alert = eventually("it is posted", async || {

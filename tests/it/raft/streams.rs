@@ -215,11 +215,8 @@ async fn new_leader_does_not_search_through_a_matching_log() {
         .transfer_leadership(successor)
         .await
         .unwrap();
-    let change = || registrations("after", 1, 0);
-    eventually("the new leader writes", SOON, async || {
-        nodes.controllers[new].node().propose(change()).await
-    })
-    .await;
+    let write = nodes.controllers[new].node().propose(registrations("after", 1, 0));
+    write.await.unwrap();
     nodes.caught_up(other, new).await;
     // Each step of the search carries eight entries. There are six steps, and the last two are not skipped.
     let entries = (carried() - before) / ENTRY_BYTES as u64;

@@ -141,11 +141,7 @@ async fn controller_removed_through_itself_still_reports_the_outcome() {
         last = next;
     }
     assert_eq!((last.done, last.member), (true, id.get()));
-    // The other one may consider the removed controller the leader a little longer, and then returns an error.
-    let next = eventually("another controller hands over", async || {
-        operator.transfer(None).await.ok()
-    })
-    .await;
+    let next = operator.transfer(None).await.unwrap();
     assert_ne!(next, Some(id), "the removed one does not take over");
     let members = operator.status().await.unwrap().members;
     assert!(
@@ -326,10 +322,7 @@ async fn new_token_readmits_a_banned_router_but_not_its_old_key() {
     operator.ban(&edge).await.unwrap();
     let token = token(&cluster, 0, "edge-1").await;
     let host = Host::new();
-    eventually("the router is enrolled", async || {
-        (host.enroll(&token, &[]).await.code == 0).then_some(())
-    })
-    .await;
+    host.enroll(&token, &[]).await.is(0, "");
     let honest = Pki::security_in(&host.at("tls"), "router/edge-1");
     for controller in &cluster.controllers {
         eventually("the new certificate opens a session", async || {
