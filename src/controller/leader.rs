@@ -15,6 +15,7 @@ use super::serving::Serving;
 use pilothouse_domain::command::{Change, Outcome};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership::Membership;
 use pilothouse_domain::membership_change::Refusal;
 use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_domain::state::LogPosition;
@@ -35,7 +36,7 @@ pub(super) const LEADER_WITHIN: Duration = Duration::from_secs(4);
 /// A controller that receives a forwarded request but does not lead waits this long to become the leader, before it
 /// forwards the request further. A handover takes a fraction of this time.
 const LEADS_WITHIN: Duration = Duration::from_millis(500);
-/// A new leader waits this long for the first response of every voter before it treats one as down.
+/// A new leader waits this long for the first response of every member before it treats one as down.
 const FIRST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// A member counts as down if the leader has not heard from it for this long.
 pub(super) const LIVE_WITHIN: Duration = Duration::from_secs(2);
@@ -309,21 +310,21 @@ impl Leader {
             .on_behalf_of(&origin.operator, through))
     }
 
-    /// Waits for the first response of every voter. A new leader has not heard from any of them yet, and would plan a
+    /// Waits for the first response of every member. A new leader has not heard from any of them yet, and would plan a
     /// change as if they were down.
     pub(super) async fn await_first_answers(&self) {
-        let voters = self
+        let ids = |membership: &Membership| membership.members().map(|member| member.id).collect::<Vec<_>>();
+        let members = self
             .node
-            .read(|state| state.membership.as_ref().map(|applied| applied.membership.voters()));
-        let voters = voters.unwrap_or_default();
+            .read(|state| Some(ids(&state.membership.as_ref()?.membership)));
         let heard = |raft: &Status| {
             // A heartbeat only shows that a member is live. Its progress is known from the replication of the log, and
             // a plan needs both.
             let contact = |id: &ControllerId| raft.members.get(id).is_some_and(|progress| progress.contact.is_some());
             let answered = |id: &ControllerId| contact(id) && raft.lag_entries(*id).is_some();
-            voters.iter().all(|id| Some(*id) == raft.id || answered(id))
+            members.iter().flatten().all(|id| Some(*id) == raft.id || answered(id))
         };
-        // A voter that has not responded by then counts as down.
+        // A member that has not responded by then counts as down.
         let _ = timeout(FIRST_ANSWERS_WITHIN, self.node.await_status(heard)).await;
     }
 

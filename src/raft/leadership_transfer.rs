@@ -40,7 +40,7 @@ impl Node {
             if self.transfer(&[to]).await? == to {
                 Ok(())
             } else {
-                Err(unfit("lost the election to another voter"))
+                Err(unfit("was not elected, but another voter was"))
             }
         })
     }
@@ -101,6 +101,9 @@ impl Node {
     /// Asks the successors in turn until another controller leads, and returns that controller.
     async fn transfer(&self, successors: &[ControllerId]) -> Result<ControllerId, ChangeError> {
         let raft = self.running().map_err(|reason| ChangeError::NotRunning { reason })?;
+        // Between the two entries of a change, its caller would be left without an outcome. One that takes longer may
+        // be stuck on this leader.
+        let _unchanged = timeout(FIT_TIMEOUT, self.inner.changing.write()).await;
         let (me, heartbeat) = (self.me().id, Duration::from_millis(self.settings().heartbeat_ms));
         let other_leader = |status: &Status| status.leader.filter(|leader| Some(*leader) != me);
         let transferred = async {

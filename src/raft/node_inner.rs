@@ -67,7 +67,7 @@ pub(super) struct NodeInner {
     pub(super) disk_space: MemberDisks,
     pub(super) proposal_latency: Latency,
     pub(super) trials: Arc<Semaphore>,
-    /// Held for reading by each caller that waits for a membership change.
+    /// Held for reading by each caller that waits for a membership change, and for writing by a transfer of leadership.
     pub(super) changing: tokio::sync::RwLock<()>,
     /// Log and state machine, until Raft starts and takes them.
     pub(super) parts: tokio::sync::Mutex<Option<(LogStore, StateMachine)>>,

@@ -181,3 +181,15 @@ async fn moved_member_is_dialed_at_its_new_address() {
         "{hosts:?}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_waits_for_the_second_entry_of_a_change() {
+    let nodes = Nodes::found(3).await;
+    let (leader, followers) = (nodes.leader().await, nodes.followers().await);
+    let (leader, heir) = (&nodes.controllers[leader], nodes.controllers[followers[0]].id());
+    nodes.heard_by_the_leader().await;
+    let step = Step::SetVoters([leader.id(), heir].into());
+    let change = leader.node().execute_step(&step, leader.applied_membership().unwrap());
+    let (changed, transferred) = tokio::join!(biased; change, leader.node().transfer_leadership(heir));
+    assert_eq!((changed.err(), transferred), (None, Ok(())));
+}
