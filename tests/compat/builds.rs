@@ -2,9 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
 use pilothouse::domain::feature::FeatureLevel;
 use pilothouse::domain::negotiation::ProtocolRange;
+
+use crate::support::process::{PROGRAM, write_script};
 
 /// The list of builds, oldest first.
 const LISTED: &str = include_str!("builds.txt");
@@ -64,7 +67,7 @@ pub(crate) fn commits() -> impl Iterator<Item = &'static str> {
 /// The current build.
 pub(crate) fn this() -> Build {
     Build {
-        program: PathBuf::from(crate::support::process::PROGRAM),
+        program: PathBuf::from(PROGRAM),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         levels: (FeatureLevel::ONE.get(), FeatureLevel::SUPPORTED.get()),
         protocol_max: ProtocolRange::SUPPORTED.max().get(),
@@ -85,6 +88,11 @@ pub(crate) fn older() -> Vec<Build> {
             "{} is not built: run .ci/compat.sh",
             program.display()
         );
+        let program = if line.levels.1 == 1 {
+            without_tls(&program)
+        } else {
+            program
+        };
         let (version, levels, protocol_max) = (line.version.to_owned(), line.levels, line.protocols.1);
         Build {
             program,
@@ -96,6 +104,23 @@ pub(crate) fn older() -> Vec<Build> {
     let found: Vec<_> = found.collect();
     assert!(!found.is_empty(), "COMPAT_BUILDS={wanted} names no build of builds.txt");
     found
+}
+
+/// The build of level 1 knows no TLS, and so not the table that allows plain text. Its wrapper leaves that out.
+fn without_tls(program: &Path) -> PathBuf {
+    static WRAPPER: OnceLock<PathBuf> = OnceLock::new();
+    let write = || {
+        let script = r#"for word; do
+            shift
+            case $word in *.toml) sed '/^.tls.$/d; /^insecure = true$/d' "$word" > "$word.plain"; word=$word.plain;; esac
+            set -- "$@" "$word"
+        done
+        exec env -u PILOTHOUSE_INSECURE"#;
+        let path = program.with_file_name("without-tls");
+        write_script(&path, &format!("{script} '{}' \"$@\"", program.display()));
+        path
+    };
+    WRAPPER.get_or_init(write).clone()
 }
 
 fn output(command: &mut Command) -> (bool, String) {

@@ -11,6 +11,11 @@ use crate::support::process::{PROGRAM, write_script};
 /// Longest run of the demo, which has its own limit of two minutes.
 const END_WITHIN: Duration = Duration::from_secs(150);
 
+/// The build of level 1 has no TLS.
+fn with_tls() -> impl Iterator<Item = builds::Build> {
+    builds::older().into_iter().filter(|older| older.levels.1 > 1)
+}
+
 /// Runs the demo with this older binary. Returns its exit code and output.
 async fn upgraded_from(older: &Path) -> (Option<i32>, String) {
     let temporary = tempfile::tempdir().unwrap();
@@ -38,8 +43,7 @@ async fn upgraded_from(older: &Path) -> (Option<i32>, String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_demo_upgrades_an_older_cluster_and_reports_the_result() {
     let _alone = super::ALONE.lock().await;
-    // The build of level 1 has no TLS.
-    for older in builds::older().into_iter().filter(|older| older.levels.1 > 1) {
+    for older in with_tls() {
         let (code, said) = upgraded_from(&older.program).await;
         assert_eq!(code, Some(0), "{said}");
         let went = format!(
@@ -66,7 +70,7 @@ async fn the_demo_fails_if_the_older_binary_reports_a_wrong_version() {
     let _alone = super::ALONE.lock().await;
     let folder = tempfile::tempdir().unwrap();
     let liar = folder.path().join("pilothouse");
-    let older = builds::older().remove(0);
+    let Some(older) = with_tls().last() else { return };
     let text = format!(
         "[ \"$1\" = --version ] && echo pilothouse 0.0.9 && exit\nexec {} \"$@\"",
         older.program.display()

@@ -40,7 +40,6 @@ pub(crate) struct Mixed {
     frozen: [Router; 2],
     load: Probe,
     mark: Mark,
-    changes: usize,
     began: Instant,
 }
 
@@ -75,7 +74,6 @@ impl Mixed {
             frozen,
             load,
             mark,
-            changes: 0,
             began: Instant::now(),
         };
         mixed.all_hold_the_list().await;
@@ -192,10 +190,9 @@ impl Mixed {
         let report = ask(&self.newer.program, &asks, &endpoints.join(",")).await.unwrap();
         assert_eq!(report["finalized"], false, "{report}");
         let alone = self.fleet.cli_at(older, &["cluster", "upgrade", "status"]).await;
-        assert!(
-            alone.code == 1 && alone.err.contains("does not support this command"),
-            "{alone:?}"
-        );
+        // The build of level 1 gives no reason for an unknown request.
+        let knows_why = self.older.levels.1 > 1;
+        alone.is(1, if knows_why { "does not support this command" } else { "" });
     }
 
     /// Checks that the upgrade cannot be finalized yet, for this reason. `place` is a controller of the newer build.
@@ -275,23 +272,28 @@ impl Mixed {
 
     /// Waits until `count` more entries are committed. Returns the index of the last one.
     pub(crate) async fn entries_later(&self, count: u64) -> u64 {
-        let before = eventually("a status", SOON, || self.status()).await.committed_index;
-        eventually(&format!("{count} more entries"), SOON, || async {
-            let now = self.status().await?.committed_index;
-            expect(now >= before + count, || format!("{now} after {before}")).map(|()| now)
-        })
-        .await
+        let mut now = eventually("a status", SOON, || self.status()).await.committed_index;
+        let last = now + count;
+        // A busy machine gathers more registrations into each entry, so only a standstill is a fault.
+        while now < last {
+            let before = now;
+            now = eventually("more entries", SOON, || async {
+                let now = self.status().await?.committed_index;
+                expect(now > before + 10, || format!("{now} after {before}")).map(|()| now)
+            })
+            .await;
+        }
+        now
     }
 
     /// Creates a new list by changing an address of the leader, and waits until all controllers and routers hold it.
     pub(crate) async fn change_the_list(&mut self) {
-        self.changes += 1;
-        let host = if self.changes.is_multiple_of(2) {
-            "127.0.0.1"
-        } else {
-            "localhost"
-        };
         let (leader, _) = self.leader_and_others().await;
+        let members = self.status().await.unwrap().members;
+        let is_named = members
+            .iter()
+            .any(|member| place_of(member.id) == leader && member.router[0].contains("localhost"));
+        let host = if is_named { "127.0.0.1" } else { "localhost" };
         let address = format!("http://{host}:{}", self.fleet.controllers[leader].0.router);
         self.done(&["cluster", "readdress", &(leader + 1).to_string(), "--router", &address])
             .await;
@@ -478,5 +480,9 @@ fn start(unit: &mut Unit, build: &Build) {
 /// Checks that the process runs the binary of this build.
 fn is(unit: &mut Unit, build: &Build) {
     let runs = std::fs::read_link(format!("/proc/{}/exe", unit.id())).unwrap();
-    assert_eq!(runs, build.program.canonicalize().unwrap());
+    // The build of level 1 is started by a script.
+    assert!(
+        build.levels.1 == 1 || runs == build.program.canonicalize().unwrap(),
+        "{runs:?}"
+    );
 }
