@@ -218,7 +218,7 @@ impl Controller {
         );
         tasks.follow(
             "placement",
-            placement::follow(self.membership_changes(), patience.steady),
+            placement::follow(self.membership_changes(), patience.steady, events.clone()),
         );
         if let Some(backup) = self.config.backup.clone() {
             let name = self.config.name.clone();

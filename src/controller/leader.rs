@@ -29,7 +29,7 @@ use pilothouse_tls::Security;
 /// a handover.
 const HOPS_MAX: u32 = 3;
 /// Longest wait for the confirmation that this controller leads and has applied everything.
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(2);
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(4);
 /// Longest wait for a leader that can write, before a change is rejected. An election takes less, and without a
 /// majority waiting does not help.
 pub(super) const LEADER_WITHIN: Duration = Duration::from_secs(4);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::list_publisher::send_away;
@@ -11,7 +12,8 @@ use super::membership::MembershipChanges;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::Request;
-use pilothouse_domain::placement::LeaderPreference;
+use pilothouse_domain::placement::{LeaderPreference, Reigns};
+use pilothouse_ops::events::{Event, Events, Kind, Subject};
 use pilothouse_proto::relay::SessionsResponse;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -19,16 +21,50 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// must not cause at will.
 const ZONE_CHANGED_EVERY: Duration = Duration::from_secs(60);
 
-/// Each failed handover pauses writes, so it doubles the wait for the next one, this many times at most.
+/// Each failed handover and each short reign pauses writes, so it doubles the wait for the next handover, this many times
+/// at most.
 const DOUBLINGS_MAX: u32 = 8;
+/// One short reign may be a restart.
+const SHORT_REIGNS_REPORTED: u32 = 2;
 
 type Answers = BTreeMap<ControllerId, Option<SessionsResponse>>;
 
 /// Runs until the controller stops. A voter must be fit for the time `steady` before its priority counts.
-pub(super) async fn follow(changes: MembershipChanges, steady: Duration) {
+pub(super) async fn follow(changes: MembershipChanges, steady: Duration, events: Events) {
+    let reigns = Mutex::default();
+    tokio::join!(
+        count_reigns(&changes, &reigns),
+        place(&changes, steady, &reigns, &events)
+    );
+}
+
+/// Every controller counts, because any of them may lead after the next crash.
+async fn count_reigns(changes: &MembershipChanges, reigns: &Mutex<Reigns>) {
+    let began = Instant::now();
+    loop {
+        let leader = changes.leader.node().status().leader;
+        if let Some(leader) = leader {
+            reigns.lock().observe(leader, began.elapsed());
+        }
+        changes.leader.moved_from(leader).await;
+    }
+}
+
+/// Reports the voter that is `unsteady`, and ends the report on the one before.
+fn report(events: &Events, reported: &mut Option<ControllerId>, unsteady: Option<(ControllerId, u32)>) {
+    let before = std::mem::replace(reported, unsteady.map(|(controller, _)| controller));
+    if let Some(before) = before.filter(|before| Some(*before) != *reported) {
+        events.resolve(Kind::LeaderUnsteady, &Subject::Controller(before.to_string()));
+    }
+    if let Some((controller, times)) = unsteady {
+        events.raise(Event::LeaderUnsteady { controller, times });
+    }
+}
+
+async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Reigns>, events: &Events) {
     let (sessions, node, began) = (&changes.sessions, changes.leader.node(), Instant::now());
     let (mut preference, mut zones_changed) = (LeaderPreference::default(), BTreeMap::new());
-    let mut failures = 0;
+    let (mut failures, mut reported) = (0, None);
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         if sessions.serving.is_drained() {
@@ -36,12 +72,13 @@ pub(super) async fn follow(changes: MembershipChanges, steady: Duration) {
         }
         let Some(me) = node.me().id.filter(|_| node.status().leads()) else {
             preference = LeaderPreference::default();
+            report(events, &mut reported, None);
             continue;
         };
         let answers = sessions.ask_all(true, "").await;
-        copy_zones(&changes, &answers, &mut zones_changed).await;
+        copy_zones(changes, &answers, &mut zones_changed).await;
         let voters = &node.read(membership).voters() & &changes.leader.present();
-        let fit = voters
+        let fit: BTreeMap<_, _> = voters
             .iter()
             .filter(|id| **id != me)
             .filter_map(|id| Some((*id, answers.get(id)?.as_ref()?.priority?)))
@@ -51,7 +88,12 @@ pub(super) async fn follow(changes: MembershipChanges, steady: Duration) {
         let moved = sessions.serving.has_moved() && tolerance(&node.read(membership), &voters) > 0;
         let drained = node.read(|state| state.drained.contains(&me));
         let own = (!moved && !drained).then_some(sessions.config.priority);
-        if let Some(to) = preference.successor(own, &fit, began.elapsed(), steady * (1 << failures))
+        let short = |id| reigns.lock().short_in_a_row(id);
+        let mut preferred = fit.iter().filter(|(_, priority)| **priority > sessions.config.priority);
+        let unsteady = preferred.find(|(id, _)| short(**id) >= SHORT_REIGNS_REPORTED);
+        report(events, &mut reported, unsteady.map(|(id, _)| (*id, short(*id))));
+        let wait = |id| steady * (1 << DOUBLINGS_MAX.min(short(id).saturating_add(failures)));
+        if let Some(to) = preference.successor_by(own, &fit, began.elapsed(), wait)
             && let Ok(_turn) = changes.changing.try_lock()
         {
             preference = LeaderPreference::default();

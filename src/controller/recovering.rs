@@ -1,7 +1,7 @@
 //! Recovery from a lost majority, on stopped controllers: shows what each of them still has, and lets one of them, or a
 //! new one with a snapshot, continue alone in a later epoch. The others are added again as new members.
 //!
-//! The new data directory is created beside the old one and takes its place in one step.
+//! Nothing is written before a plan is carried out, and nothing is deleted then.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,18 +11,14 @@ use super::dialer::Dialer;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::ids::{ControllerId, Incarnation, RecoveryId};
 use pilothouse_domain::membership::{Member, next_id};
-use pilothouse_domain::recovery::{NotRecoverable, Survivor, recovered_state};
+use pilothouse_domain::recovery::{NotRecoverable, Survivor, recovered_state, without_stale_grants};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_ops::events::since_1970;
 use pilothouse_raft::Dial;
-use pilothouse_raft::recovery::{self, answering, make_directory, state_in, state_of};
-use pilothouse_storage::{Directory, OpenError, replacement};
+use pilothouse_raft::recovery::{self, answering, make_directory, salvaged_state, state_in, state_of};
+use pilothouse_storage::recovery::Stopped;
+use pilothouse_storage::{Marker, OpenError};
 use pilothouse_tls::CredentialsError;
-
-/// Suffix of a data directory that is being created.
-const MADE: &str = ".recovering";
-/// Suffix of the replaced data directory, followed by the time.
-const KEPT: &str = ".before-recovery";
 
 /// Why nothing was recovered. The data directory is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -39,16 +35,14 @@ pub enum RecoveryError {
     #[error("{} already belongs to controller {id}: restore into an empty data directory", path.display())]
     NotBlank { path: PathBuf, id: ControllerId },
     #[error(
-        "controllers {} still respond: while a majority of the members is up, remove the lost ones with \
-         `pilothouse cluster remove` instead", listed(.0)
+        "{} still respond{}: if the members that are left are a majority, start them all and remove the lost ones with \
+         `pilothouse cluster remove`; if not, stop them and compare their data with `pilothouse controller recover --survey`",
+        listed(.0), if .0.len() == 1 { "s" } else { "" }
     )]
     Answering(Vec<ControllerId>),
     #[error("the configuration has no {0} address for others: set advertise.{0}, or a listen.{0} with a port")]
     NoAddress(&'static str),
-    #[error(
-        "cannot replace the data directory {}: {source}; it must not be a mount point itself: use a directory \
-         below it", path.display()
-    )]
+    #[error("cannot replace the data directory {}: {source}", path.display())]
     Replace { path: PathBuf, source: std::io::Error },
 }
 
@@ -59,7 +53,12 @@ impl From<OpenError> for RecoveryError {
 }
 
 fn listed(ids: &[ControllerId]) -> String {
-    ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    let names: Vec<_> = ids.iter().map(ToString::to_string).collect();
+    format!(
+        "controller{} {}",
+        if ids.len() == 1 { "" } else { "s" },
+        names.join(", ")
+    )
 }
 
 #[derive(Debug, Clone)]
@@ -80,72 +79,102 @@ pub struct Plan {
     pub member: Member,
     /// The state with which it continues.
     pub recovered: ClusterState,
-    data_dir: PathBuf,
-    /// Whether the previous data directory is kept.
-    keeps: bool,
-    /// Holds the lock until the directory is replaced.
-    _directory: Option<Directory>,
+    /// Holds the lock until the data is replaced.
+    directory: Stopped,
+    damage: Option<String>,
 }
 
-/// Reads the state in a data directory. Its controller must not run.
-pub fn survey(data_dir: &Path) -> Result<(Option<ControllerId>, ClusterState), RecoveryError> {
-    // Opening creates a missing directory.
-    if !data_dir.exists() {
+/// What an operator accepts to make a recovery possible.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Accepted {
+    /// A damaged log is used up to the damage. All later writes are lost.
+    pub loss: bool,
+    /// Other members may still respond. What only they have is lost.
+    pub answers: bool,
+}
+
+/// The data of a stopped controller.
+struct Found {
+    marker: Marker,
+    state: ClusterState,
+    /// Why it could only be salvaged.
+    damage: Option<String>,
+}
+
+fn read(directory: &Stopped, data_dir: &Path, accepted: Accepted) -> Result<Found, RecoveryError> {
+    if directory.is_blank() {
         return Err(RecoveryError::Blank(data_dir.to_path_buf()));
     }
-    let directory = Directory::open(data_dir)?;
-    let found = (
-        directory.marker().assignment.map(|assignment| assignment.id),
-        state_of(&directory)?,
-    );
-    directory.close()?;
-    Ok(found)
+    let whole = directory.read(|copy| state_of(copy).map(|state| (copy.marker(), state)));
+    let ((marker, state), damage) = match whole.map_err(recovery::Error::from).flatten() {
+        Ok(whole) => (whole, None),
+        Err(damage) if accepted.loss && damage.is_damage() => {
+            let salvaged = directory.salvage(|remains| salvaged_state(&remains).map(|state| (remains.marker, state)));
+            (salvaged??, Some(damage.to_string()))
+        }
+        Err(error) => return Err(error.into()),
+    };
+    Ok(Found { marker, state, damage })
+}
+
+/// Reads the state in a data directory, and writes nothing to it. Its controller must not run.
+pub fn survey(data_dir: &Path) -> Result<(Option<ControllerId>, ClusterState), RecoveryError> {
+    survey_with(data_dir, Accepted::default())
+}
+
+/// The same; with [`Accepted::loss`], what a recovery would salvage of a damaged directory.
+pub fn survey_with(data_dir: &Path, accepted: Accepted) -> Result<(Option<ControllerId>, ClusterState), RecoveryError> {
+    let found = read(&Stopped::at(data_dir)?, data_dir, accepted)?;
+    Ok((found.marker.assignment.map(|assignment| assignment.id), found.state))
 }
 
 /// Plans to continue alone with everything that this controller has.
 ///
 /// # Errors
-/// Among others, [`RecoveryError::Answering`] while a majority of the voters responds.
+/// Among others, [`RecoveryError::Answering`] while any other member responds.
 pub async fn plan_recovery(config: &ControllerConfig) -> Result<Plan, RecoveryError> {
-    let data_dir = config.data_dir.clone();
-    if !data_dir.exists() {
-        return Err(RecoveryError::Blank(data_dir));
-    }
-    let directory = Directory::open(&data_dir)?;
-    let Some(assignment) = directory.marker().assignment else {
-        return Err(RecoveryError::Blank(data_dir));
+    plan_recovery_with(config, Accepted::default()).await
+}
+
+/// The same, in spite of what is `accepted`.
+pub async fn plan_recovery_with(config: &ControllerConfig, accepted: Accepted) -> Result<Plan, RecoveryError> {
+    let directory = Stopped::at(&config.data_dir)?;
+    let Found {
+        marker,
+        state: from,
+        damage,
+    } = read(&directory, &config.data_dir, accepted)?;
+    let Some(assignment) = marker.assignment else {
+        return Err(RecoveryError::Blank(config.data_dir.clone()));
     };
-    let from = state_of(&directory)?;
-    directory.close()?;
-    let before = Some(directory.marker().incarnation);
     let known = from
         .membership
         .as_ref()
         .and_then(|applied| applied.membership.member(assignment.id))
         .cloned();
     let member = member(config, assignment.id, known)?;
-    let voters = from
-        .membership
-        .as_ref()
-        .map(|applied| applied.membership.voters())
-        .unwrap_or_default();
     let live = others_that_answer(config, &from, assignment.id).await?;
-    let live_voters = live.iter().filter(|id| voters.contains(id)).count();
-    if 2 * live_voters > voters.len() {
+    if !live.is_empty() && !accepted.answers {
         return Err(RecoveryError::Answering(live));
     }
-    let recovered = recovered_state(from.clone(), survivor(member.clone(), before))?;
+    let start = if damage.is_some() {
+        without_stale_grants(from.clone())
+    } else {
+        from.clone()
+    };
+    let recovered = recovered_state(start, survivor(member.clone(), Some(marker.incarnation)))?;
     Ok(Plan {
         from,
         member,
         recovered,
-        data_dir,
-        keeps: true,
-        _directory: Some(directory),
+        directory,
+        damage,
     })
 }
 
-/// Plans to start a new epoch from a snapshot, on a controller without data.
+/// Plans to start a new epoch from a snapshot, on a controller without data. The snapshot may be a pipe. All join tokens
+/// are dropped, and new ids follow a gap.
 ///
 /// # Errors
 /// Among others, [`RecoveryError::Answering`] while any member in the snapshot responds, unless `despite_answers`.
@@ -154,24 +183,20 @@ pub async fn plan_restore(
     snapshot: &Path,
     despite_answers: bool,
 ) -> Result<Plan, RecoveryError> {
-    let data_dir = config.data_dir.clone();
     let (_, from) = state_in(snapshot)?;
-    let exists = data_dir.exists() && data_dir.read_dir().is_ok_and(|mut entries| entries.next().is_some());
-    let directory = if exists {
-        Some(Directory::open(&data_dir)?)
-    } else {
-        None
-    };
-    directory.as_ref().map_or(Ok(()), Directory::close)?;
-    if let Some(assignment) = directory.as_ref().and_then(|directory| directory.marker().assignment) {
+    let directory = Stopped::at(&config.data_dir)?;
+    if !directory.is_blank()
+        && let Some(assignment) = directory.read(|copy| copy.marker().assignment)?
+    {
         return Err(RecoveryError::NotBlank {
-            path: data_dir,
+            path: config.data_dir.clone(),
             id: assignment.id,
         });
     }
-    let id = own_id(config)?.unwrap_or_else(|| next_id(&from.used_ids));
+    let start = without_stale_grants(from.clone());
+    let id = own_id(config)?.unwrap_or_else(|| next_id(&start.used_ids));
     let member = member(config, id, None)?;
-    let recovered = recovered_state(from.clone(), survivor(member.clone(), None))?;
+    let recovered = recovered_state(start, survivor(member.clone(), None))?;
     let live = others_that_answer(config, &from, id).await?;
     if !live.is_empty() && !despite_answers {
         return Err(RecoveryError::Answering(live));
@@ -180,53 +205,34 @@ pub async fn plan_restore(
         from,
         member,
         recovered,
-        data_dir,
-        keeps: false,
-        _directory: directory,
+        directory,
+        damage: None,
     })
 }
 
 impl Plan {
-    /// Creates the new data directory and replaces the old one with it.
+    /// The damage at which the salvaged log ends; `None` if the data is whole.
+    #[must_use]
+    pub fn damage(&self) -> Option<&str> {
+        self.damage.as_deref()
+    }
+
+    /// Replaces the controller's data. The old data stays in a folder inside the data directory.
     ///
     /// # Errors
-    /// After an error, the old directory is still in place.
-    pub async fn carry_out(self) -> Result<RecoveryOutcome, RecoveryError> {
-        let Self {
-            from,
-            member,
-            recovered,
-            data_dir,
-            keeps,
-            ..
-        } = &self;
-        let made = replacement::beside(data_dir, MADE);
-        let failed = |source| RecoveryError::Replace {
-            path: data_dir.clone(),
-            source,
-        };
-        if made.exists() {
-            // An interrupted attempt has left it.
-            std::fs::remove_dir_all(&made).map_err(failed)?;
-        }
+    /// After an error, the directory has either the old data or the new.
+    pub async fn carry_out(mut self) -> Result<RecoveryOutcome, RecoveryError> {
+        let made = self.directory.stage()?;
         let making = async {
-            make_directory(&made, member.incarnation, member.id, recovered).await?;
-            from.membership
-                .as_ref()
-                .map_or(Ok(()), |before| recovery::save_former(&made, &before.membership))
+            make_directory(&made, self.member.incarnation, self.member.id, &self.recovered).await?;
+            let before = self.from.membership.as_ref();
+            before.map_or(Ok(()), |before| recovery::save_former(&made, &before.membership))
         };
-        if let Err(error) = making.await {
-            let _ = std::fs::remove_dir_all(&made);
-            return Err(error.into());
-        }
-        let free = |name: &PathBuf| !name.exists();
-        let names = (since_1970().as_secs()..).map(|time| replacement::beside(data_dir, &format!("{KEPT}-{time}")));
-        let kept = if *keeps { names.into_iter().find(free) } else { None };
-        replacement::replace(&made, data_dir, kept.as_deref()).map_err(failed)?;
+        making.await.inspect_err(|_| self.directory.discard())?;
         Ok(RecoveryOutcome {
-            id: member.id,
+            id: self.member.id,
+            kept: self.directory.install()?,
             state: self.recovered,
-            kept,
         })
     }
 }

@@ -1,14 +1,18 @@
 //! Decides whether the members' disks have enough free space for new registrations.
 //!
 //! All members store the same log, usually on disks of the same size, so their disks would fill up within minutes of
-//! each other, and then no controller could write. Therefore the cluster rejects new registrations long before that.
+//! each other, and then no controller could write. Therefore the cluster rejects new registrations long before that,
+//! as soon as no majority of the voters has room.
+
+use std::collections::BTreeSet;
 
 use super::ids::ControllerId;
+use super::membership::{Membership, shortfall};
 
 const MIB: u64 = 1024 * 1024;
-/// The cluster rejects new registrations while a member has less free space than this.
+/// A member with less free space than this has no room for new registrations.
 pub const REFUSED_BELOW_BYTES: u64 = 128 * 1024 * 1024;
-/// The cluster accepts registrations again once every member has this much free space.
+/// It has room again with this much free space.
 pub const ACCEPTED_FROM_BYTES: u64 = 192 * 1024 * 1024;
 
 /// A controller warns below this much free space, early enough to free some before registrations are rejected.
@@ -46,9 +50,39 @@ pub fn shortage(before: bool, free_bytes: impl IntoIterator<Item = (ControllerId
     })
 }
 
+/// The voter with the least free space, if the `live` voters that are not short of it are no majority.
+#[must_use]
+pub fn of_majority(membership: &Membership, live: &BTreeSet<ControllerId>, short: &[Shortage]) -> Option<Shortage> {
+    let with_room = live - &short.iter().map(|short| short.controller).collect();
+    let voters = membership
+        .voter_sets()
+        .iter()
+        .find(|set| shortfall(set, &with_room).is_some())?;
+    let short_voters = short.iter().filter(|short| voters.contains(&short.controller));
+    short_voters.min_by_key(|short| short.free_mib).copied()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{id, membership};
+
+    #[test]
+    fn neither_a_minority_nor_a_learner_stops_registrations() {
+        let stops = |live: &[u64], short: &[u64]| {
+            let short = short.iter().map(|n| Shortage {
+                controller: id(*n),
+                free_mib: *n,
+            });
+            let live = live.iter().copied().map(id).collect();
+            let found = of_majority(&membership(&[&[1, 2, 3]], &[4]), &live, &short.collect::<Vec<_>>());
+            found.map(|short| short.controller.get())
+        };
+        assert_eq!(stops(&[1, 2, 3, 4], &[3, 4]), None);
+        assert_eq!(stops(&[1, 2, 3, 4], &[2, 3]), Some(2));
+        assert_eq!(stops(&[1, 2, 4], &[2]), Some(2), "the third voter is down");
+        assert_eq!(stops(&[1, 4], &[4]), None, "space is not what is missing");
+    }
 
     #[test]
     fn shortage_depends_on_the_member_with_the_least_free_space() {

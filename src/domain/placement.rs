@@ -58,15 +58,61 @@ impl LeaderPreference {
         now: Duration,
         steady: Duration,
     ) -> Option<ControllerId> {
+        self.successor_by(own, fit, now, |_| steady)
+    }
+
+    /// The same, with its own time `steady` for each voter.
+    pub fn successor_by(
+        &mut self,
+        own: Option<u32>,
+        fit: &BTreeMap<ControllerId, u32>,
+        now: Duration,
+        steady: impl Fn(ControllerId) -> Duration,
+    ) -> Option<ControllerId> {
         self.fit_since = fit
             .keys()
             .map(|id| (*id, self.fit_since.get(id).copied().unwrap_or(now)))
             .collect();
-        let is_better = |id: &ControllerId| own.is_none_or(|own| fit[id] > own && now >= self.fit_since[id] + steady);
+        let is_better =
+            |id: &ControllerId| own.is_none_or(|own| fit[id] > own && now >= self.fit_since[id] + steady(*id));
         fit.keys()
             .copied()
             .filter(is_better)
             .max_by_key(|id| (fit[id], Reverse(*id)))
+    }
+}
+
+/// A leadership that ends sooner counts as short.
+const SHORT_REIGN: Duration = Duration::from_secs(60);
+
+/// Remembers which voters keep losing the leadership soon after they get it.
+#[derive(Debug, Default)]
+pub struct Reigns {
+    current: Option<(ControllerId, Duration)>,
+    short: BTreeMap<ControllerId, u32>,
+}
+
+impl Reigns {
+    /// Records who leads at the time `now`.
+    pub fn observe(&mut self, leader: ControllerId, now: Duration) {
+        if let Some((before, since)) = self.current {
+            if before == leader {
+                return;
+            }
+            let short = self.short_in_a_row(before).saturating_add(1);
+            if now.saturating_sub(since) < SHORT_REIGN {
+                self.short.insert(before, short);
+            } else {
+                self.short.remove(&before);
+            }
+        }
+        self.current = Some((leader, now));
+    }
+
+    /// How many of a voter's last reigns lasted less than a minute.
+    #[must_use]
+    pub fn short_in_a_row(&self, voter: ControllerId) -> u32 {
+        self.short.get(&voter).copied().unwrap_or(0)
     }
 }
 
@@ -120,6 +166,20 @@ mod tests {
 
     use super::*;
     use crate::fixtures::id;
+
+    #[test]
+    fn short_reigns_are_counted_until_a_long_one() {
+        let mut reigns = Reigns::default();
+        let mut after = |leader, second| {
+            reigns.observe(id(leader), Duration::from_secs(second));
+            reigns.short_in_a_row(id(3))
+        };
+        let seen = [(3, 0), (3, 1), (1, 2), (3, 20), (2, 79), (3, 100), (1, 160)];
+        assert_eq!(
+            seen.map(|(leader, second)| after(leader, second)),
+            [0, 0, 1, 1, 2, 2, 0]
+        );
+    }
 
     #[test]
     fn a_router_is_stranded_without_another_serving_controller() {

@@ -91,6 +91,19 @@ pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<Cluste
     Ok(state)
 }
 
+/// Fewest ids that are skipped after a state that may be old.
+const SKIPPED_IDS_MIN: u64 = 50;
+
+/// Prepares a state that may be old, such as that of a snapshot. It cannot know which tokens were used or revoked since,
+/// so it drops all. Nor can it know which ids were used since, so the next one follows a gap: 101 for a small cluster.
+#[must_use]
+pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
+    state.tokens = Default::default();
+    let last_skipped = (next_id(&state.used_ids).get() + SKIPPED_IDS_MIN).next_multiple_of(100);
+    state.used_ids.extend(ControllerId::new(last_skipped));
+    state
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,6 +165,13 @@ mod tests {
                 (None, Some(LogPosition { term: 4, index: 41 }))
             );
         }
+    }
+
+    #[test]
+    fn ids_continue_after_a_gap_if_the_state_may_be_old() {
+        let once = without_stale_grants(state());
+        assert_eq!(next_id(&once.used_ids).get(), 101);
+        assert_eq!(next_id(&without_stale_grants(once).used_ids).get(), 201);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use strum::VariantArray as _;
 /// Raft's timeouts. All members of a cluster must use the same ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Time between two heartbeats of a leader. A response that takes longer is ignored.
+    /// Time between two heartbeats of a leader.
     pub heartbeat_ms: u64,
     /// Shortest time after the end of the leader's lease before a follower starts an election.
     pub election_min_ms: u64,
@@ -18,8 +18,8 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// Longest typical round trip between two members that these timeouts tolerate. It is half of the heartbeat
-    /// interval, which leaves the other half for jitter and busy machines.
+    /// Longest typical round trip between two members that these timeouts are made for: half of the heartbeat interval.
+    /// With a longer one writes go on, but elections may take several rounds.
     #[must_use]
     pub const fn round_trip_ms_max(self) -> u64 {
         self.heartbeat_ms / 2
@@ -61,7 +61,7 @@ impl fmt::Display for Timing {
 #[strum(serialize_all = "lowercase")]
 pub enum Profile {
     /// Controllers in one region, with round trips up to 50 ms. A leader that crashes is replaced after about
-    /// half a second, one that hangs or is cut off after a second.
+    /// half a second, one that hangs or is cut off after a second and a half.
     #[default]
     Local,
     /// Controllers on different continents, with round trips up to 300 ms. A leader that crashes is replaced after about

@@ -10,6 +10,10 @@ use std::time::{Duration, Instant};
 use nix::fcntl::OFlag;
 use tokio::net::{UnixListener, UnixStream};
 
+mod new_file;
+
+pub use new_file::{NewFile, replaceable};
+
 /// How long to wait for a lock. When a process has just ended, a child that it was starting can keep the lock for a
 /// moment, because a forked process inherits open files until it executes its program.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -34,11 +38,13 @@ pub fn open_regular(path: &Path) -> io::Result<File> {
 }
 
 /// Creates a directory that only its owner can access, regardless of the umask. Restricts an existing one too, if this
-/// user may change it.
+/// user may change it and it is not shared, as `/tmp` is.
 pub fn make_private(path: &Path) -> io::Result<()> {
     create_durably(path)?;
-    // A directory of another user is used as it is.
-    let _ = fs::set_permissions(path, fs::Permissions::from_mode(0o700));
+    if fs::metadata(path)?.permissions().mode() & nix::libc::S_ISVTX == 0 {
+        // A directory of another user is used as it is.
+        let _ = fs::set_permissions(path, fs::Permissions::from_mode(0o700));
+    }
     Ok(())
 }
 

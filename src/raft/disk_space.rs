@@ -16,7 +16,7 @@ pub(super) struct MemberDisks {
 #[derive(Debug, Default)]
 struct Disks {
     free_bytes: BTreeMap<ControllerId, u64>,
-    short: bool,
+    short: Vec<Shortage>,
 }
 
 impl MemberDisks {
@@ -29,13 +29,16 @@ impl MemberDisks {
         };
     }
 
-    /// The member whose disk is too full for new registrations, if any. Forgets all but `members`.
-    pub(super) fn shortage(&self, members: &[ControllerId], own: Option<(ControllerId, u64)>) -> Option<Shortage> {
+    /// The members whose disks are nearly full. Forgets all but `members`.
+    pub(super) fn shortages(&self, members: &[ControllerId], own: Option<(ControllerId, u64)>) -> Vec<Shortage> {
         let mut disks = self.inner.lock();
         disks.free_bytes.retain(|id, _| members.contains(id));
         disks.free_bytes.extend(own);
-        let short = disk_space::shortage(disks.short, disks.free_bytes.iter().map(|(id, free)| (*id, *free)));
-        disks.short = short.is_some();
-        short
+        let was_short = |id| disks.short.iter().any(|short| short.controller == id);
+        let all = disks.free_bytes.iter();
+        disks.short = all
+            .filter_map(|(id, free)| disk_space::shortage(was_short(*id), [(*id, *free)]))
+            .collect();
+        disks.short.clone()
     }
 }

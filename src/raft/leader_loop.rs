@@ -4,6 +4,7 @@
 //! - write the identity and first feature level of a new cluster to the log
 //! - write to the log what each member's build can read and write. The leader asks the members (`Identify`) at the
 //!   start of its term and every few seconds, so that members need no way to propose.
+//! - write to the log that a member has lost entries
 //! - have all controllers hash their state at the same log position from time to time, to detect diverged replicas
 
 use std::time::Duration;
@@ -19,8 +20,10 @@ use super::node_inner::RaftHandle;
 use super::types::TypeConfig;
 use pilothouse_domain::command::Change;
 use pilothouse_domain::controller_list::ClusterIdentity;
-use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::feature::{Announcement, FeatureLevel};
+use pilothouse_domain::ids::BootId;
 use pilothouse_domain::membership::Member;
+use pilothouse_domain::starts::Start;
 
 /// Interval between two rounds of duties.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
@@ -76,6 +79,7 @@ async fn round(node: &Node, raft: &RaftHandle, term: &mut Term) {
         return;
     }
     write_identity(node, term).await;
+    announce_losses(node).await;
     if term.announced_at.is_none_or(|at| at.elapsed() >= ANNOUNCEMENT_INTERVAL) {
         term.announced_at = Some(Instant::now());
         announce(node).await;
@@ -159,6 +163,21 @@ fn members(node: &Node) -> Vec<Member> {
             .as_ref()
             .map_or_else(Vec::new, |applied| applied.membership.members().cloned().collect())
     })
+}
+
+/// Announces a start that no process continues for each member that has lost entries, so that later leaders keep it out.
+async fn announce_losses(node: &Node) {
+    let start = Some(Start {
+        number: u64::MAX,
+        boot: BootId::from_u128(u128::MAX),
+    });
+    for id in node.inner.peers.with_lost_entries() {
+        let known = node.read(|state| state.announcements.get(&id).cloned());
+        if let Some(known) = known.filter(|known| known.start.is_some() && known.start != start) {
+            // The next round tries again.
+            let _ = node.propose(Change::Announce(Announcement { start, ..known })).await;
+        }
+    }
 }
 
 /// Asks all members at once, so that the timeouts of unreachable ones do not add up.

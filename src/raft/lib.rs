@@ -13,9 +13,7 @@
 //! | `execute_plan` | executes the steps of a membership plan |
 //! | `bootstrap` | starts a node; how a blank controller forms or joins a cluster |
 //! | `leader_loop` | what a leader does periodically |
-//! | `succession` | replaces a leader that crashed when its lease ends |
-//! | `leadership_transfer` | transfers leadership to another voter |
-//! | `handover` | a leader without a working disk or a quorum transfers leadership |
+//! | `leadership` | heartbeats, elections, transfers, and when a leader gives up |
 //! | [`settings`] | settings of a node, and the dependencies that tests replace |
 //! | [`status`], [`errors`] | the current Raft status, and the errors of this module |
 //! | [`identity`] | checks sender and target of every peer message |
@@ -44,10 +42,9 @@ mod disk_space;
 mod encoded_command;
 pub mod errors;
 mod execute_plan;
-mod handover;
 pub mod identity;
 mod leader_loop;
-mod leadership_transfer;
+mod leadership;
 mod level_trial;
 mod lifecycle;
 pub mod links;
@@ -75,7 +72,6 @@ pub mod state_machine;
 pub mod status;
 #[cfg(test)]
 mod storage_suite;
-mod succession;
 mod threads;
 pub mod timekeeping;
 pub mod types;

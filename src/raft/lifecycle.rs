@@ -8,12 +8,13 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
 
 use super::errors::StartError;
+use super::leadership::{election, handover};
 use super::network::client::Network;
 use super::network::peer_channel::{ChannelContext, ChannelPool};
 use super::node::Node;
 use super::node_inner::RaftHandle;
 use super::status::{RaftRole, Status};
-use super::{handover, leader_loop, log_retention, peer_checks, succession};
+use super::{leader_loop, log_retention, peer_checks};
 use pilothouse_storage::Assignment;
 
 /// Shortest interval between two status updates, unless role, leader or membership change.
@@ -77,8 +78,8 @@ impl Node {
         self.spawn("status", watch_status(self.clone(), raft.clone()));
         self.spawn("log retention", log_retention::run(self.clone(), id, raft.clone()));
         self.spawn("leader loop", leader_loop::run(self.clone(), raft.clone()));
-        self.spawn("succession", succession::run(self.clone(), raft));
-        self.spawn("handover", handover::run(self.clone()));
+        self.spawn("election", election::run(self.clone(), raft.clone()));
+        self.spawn("handover", handover::run(self.clone(), raft));
         self.spawn("peer checks", peer_checks::run(self.clone()));
         Ok(())
     }
@@ -136,7 +137,7 @@ async fn watch_status(node: Node, raft: RaftHandle) {
         let (status, ended) = {
             let now = metrics.borrow_and_update();
             (
-                Status::new(&now, inner.contact.at()),
+                Status::new(&now, &inner.contact, &inner.links),
                 now.running_state.as_ref().err().map(ToString::to_string),
             )
         };

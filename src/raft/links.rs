@@ -37,11 +37,23 @@ pub struct RoundTrip {
 #[derive(Debug, Default)]
 struct Link {
     round_trips: VecDeque<(Instant, u64)>,
+    answered: Option<Instant>,
     reported_ms: Option<i64>,
     timing: Option<(Instant, Timing)>,
 }
 
 impl Links {
+    /// Records that a member has accepted a message of this leader.
+    pub(super) fn record_answer(&self, member: ControllerId) {
+        let now = Instant::now();
+        self.observe(now, member, |link| link.answered = Some(now));
+    }
+
+    /// When a member last did so.
+    pub(super) fn answered(&self, member: ControllerId) -> Option<Instant> {
+        self.observed.lock().get(&member)?.answered
+    }
+
     /// Records the round trip of a heartbeat.
     pub(super) fn record_round_trip(&self, member: ControllerId, round_trip: Duration) {
         self.record_round_trip_at(Instant::now(), member, round_trip);

@@ -8,6 +8,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -15,6 +16,7 @@ use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::codec::{self, CodecError};
 use super::log_sizes::LogSizes;
@@ -54,6 +56,7 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Cache {
     vote: Option<Vote>,
+    voted: Option<(Instant, Duration)>,
     last: Option<LogId>,
     committed: Option<LogId>,
     recent: RecentEntries,
@@ -88,6 +91,7 @@ impl LogStore {
         let committed = committed.map(|id| codec::decode_log_id(&id)).min(last);
         let cache = Cache {
             vote: vote.map(|vote| codec::decode_vote(&vote)),
+            voted: None,
             last,
             committed,
             recent: RecentEntries::default(),
@@ -150,6 +154,11 @@ impl LogStore {
     /// The vote on disk. No peer has heard of a newer one.
     pub(super) fn vote(&self) -> Option<Vote> {
         self.cache(|cache| cache.vote)
+    }
+
+    /// When this process last saved a vote, and how long that took.
+    pub(super) fn voted(&self) -> Option<(Instant, Duration)> {
+        self.cache(|cache| cache.voted)
     }
 
     /// The newest known term, and the index of the last entry known to be committed.
@@ -264,12 +273,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let began = Instant::now();
         let saved = self
             .log()
             .save(MetaKey::Vote, &codec::encode_vote(vote).encode_to_vec());
         self.check_written(saved)?;
         self.shared.flusher.sync().await?;
         self.cache(|cache| cache.vote = Some(*vote));
+        self.cache(|cache| cache.voted = Some((Instant::now(), began.elapsed())));
         Ok(())
     }
 
@@ -372,7 +383,7 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (start, end)
 }
 
-fn read(log: &dyn Log, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
+pub(super) fn read(log: &dyn Log, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
     log.range(start, end, bytes_max)?.iter().map(decode).collect()
 }
 

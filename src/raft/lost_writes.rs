@@ -144,15 +144,17 @@ struct Cluster {
     acknowledged: BTreeSet<RouterId>,
 }
 
-/// The configuration of a controller, with shorter times.
+/// The configuration of a controller, with openraft's own timers and shorter times.
 fn config() -> openraft::Config {
-    let mut settings = NodeSettings::new(ControllerName::new("controller-1").unwrap(), None, Bootstrap::Join);
-    (
-        settings.heartbeat_ms,
-        settings.election_min_ms,
-        settings.election_max_ms,
-    ) = (50, 200, 400);
-    settings.raft(ControllerId::new(1).unwrap())
+    let settings = NodeSettings::new(ControllerName::new("controller-1").unwrap(), None, Bootstrap::Join);
+    openraft::Config {
+        heartbeat_interval: 50,
+        election_timeout_min: 200,
+        election_timeout_max: 400,
+        enable_heartbeat: true,
+        enable_elect: true,
+        ..settings.raft(ControllerId::new(1).unwrap())
+    }
 }
 
 impl Cluster {

@@ -8,7 +8,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::sync::{broadcast, watch};
@@ -16,6 +15,7 @@ use tonic::transport::Channel;
 
 use super::errors::{Fatal, PeerError};
 use super::identity::Identity;
+use super::leadership::patience;
 use super::links::{Links, timing_to_wire};
 use super::network::dial::{self, Dial};
 use super::network::discovery;
@@ -28,7 +28,7 @@ use super::status::Status;
 use super::timekeeping::Timekeeper;
 use super::types::Vote;
 use pilothouse_domain::controller_list::ListState;
-use pilothouse_domain::disk_space::Shortage;
+use pilothouse_domain::disk_space::{self, Shortage};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{ControllerId, RouterId};
@@ -135,15 +135,15 @@ impl Node {
         self.inner.applied.read(f)
     }
 
-    /// The leader, if this controller heard from it within the last election timeout. A leader returns itself while a
-    /// majority responds.
+    /// The leader, if this controller heard from it within the lease, or within 1.5 s if that is longer. A leader returns
+    /// itself while a majority responds.
     #[must_use]
     pub fn live_leader(&self) -> Option<ControllerId> {
         let status = self.status();
-        let lease = Duration::from_millis(self.settings().election_max_ms);
+        let silence = patience::silence(self.settings().timing());
         status
             .leader
-            .filter(|_| status.leader_contact_age().is_some_and(|age| age <= lease))
+            .filter(|_| status.leader_contact_age().is_some_and(|age| age <= silence))
     }
 
     pub fn clocks(&self) -> &Timekeeper {
@@ -173,18 +173,32 @@ impl Node {
         self.inner.seams.free_space.free_bytes(self.inner.directory.path()).ok()
     }
 
-    /// The member whose disk is too full for new registrations, if any. A follower knows only its own disk.
+    /// The member with the least free space, if that is too little. A follower knows only its own disk.
     #[must_use]
     pub fn disk_shortage(&self) -> Option<Shortage> {
-        let me = self.me().id?;
+        self.disk_shortages().into_iter().min_by_key(|short| short.free_mib)
+    }
+
+    /// A voter that is short of space, if the live voters with room are no majority. New registrations must then wait.
+    #[must_use]
+    pub fn majority_disk_shortage(&self) -> Option<Shortage> {
+        let shortages = Some(self.disk_shortages()).filter(|all| !all.is_empty())?;
+        let live = self
+            .status()
+            .live(patience::silence(self.settings().timing()))
+            .collect();
+        self.read(|state| disk_space::of_majority(&state.membership.as_ref()?.membership, &live, &shortages))
+    }
+
+    fn disk_shortages(&self) -> Vec<Shortage> {
+        let Some(me) = self.me().id else { return Vec::new() };
         let leads = self.status().leads();
         let members = self.read(|state| match &state.membership {
             Some(applied) if leads => applied.membership.members().map(|member| member.id).collect(),
             _ => vec![me],
         });
-        self.inner
-            .disk_space
-            .shortage(&members, self.free_bytes().map(|free| (me, free)))
+        let own = self.free_bytes().map(|free| (me, free));
+        self.inner.disk_space.shortages(&members, own)
     }
 
     /// How long fsyncs of the log take. Never waits for the disk.

@@ -61,6 +61,8 @@ pub(super) struct NodeInner {
     /// The term of the status, for tasks that each heartbeat should not wake.
     pub(super) term: watch::Sender<u64>,
     pub(super) contact: LeaderContact,
+    /// The last term in which this controller began to transfer leadership, and when.
+    pub(super) resigned: parking_lot::Mutex<Option<(u64, tokio::time::Instant)>>,
     rejections: KeyedLogThrottle,
     pub(super) links: Arc<Links>,
     pub(super) clocks: Arc<Timekeeper>,
@@ -99,6 +101,7 @@ impl NodeInner {
             status: watch::Sender::default(),
             term: watch::Sender::default(),
             contact: LeaderContact::default(),
+            resigned: parking_lot::Mutex::default(),
             rejections: KeyedLogThrottle::new(),
             links: Arc::default(),
             clocks,

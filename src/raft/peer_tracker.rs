@@ -130,6 +130,16 @@ impl PeerTracker {
         }
     }
 
+    /// The members that lack entries which they had acknowledged.
+    pub(super) fn with_lost_entries(&self) -> Vec<ControllerId> {
+        let peers = self.peers.lock();
+        peers
+            .iter()
+            .filter(|(_, peer)| peer.has_lost)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
     pub(super) fn rejected(&self, now: Instant) -> Vec<RejectedMember> {
         let rejected = |(id, peer): (&ControllerId, &Peer)| {
             let (first, last) = peer.rejected?;

@@ -58,6 +58,11 @@ impl Node {
         let is_new = || self.status().leads_without_answers();
         let quorum_deadline = Instant::now() + Duration::from_millis(self.settings().election_max_ms);
         loop {
+            self.check_leads()?;
+            // openraft's lease is longer, and the outcome of each write in it would be unknown.
+            if self.status().leads() && !is_new() && self.live_leader().is_none() {
+                return Err(ProposeError::NoQuorum);
+            }
             // Read before as well, because the first responses may arrive right after the rejection.
             let was_new = is_new();
             match raft.client_write(command.clone()).await {
@@ -88,11 +93,24 @@ impl Node {
         }
     }
 
+    /// Fails for a follower, and for a leader that is handing over. openraft would say so only after it has saved its
+    /// vote for the successor.
+    fn check_leads(&self) -> Result<(), ProposeError> {
+        let status = self.status();
+        let follows = status.leader.filter(|leader| Some(*leader) != status.id);
+        let is_saving = || self.sync_times().in_progress.is_some();
+        if (follows.is_some() || self.resigned(status.term).is_some()) && is_saving() {
+            return Err(ProposeError::NotLeader { leader: follows });
+        }
+        Ok(())
+    }
+
     /// Confirms that this controller leads, and waits until it has applied everything that was committed when this was
     /// called. A read afterwards is not stale.
     pub fn read_barrier(&self, deadline: Duration) -> BoxFuture<'_, Result<(), ProposeError>> {
         let barrier = async move {
             let raft = self.running().map_err(|reason| ProposeError::NotRunning { reason })?;
+            self.check_leads()?;
             let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(deadline);
             let position = match raft.get_read_linearizer(option).await {
                 Ok(position) => position,

@@ -15,7 +15,7 @@ use pilothouse_domain::ids::{ControllerId, ControllerName};
 use pilothouse_domain::timing::{Profile, Timing, millis};
 use pilothouse_storage::FreeSpace;
 
-/// Default interval between heartbeats. openraft also uses it as the timeout of a single RPC.
+/// Default interval between heartbeats.
 pub const HEARTBEAT_MS: u64 = Profile::Local.timing().heartbeat_ms;
 /// Shortest permitted heartbeat interval: with less, a loaded machine misses its own deadlines.
 pub const HEARTBEAT_MS_MIN: u64 = 50;
@@ -27,6 +27,12 @@ pub const ELECTION_MS_MAX: u64 = Profile::Local.timing().election_max_ms;
 pub const SNAPSHOT_EVERY_ENTRIES: u64 = 50_000;
 /// Default interval between two hashes of the applied state.
 pub const CHECKPOINT_EVERY: Duration = Duration::from_secs(300);
+/// How long the answer to a heartbeat counts.
+const HEARTBEAT_ANSWER_MS_MAX: u64 = 3_000;
+/// How long a vote counts, and how long openraft accepts writes after a majority's answer, unless the settings are longer.
+const VOTE_ANSWER_MS_MAX: u64 = 4_000;
+/// Shortest time that a leader waits for its successor, whose election takes three syncs in a row.
+const LEADER_CHANGE_MS_MIN: u64 = 3_000;
 const ENTRIES_PER_APPEND_MAX: u64 = 256;
 /// Longest time to send and install a snapshot. Its parts have their own deadlines.
 const SNAPSHOT_MS_MAX: u64 = 600_000;
@@ -209,7 +215,7 @@ impl NodeSettings {
         Ok(())
     }
 
-    /// openraft's configuration.
+    /// openraft's configuration. Its timeouts only limit how late an answer may be: `leadership` has the timers.
     ///
     /// Pre-vote is on, so that a controller that was away cannot depose a working leader. Leader restore is off: the
     /// log of a restarted leader may lack entries that the others committed in its term, and it would assign the same
@@ -217,9 +223,11 @@ impl NodeSettings {
     pub(super) fn raft(&self, id: ControllerId) -> Config {
         Config {
             cluster_name: "pilothouse".to_owned(),
-            heartbeat_interval: self.heartbeat_ms,
-            election_timeout_min: self.election_min_ms,
-            election_timeout_max: self.election_max_ms,
+            heartbeat_interval: self.heartbeat_ms.max(HEARTBEAT_ANSWER_MS_MAX),
+            election_timeout_min: self.election_min_ms.max(VOTE_ANSWER_MS_MAX),
+            election_timeout_max: self.election_max_ms.max(VOTE_ANSWER_MS_MAX + 1),
+            enable_heartbeat: false,
+            enable_elect: false,
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(false),
             max_payload_entries: ENTRIES_PER_APPEND_MAX,
@@ -235,7 +243,7 @@ impl NodeSettings {
     /// Longest duration of a leadership change without failures: the lease, the longest election timeout, and a round
     /// of votes.
     pub(super) fn leader_change_timeout(&self) -> Duration {
-        Duration::from_millis(self.election_max_ms.saturating_mul(3))
+        Duration::from_millis(self.election_max_ms.saturating_mul(3).max(LEADER_CHANGE_MS_MIN))
     }
 }
 

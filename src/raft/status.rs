@@ -2,7 +2,7 @@
 //!
 //! It does not determine the list of the routers, which follows only from the applied membership: see `Node::lists`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::{Instant as _, RaftMetrics, ServerState};
@@ -11,7 +11,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::codec::position;
-use super::types::{LogId, TypeConfig};
+use super::links::Links;
+use super::types::{LogId, TypeConfig, Vote};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 use pilothouse_domain::state::LogPosition;
@@ -116,11 +117,9 @@ impl Status {
         self.live(timeout).filter(move |id| Some(*id) == self.id || near(id))
     }
 
-    /// Converts openraft's metrics. `heard` is when a leader last sent a message.
-    pub(super) fn new(metrics: &RaftMetrics<TypeConfig>, heard: Option<Instant>) -> Self {
-        let leads = metrics.state == ServerState::Leader;
-        let quorum = metrics.last_quorum_acked.map(|at| instant(&at));
-        Self {
+    /// Converts openraft's metrics.
+    pub(super) fn new(metrics: &RaftMetrics<TypeConfig>, contact: &LeaderContact, links: &Links) -> Self {
+        let mut status = Self {
             id: ControllerId::new(metrics.id),
             leader: metrics.current_leader.and_then(ControllerId::new),
             term: metrics.current_term,
@@ -130,10 +129,40 @@ impl Status {
             applied: metrics.last_applied.as_ref().map(position),
             snapshot: metrics.snapshot.as_ref().map(position),
             purged: metrics.purged.as_ref().map(position),
-            members: progress(metrics),
-            leader_contact: if leads { quorum } else { heard },
+            members: BTreeMap::new(),
+            leader_contact: contact.at(),
             is_sole_voter: metrics.membership_config.voter_ids().eq([metrics.id]),
+        };
+        // The metrics stand still while a vote is saved. Requests must find a new leader without waiting for this disk.
+        if let Some(vote) = contact.vote().filter(|vote| *vote > metrics.vote) {
+            (status.leader, status.term) = (ControllerId::new(vote.leader_id.voted_for), vote.leader_id.term);
+            if matches!(status.role, RaftRole::Leader | RaftRole::Candidate) {
+                status.role = RaftRole::Follower;
+            }
+        } else if status.leads() {
+            status.members = progress(metrics, links);
+            status.leader_contact = metrics.last_quorum_acked.and_then(|_| status.majority_contact(metrics));
         }
+        status
+    }
+
+    /// When a majority of each set of voters had last responded to this leader.
+    fn majority_contact(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<Instant> {
+        let contact = |id: &u64| match ControllerId::new(*id) {
+            id if id == self.id => Some(Instant::now()),
+            id => self.members.get(&id?)?.contact,
+        };
+        let of_majority = |voters: &BTreeSet<u64>| {
+            let mut contacts: Vec<_> = voters.iter().map(contact).collect();
+            contacts.sort_unstable();
+            *contacts.get(contacts.len().checked_sub(1)? / 2)?
+        };
+        metrics
+            .membership_config
+            .get_joint_config()
+            .iter()
+            .map(of_majority)
+            .min()?
     }
 }
 
@@ -152,11 +181,15 @@ fn role(state: ServerState) -> RaftRole {
     }
 }
 
-fn progress(metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<ControllerId, Progress> {
+fn progress(metrics: &RaftMetrics<TypeConfig>, links: &Links) -> BTreeMap<ControllerId, Progress> {
     let Some(replication) = &metrics.replication else {
         return BTreeMap::new();
     };
-    let contact = |id: &u64| metrics.heartbeat.as_ref()?.get(id)?.as_ref().map(instant);
+    // openraft knows when the answered request was sent, which on a slow link is much earlier.
+    let contact = |id: &u64| {
+        let sent = instant(metrics.heartbeat.as_ref()?.get(id)?.as_ref()?);
+        Some(sent).max(links.answered(ControllerId::new(*id)?))
+    };
     let known = |(id, matched): (&u64, &Option<LogId>)| {
         let progress = Progress {
             matched: matched.as_ref().map(position),
@@ -171,6 +204,7 @@ fn progress(metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<ControllerId, Progres
 #[derive(Debug, Default)]
 pub(super) struct LeaderContact {
     at: Mutex<Option<Instant>>,
+    vote: Mutex<Option<Vote>>,
     heard: Notify,
     lost: Notify,
 }
@@ -179,6 +213,16 @@ impl LeaderContact {
     pub(super) fn heard(&self) {
         *self.at.lock() = Some(Instant::now());
         self.heard.notify_waiters();
+    }
+
+    /// A message of the leader with this vote has arrived, which openraft has yet to process.
+    pub(super) fn received(&self, vote: Vote) {
+        *self.vote.lock() = Some(vote);
+        self.heard();
+    }
+
+    fn vote(&self) -> Option<Vote> {
+        *self.vote.lock()
     }
 
     pub(super) fn at(&self) -> Option<Instant> {

@@ -8,23 +8,19 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::error::failed;
+use super::error::{explained, failed};
 use super::format::{Assignment, MARKER_BYTES_MAX, Marker};
 use super::free_space::DISK_RESERVE_BYTES;
 use super::journaled_log::{JournalSettings, JournaledLog};
-use super::starts;
+use super::names::{LOCK_FILE, LOG_DIRECTORY, MARKER_FILE, SNAPSHOT_DIRECTORY};
 use super::{
     Flusher, FreeSpace, IoMode, Log, LogError, MetaKey, OnFatal, OpenError, SledLog, SnapshotError, SnapshotFiles,
     SyncDelay, disk,
 };
+use super::{recovery_moves, starts};
 use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, Incarnation};
 use pilothouse_domain::starts::Lineage;
 use pilothouse_ops::files;
-
-const MARKER_FILE: &str = "FORMAT";
-const LOCK_FILE: &str = "LOCK";
-const LOG_DIRECTORY: &str = "log";
-const SNAPSHOT_DIRECTORY: &str = "snapshots";
 
 #[derive(Debug, Clone)]
 pub struct DirectoryOptions {
@@ -91,9 +87,14 @@ impl Directory {
     }
 
     pub fn open_with(path: &Path, settings: DirectoryOptions) -> Result<Self, OpenError> {
+        Self::lock_and_open(path, settings).map_err(|error| explained(path, error))
+    }
+
+    fn lock_and_open(path: &Path, settings: DirectoryOptions) -> Result<Self, OpenError> {
         // It contains the name of every router and the hashes of join tokens.
         files::make_private(path).map_err(failed(path, "create", path))?;
         let lock = lock(path)?;
+        recovery_moves::finish(path).map_err(failed(path, "finish the recovery of", path))?;
         let marker = match read_marker(path)? {
             Some(marker) => marker,
             None => format(path, settings.new_incarnation)?,
@@ -235,10 +236,15 @@ impl Directory {
     }
 }
 
-fn lock(directory: &Path) -> Result<File, OpenError> {
+pub(super) fn lock(directory: &Path) -> Result<File, OpenError> {
     let path = directory.join(LOCK_FILE);
     let file = File::options().create(true).truncate(false).write(true).open(&path);
-    let file = file.map_err(failed(directory, "open", &path))?;
+    hold(directory, file.map_err(failed(directory, "open", &path))?)
+}
+
+/// Locks the open lock file of a directory.
+pub(super) fn hold(directory: &Path, file: File) -> Result<File, OpenError> {
+    let path = directory.join(LOCK_FILE);
     match files::lock(&file) {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(OpenError::Locked {
@@ -274,7 +280,7 @@ fn check_owner(
     Ok(())
 }
 
-fn read_marker(directory: &Path) -> Result<Option<Marker>, OpenError> {
+pub(super) fn read_marker(directory: &Path) -> Result<Option<Marker>, OpenError> {
     let path = directory.join(MARKER_FILE);
     let mut content = Vec::new();
     match File::open(&path).and_then(|file| file.take(MARKER_BYTES_MAX).read_to_end(&mut content)) {
@@ -368,7 +374,7 @@ fn in_log(directory: &Path, source: LogError) -> OpenError {
     }
 }
 
-fn open_snapshots(path: &Path) -> Result<SnapshotFiles, OpenError> {
+pub(super) fn open_snapshots(path: &Path) -> Result<SnapshotFiles, OpenError> {
     SnapshotFiles::open(&path.join(SNAPSHOT_DIRECTORY)).map_err(|error| match error {
         SnapshotError::Io {
             operation,

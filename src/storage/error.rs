@@ -1,14 +1,20 @@
 //! Errors of a data directory. Each message names the object, the reason and the remedy.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nix::libc;
+use nix::unistd::{AccessFlags, access, geteuid};
 
 use super::free_space::DISK_RESERVE_BYTES;
 use super::{StoredVote, disk};
 use pilothouse_domain::ids::{ClusterId, ControllerId, Incarnation};
+
+/// What to do with a damaged directory.
+const REMEDY: &str = "keep this directory; if the other controllers have a leader, remove this controller from the cluster \
+    and add it again with an empty data directory; if not, `pilothouse controller recover --accept-loss` salvages its data";
 
 /// Why a data directory cannot be used. Nothing in it was overwritten.
 #[derive(Debug, thiserror::Error)]
@@ -52,14 +58,13 @@ pub enum OpenError {
     )]
     NewerFormat { path: PathBuf, found: u32, supported: u32 },
     #[error(
-        "the format marker {} is damaged ({reason}): restore it from a backup, or remove this controller from the \
-         cluster and add it again with an empty data directory",
+        "the format marker {} is damaged ({reason}): restore it from a backup, and keep this directory; if the other \
+         controllers have a leader, remove this controller from the cluster and add it again with an empty data directory",
         path.display()
     )]
     DamagedMarker { path: PathBuf, reason: String },
     #[error(
-        "{} is damaged: remove this controller from the cluster and add it again with an empty data directory; a copy from a \
-         backup does not help, because the other controllers detect that it is older",
+        "{} is damaged, and the other controllers would detect a copy from a backup as older: {REMEDY}",
         path.display()
     )]
     DamagedStarts { path: PathBuf },
@@ -91,8 +96,7 @@ pub enum OpenError {
     },
     #[error(
         "data directory {} is assigned to a controller, but its log is gone: a controller that lost its votes must not \
-         vote again under its old id; restore the directory whole, or remove this controller from the cluster and add \
-         it again with an empty data directory",
+         vote again under its old id; {REMEDY}",
         path.display()
     )]
     LogLost { path: PathBuf },
@@ -110,6 +114,68 @@ pub enum OpenError {
     Snapshot { path: PathBuf, source: SnapshotError },
     #[error("the log in {} cannot be used: {source}", path.display())]
     Log { path: PathBuf, source: LogError },
+}
+
+impl OpenError {
+    /// The same error for the directory at `to`, of which `from` is a copy.
+    pub(super) fn moved(mut self, from: &Path, to: &Path) -> Self {
+        let (Self::Io { path, .. }
+        | Self::ReadOnly { path, .. }
+        | Self::DiskFull { path, .. }
+        | Self::Locked { path, .. }
+        | Self::NewerFormat { path, .. }
+        | Self::DamagedMarker { path, .. }
+        | Self::DamagedStarts { path }
+        | Self::NoMarker { path }
+        | Self::OtherController { path, .. }
+        | Self::OtherCluster { path, .. }
+        | Self::LogLost { path }
+        | Self::ForeignLog { path, .. }
+        | Self::Snapshot { path, .. }
+        | Self::Log { path, .. }) = &mut self;
+        if let Ok(below) = path.strip_prefix(from) {
+            *path = to.components().chain(below.components()).collect();
+        }
+        self
+    }
+}
+
+/// Names the file and both users if access was denied because a file in the directory belongs to another user.
+pub(super) fn explained(directory: &Path, error: OpenError) -> OpenError {
+    let denied = match &error {
+        OpenError::ReadOnly { source, .. } => source,
+        OpenError::Log {
+            source: LogError::Engine { source, .. },
+            ..
+        } => source.as_ref(),
+        _ => return error,
+    };
+    let inside = |path: PathBuf| {
+        std::fs::read_dir(path)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+    };
+    let mut paths = [directory.to_path_buf()]
+        .into_iter()
+        .chain(inside(directory.into()))
+        .chain(inside(directory.join("log")));
+    let foreign = paths.find_map(|path| {
+        let owner = std::fs::metadata(&path).ok()?.uid();
+        let is_closed = access(&path, AccessFlags::R_OK | AccessFlags::W_OK).is_err() && !path.ends_with("lost+found");
+        (is_closed && owner != geteuid().as_raw()).then_some((path, owner))
+    });
+    let Some((file, owner)) = foreign.filter(|_| denied.kind() == io::ErrorKind::PermissionDenied) else {
+        return error;
+    };
+    let (user, file, path) = (geteuid(), file.display(), directory.to_path_buf());
+    let reason = format!(
+        "{file} belongs to user {owner}, and this is user {user}; see `chown -R {user} {}`",
+        path.display()
+    );
+    let source = io::Error::new(io::ErrorKind::PermissionDenied, reason);
+    OpenError::ReadOnly { path, source }
 }
 
 /// Converts a file system error, with separate variants for the causes that an operator can remove.
@@ -138,30 +204,22 @@ pub(super) fn failed<'a>(
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum LogError {
-    #[error(
-        "{what} is damaged ({reason}); do not start it again as it is: remove this controller from the cluster and add \
-         it again with an empty data directory"
-    )]
+    #[error("{what} is damaged ({reason}); do not start it again as it is: {REMEDY}")]
     Damaged {
         /// The value, such as "log entry 17".
         what: String,
         reason: String,
     },
-    #[error(
-        "log entry {expected} is missing (the next one is {found}); do not start it again as it is: remove this \
-         controller from the cluster and add it again with an empty data directory"
-    )]
+    #[error("log entry {expected} is missing (the next one is {found}); do not start it again as it is: {REMEDY}")]
     Gap { expected: u64, found: u64 },
     /// The log lost acknowledged entries: the engine drops a damaged part and everything after it.
     #[error(
-        "the log reached entry {marked} and now ends at {last}: a part of it was damaged; do not start it again as it \
-         is: remove this controller from the cluster and add it again with an empty data directory"
+        "the log reached entry {marked} and now ends at {last}: a part of it was damaged; do not start it again as it is: {REMEDY}"
     )]
     Shortened { marked: u64, last: u64 },
     #[error(
         "the vote of {marked} was acknowledged, but the log now contains {}: a part of it was damaged, and a controller \
-         that forgot its vote could give it twice in one term; do not start it again as it is: remove this controller \
-         from the cluster and add it again with an empty data directory",
+         that forgot its vote could give it twice in one term; do not start it again as it is: {REMEDY}",
         held.map_or_else(|| "no vote".to_owned(), |held| format!("the vote of {held}"))
     )]
     VoteLost {

@@ -225,15 +225,27 @@ impl Flusher {
 }
 
 impl Syncer {
-    fn serve(&self, mut requests: mpsc::Receiver<Request>) {
+    /// Marks are written on another thread: each takes two more fsyncs, for which no vote or entry should wait.
+    fn serve(&self, requests: mpsc::Receiver<Request>) {
+        let (marks, wanted) = std::sync::mpsc::sync_channel(1);
+        thread::scope(|scope| {
+            let marking = thread::Builder::new().name("log mark".into());
+            match marking.spawn_scoped(scope, move || wanted.into_iter().for_each(|()| self.mark())) {
+                Ok(_) => self.serve_syncs(requests, marks),
+                Err(error) => self.health.fail(&engine("start a thread for the log")(error)),
+            }
+        });
+    }
+
+    fn serve_syncs(&self, mut requests: mpsc::Receiver<Request>, marks: std::sync::mpsc::SyncSender<()>) {
         let (mut group, mut waiting) = (Vec::new(), Vec::new());
         while requests.blocking_recv_many(&mut group, GROUP_MAX) > 0 {
-            let must_mark = group.iter().any(|request| matches!(request, Request::Mark));
+            if group.iter().any(|request| matches!(request, Request::Mark)) {
+                // If one is waiting already, it covers this one.
+                let _ = marks.try_send(());
+            }
             accept(&mut group, &mut waiting);
             if waiting.is_empty() {
-                if must_mark {
-                    self.mark();
-                }
                 continue;
             }
             let mut result = self.sync();
@@ -248,9 +260,6 @@ impl Syncer {
                 }
             }
             self.answer(std::mem::take(&mut waiting), &result);
-            if must_mark {
-                self.mark();
-            }
         }
     }
 
@@ -274,13 +283,14 @@ impl Syncer {
             return Err(LogError::Stopped);
         }
         self.counts.syncs.fetch_add(1, Ordering::Relaxed);
+        let result = self.health.watch.time(|| self.log.sync(), is_full);
         self.health.unmarked.store(true, Ordering::Release);
-        self.health.watch.time(|| self.log.sync(), is_full)
+        result
     }
 
     fn mark(&self) {
         if !self.health.has_stopped() && self.health.unmarked.swap(false, Ordering::AcqRel) {
-            self.health.watch.watch(|| self.log.mark());
+            self.log.mark();
         }
     }
 

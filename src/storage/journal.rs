@@ -65,6 +65,25 @@ impl Journal {
         FILES.iter().any(|name| directory.join(name).exists())
     }
 
+    /// Fails unless both files exist, which they do from the first start on.
+    pub(super) fn check_complete(directory: &Path) -> Result<(), LogError> {
+        match FILES.iter().find(|name| !directory.join(name).exists()) {
+            Some(name) => Err(damaged("the journal of the log".into(), &format!("{name} is missing"))),
+            None => Ok(()),
+        }
+    }
+
+    /// The writes after the group `stored`, up to the first group that is missing or damaged.
+    pub(super) fn valid_prefix(directory: &Path, key: u64, stored: u64) -> Vec<Write> {
+        let contents = FILES.map(|name| fs::read(directory.join(name)).unwrap_or_default());
+        let groups: BTreeMap<_, _> = contents
+            .iter()
+            .flat_map(|file| journal_group::find(key, file))
+            .collect();
+        let prefix = (stored + 1..).map_while(|number| journal_group::decode(number, groups.get(&number)?).ok());
+        prefix.flatten().collect()
+    }
+
     /// Opens the journal in `directory`. `stored` is the last group that is completely in the store.
     pub(super) fn open(
         directory: &Path,
@@ -73,12 +92,13 @@ impl Journal {
         free_space: FreeSpace,
         file_bytes_max: u64,
     ) -> Result<(Self, UnstoredWrites), LogError> {
-        let mut groups = BTreeMap::new();
+        let (mut groups, mut begun) = (BTreeMap::new(), 0);
         for name in FILES {
             let content = match fs::read(directory.join(name)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 content => content.map_err(engine("read the journal"))?,
             };
+            begun = begun.max(journal_group::last_begun(key, &content));
             for (number, writes) in journal_group::find(key, &content)
                 .into_iter()
                 .filter(|(number, _)| *number > stored)
@@ -101,6 +121,13 @@ impl Journal {
                 "the journal of the log".into(),
                 &format!("group {} is missing", last + 1),
             ));
+        }
+        if begun > last {
+            tracing::warn!(
+                group = begun,
+                "the last write to the journal is incomplete or damaged, and is dropped; after a power cut it was not \
+                 acknowledged, otherwise it may have been: check the disk"
+            );
         }
         let open = |name| JournalFile::open(&directory.join(name), GROWTH_BYTES.min(file_bytes_max));
         let files = [open(FILES[0])?, open(FILES[1])?];
@@ -189,18 +216,14 @@ impl Journal {
         Ok(())
     }
 
-    /// Updates the mark file. If that fails, the mark only stays older.
-    pub(super) fn mark(&mut self) {
-        if self.marked == Some(self.last) {
-            return;
-        }
-        match disk::replace(
-            &self.directory.join(MARK_FILE),
-            format!("{MARK_TITLE} {}\n", self.last).as_bytes(),
-        ) {
-            Ok(()) => self.marked = Some(self.last),
-            Err(error) => tracing::debug!(%error, "cannot update the end mark of the journal"),
-        }
+    /// Returns the work of updating the mark file, if it is behind. If that fails, the mark only stays older.
+    pub(super) fn mark(&mut self) -> Option<impl FnOnce() + use<>> {
+        let (path, last) = (self.directory.join(MARK_FILE), self.last);
+        (self.marked.replace(last) != Some(last)).then_some(move || {
+            if let Err(error) = disk::replace(&path, format!("{MARK_TITLE} {last}\n").as_bytes()) {
+                tracing::debug!(%error, "cannot update the end mark of the journal");
+            }
+        })
     }
 
     /// Size of the groups that the store lacks. An idle store has all writes of the other file.
@@ -304,7 +327,7 @@ mod tests {
     fn damage(folder: &Path, name: &str, place: usize) {
         let path = folder.join(name);
         let mut content = fs::read(&path).unwrap();
-        content[place * journal_group::ALIGNMENT_BYTES + 30] ^= 1;
+        content[place * journal_group::BLOCK_BYTES + 30] ^= 1;
         fs::write(path, content).unwrap();
     }
 

@@ -17,10 +17,11 @@ use super::record::damaged;
 use super::{LogError, MetaKey, Record};
 use pilothouse_domain::state::LogPosition;
 
-/// Every group begins at a multiple of this, so that a search looks only there.
-pub(super) const ALIGNMENT_BYTES: usize = 512;
-/// Unit in which disks lose data. The two copies of a group with a vote never share one.
-const BLOCK_BYTES: usize = 4096;
+/// Groups that builds up to 0.5 wrote begin at a multiple of this, so a search looks there.
+const ALIGNMENT_BYTES: usize = 512;
+/// Unit in which disks lose data. No two groups share one, so that a torn write spares the acknowledged groups; nor do the
+/// two copies of a group with a vote.
+pub(super) const BLOCK_BYTES: usize = 4096;
 const MAGIC: [u8; 4] = *b"PHJ\x01";
 /// Magic, checksum, length, key and number.
 const HEADER_BYTES: usize = 4 + 4 + 4 + 8 + 8;
@@ -102,9 +103,9 @@ impl Write {
 pub(super) const fn bytes_max(writes_bytes: usize, with_vote: bool) -> usize {
     let single = HEADER_BYTES + writes_bytes;
     if with_vote {
-        2 * single + BLOCK_BYTES + ALIGNMENT_BYTES
+        2 * (single + BLOCK_BYTES)
     } else {
-        single + ALIGNMENT_BYTES
+        single + BLOCK_BYTES
     }
 }
 
@@ -127,7 +128,7 @@ pub(super) fn encode(key: u64, number: u64, writes: &[Write], offset: u64) -> Ve
         pad(&mut group, offset, BLOCK_BYTES);
         group.extend_from_within(..single);
     }
-    pad(&mut group, offset, ALIGNMENT_BYTES);
+    pad(&mut group, offset, BLOCK_BYTES);
     group
 }
 
@@ -148,6 +149,17 @@ pub(super) fn find(key: u64, file: &[u8]) -> Vec<(u64, &[u8])> {
         at += bytes.next_multiple_of(ALIGNMENT_BYTES);
     }
     found
+}
+
+/// The highest number in a header with this key, whether or not its group is complete; 0 without any.
+pub(super) fn last_begun(key: u64, file: &[u8]) -> u64 {
+    let begun = file.chunks(ALIGNMENT_BYTES).filter_map(|sector| {
+        let mut rest = sector.strip_prefix(&MAGIC)?.get(8..)?;
+        number(&mut rest)
+            .filter(|found| *found == key)
+            .and_then(|_| number(&mut rest))
+    });
+    begun.max().unwrap_or(0)
 }
 
 /// Parses the group at the start of `bytes`; `None` if there is no complete one.
@@ -239,7 +251,7 @@ mod tests {
              03030000000163\
              000000000000000000000000"
         );
-        assert!(group.len() == ALIGNMENT_BYTES && group[90..].iter().all(|byte| *byte == 0));
+        assert!(group.len() == BLOCK_BYTES && group[90..].iter().all(|byte| *byte == 0));
     }
 
     #[test]
@@ -263,6 +275,7 @@ mod tests {
             let mut flipped = group.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(found(&flipped), [], "bit {bit}");
+            assert!(bit < HEADER_BYTES * 8 || last_begun(KEY, &flipped) == 9, "bit {bit}");
         }
     }
 

@@ -114,7 +114,8 @@ impl JournaledLog {
             file_bytes_max,
         } = settings;
         let JournalStart { group, key } = match store.load(MetaKey::JournalStart)? {
-            Some(value) => JournalStart::decode(&value)?,
+            Some(value) if orderly => JournalStart::decode(&value)?,
+            Some(value) => Journal::check_complete(directory).and_then(|()| JournalStart::decode(&value))?,
             None if Journal::exists(directory) => {
                 return Err(damaged("the log".into(), "its store has lost the start of the journal"));
             }
@@ -407,7 +408,9 @@ impl Log for JournaledLog {
     }
 
     fn mark(&self) {
-        self.journal.lock().mark();
+        // Without the lock, which syncs need.
+        let write = self.journal.lock().mark();
+        write.into_iter().for_each(|write| write());
     }
 }
 
@@ -425,6 +428,17 @@ impl Drop for JournaledLog {
             wait_for_thread(&thread, STORE_STOP_TIMEOUT);
         }
     }
+}
+
+/// Moves the journal into its store, up to the first damage.
+pub(super) fn salvage(directory: &Path, store: &dyn Log) -> Result<(), LogError> {
+    let Some(start) = store.load(MetaKey::JournalStart)? else {
+        return Ok(());
+    };
+    let (JournalStart { group, key }, mut replayed) = (JournalStart::decode(&start)?, Memtable::default());
+    let writes = Journal::valid_prefix(directory, key, group);
+    writes.iter().try_for_each(|write| replayed.replay(write))?;
+    replayed.write_to(store)
 }
 
 /// The value of [`MetaKey::JournalStart`].

@@ -19,7 +19,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | [`directory`] | open, lock and assign a directory |
+//! | [`directory`], `names` | open, lock and assign a directory |
 //! | [`mod@format`] | the format marker |
 //! | `starts` | the count of starts |
 //! | `side_file` | files that are replaced as a whole: published list, events, audit |
@@ -37,7 +37,7 @@
 //! | [`snapshot_files`], [`snapshot_file`] | snapshots |
 //! | [`disk`] | atomic file replacement, free space |
 //! | [`free_space`] | what writers leave free; free space and fsync delay, which tests replace |
-//! | [`replacement`] | atomic replacement of a whole data directory |
+//! | [`recovery`], `recovery_moves` | reads a stopped controller's directory without a write, and replaces its data |
 //! | [`error`], [`fatal`] | errors, and the handler of a failed disk |
 
 mod append_file;
@@ -56,8 +56,12 @@ pub mod log;
 mod log_end_mark;
 pub mod memory_log;
 mod memtable;
+mod names;
 mod overlay;
 pub mod record;
+pub mod recovery;
+mod recovery_moves;
+#[deprecated(note = "use `recovery::Stopped`, which deletes nothing")]
 pub mod replacement;
 mod side_file;
 pub mod sled_log;

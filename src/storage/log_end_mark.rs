@@ -17,7 +17,7 @@ use super::{LogError, disk};
 
 /// Shortest interval between two updates while the log grows: each costs three fsyncs.
 const MARK_EVERY: Duration = Duration::from_millis(500);
-const FILE: &str = "tail";
+pub(super) const FILE: &str = "tail";
 const TITLE: &str = "pilothouse log reaches";
 
 #[derive(Debug)]

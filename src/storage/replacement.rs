@@ -43,31 +43,3 @@ pub fn replace(made: &Path, directory: &Path, kept: Option<&Path>) -> io::Result
         Ok(())
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn replaces_a_directory_and_keeps_the_old_one_on_request() {
-        let folder = tempfile::tempdir().unwrap();
-        let directory = folder.path().join("data");
-        let (made, kept) = (beside(&directory, ".new"), beside(&directory, ".old"));
-        let make = |content: &str| {
-            fs::create_dir(&made).unwrap();
-            fs::write(made.join("file"), content).unwrap();
-        };
-        let content = |of: &Path| fs::read_to_string(of.join("file")).unwrap();
-        make("first");
-        replace(&made, &directory, None).unwrap();
-        make("second");
-        replace(&made, &directory, Some(&kept)).unwrap();
-        assert_eq!(
-            (content(&directory), content(&kept)),
-            ("second".to_owned(), "first".to_owned())
-        );
-        make("third");
-        replace(&made, &directory, None).unwrap();
-        assert_eq!((content(&directory), made.exists()), ("third".to_owned(), false));
-    }
-}

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use nix::sys::memfd::{MFdFlags, memfd_create};
 use sha2::{Digest, Sha256};
 
 use super::SnapshotError;
@@ -73,7 +74,10 @@ impl SnapshotFile {
             reason: reason.to_owned(),
         };
         let read = failed("read", path);
-        let file = File::open(path).map_err(&read)?;
+        let mut file = File::open(path).map_err(&read)?;
+        if !file.metadata().map_err(&read)?.is_file() {
+            file = spooled(&file).map_err(&read)?;
+        }
         let length_bytes = file.metadata().map_err(&read)?.len();
         let mut header = [0; HEADER_BYTES];
         if length_bytes < (HEADER_BYTES + TRAILER_BYTES) as u64 {
@@ -328,6 +332,17 @@ fn header(position: LogPosition) -> [u8; HEADER_BYTES] {
     header[9..17].copy_from_slice(&position.term.to_be_bytes());
     header[17..].copy_from_slice(&position.index.to_be_bytes());
     header
+}
+
+/// Reads a pipe into memory, because a snapshot is read twice. Stops after the header if that is not a snapshot's.
+fn spooled(pipe: &File) -> io::Result<File> {
+    let mut file = File::from(memfd_create(c"snapshot", MFdFlags::MFD_CLOEXEC)?);
+    io::copy(&mut pipe.take(FRAME_BYTES), &mut file)?;
+    let mut magic = [0; MAGIC.len()];
+    if file.read_exact_at(&mut magic, 0).is_ok() && magic == *MAGIC {
+        io::copy(&mut pipe.take(SNAPSHOT_BYTES_MAX), &mut file)?;
+    }
+    io::Seek::rewind(&mut file).map(|()| file)
 }
 
 fn parse_header(path: &Path, header: &[u8; HEADER_BYTES]) -> Result<LogPosition, SnapshotError> {

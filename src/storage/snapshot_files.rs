@@ -172,12 +172,17 @@ fn position_of(path: &Path) -> Option<LogPosition> {
     })
 }
 
-/// Files with this extension, in the order of their names.
+/// Files with this extension, in the order of their names. Those that an operator put there have other names.
 fn list(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, SnapshotError> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(directory).map_err(failed("list", directory))? {
         let path = entry.map_err(failed("list", directory))?.path();
-        if path.extension().is_some_and(|found| found == extension) {
+        let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+        let is_own = match extension {
+            PARTIAL => stem.parse::<u64>().is_ok(),
+            _ => position_of(&path).is_some_and(|position| name(position) == format!("{stem}.{COMPLETE}")),
+        };
+        if is_own && path.extension().is_some_and(|found| found == extension) {
             paths.push(path);
         }
     }

@@ -67,13 +67,6 @@ impl SyncWatch {
         result
     }
 
-    /// Runs other disk work. It can hang like an fsync, but is not part of the median.
-    pub(super) fn watch(&self, work: impl FnOnce()) {
-        self.state.lock().started = Some(Instant::now());
-        work();
-        self.state.lock().started = None;
-    }
-
     pub(super) fn times(&self) -> SyncTimes {
         let state = self.state.lock();
         let mut recent: Vec<_> = state.recent.iter().copied().collect();

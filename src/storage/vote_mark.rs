@@ -27,7 +27,7 @@ use super::stored_vote::StoredVote;
 use super::{LogError, MetaKey, disk};
 use pilothouse_proto::store;
 
-const FILE: &str = "voted";
+pub(super) const FILE: &str = "voted";
 
 impl StoredVote {
     /// Decodes the value of [`MetaKey::Vote`].

@@ -97,8 +97,7 @@ def chain(world, _):
     leader = world.heal()
     _, *far, alone = world.chance.sample(others(leader.host), 4)
     with world.switch.impaired(between([leader.host], far) + between([alone], others(alone))):
-        began = time.monotonic()
-        wait_for("writes continue", lambda: (world.acknowledged[-1][0] > began + 2, None), within_s=20)
+        writes_continue(world, 20)
         yield
 
 
@@ -134,6 +133,47 @@ def read_only_disk(_, victim):
 @fault
 def slow_sync(_, victim):
     yield from injected(victim, "fsync,fdatasync", "delay_exit=400000")
+
+
+def writes_continue(world, within_s):
+    """Demands a write in the third second of the fault or later."""
+    began = time.monotonic()
+    wait_for("writes continue", lambda: (world.acknowledged[-1][0] > began + 2, None), within_s=within_s)
+
+
+@fault
+def slow_leader_links(world, _):
+    """Its round trips take 2 s, and its connections stay open."""
+    leader = world.heal()
+    with world.switch.impaired(between([leader.host], others(leader.host)), loss=0, delay_s=1):
+        writes_continue(world, 10)
+        yield
+
+
+@fault
+def slow_links(world, _):
+    """All round trips take 300 ms, and the leader is killed."""
+    world.changing.wait()
+    leader = world.heal()
+    with world.switch.impaired(list(itertools.permutations(HOSTS, 2)), loss=0, delay_s=0.15):
+        leader.kill()
+        writes_continue(world, 10)
+        yield
+
+
+@fault
+def slow_disks(world, _):
+    """Every sync takes 600 ms, and the leader is killed."""
+    world.changing.wait()
+    leader = world.heal()
+    with contextlib.ExitStack() as disks:
+        for one in world.controllers:
+            if one is not leader:
+                disks.enter_context(contextlib.contextmanager(injected)(one, "fsync,fdatasync", "delay_exit=600000"))
+        time.sleep(1)
+        leader.kill()
+        writes_continue(world, 15)
+        yield
 
 
 @fault

@@ -12,8 +12,8 @@ use crate::support::process::PROGRAM;
 /// System calls that change the disk or make changes durable.
 const CALLS: &str =
     "?mkdir,?mkdirat,?rename,?renameat,?renameat2,?unlink,?unlinkat,?rmdir,fsync,fdatasync,syncfs,ftruncate";
-/// How many moments are tried: the last ones, in which the directories are exchanged, and as many of the others.
-const TRIED: usize = 12;
+/// How many moments are tried before the renames that exchange the data, of which each is tried.
+const TRIED: usize = 8;
 
 /// A stopped controller of three, and its recovery on copies of its data.
 struct Stopped {
@@ -61,9 +61,10 @@ impl Stopped {
     }
 }
 
-/// The complete data directories in a folder, by name, each with its number of members.
+/// The complete data directories on a host, by name, each with its number of members.
 fn members_in(host: &Path) -> Vec<(String, usize)> {
-    let directories = std::fs::read_dir(host).unwrap().map(|entry| entry.unwrap().path());
+    let inside = |folder: PathBuf| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let directories = inside(host.to_owned()).chain(inside(host.join("data")).filter(|path| path.is_dir()));
     let whole = directories.filter_map(|path| {
         let (_, state) = survey(&path).ok()?;
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
@@ -106,21 +107,24 @@ async fn killed_recovery_leaves_either_the_old_or_the_new_data() {
     // strace splits a call that another thread interrupts into two lines.
     let begins_a_call = |line: &&str| line.contains('(') && !line.contains("resumed>");
     let calls: Vec<_> = trace.lines().filter(begins_a_call).collect();
-    let exchange = calls.iter().position(|line| line.contains("RENAME_EXCHANGE")).unwrap();
+    let exchange = calls
+        .iter()
+        .position(|line| line.contains(".pilothouse-recovered"))
+        .unwrap();
     let synced = calls[..exchange]
         .iter()
         .rposition(|line| line.contains("syncfs"))
         .unwrap();
     let between = &calls[synced + 1..exchange];
-    // The store of the old directory is still open, and syncs in the background.
-    let harmless = |line: &&str| line.contains("rename(") || line.contains("fsync(");
+    // A store that was dropped may still sync in the background.
+    let harmless = |line: &&str| line.contains("fsync(");
     assert!(
         between.iter().all(harmless),
         "written after the last sync: {between:#?}"
     );
 
-    let last = calls.len().saturating_sub(TRIED)..calls.len();
-    let others = (0..last.start).step_by((last.start / TRIED).max(1));
+    let last = (exchange..calls.len()).filter(|at| calls[*at].contains("rename"));
+    let others = (0..exchange).step_by((exchange / TRIED).max(1));
     let (mut old, mut new) = (0, 0);
     for at in others.chain(last) {
         let name = format!("at-{at}");

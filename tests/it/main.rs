@@ -32,3 +32,4 @@ mod service_manager;
 mod storage;
 mod support;
 mod surface;
+mod worst_day;

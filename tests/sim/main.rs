@@ -10,6 +10,7 @@ mod clients;
 mod clock;
 mod daemon;
 mod faults;
+mod hardships;
 mod host;
 mod invariants;
 mod liar;

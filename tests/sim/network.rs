@@ -1,7 +1,7 @@
 //! The switch that all connections pass. As in TCP, the bytes of one connection keep their order, and a lost packet is
 //! a delay. Connections overtake each other, and a reset drops what is on its way.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddrV4;
 use std::os::linux::net::SocketAddrExt;
@@ -31,6 +31,8 @@ pub(crate) struct Network {
     pub(crate) latency_ms: Cell<u64>,
     /// A host whose links are slow and lose packets.
     pub(crate) lossy: Cell<Option<Host>>,
+    /// Slow links, and their delay in milliseconds.
+    pub(crate) slow: RefCell<(Vec<Link>, u64)>,
     /// Resets half of the connections.
     pub(crate) resets: Notify,
 }
@@ -55,12 +57,18 @@ impl Network {
         self.cuts.send_modify(|cuts| cuts.extend(links));
     }
 
+    /// Repairs all links that are cut or slow.
+    pub(crate) fn heal(&self) {
+        self.cuts.send_modify(Vec::clear);
+        self.slow.take();
+    }
+
     pub(crate) async fn cut_for(&self, links: &[Link], ms: u64) {
         self.cut(links);
         pause(ms).await;
         for link in links {
             self.cuts
-                .send_modify(|cuts| _ = cuts.remove(cuts.iter().position(|cut| cut == link).unwrap()));
+                .send_modify(|cuts| _ = cuts.iter().position(|cut| cut == link).map(|at| cuts.remove(at)));
         }
     }
 
@@ -109,6 +117,9 @@ impl Network {
     }
 
     fn delay_ms(&self, (from, to): Link) -> u64 {
+        if self.slow.borrow().0.contains(&(from, to)) {
+            return self.slow.borrow().1;
+        }
         if self.lossy.get().is_some_and(|lossy| lossy == from || lossy == to) {
             return rand::random_range(0..150) + u64::from(rand::random_bool(0.1)) * RETRANSMISSION_MS;
         }

@@ -17,7 +17,7 @@ pub(crate) struct Choices {
     /// The binary of the previous version, for mixed clusters
     #[arg(long)]
     pub(crate) older: Option<PathBuf>,
-    /// Choose only among these faults, operations and episodes
+    /// Choose only among these faults, operations, episodes and hardships
     #[arg(long, value_delimiter = ',', value_parser = clap::builder::PossibleValuesParser::new(names()))]
     pub(crate) only: Vec<String>,
     /// Use real time, threads and TCP, with the faults that signals can cause
@@ -73,12 +73,26 @@ pub(crate) enum Episode {
     ChangeVersion,
 }
 
+/// A fault that lasts, and during which writes must go on.
+#[derive(Debug, Clone, Copy, PartialEq, Display, VariantArray, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum Hardship {
+    SlowLeaderLinks,
+    SlowLinks,
+    SlowDisksAndKill,
+    SlowLeaderDisk,
+    Stalls,
+    LeaderReachesOne,
+    ShortOfDisk,
+}
+
 fn names() -> Vec<&'static str> {
     use strum::VariantNames as Names;
     [
         <Fault as Names>::VARIANTS,
         <Operation as Names>::VARIANTS,
         <Episode as Names>::VARIANTS,
+        <Hardship as Names>::VARIANTS,
     ]
     .concat()
 }
@@ -110,6 +124,7 @@ pub(crate) struct Plan {
     /// The faults and the operation of one round overlap.
     pub(crate) rounds: Vec<(Vec<Fault>, Option<Operation>)>,
     pub(crate) episode: Option<Episode>,
+    pub(crate) hardship: Option<Hardship>,
 }
 
 impl Plan {
@@ -152,7 +167,9 @@ impl Plan {
             // The least that version 0.4 accepts.
             setup.snapshot_every_entries = 100;
         }
+        let hardship = choices.among(rng, Hardship::VARIANTS, 1).pop();
         Self {
+            hardship: hardship.filter(|_| episode.is_none() && !choices.real),
             seed,
             choices: choices.clone(),
             setup,

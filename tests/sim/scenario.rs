@@ -14,7 +14,7 @@ use crate::invariants::{self, never_stranded, one_truth};
 use crate::observers::{launch, router_status};
 use crate::plan::{Episode, Fault, Operation, Plan, pick};
 use crate::world::{CALL_MS_MAX, World};
-use crate::{clients, faults, host, liar, operator};
+use crate::{clients, faults, hardships, host, liar, operator};
 
 /// Prints the counts as JSON, or the first violation.
 pub(crate) fn play(plan: Plan) -> ExitCode {
@@ -43,6 +43,10 @@ pub(crate) fn play(plan: Plan) -> ExitCode {
         let _ended = world.clients.write().await;
         if let Some(chosen) = world.plan.episode {
             episode(world, chosen, rng).await;
+        }
+        if let Some(hardship) = world.plan.hardship {
+            demand_lists(world).await;
+            hardships::endure(world, hardship, rng).await;
         }
         demand_liveness(world).await;
     });

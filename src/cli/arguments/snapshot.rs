@@ -52,6 +52,12 @@ pub struct ControllerRecover {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
+    /// Use a damaged log up to the damage; all later writes are lost
+    #[arg(long)]
+    pub accept_loss: bool,
+    /// Recover even if other members still respond; what only they have is lost
+    #[arg(long)]
+    pub despite_answers: bool,
     /// Flags of the controller.
     #[command(flatten)]
     pub flags: ControllerFlags,
@@ -60,7 +66,7 @@ pub struct ControllerRecover {
 /// Flags of `controller restore`.
 #[derive(Debug, Args)]
 pub struct ControllerRestore {
-    /// Snapshot file, as written by `pilothouse snapshot save`
+    /// Snapshot file, as written by `pilothouse snapshot save`; `-` is the standard input
     #[arg(long, value_name = "FILE")]
     pub from: PathBuf,
     /// Do not ask for confirmation

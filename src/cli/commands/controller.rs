@@ -25,7 +25,8 @@ use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
 use pilothouse_domain::timing::Profile;
 use pilothouse_ops::config::{AlertsFile, InvalidConfig, LogFile};
 use pilothouse_ops::events::Severity;
-use pilothouse_storage::{Directory, OpenError};
+use pilothouse_storage::OpenError;
+use pilothouse_storage::recovery::Stopped;
 use pilothouse_tls::ControllerTlsFile;
 
 /// After a panic, the controller has this long to report the failed task and to stop on its own.
@@ -124,6 +125,9 @@ pub(super) async fn check(config: ControllerConfig) -> Result<Findings, Failure>
     } else {
         findings.creatable("data directory", &config.data_dir);
     }
+    if let Some(backup) = &config.backup {
+        findings.add("backup directory", backup_directory(&backup.dir, &config.data_dir));
+    }
     findings.space(&config.data_dir, ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES);
     findings.syncs(&config.data_dir, config.raft.timing());
     findings.limits();
@@ -147,6 +151,19 @@ pub(super) async fn check(config: ControllerConfig) -> Result<Findings, Failure>
             .await;
     }
     Ok(findings)
+}
+
+/// Tries to write a file where backups go.
+fn backup_directory(dir: &Path, data_dir: &Path) -> Result<String, String> {
+    let tried = pilothouse_ops::files::NewFile::begin(&dir.join("pilothouse-check"), 0o600);
+    let (inside, path) = (dir.starts_with(data_dir), dir.display());
+    match tried.and_then(|new| new.file().sync_all()) {
+        Ok(()) if inside => Ok(format!("{path} can be written to, but is lost together with data_dir")),
+        Ok(()) => Ok(format!("{path} can be written to{}", confinement(dir))),
+        Err(why) => Err(format!(
+            "cannot write to backup.dir {path} ({why}): create it, and let this user write to it"
+        )),
+    }
 }
 
 /// A reminder that systemd may restrict the service more than the user who runs the check: the packaged unit may write
@@ -181,23 +198,20 @@ fn directory(config: &ControllerConfig) -> (Result<String, String>, Option<u32>)
 
 fn inspected(config: &ControllerConfig) -> Result<String, OpenError> {
     let path = config.data_dir.display();
-    let unreadable = |source| OpenError::Io {
-        operation: "read",
-        path: config.data_dir.clone(),
-        source,
-    };
-    let empty = config.data_dir.read_dir().map_err(unreadable)?.next().is_none();
-    if empty {
+    let directory = Stopped::at(&config.data_dir)?;
+    directory.check_writable()?;
+    if directory.is_blank() {
         return Ok(format!("{path} is empty and will be formatted at the first start"));
     }
     let id = match &config.bootstrap {
         Bootstrap::Found { id, .. } => Some(*id),
         Bootstrap::Join => None,
     };
-    let directory = Directory::open(&config.data_dir)?;
-    directory.check_owner(id, None)?;
-    directory.close()?;
-    Ok(match directory.marker().assignment {
+    Ok(match directory.read(|copy| copy.marker().assignment)? {
+        Some(held) if id.is_some_and(|id| id != held.id) => {
+            let (path, held, expected) = (config.data_dir.clone(), held.id, id.unwrap_or(held.id));
+            return Err(OpenError::OtherController { path, held, expected });
+        }
         Some(assignment) => format!(
             "{path} belongs to controller {} of cluster {}",
             assignment.id, assignment.cluster

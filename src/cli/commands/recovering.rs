@@ -9,15 +9,21 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render::snapshot;
 use pilothouse_controller::config::ControllerFile;
-use pilothouse_controller::recovering::{Plan, RecoveryOutcome, plan_recovery, plan_restore, survey};
+use pilothouse_controller::recovering::{
+    Accepted, Plan, RecoveryError, RecoveryOutcome, plan_recovery_with, plan_restore, survey_with,
+};
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::membership::next_id;
 use pilothouse_domain::text::counted;
 use pilothouse_tls::TlsConfig;
 
 pub(super) async fn recover(asked: ControllerRecover, console: Console) -> Result<ExitStatus, Failure> {
+    let mut accepted = Accepted::default();
+    (accepted.loss, accepted.answers) = (asked.accept_loss, asked.despite_answers);
     if !asked.survey.is_empty() {
         let mut found = Vec::new();
         for data_dir in &asked.survey {
-            let (id, state) = survey(data_dir).map_err(Failure::of)?;
+            let (id, state) = survey_with(data_dir, accepted).map_err(Failure::of)?;
             found.push((data_dir.as_path(), id, state));
         }
         console.data(&snapshot::survey(found, console.style()))?;
@@ -25,20 +31,51 @@ pub(super) async fn recover(asked: ControllerRecover, console: Console) -> Resul
         return Ok(ExitStatus::Done);
     }
     let config = configured::<ControllerFile>(asked.flags.config.clone(), asked.flags.values())?;
-    let plan = plan_recovery(&config).await.map_err(Failure::of)?;
+    let plan = plan_recovery_with(&config, accepted).await.map_err(refused)?;
+    if let Some(damage) = plan.damage() {
+        let what = damage.split("; do not start").next().unwrap_or(damage);
+        console.note(&format!(
+            "{what}\nall writes after the log index below are lost, even acknowledged ones"
+        ));
+        console.note(&to_repeat(&plan, "the last entry that is left"));
+    }
     carry_out(plan, asked.yes, console).await
+}
+
+fn refused(why: RecoveryError) -> Failure {
+    match why {
+        RecoveryError::Answering(_) => {
+            Failure::of(why).hint("to leave these former members behind, use --despite-answers")
+        }
+        why => Failure::of(why),
+    }
+}
+
+/// What an old state cannot know. `last` names its end.
+fn to_repeat(plan: &Plan, last: &str) -> String {
+    let (id, next) = (plan.member.id, next_id(&plan.recovered.used_ids));
+    let mut text = format!(
+        "{last} is from {}; since then, nothing is known:\n  \
+         repeat later bans of routers and admins, and later removals of routers\n  \
+         all join tokens are dropped ({}): create new ones\n  \
+         give new controllers ids from {next} on: routers shun those that were removed later",
+        snapshot::age(&plan.from),
+        counted(plan.from.tokens.len(), "token"),
+    );
+    if !plan.from.used_ids.contains(&id) && id.get() + 1 < next.get() {
+        text += &format!("; if {id} was one, use {next} for this controller");
+    }
+    if plan.from.level < Some(FeatureLevel::SUPPORTED) {
+        text += "\n  run `pilothouse cluster upgrade finalize` if it was run later: routers may reject the lists until then";
+    }
+    text
 }
 
 pub(super) async fn restore(asked: ControllerRestore, console: Console) -> Result<ExitStatus, Failure> {
     let config = configured::<ControllerFile>(asked.flags.config.clone(), asked.flags.values())?;
-    let plan = plan_restore(&config, &asked.from, asked.despite_answers).await;
-    let plan = plan.map_err(|why| {
-        let hint = "to leave these former members behind, use --despite-answers";
-        match why {
-            pilothouse_controller::recovering::RecoveryError::Answering(_) => Failure::of(why).hint(hint),
-            why => Failure::of(why),
-        }
-    })?;
+    let plan = plan_restore(&config, super::snapshot::source(&asked.from), asked.despite_answers).await;
+    let plan = plan.map_err(refused)?;
+    console.note(&to_repeat(&plan, "the last change in the snapshot"));
     let missing = missing(&plan, &config.tls);
     let restored = carry_out(plan, asked.yes, console).await?;
     missing

@@ -40,6 +40,13 @@ async fn save(asked: SnapshotSave, console: Console) -> Result<ExitStatus, Failu
             download(&mut client, stale, &mut io::stdout().lock(), &progress).await?;
             return Ok(None);
         }
+        if file.metadata().is_ok_and(|found| !found.is_file()) {
+            // Opening a pipe blocks until it has a reader.
+            let opened = tokio::fs::File::options().write(true).open(&file).await;
+            let opened = opened.map_err(|why| Failure::new(format!("cannot write {}: {why}", file.display())))?;
+            download(&mut client, stale, &mut opened.into_std().await, &progress).await?;
+            return Ok(None);
+        }
         let mut saving = UnfinishedSnapshot::begin(&file).map_err(Failure::of)?;
         download(&mut client, stale, &mut saving, &progress).await?;
         progress.so_far("checking the snapshot".to_owned());
@@ -127,10 +134,19 @@ async fn read_pieces(
     }
 }
 
+/// The file from which a snapshot is read: `-` is the standard input.
+pub(super) fn source(path: &Path) -> &Path {
+    if path.as_os_str() == "-" {
+        Path::new("/dev/stdin")
+    } else {
+        path
+    }
+}
+
 fn verify(files: &[PathBuf], console: Console) -> Result<ExitStatus, Failure> {
     let mut damaged = 0;
     for path in files {
-        match state_in(path) {
+        match state_in(source(path)) {
             Ok((file, state)) => console.data(&format!("{}: {}\n", path.display(), summary(&file, &state)))?,
             Err(why) => {
                 damaged += 1;
@@ -145,7 +161,7 @@ fn verify(files: &[PathBuf], console: Console) -> Result<ExitStatus, Failure> {
 }
 
 fn inspect(path: &Path, output: Output, console: Console) -> Result<ExitStatus, Failure> {
-    let (file, state) = state_in(path).map_err(Failure::of)?;
+    let (file, state) = state_in(source(path)).map_err(Failure::of)?;
     console.data(&match output {
         Output::Json => json(&as_json(&file, &state)),
         Output::Table => table(&file, &state, console.style()),

@@ -33,6 +33,12 @@ fn identity(state: &ClusterState) -> (String, u32) {
     )
 }
 
+/// How long ago the last entry of a state was written. A running cluster writes one every five minutes.
+pub(crate) fn age(state: &ClusterState) -> String {
+    let now_ms = pilothouse_domain::timing::millis(pilothouse_ops::events::since_1970());
+    super::ago(Some(now_ms.saturating_sub(state.time_ms)))
+}
+
 /// What a restore needs besides the snapshot.
 pub const KEPT_BESIDE: &str = "also keep what a snapshot does not contain: the directory of the authority (created \
     by `pilothouse pki init`), the controllers' router-issuer.pem and router-issuer-key.pem, and the configurations";
@@ -65,6 +71,7 @@ pub fn table(file: &SnapshotFile, state: &ClusterState, style: Style) -> String 
             ("cluster", cluster),
             ("epoch", epoch.to_string()),
             ("up to", position(state)),
+            ("last change", age(state)),
             (
                 "feature level",
                 state.level.map_or_else(|| "none".to_owned(), |level| level.to_string()),

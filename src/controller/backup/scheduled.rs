@@ -18,9 +18,10 @@ use pilothouse_domain::ids::ControllerName;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_ops::command;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
+use pilothouse_ops::files::NewFile;
 use pilothouse_raft::recovery::UNFINISHED;
 
-/// Longest run of `backup.after_save`.
+/// Longest run of `backup.after_save`. It is ended sooner if the next snapshot is due.
 const AFTER_SAVE_MAX: Duration = Duration::from_secs(3_600);
 /// Longest time to write a snapshot before an operator is alerted.
 const SAVE_MAX: Duration = Duration::from_secs(1_800);
@@ -101,7 +102,8 @@ async fn back_up(
     };
     if let Some(line) = &backup.after_save {
         *unsent = Some(saved.clone());
-        let ran = command::run(line, AFTER_SAVE_MAX, &[("SNAPSHOT_FILE", saved.file.as_os_str())]).await;
+        let limit = due_in(saved.at, SystemTime::now(), backup.every).clamp(AGAIN.base, AFTER_SAVE_MAX);
+        let ran = command::run(line, limit, &[("SNAPSHOT_FILE", saved.file.as_os_str())]).await;
         ran.map_err(|why| format!("backup.after_save for {}: {why}", saved.file.display()))?;
         *unsent = None;
     }
@@ -225,7 +227,7 @@ impl BackupFiles {
             let name = path
                 .file_name()
                 .and_then(OsStr::to_str)
-                .and_then(|name| name.strip_suffix(UNFINISHED));
+                .and_then(|name| NewFile::replaces(name).or(name.strip_suffix(UNFINISHED)));
             if name.is_some_and(|name| self.is_own(OsStr::new(name))) {
                 fs::remove_file(&path)?;
             }

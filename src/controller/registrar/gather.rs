@@ -155,7 +155,7 @@ async fn write(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<Q
     if batch.is_empty() {
         return false;
     }
-    if let Some(short) = node.disk_shortage() {
+    if let Some(short) = node.majority_disk_shortage() {
         answer_all(batch, BatchOutcome::NoRoom(short));
         return false;
     }

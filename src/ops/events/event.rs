@@ -329,13 +329,10 @@ pub enum Event {
     )]
     DiskHangs,
     /// The disk of a member is nearly full, so the cluster rejects new registrations.
-    #[error(
-        "the disk of controller {controller} has {free_mib} MiB left, {needed_mib} MiB are needed: no new registrations \
-         are accepted"
-    )]
+    #[error("the disk of controller {controller} has {free_mib} MiB left, {needed_mib} MiB are needed")]
     #[strum(
-        message = "free space on that disk: registrations are then accepted again automatically; controller lists are \
-                       served meanwhile"
+        message = "free space on that disk, or remove the member; while no majority of the voters has room, no new \
+                       registrations are accepted, and controller lists are still served"
     )]
     DiskFull {
         controller: ControllerId,
@@ -453,7 +450,7 @@ pub enum Event {
     },
     /// The disk of this controller is filling up.
     #[error("the disk of controller {controller} fills up: {free_mib} MiB are left")]
-    #[strum(message = "free space on the disk of data_dir: below 128 MiB the cluster registers no new routers")]
+    #[strum(message = "free space on the disk of data_dir: below 128 MiB it has no room for new routers")]
     DiskLow { controller: ControllerId, free_mib: u64 },
     /// Two scheduled backups are missing.
     #[error("no backup was completed for {age_s} s; one is due every {every_s} s")]
@@ -488,4 +485,8 @@ pub enum Event {
         theirs: Option<u32>,
         own: u32,
     },
+    /// A voter with a higher priority keeps losing the leadership soon after it gets it.
+    #[error("controller {controller} lost the leadership within a minute, {times} times in a row")]
+    #[strum(message = "look at its log for crashes, or lower its raft.priority; it waits twice as long each time")]
+    LeaderUnsteady { controller: ControllerId, times: u32 },
 }

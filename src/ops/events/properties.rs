@@ -265,6 +265,7 @@ impl Event {
             RouterRegistered { router, others },
             RoutersLost { routers, examples },
             BackupOld { age_s, every_s },
+            LeaderUnsteady { controller, times },
             LimitNear { what, used, limit },
             CapacityShort { sessions, capacity },
             BacklogShort { limit };

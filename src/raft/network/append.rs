@@ -30,8 +30,9 @@ use pilothouse_proto::peer::{AppendRequest, AppendResponse};
 const APPENDS_QUEUED_MAX: usize = 16;
 /// Largest number of messages without a response. The receiving side of openraft holds 64.
 const APPENDS_UNANSWERED_MAX: usize = 64;
-/// Longest time for a response, which the follower sends after an fsync. For the first message it includes connecting.
-const APPEND_RESPONSE_MS_MAX: u64 = 3_000;
+/// Longest time for a response, which the follower sends after an fsync. For the first message it includes connecting,
+/// and the fsync of the leader's vote.
+const APPEND_RESPONSE_MS_MAX: u64 = 8_000;
 
 pub(super) type SessionResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
@@ -288,6 +289,8 @@ where
         self.measure(&response);
         if result.is_err() {
             *self.stream = None;
+        } else {
+            self.pool.context.links.record_answer(self.channel.member());
         }
         let own = self.inherited == 0;
         self.inherited = self.inherited.saturating_sub(1);

@@ -86,7 +86,8 @@ impl Client {
         self.pool.channel(&self.node, Traffic::Control)
     }
 
-    /// Sends one request, and waits for the response within openraft's timeout.
+    /// Sends one request, and waits for the response within openraft's timeout. It skips the backoff: votes and transfers
+    /// have their own pace, and writes wait for them.
     async fn request<T>(
         &self,
         action: RPCTypes,
@@ -94,6 +95,7 @@ impl Client {
         channel: &PeerChannel,
         call: impl Future<Output = Result<T, Status>> + Send,
     ) -> Result<T, RPCError<TypeConfig>> {
+        channel.backoff.reset();
         let response = async {
             let attempt = channel.backoff.wait().await;
             match call.await {
@@ -108,9 +110,9 @@ impl Client {
                 }
             }
         };
-        match tokio::time::timeout(option.soft_ttl(), response).await {
+        match tokio::time::timeout(option.hard_ttl(), response).await {
             Ok(response) => response,
-            Err(_) => Err(self.timeout(action, option.soft_ttl()).into()),
+            Err(_) => Err(self.timeout(action, option.hard_ttl()).into()),
         }
     }
 
@@ -227,8 +229,6 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let channel = self.control();
         let message = convert::transfer(&req, channel.header());
-        // Requests for a transfer are a heartbeat apart, and writes wait for them.
-        channel.backoff.reset();
         let call = async {
             let answer = channel.client().transfer_leader(message).await?.into_inner();
             channel.check_answer(answer.from.as_ref())?;

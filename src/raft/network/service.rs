@@ -155,14 +155,18 @@ impl RaftPeer for PeerService {
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
         let (caller, message) = split(request);
         let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
-        let answer = answered(raft.vote(convert::parse_vote_request(&message, &bounds)?)).await?;
+        let request = convert::parse_vote_request(&message, &bounds)?;
+        self.node.end_lapsed_lease(&raft).await;
+        let answer = answered(raft.vote(request)).await?;
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))
     }
 
     async fn pre_vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
         let (caller, message) = split(request);
         let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
-        let answer = answered(raft.pre_vote(convert::parse_vote_request(&message, &bounds)?)).await?;
+        let request = convert::parse_vote_request(&message, &bounds)?;
+        self.node.end_lapsed_lease(&raft).await;
+        let answer = answered(raft.pre_vote(request)).await?;
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))
     }
 
@@ -247,6 +251,9 @@ impl Input {
         }
         let request = request?;
         self.node.check_history(sender, &request)?;
+        if vote.committed && Some(vote) >= self.node.inner.log.vote() {
+            self.node.inner.contact.received(vote);
+        }
         Ok(request)
     }
 }

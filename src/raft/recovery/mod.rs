@@ -8,7 +8,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::storage::RaftLogStorage as _;
 
-use super::log_store::{LogStore, each_from};
+use super::log_store::{LogStore, each_from, read};
 use super::network::dial::Dial;
 use super::network::discovery;
 use super::node::Node;
@@ -19,6 +19,7 @@ use pilothouse_domain::ids::{ControllerId, Incarnation};
 use pilothouse_domain::membership::{Member, Membership};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_proto::store;
+use pilothouse_storage::recovery::Remains;
 use pilothouse_storage::{
     Assignment, Directory, DirectoryOptions, LogError, OpenError, SideFile, SnapshotError, SnapshotFile,
 };
@@ -41,6 +42,25 @@ pub enum Error {
     Write { path: PathBuf, source: std::io::Error },
 }
 
+impl Error {
+    /// Whether data is missing or damaged, as opposed to out of reach or too new. Only then may a salvage drop any.
+    #[must_use]
+    pub const fn is_damage(&self) -> bool {
+        match self {
+            Self::Log(error) | Self::Open(OpenError::Log { source: error, .. }) => matches!(
+                error,
+                LogError::Damaged { .. }
+                    | LogError::Gap { .. }
+                    | LogError::Shortened { .. }
+                    | LogError::VoteLost { .. }
+            ),
+            Self::Open(error) => matches!(error, OpenError::LogLost { .. } | OpenError::DamagedStarts { .. }),
+            Self::Restore(error) => matches!(error, RestoreError::Gap { .. }),
+            Self::Snapshot(_) | Self::Write { .. } => false,
+        }
+    }
+}
+
 /// The state in a data directory: the newest snapshot with every entry of the log applied, committed or not. Which of the last
 /// entries were committed is unknown without the other members, and an acknowledged entry must not be lost.
 pub fn state_of(directory: &Directory) -> Result<ClusterState, Error> {
@@ -49,6 +69,21 @@ pub fn state_of(directory: &Directory) -> Result<ClusterState, Error> {
     let next = state.applied.map_or(0, |applied| applied.index.saturating_add(1));
     each_from(directory.log().as_ref(), next, |entry| apply(&mut state, entry))?;
     Ok(state)
+}
+
+/// The newest snapshot of a damaged directory, with the entries that follow it without a gap.
+pub fn salvaged_state(remains: &Remains<'_>) -> Result<ClusterState, Error> {
+    let newest = remains.snapshots.newest().map(|file| snapshot::read(&file));
+    let mut state = newest.transpose()?.unwrap_or_default();
+    let Some(log) = remains.log else { return Ok(state) };
+    // One by one, because a damaged entry fails the whole read.
+    loop {
+        let next = state.applied.map_or(0, |applied| applied.index.saturating_add(1));
+        match read(log, next, next.saturating_add(1), 0).unwrap_or_default().pop() {
+            Some(entry) if entry.log_id.index == next => apply(&mut state, entry),
+            _ => return Ok(state),
+        }
+    }
 }
 
 fn apply(state: &mut ClusterState, entry: types::Entry) {

@@ -1,68 +1,54 @@
 //! Saves a snapshot under a temporary name first, so that an incomplete one never has the final name.
 
-use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use super::{Copy, Error, state_in};
 use pilothouse_domain::state::ClusterState;
-use pilothouse_ops::files::StagedFile;
-use pilothouse_storage::{SnapshotFile, replacement};
+use pilothouse_ops::files::NewFile;
+use pilothouse_storage::SnapshotFile;
 
 /// Snapshots are readable by their owner only: they contain every router, and hashes of tokens.
 const MODE: u32 = 0o600;
-/// Suffix of the name of an incomplete snapshot.
+/// Suffix of the name of an incomplete snapshot that a build up to 0.5 left behind.
 pub const UNFINISHED: &str = ".part";
 
 /// An incomplete snapshot file. It is deleted when this is dropped.
 #[derive(Debug)]
-pub struct UnfinishedSnapshot {
-    staged: StagedFile,
-    file: File,
-}
+pub struct UnfinishedSnapshot(NewFile);
 
 impl UnfinishedSnapshot {
-    /// Creates the file that will replace `target`.
+    /// Creates the file that will replace the one that `target` leads to, which must be a regular file or missing.
     pub fn begin(target: &Path) -> Result<Self, Error> {
-        let part = replacement::beside(target, UNFINISHED);
-        let file = OpenOptions::new()
-            .create(true)
-            .truncate(true)
-            .write(true)
-            .mode(MODE)
-            .open(&part);
-        let file = file.map_err(|source| Error::Write {
-            path: part.clone(),
+        let new = NewFile::begin(target, MODE).map_err(|source| Error::Write {
+            path: target.to_path_buf(),
             source,
         })?;
-        let staged = StagedFile {
-            temporary: part,
-            path: target.to_path_buf(),
-        };
-        Ok(Self { staged, file })
+        // A user who may not give it away keeps it: a backup of another owner is better than none.
+        let _ = new.keep_owner();
+        Ok(Self(new))
     }
 
     /// Checks the whole file, then replaces `target` with it. After an error `target` is unchanged.
     pub fn complete(self) -> Result<(SnapshotFile, ClusterState), Error> {
         let failed = |source| Error::Write {
-            path: self.staged.path.clone(),
+            path: self.0.target().to_path_buf(),
             source,
         };
-        self.file.sync_all().map_err(failed)?;
-        let read = state_in(&self.staged.temporary)?;
-        self.staged.commit().map_err(|error| failed(error.why))?;
+        self.0.file().sync_all().map_err(failed)?;
+        let read = state_in(self.0.temporary())?;
+        self.0.commit().map_err(|error| failed(error.why))?;
         Ok(read)
     }
 }
 
 impl Write for UnfinishedSnapshot {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write(bytes)
+        self.0.file().write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
+        self.0.file().flush()
     }
 }
 

@@ -145,6 +145,7 @@ async fn run_command(line: &str, version: &str, file: Option<&Path>) -> Result<(
 fn write(path: &Path, view: &ListView, disk: &dyn Disk) -> std::io::Result<()> {
     let mut bytes = serde_json::to_vec_pretty(view)?;
     bytes.push(b'\n');
+    let path = &pilothouse_ops::files::replaceable(path)?;
     let mut made = path.as_os_str().to_owned();
     made.push(".tmp");
     let made = Path::new(&made);

@@ -68,7 +68,9 @@ pub(super) enum DialError {
     Ended(String),
     #[error("the controller refused the hello ({}): {}; {}", .0.reason, .0.message, .0.hint)]
     Refused(Box<Refused>),
-    #[error("controller {0} was removed from the cluster but still runs: stop it")]
+    #[error(
+        "controller {0} was removed from the cluster but still runs: stop it, unless the cluster was restored under this id"
+    )]
     Retired(ControllerId),
     #[error("invalid welcome: {0}")]
     Invalid(&'static str),

@@ -1,14 +1,13 @@
 //! Key and certificate files. A file is replaced atomically: temporary file, fsync, rename, fsync of the directory. A
-//! key file gets its private mode when it is created, so other users can never read it. Only one writer per file is
-//! supported.
+//! key file gets its private mode when it is created, so other users can never read it.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{File, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::PrivateKey;
-use pilothouse_ops::files::StagedFile;
+use pilothouse_ops::files::NewFile;
 
 /// Largest key or certificate file that is read, in bytes: room for some hundred certificates.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -77,7 +76,7 @@ pub fn write_certificates(path: &Path, pem: &str) -> Result<(), FileError> {
 
 /// A certificate file that is on disk under a temporary name. Dropping it deletes the file.
 #[derive(Debug)]
-pub struct StagedCertificateFile(StagedFile);
+pub struct StagedCertificateFile(NewFile);
 
 /// Writes certificates under a temporary name beside the file that they are to replace.
 pub fn stage_certificates(path: &Path, pem: &str) -> Result<StagedCertificateFile, FileError> {
@@ -86,7 +85,7 @@ pub fn stage_certificates(path: &Path, pem: &str) -> Result<StagedCertificateFil
 
 impl StagedCertificateFile {
     pub fn temporary(&self) -> &Path {
-        &self.0.temporary
+        self.0.temporary()
     }
 
     /// Renames the file to its final name.
@@ -105,56 +104,32 @@ pub fn write_pair(key_path: &Path, key: &PrivateKey, certificate_path: &Path, ch
     switch(staged_certificate)
 }
 
-fn stage(path: &Path, mode: u32, text: &str) -> Result<StagedFile, FileError> {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let staged = StagedFile {
-        temporary: path.with_file_name(format!(".{name}.new")),
-        path: path.to_owned(),
-    };
-    // A leftover of an earlier attempt may have any mode, so it is not reused.
-    match fs::remove_file(&staged.temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(failed("remove", &staged.temporary)(error));
-        }
-        _ => {}
-    }
-    let mut file = created(&staged.temporary, mode).map_err(failed("create", &staged.temporary))?;
-    keep_owner(&file, path).map_err(|why| FileError::Owner {
+fn stage(path: &Path, mode: u32, text: &str) -> Result<NewFile, FileError> {
+    let staged = NewFile::begin(path, mode).map_err(failed("create", path))?;
+    staged.keep_owner().map_err(|why| FileError::Owner {
         path: path.to_owned(),
         why,
     })?;
+    let mut file = staged.file();
     // The umask may have removed permissions from a file that everyone may read.
     file.set_permissions(Permissions::from_mode(mode))
-        .map_err(failed("set the mode of", &staged.temporary))?;
+        .map_err(failed("set the mode of", path))?;
     let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-    written.map_err(failed("write", &staged.temporary))?;
+    written.map_err(failed("write", path))?;
     Ok(staged)
 }
 
-fn switch(staged: StagedFile) -> Result<(), FileError> {
+fn switch(staged: NewFile) -> Result<(), FileError> {
     staged
         .commit()
-        .map_err(|error| failed(error.doing, &staged.path)(error.why))
-}
-
-/// Creates a file that has its mode from the start.
-fn created(path: &Path, mode: u32) -> io::Result<File> {
-    OpenOptions::new().write(true).create_new(true).mode(mode).open(path)
-}
-
-/// Gives a new file the owner of the file it replaces, so that a daemon can still read a file that root replaced.
-fn keep_owner(file: &File, replaced: &Path) -> io::Result<()> {
-    let (Ok(old), new) = (fs::metadata(replaced), file.metadata()?) else {
-        return Ok(());
-    };
-    if (old.uid(), old.gid()) == (new.uid(), new.gid()) {
-        return Ok(());
-    }
-    fchown(file, Some(old.uid()), Some(old.gid()))
+        .map_err(|error| failed(error.doing, staged.target())(error.why))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
 
     fn mode(path: &Path) -> u32 {
@@ -165,11 +140,10 @@ mod tests {
     fn key_file_is_private_before_it_has_content() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key.pem");
-        let file = created(&path, KEY_MODE).unwrap();
-        assert_eq!((mode(&path), file.metadata().unwrap().len()), (0o600, 0));
-        assert!(
-            created(&path, KEY_MODE).is_err(),
-            "an existing file is never reused with its mode"
+        let new = NewFile::begin(&path, KEY_MODE).unwrap();
+        assert_eq!(
+            (mode(new.temporary()), new.file().metadata().unwrap().len()),
+            (0o600, 0)
         );
     }
 
@@ -177,7 +151,7 @@ mod tests {
     fn replaced_file_gets_its_own_mode_and_no_temporary_file_stays() {
         let dir = tempfile::tempdir().unwrap();
         let (key, certificate) = (dir.path().join("key.pem"), dir.path().join("certificate.pem"));
-        for path in [&key, &dir.path().join(".key.pem.new")] {
+        for path in [&key, &dir.path().join(".key.pem.0.pilothouse-part")] {
             fs::write(path, "old").unwrap();
             fs::set_permissions(path, Permissions::from_mode(0o666)).unwrap();
         }

@@ -257,11 +257,11 @@ async fn rate_limits_a_router_that_registers_too_often() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn registrations_stop_before_a_members_disk_is_full() {
-    let full: Arc<Mutex<Option<PathBuf>>> = Arc::default();
+async fn registrations_stop_before_the_disks_of_a_majority_are_full() {
+    let full: Arc<Mutex<Vec<PathBuf>>> = Arc::default();
     let asked = full.clone();
     let room = FreeSpace::from_fn(move |path| {
-        Ok(if asked.lock().unwrap().as_deref() == Some(path) {
+        Ok(if asked.lock().unwrap().iter().any(|full| full == path) {
             1 << 20
         } else {
             1 << 40
@@ -279,7 +279,19 @@ async fn registrations_stop_before_a_members_disk_is_full() {
     let controller = &cluster.controllers[follower];
     register(controller.router, registration("edge-1", 1, 1)).await.unwrap();
 
-    *full.lock().unwrap() = Some(cluster.data_dir(follower).to_owned());
+    full.lock().unwrap().push(cluster.data_dir(follower).to_owned());
+    let events = cluster.controllers[leader].running().events().clone();
+    let lasts = |events: &pilothouse::ops::events::Events| {
+        let conditions = events.active_conditions();
+        conditions
+            .iter()
+            .any(|kept| kept.event.code() == "disk_full")
+            .then_some(())
+    };
+    eventually("the leader reports it", async || lasts(&events)).await;
+    register(controller.router, registration("edge-0", 1, 1)).await.unwrap();
+
+    full.lock().unwrap().push(cluster.data_dir(leader).to_owned());
     let mut number = 1;
     let refused = eventually("a new registration is refused", async || {
         number += 1;
@@ -289,25 +301,12 @@ async fn registrations_stop_before_a_members_disk_is_full() {
     })
     .await;
     assert_eq!(reason_of(&refused), Some("disk_full"), "{refused}");
-    assert!(
-        refused
-            .message()
-            .contains(&format!("controller {}", controller.id().unwrap())),
-        "{refused}"
-    );
+    let named = cluster.controllers[leader].id().min(controller.id()).unwrap();
+    assert!(refused.message().contains(&format!("controller {named}")), "{refused}");
     let known = register(controller.router, registration("edge-1", 1, 1)).await.unwrap();
     assert_eq!(known, Effect::Unchanged, "a known router writes nothing");
     let (mut session, _) = Session::welcomed(controller.router, hello("edge-1", 1)).await;
     session.adopt().await;
-    let events = cluster.controllers[leader].running().events().clone();
-    let lasts = |events: &pilothouse::ops::events::Events| {
-        events
-            .active_conditions()
-            .iter()
-            .any(|kept| kept.event.code() == "disk_full")
-            .then_some(())
-    };
-    eventually("the leader reports it", async || lasts(&events)).await;
     let own = controller.running().events();
     eventually("the member warns", async || {
         own.active_conditions()
@@ -316,7 +315,7 @@ async fn registrations_stop_before_a_members_disk_is_full() {
     })
     .await;
 
-    *full.lock().unwrap() = None;
+    full.lock().unwrap().clear();
     eventually("registrations are accepted again", async || {
         register(controller.router, registration("edge-0", 1, 1)).await.ok()
     })

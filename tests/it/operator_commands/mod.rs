@@ -113,7 +113,7 @@ async fn a_save_that_fails_or_is_interrupted_keeps_the_older_file() {
     let mut interrupted = save("").stderr(std::process::Stdio::null()).spawn().unwrap();
     let process = nix::unistd::Pid::from_raw(interrupted.id().unwrap().cast_signed());
     let mut ticks = tokio::time::interval(std::time::Duration::from_millis(5));
-    while !folder.path().join("saved.part").exists() && interrupted.try_wait().unwrap().is_none() {
+    while !folder.path().join(".saved.0.pilothouse-part").exists() && interrupted.try_wait().unwrap().is_none() {
         ticks.tick().await;
     }
     let _ = nix::sys::signal::kill(process, nix::sys::signal::Signal::SIGINT);

@@ -105,8 +105,8 @@ async fn pair_without_elections() -> (Nodes, usize, usize) {
 async fn lease_ends(node: &Node) {
     eventually("the lease has ended", SOON, async || {
         let age = node.status().leader_contact_age();
-        let lease = Duration::from_millis(node.settings().election_max_ms);
-        expect(age > Some(lease), || format!("{age:?}"))
+        // That of openraft, which is longer than the configured one.
+        expect(age > Some(Duration::from_millis(4_100)), || format!("{age:?}"))
     })
     .await;
 }

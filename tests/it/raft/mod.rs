@@ -9,6 +9,7 @@ mod latency;
 mod liar;
 mod membership;
 mod nodes;
+mod slowness;
 mod snapshot_transfers;
 mod snapshots;
 mod stale_copies;

@@ -113,7 +113,10 @@ async fn does_not_count_responses_of_a_copy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn does_not_count_a_member_that_lost_acknowledged_entries() {
     let nodes = Nodes::found(3).await;
-    let term = nodes.controllers[nodes.leader().await].status().term;
+    let first = &nodes.controllers[nodes.leader().await];
+    let announced = async || expect(first.node().read(|state| state.announcements.len()) == 3, String::new);
+    eventually("all starts are in the log", SOON, announced).await;
+    let term = first.status().term;
     let (leader, replaced, _liar) = replace(&nodes, |_, _| Lie::Lacks).await;
     let id = nodes.controllers[replaced].id();
     eventually("it is reported", SOON, async || {
@@ -134,9 +137,23 @@ async fn does_not_count_a_member_that_lost_acknowledged_entries() {
         .await
         .unwrap();
     assert_eq!(nodes.controllers[leader].status().term, term);
-    // With its own disk, the member takes part again.
+    // The third member has not seen the loss. It keeps the member out even when that looks whole again.
+    let third = &nodes.controllers[3 - leader - replaced];
+    eventually("the log has the loss", SOON, async || {
+        let start = third.node().read(|state| state.started(id));
+        expect(start.is_some_and(|start| start.number == u64::MAX), || {
+            format!("{start:?}")
+        })
+    })
+    .await;
     nodes.network.correct_redirects();
-    nodes.caught_up(replaced, leader).await;
+    eventually("the third member keeps it out", SOON, async || {
+        let kept_out = third.node().rejected_members();
+        expect(kept_out.iter().any(|one| one.controller == id), || {
+            format!("{kept_out:?}")
+        })
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

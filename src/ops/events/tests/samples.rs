@@ -215,6 +215,10 @@ fn other_findings() -> Vec<Event> {
             routers: 1,
             examples: text("edge-1"),
         },
+        Event::LeaderUnsteady {
+            controller: pilothouse_domain::fixtures::id(2),
+            times: 2,
+        },
         Event::BackupOld {
             age_s: 200,
             every_s: 60,

@@ -148,7 +148,7 @@ async fn keeps_the_old_certificate_if_a_controller_rejects_the_new_one() {
     assert_eq!(
         fs::read_dir(&dir)
             .unwrap()
-            .filter(|entry| entry.as_ref().unwrap().file_name() == ".certificate.pem.new")
+            .filter(|entry| entry.as_ref().unwrap().file_name() == ".certificate.pem.0.pilothouse-part")
             .count(),
         0
     );

@@ -1,7 +1,8 @@
 //! Transfers leadership to another voter.
 //!
 //! openraft sends one request to the successor, and from then on neither writes nor sends heartbeats. So the request is
-//! repeated until the leader changes, and goes to the next voter if one does not take over.
+//! repeated until the leader changes, and goes to the next voter if one does not take over. `handover` takes back
+//! a transfer that no voter accepts.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -9,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::errors::ChangeError;
-use super::node::{Node, STOPPED};
-use super::status::Status;
+use crate::errors::ChangeError;
+use crate::node::{Node, STOPPED};
+use crate::status::Status;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 
@@ -73,12 +74,18 @@ impl Node {
         ranked(status, &self.voters(), &drained, self.lease())
     }
 
-    pub(super) fn voters(&self) -> BTreeSet<ControllerId> {
+    pub(crate) fn voters(&self) -> BTreeSet<ControllerId> {
         let voters = self.read(|state| Some(state.membership.as_ref()?.membership.voters()));
         voters.unwrap_or_default()
     }
 
-    pub(super) fn lease(&self) -> Duration {
+    /// When this controller first asked another one to take over in this term.
+    pub(crate) fn resigned(&self, term: u64) -> Option<Instant> {
+        let resigned = *self.inner.resigned.lock();
+        resigned.filter(|(led, _)| *led == term).map(|(_, at)| at)
+    }
+
+    pub(crate) fn lease(&self) -> Duration {
         Duration::from_millis(self.settings().election_max_ms)
     }
 
@@ -104,13 +111,16 @@ impl Node {
         // Between the two entries of a change, its caller would be left without an outcome. One that takes longer may
         // be stuck on this leader.
         let _unchanged = timeout(FIT_TIMEOUT, self.inner.changing.write()).await;
+        let term = self.leading()?.term;
+        let since = self.resigned(term).unwrap_or_else(Instant::now);
+        *self.inner.resigned.lock() = Some((term, since));
         let (me, heartbeat) = (self.me().id, Duration::from_millis(self.settings().heartbeat_ms));
         let other_leader = |status: &Status| status.leader.filter(|leader| Some(*leader) != me);
         let transferred = async {
             for request in 0.. {
                 let to = successors[request / REQUESTS_PER_SUCCESSOR % successors.len()];
-                // openraft ignores this once the successor's election has deposed this leader.
-                if raft.trigger().transfer_leader(to.get()).await.is_err() {
+                // After a failed transfer, this controller may be elected again.
+                if self.status().term == term && raft.trigger().transfer_leader(to.get()).await.is_err() {
                     break;
                 }
                 let moved = timeout(heartbeat, self.await_status(|now| other_leader(now).is_some())).await;
@@ -153,8 +163,6 @@ fn ranked(
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::Instant;
-
     use super::*;
     use crate::{Progress, RaftRole};
     use pilothouse_domain::state::LogPosition;

@@ -1,0 +1,141 @@
+//! The data directory of a stopped controller, for recoveries and checks.
+//!
+//! Opening a directory writes to it: it replays the journal, and counts a start. So a command that only looks opens a
+//! copy. `install` replaces the data.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use nix::unistd::{AccessFlags, access};
+use tempfile::TempDir;
+
+use super::directory;
+use super::error::{explained, failed};
+use super::names::{LOCK_FILE, LOG_DIRECTORY, MARKER_FILE, SNAPSHOT_DIRECTORY};
+use super::recovery_moves::current;
+use super::starts::STARTS_FILE;
+use super::{Directory, DirectoryOptions, Log, Marker, OnFatal, OpenError, SledLog, SnapshotFiles};
+use super::{journaled_log, log_end_mark, vote_mark};
+
+mod install;
+
+/// A data directory that no controller uses, and that none can open while this value lives.
+#[derive(Debug)]
+pub struct Stopped {
+    path: PathBuf,
+    /// `None` if no controller has ever opened the directory.
+    lock: Option<File>,
+}
+
+/// What can still be read of a damaged directory.
+#[non_exhaustive]
+pub struct Remains<'a> {
+    pub marker: Marker,
+    pub snapshots: &'a SnapshotFiles,
+    /// The log up to the first damage in its journal; `None` if its store cannot be opened.
+    pub log: Option<&'a dyn Log>,
+}
+
+impl Stopped {
+    /// Locks the directory, which may be missing. Writes nothing.
+    pub fn at(path: &Path) -> Result<Self, OpenError> {
+        let lock = match File::open(path.join(LOCK_FILE)) {
+            Ok(file) => Some(directory::hold(path, file)?),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => return Err(explained(path, failed(path, "read", path)(error))),
+        };
+        let path = path.to_path_buf();
+        Ok(Self { path, lock })
+    }
+
+    /// Whether it has no data of a controller, whatever other files it has.
+    #[must_use]
+    pub fn is_blank(&self) -> bool {
+        let names = [MARKER_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY];
+        names.iter().all(|name| !current(&self.path, name).exists())
+    }
+
+    /// Checks that this user could run a controller on it.
+    pub fn check_writable(&self) -> Result<(), OpenError> {
+        let written = [self.path.clone(), self.path.join(LOG_DIRECTORY).join("db")];
+        let checked = written
+            .iter()
+            .filter(|path| path.exists())
+            .try_for_each(|path| access(path, AccessFlags::W_OK));
+        checked.map_err(|why| explained(&self.path, failed(&self.path, "write", &self.path)(why.into())))
+    }
+
+    /// Reads a copy of the directory, which needs as much temporary space as its log.
+    pub fn read<T>(&self, read: impl FnOnce(&Directory) -> T) -> Result<T, OpenError> {
+        let copy = self.copy()?;
+        let options = DirectoryOptions {
+            on_fatal: OnFatal::call(|_| {}),
+            ..DirectoryOptions::default()
+        };
+        let directory =
+            Directory::open_with(copy.path(), options).map_err(|error| error.moved(copy.path(), &self.path))?;
+        Ok(read(&directory))
+    }
+
+    /// Reads a copy without the checks that nothing acknowledged is missing.
+    pub fn salvage<T>(&self, read: impl FnOnce(Remains<'_>) -> T) -> Result<T, OpenError> {
+        let copy = self.copy()?;
+        let moved = |error: OpenError| error.moved(copy.path(), &self.path);
+        let marker = directory::read_marker(copy.path()).map_err(moved)?;
+        let path = self.path.clone();
+        let marker = marker.ok_or(OpenError::NoMarker { path })?;
+        let snapshots = directory::open_snapshots(copy.path()).map_err(moved)?;
+        let log_path = copy.path().join(LOG_DIRECTORY);
+        for mark in [log_end_mark::FILE, vote_mark::FILE] {
+            // Most directories lack one of them.
+            let _ = fs::remove_file(log_path.join(mark));
+        }
+        let store = SledLog::open(&log_path).ok();
+        if let Some(Err(error)) = store.as_ref().map(|store| journaled_log::salvage(&log_path, store)) {
+            tracing::warn!(%error, "cannot use the journal");
+        }
+        Ok(read(Remains {
+            marker,
+            snapshots: &snapshots,
+            log: store.as_ref().map(|store| store as &dyn Log),
+        }))
+    }
+
+    /// Copies the directory to the system's place for temporary files. A container may have none, or a small one.
+    fn copy(&self) -> Result<TempDir, OpenError> {
+        let copy_below = |parent: &Path| {
+            let copy = tempfile::Builder::new()
+                .prefix(".pilothouse-copy-")
+                .tempdir_in(parent)?;
+            pilothouse_ops::files::make_private(copy.path())?;
+            for name in [MARKER_FILE, STARTS_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY] {
+                let from = current(&self.path, name);
+                if from.exists() {
+                    copy_tree(&from, &copy.path().join(name))?;
+                }
+            }
+            if super::disk::free_bytes(copy.path())? < 2 * super::free_space::DISK_RESERVE_BYTES {
+                return Err(io::Error::from(ErrorKind::StorageFull));
+            }
+            Ok(copy)
+        };
+        let copy = copy_below(&std::env::temp_dir()).or_else(|_| copy_below(&self.path));
+        copy.map_err(|error| explained(&self.path, failed(&self.path, "copy", &self.path)(error)))
+    }
+}
+
+/// Snapshots are large and never change, so they are linked.
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    if from.is_dir() {
+        fs::create_dir(to)?;
+        fs::read_dir(from)?.try_for_each(|entry| {
+            let name = entry?.file_name();
+            copy_tree(&from.join(&name), &to.join(name))
+        })
+    } else if from.extension().is_some_and(|extension| extension == "snapshot") {
+        std::os::unix::fs::symlink(std::path::absolute(from)?, to)
+    } else {
+        io::copy(&mut pilothouse_ops::files::open_regular(from)?, &mut File::create(to)?).map(drop)
+    }
+}
