@@ -21,7 +21,9 @@ const IDLE_MS: u64 = 1_000;
 const DEMANDED_FOR: Duration = Duration::from_secs(8);
 
 pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut StdRng) {
-    let status = operator::grow(world, 3, rng).await;
+    // Among three voters, a leader that reaches one has its majority.
+    let voters_min = if hardship == Hardship::LeaderReachesOne { 4 } else { 3 };
+    let status = operator::grow(world, voters_min, rng).await;
     let voters = operator::voters(&status);
     let voters: Vec<_> = voters.iter().filter_map(|id| world.member(&status, *id)).collect();
     let leader = world.member(&status, status.leader).unwrap();

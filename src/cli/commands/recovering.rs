@@ -37,7 +37,7 @@ pub(super) async fn recover(asked: ControllerRecover, console: Console) -> Resul
         console.note(&format!(
             "{what}\nall writes after the log index below are lost, even acknowledged ones"
         ));
-        console.note(&to_repeat(&plan, "the last entry that is left"));
+        console.note(&to_repeat(&plan, "the salvaged log"));
     }
     carry_out(plan, asked.yes, console).await
 }
@@ -51,11 +51,11 @@ fn refused(why: RecoveryError) -> Failure {
     }
 }
 
-/// What an old state cannot know. `last` names its end.
-fn to_repeat(plan: &Plan, last: &str) -> String {
+/// What the old state in `source` cannot know.
+fn to_repeat(plan: &Plan, source: &str) -> String {
     let (id, next) = (plan.member.id, next_id(&plan.recovered.used_ids));
     let mut text = format!(
-        "{last} is from {}; since then, nothing is known:\n  \
+        "the last change in {source} is from {}; what happened after {source} is unknown:\n  \
          repeat later bans of routers and admins, and later removals of routers\n  \
          all join tokens are dropped ({}): create new ones\n  \
          give new controllers ids from {next} on: routers shun those that were removed later",
@@ -75,7 +75,7 @@ pub(super) async fn restore(asked: ControllerRestore, console: Console) -> Resul
     let config = configured::<ControllerFile>(asked.flags.config.clone(), asked.flags.values())?;
     let plan = plan_restore(&config, super::snapshot::source(&asked.from), asked.despite_answers).await;
     let plan = plan.map_err(refused)?;
-    console.note(&to_repeat(&plan, "the last change in the snapshot"));
+    console.note(&to_repeat(&plan, "the snapshot"));
     let missing = missing(&plan, &config.tls);
     let restored = carry_out(plan, asked.yes, console).await?;
     missing

@@ -62,12 +62,10 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
             if at.elapsed() >= node.settings().leader_change_timeout() {
                 step_down(&node, &raft, status.term, "no voter has taken over").await;
             }
-        } else if reign.disk_is_behind(&node, &status) || node.sync_times().disk_full {
-            hand_over(
-                &node,
-                "the disk of the log is full, or much slower than those of the others",
-            )
-            .await;
+        } else if (reign.disk_is_behind(&node, &status) || node.sync_times().disk_full)
+            && hand_over(&node, "the disk of the log is full, or much slower than the others").await
+        {
+            reign.late_since = None;
         } else if !reign.majority_is_late(&node, &raft).await {
             left_slow_links = left_slow_links.filter(|_| reign.late_since.is_some());
         } else if node.live_leader().is_some() {
