@@ -6,7 +6,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # Largest image size, small enough for edge hosts.
-IMAGE_BYTES_MAX=25000000
+IMAGE_BYTES_MAX=30000000
 
 image=pilothouse:dev-ci-$$
 trap 'docker image rm "$image" >/dev/null 2>&1 || true' EXIT

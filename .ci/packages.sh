@@ -66,7 +66,7 @@ tools() {
     need xz xz-utils
     [[ -f /usr/share/keyrings/debian-archive-keyring.gpg ]] \
         || from_distribution "Debian's archive keys" debian-archive-keyring
-    mmdebstrap --quiet --variant=essential --include=systemd,systemd-sysv --dpkgopt=force-unsafe-io \
+    mmdebstrap --quiet --variant=essential --include=systemd,systemd-sysv,dbus,polkitd,haproxy --dpkgopt=force-unsafe-io \
         --dpkgopt='path-exclude=/usr/share/locale/*' "$SUITE" "$work/root.tar"
 }
 tools >"$work/tools.log" 2>&1 &
@@ -182,6 +182,31 @@ inside systemctl stop pilothouse-controller
 [[ $(property controller Result) == success ]] \
     || fail "the controller did not stop cleanly: $(property controller Result)"
 inside systemctl start pilothouse-controller
+
+inside bash -e -c '
+    sed -i "s/^#api = .*/api = [\"127.0.0.1:9\"]/" /etc/pilothouse/controller.toml
+    sed -i "/^on_change/d" /etc/pilothouse/router.toml
+    printf "%s\n" "[[output.template]]" "source = \"builtin:haproxy\"" "destination = \"/var/lib/pilothouse/outputs/backends.cfg\"" \
+        "reload = \"systemctl reload haproxy\"" >>/etc/pilothouse/router.toml
+    mkdir -p /run/systemd/system/haproxy.service.d
+    printf "%s\n" "[Service]" "Environment=\"EXTRAOPTS=-f /var/lib/pilothouse/outputs\"" \
+        "ExecReload=/usr/bin/test ! -e /run/broken" >/run/systemd/system/haproxy.service.d/test.conf
+    touch /run/broken
+    systemctl daemon-reload
+    systemctl restart haproxy pilothouse-controller pilothouse-router
+'
+router_shows() { [[ $(inside pilothouse routers show router-1) == *"$1"* ]]; }
+until_so "without the rule, the cluster learns that the reload is denied" router_shows "reload: the command ended"
+inside cp /usr/share/doc/pilothouse/examples/pilothouse-reload.rules /etc/polkit-1/rules.d/50-pilothouse-reload.rules
+until_so "the cluster learns that the reload fails" router_shows "Job for haproxy.service failed"
+inside rm /run/broken
+inside pilothouse routers convergence --wait 100% --timeout 120 >/dev/null || fail "the router does not apply its template"
+[[ $(inside stat --format %a /var/lib/pilothouse/router) == 700 ]] || fail "the router's data is not private"
+inside setpriv --reuid pilothouse-router --regid pilothouse-router --clear-groups systemctl stop haproxy 2>/dev/null \
+    && fail "the rule allows more than a reload"
+inside rm /etc/polkit-1/rules.d/50-pilothouse-reload.rules
+say "the confined router reloads HAProxy through polkit, and reports the result"
+
 inside dpkg --remove pilothouse >/dev/null 2>&1
 for left in /etc/pilothouse/{controller,router}.toml /var/lib/pilothouse/{controller/FORMAT,router/list.current}; do
     inside test -e "$left" || fail "the removal deleted $left"

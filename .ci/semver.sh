@@ -5,6 +5,8 @@
 source "$(dirname "$0")/stages.sh"
 
 VERSION=0.51.0
+# Structs that programs only read, or fill with `..Default::default()`, as they do all messages of the protocols.
+MAY_GROW='AgentStatus|ControllerConfig|ControllerFile|ControllerRecover|ControllerRestore|ControllerView|Facts|ListView|Output|OutputFile'
 
 [[ $(cargo semver-checks --version 2>/dev/null) == "cargo-semver-checks $VERSION" ]] \
     || cargo install --locked --debug "cargo-semver-checks@$VERSION"
@@ -33,8 +35,11 @@ while read -r commit _; do
         cargo semver-checks --release-type minor --baseline-rustdoc "$released" \
             --current-rustdoc "$work/current/${released##*/}" >"$work/report" && continue
         cat "$work/report"
-        # Enums may gain variants at their end.
-        ! grep '^--- failure' "$work/report" | grep -v ' enum_variant_added:' >/dev/null || failed=1
+        # Enums may gain variants at their end, and some structs fields.
+        ! grep '^--- failure' "$work/report" | grep -v -e ' enum_variant_added:' -e ' constructible_struct_adds_field:' \
+            >/dev/null || failed=1
+        [[ $released == *_proto.json ]] || ! grep '^  field ' "$work/report" | grep -vE "^  field ($MAY_GROW)\." >/dev/null \
+            || failed=1
         grep -q '^--- failure' "$work/report" || failed=1
     done
 done < <(grep -v -e '^#' -e '^$' tests/compat/builds.txt)

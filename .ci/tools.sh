@@ -9,3 +9,5 @@ need ip iproute2
 need mount mount
 need unshare util-linux
 need chrt util-linux
+need setpriv util-linux
+.ci/data-planes.sh

@@ -2,9 +2,11 @@
 #
 #   docker compose -f docker/compose.yaml up --build
 #   docker compose -f docker/compose.yaml exec controller-1 /pilothouse cluster status
+#   curl --insecure https://127.0.0.1:7000/livez   # router-1 forwards to the HTTP port of any controller that is up
 #
 # PILOTHOUSE_IMAGE   name of the image                                 [pilothouse:dev]
 # PILOTHOUSE_TARGET  build target, built or given: docker/Dockerfile   [built]
+# PILOTHOUSE_PORT    port of that forwarder on this host               [7000]
 #
 # `pki` writes all certificates to one volume, which every container can read. That is acceptable on one host. On
 # several hosts, give each process only its own directory, and keep the volume `authority` on a host that runs none of
@@ -80,6 +82,7 @@ services:
       PILOTHOUSE_ADVERTISE__ROUTER: '["https://controller-1:7002"]'
       PILOTHOUSE_ADVERTISE__ADMIN: '["https://controller-1.cluster:7003"]'
       PILOTHOUSE_TLS__DIR: /tls/controller-1
+      PILOTHOUSE_SERVICES__WEB: '["controller-1:7004"]'
     volumes: ["controller-1:/data", "tls:/tls:ro"]
     tmpfs: ["/run/pilothouse:uid=65532,gid=65532,mode=0700"]
     networks: {cluster: {aliases: [controller-1.cluster]}, edge: {}}
@@ -95,6 +98,7 @@ services:
       PILOTHOUSE_ADVERTISE__ROUTER: '["https://controller-2:7002"]'
       PILOTHOUSE_ADVERTISE__ADMIN: '["https://controller-2.cluster:7003"]'
       PILOTHOUSE_TLS__DIR: /tls/controller-2
+      PILOTHOUSE_SERVICES__WEB: '["controller-2:7004"]'
     volumes: ["controller-2:/data", "tls:/tls:ro"]
     tmpfs: ["/run/pilothouse:uid=65532,gid=65532,mode=0700"]
     networks: {cluster: {aliases: [controller-2.cluster]}, edge: {}}
@@ -110,6 +114,7 @@ services:
       PILOTHOUSE_ADVERTISE__ROUTER: '["https://controller-3:7002"]'
       PILOTHOUSE_ADVERTISE__ADMIN: '["https://controller-3.cluster:7003"]'
       PILOTHOUSE_TLS__DIR: /tls/controller-3
+      PILOTHOUSE_SERVICES__WEB: '["controller-3:7004"]'
     volumes: ["controller-3:/data", "tls:/tls:ro"]
     tmpfs: ["/run/pilothouse:uid=65532,gid=65532,mode=0700"]
     networks: {cluster: {aliases: [controller-3.cluster]}, edge: {}}
@@ -117,7 +122,12 @@ services:
   router-1:
     <<: *daemon
     command: [router, run]
-    environment: {<<: *router, PILOTHOUSE_ID: router-1, PILOTHOUSE_TLS__DIR: /tls/router-1}
+    environment:
+      <<: *router
+      PILOTHOUSE_ID: router-1
+      PILOTHOUSE_TLS__DIR: /tls/router-1
+      PILOTHOUSE_OUTPUT__FORWARD: '[{service = "web", listen = "0.0.0.0:7000"}]'
+    ports: ["127.0.0.1:${PILOTHOUSE_PORT-7000}:7000"]
     volumes: ["router-1:/data", "tls:/tls:ro"]
     networks: [edge]
 

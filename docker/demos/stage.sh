@@ -27,6 +27,9 @@ docker info >/dev/null 2>&1 || { echo "error: no Docker daemon responds" >&2; ex
 COMPOSE+=(--file docker/compose.yaml --project-name "$PROJECT")
 # with FILE: adds this Compose file to all later commands.
 with() { COMPOSE+=(--file "docker/demos/$1"); }
+[[ $NAME == three-node ]] || with no-service.yaml
+# Any free port, so that demos can run beside each other.
+export PILOTHOUSE_PORT=
 
 compose() { "${COMPOSE[@]}" "$@"; }
 

@@ -107,6 +107,8 @@ pub enum Case {
         message = "refuses an epoch eleven months ahead if it holds a signed list, else accepts the lists after it"
     )]
     DistantEpoch,
+    #[strum(message = "adopts a list that lacks a service, but gives the service up only once it is retired")]
+    MissingService,
 }
 
 impl Case {
@@ -151,6 +153,7 @@ impl Case {
             }
             (_, Self::AnonymousController) => Some("controllers of protocol 1 need no id"),
             (_, Self::NoEndpoints | Self::DuplicateIds) => Some("lists of protocol 1 have addresses, not controllers"),
+            (_, Self::MissingService) => Some("lists of protocol 1 have no services"),
             (_, Self::ForeignCluster) => Some("lists of protocol 1 name no cluster"),
             (
                 _,

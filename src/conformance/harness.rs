@@ -18,7 +18,9 @@ use super::server::{Connection, ControllerSlot, Event, FakeController, ReservedA
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
-use pilothouse_proto::router::{Ack, ControllerHeartbeat, Endorsement, HeldVersion, Hello, Nack, Refused, Welcome};
+use pilothouse_proto::router::{
+    Ack, ControllerHeartbeat, Endorsement, HeldVersion, Hello, Nack, Outputs, Refused, Welcome,
+};
 use pilothouse_tls::Security;
 
 /// Interval of heartbeats in both directions.
@@ -58,6 +60,8 @@ pub(super) struct Session {
     pub(super) beats: u64,
     /// The list that the last heartbeat reported.
     pub(super) held: Option<HeldVersion>,
+    /// What the last heartbeat reported about the router's outputs.
+    pub(super) outputs: Option<Outputs>,
     /// Why the session ended; `None` while it is open.
     pub(super) ended: Option<String>,
 }
@@ -250,7 +254,7 @@ impl Harness {
             FromRouter::Heartbeat(heartbeat) => {
                 if let Some(session) = self.sessions.get_mut(&session) {
                     session.beats += 1;
-                    session.held = heartbeat.held;
+                    (session.held, session.outputs) = (heartbeat.held, heartbeat.outputs);
                 }
                 return;
             }
@@ -295,6 +299,7 @@ impl Harness {
             connection: Some(connection),
             beats: 0,
             held: None,
+            outputs: None,
             ended: None,
         };
         self.sessions.insert(number, session);

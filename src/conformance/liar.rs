@@ -147,6 +147,7 @@ impl ForgeryBasis {
             term: u64::from(u32::MAX),
             controllers,
             retired: Vec::new(),
+            service: None,
         }
     }
 

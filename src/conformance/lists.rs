@@ -6,13 +6,14 @@ use prost::Message as _;
 use super::case::{Case, Dialect};
 use pilothouse_proto::router::listed_controller::Role;
 use pilothouse_proto::router::{
-    ControllerList, Digest, Endorsement, FlatList, ListUpdate, ListVersion, ListedController, VoterSet,
+    ControllerList, Digest, Endorsement, FlatList, ListUpdate, ListVersion, ListedController, Service, VoterSet,
 };
 use pilothouse_rpc::list_codec::{self, DOMAIN_TAG};
 
 /// Cluster id of the good lists. No real cluster has it.
 pub(super) const CLUSTER: [u8; 16] = *b"conformance-test";
 const FOREIGN_CLUSTER: [u8; 16] = *b"another-cluster!";
+const SERVICE: &str = "conformance";
 pub(super) const FIRST_EPOCH: u32 = 1;
 /// Number of an encoding that does not exist.
 const UNKNOWN_ENCODING: u32 = 4_000;
@@ -36,6 +37,15 @@ pub(super) struct Draft {
     pub(super) controllers: Vec<(u64, Vec<String>)>,
     /// In ascending order.
     pub(super) retired: Vec<u64>,
+    pub(super) service: Option<DraftService>,
+}
+
+/// What a list says about the service [`SERVICE`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DraftService {
+    /// This controller has its only address.
+    On(u64),
+    Retired,
 }
 
 /// An encoded list with its digest and signatures.
@@ -113,8 +123,11 @@ impl Draft {
             role: Role::Voter.into(),
             endpoints: endpoints.clone(),
             incarnation: u128::from(*id).to_be_bytes().to_vec(),
-            keys: Vec::new(),
-            zone: String::new(),
+            services: Vec::from_iter((self.service == Some(DraftService::On(*id))).then(|| Service {
+                name: SERVICE.to_owned(),
+                addresses: vec!["127.0.0.1:9".to_owned()],
+            })),
+            ..ListedController::default()
         };
         ControllerList {
             domain_tag: DOMAIN_TAG.to_owned(),
@@ -127,6 +140,7 @@ impl Draft {
             controllers: self.controllers.iter().map(controller).collect(),
             voter_sets: vec![VoterSet { ids }],
             retired_ids: self.retired.clone(),
+            retired_services: Vec::from_iter((self.service == Some(DraftService::Retired)).then(|| SERVICE.to_owned())),
             digest_scheme: 1,
             ..ControllerList::default()
         }
@@ -273,6 +287,7 @@ mod tests {
             term: 5,
             controllers,
             retired: Vec::new(),
+            service: None,
         };
         let good = Draft {
             index: 20,

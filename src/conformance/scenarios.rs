@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::case::{Case, Dialect};
 use super::harness::{Answer, Behaviour, DISTANT_EPOCH_S, Harness};
 use super::identities::Signature;
-use super::lists::{Draft, hostile, large};
+use super::lists::{Draft, DraftService, hostile, large};
 use super::report::{CaseFailure, failed};
 use super::server::ControllerSlot;
 use super::steps::Reply;
@@ -38,6 +38,7 @@ impl Harness {
             Case::AnonymousController => self.anonymous_controller().await,
             Case::RetiredController => self.retired_controller().await,
             Case::DistantEpoch => self.distant_epoch().await,
+            Case::MissingService => self.missing_service().await,
             _ if case.is_about_signatures() => self.unendorsed_offers(case).await,
             Case::BadWelcome => self.bad_welcome().await,
             Case::Silence => self.silence().await,
@@ -112,6 +113,53 @@ impl Harness {
         self.expect_session_after(before).await?;
         let before = self.good();
         self.hostile_offers(Case::OlderAfterRestart, &before).await
+    }
+
+    /// Only a router that reports its outputs shows which services its data plane has.
+    async fn missing_service(&mut self) -> CaseResult {
+        let (dead, second) = (self.reserve()?, self.id(ControllerSlot::Second));
+        let members = vec![
+            self.listed(ControllerSlot::Seed, &self.endpoint),
+            self.listed(ControllerSlot::Second, &dead.endpoint),
+        ];
+        for (service, is_needed) in [
+            (Some(DraftService::On(second)), true),
+            (None, true),
+            (Some(DraftService::Retired), false),
+        ] {
+            let list = Draft {
+                service,
+                ..self.draft(members.clone())
+            };
+            let index = list.index;
+            self.offer_until_acked(ControllerSlot::Seed, list).await?;
+            let has_service = |harness: &Self| {
+                let session = harness.sessions.get(&harness.session_at(ControllerSlot::Seed)?)?;
+                let Some(outputs) = &session.outputs else {
+                    return (session.beats > 0).then_some(None);
+                };
+                (outputs.applied?.index == index).then(|| Some(outputs.providers.iter().any(|set| set.ids == [second])))
+            };
+            match self.wait(self.settings.timeout, has_service).await {
+                Some(Some(has_service)) if has_service != is_needed => {
+                    let has = if has_service { "still have" } else { "lack" };
+                    return Err(failed(format!(
+                        "with list {}.{index}, its outputs {has} the service",
+                        self.epoch
+                    )));
+                }
+                Some(_) => {}
+                // An output that needs a real service cannot apply these lists.
+                None => return Err(CaseFailure::Skipped("its outputs did not apply the list".to_owned())),
+            }
+        }
+        let reports = self.sessions.values().any(|session| session.outputs.is_some());
+        let seen = if reports {
+            "its outputs kept the service until it was retired"
+        } else {
+            "it reports no outputs"
+        };
+        Ok(format!("it acknowledged the lists; {seen}"))
     }
 
     /// Runs the configured restart command while the sessions continue.

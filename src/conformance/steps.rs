@@ -49,6 +49,7 @@ impl Harness {
             term: index,
             controllers,
             retired: Vec::new(),
+            service: None,
         }
     }
 

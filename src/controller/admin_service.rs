@@ -15,7 +15,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
-use self::requests::{checked, filtered_page, invalid, page, router_ids};
+use self::requests::{checked, filtered_page, invalid, page, retirement, router_ids};
 use self::routing::{hops, origin};
 use super::audit::{Action, Audit};
 use super::backup::Snapshots;
@@ -26,7 +26,7 @@ use super::enrolment::Enroller;
 use super::fleet::Fleet;
 use super::inspection::Inspector;
 use super::leader::Leader;
-use super::membership::{MembershipChanges, pass_on};
+use super::membership::{MembershipChanges, pass_on, services};
 use super::sessions::Sessions;
 use super::tasks::Tasks;
 use super::upgrade::Upgrade;
@@ -41,9 +41,10 @@ use pilothouse_proto::admin::{
     EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse,
     ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, ListRoutersRequest, ListRoutersResponse,
     ListTokensRequest, ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, ResetTimeRequest,
-    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RevokeTokenRequest, RevokeTokenResponse, RouterFilter,
-    RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece, StatusRequest,
-    StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
+    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RetireServiceRequest, RetireServiceResponse,
+    RevokeTokenRequest, RevokeTokenResponse, RouterFilter, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest,
+    SetLogFilterResponse, SnapshotPiece, StatusRequest, StatusResponse, TransferRequest, TransferResponse,
+    UpgradeProgress, UpgradeRequest, UpgradeResponse,
 };
 use pilothouse_proto::router::Diagnosis;
 use pilothouse_rpc::client::AdminClient;
@@ -383,12 +384,12 @@ impl Admin for AdminService {
         let action = Action::new(name, format!("controller {id}"), format!("{verb} controller {id}"));
         let drain = move |this: Self| async move {
             // Two drains at once would each count on the other's controller.
-            let _turn = this
-                .membership
-                .changing
-                .try_lock()
-                .map_err(|_| AdminError::ChangeInProgress)?;
-            maintenance::drain(&this.leader, &this.sessions, id, request).await
+            let turn = this.membership.turns.take().await?;
+            let plan = maintenance::drain(&this.leader, &this.sessions, id, request).await?;
+            if !request.dry_run {
+                services::publish(&this.membership, &turn, &[].into()).await?;
+            }
+            Ok(plan)
         };
         let there = move |mut leader: AdminClient| async move { leader.drain(request).await };
         Ok(Response::new(if request.dry_run {
@@ -397,6 +398,18 @@ impl Admin for AdminService {
         } else {
             self.decide(origin, action, there, drain).await?
         }))
+    }
+
+    async fn retire_service(
+        &self,
+        request: Request<RetireServiceRequest>,
+    ) -> Result<Response<RetireServiceResponse>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let (name, action) = retirement(&request)?;
+        let lift = request.lift;
+        let there = move |mut leader: AdminClient| async move { leader.retire_service(request).await };
+        let here = move |this: Self| async move { services::retire(&this.membership, name, lift).await };
+        Ok(Response::new(self.decide(origin, action, there, here).await?))
     }
 
     async fn move_sessions(

@@ -72,6 +72,7 @@ impl Action {
                 Request::Demote(id) => about("demote_controller", id, "demote"),
                 Request::Remove(id) => about("remove_controller", id, "remove"),
                 Request::SetZone(id, _) => about("set_zone", id, "change the zone of"),
+                Request::SetServices(_) => Self::new("set_services", "cluster", "change the services"),
                 Request::Readdress { id, .. } => about("readdress_controller", id, "change the addresses of"),
             },
         }

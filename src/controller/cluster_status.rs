@@ -19,8 +19,8 @@ use pilothouse_proto::admin;
 use pilothouse_proto::relay::SessionsResponse;
 use pilothouse_proto::router::{Conditions, ReportedEvent};
 use pilothouse_raft::{Node, Status};
-use pilothouse_rpc::convert::events;
 use pilothouse_rpc::convert::status::{self, MemberHealth, MemberState};
+use pilothouse_rpc::convert::{events, services};
 use pilothouse_rpc::view::Respondent;
 
 /// Longest wait of a new leader for the first responses of members that are up.
@@ -94,9 +94,12 @@ impl ClusterStatus {
             failure_tolerance: u32::try_from(membership.failure_tolerance(&counted)).unwrap_or(u32::MAX),
             feature_level: level,
             routers: routers as u64,
-            members: healths
-                .into_iter()
-                .filter_map(|(id, health)| Some(status::member(membership.member(id)?, membership.role(id), health)))
+            members: members(&membership, healths),
+            retired_services: membership
+                .services()
+                .retired()
+                .iter()
+                .map(ToString::to_string)
                 .collect(),
             voter_sets: status::voter_sets(&membership),
             committed_index: index(raft.committed),
@@ -203,6 +206,17 @@ impl ClusterStatus {
             ..MemberHealth::default()
         }
     }
+}
+
+fn members(membership: &Membership, healths: BTreeMap<ControllerId, MemberHealth>) -> Vec<admin::MemberStatus> {
+    let published = membership.services().published();
+    let member = |(id, health)| {
+        Some(admin::MemberStatus {
+            services: services::to_wire(&published.of(id)),
+            ..status::member(membership.member(id)?, membership.role(id), health)
+        })
+    };
+    healths.into_iter().filter_map(member).collect()
 }
 
 fn health(raft: &Status, id: ControllerId, answers: &Answers, began: Instant) -> MemberHealth {

@@ -1,6 +1,7 @@
 //! A controller's configuration: as written ([`ControllerFile`]), as validated ([`ControllerConfig`]), and
 //! [`ControllerFile::validate`] between the two. It does not know where a value came from, and opens nothing.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,11 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, ControllerName, Zone};
+use pilothouse_domain::services::ServiceAddresses;
 use pilothouse_domain::timing::{Profile, Timing};
 use pilothouse_ops::config::{AlertsConfig, AlertsFile, InvalidConfig, Log, LogFile};
 use pilothouse_tls::{ControllerTlsFile, TlsConfig};
 
 mod backup;
+mod services;
 mod traces;
 mod validation;
 
@@ -74,6 +77,8 @@ pub struct ControllerFile {
     pub alerts: AlertsFile,
     pub traces: TracesFile,
     pub log: LogFile,
+    /// Applications on this host, by name, each with its addresses as `HOST:PORT`. Routers receive them in the list.
+    pub services: BTreeMap<String, Vec<String>>,
 }
 
 /// One founding member, as written.
@@ -163,6 +168,8 @@ pub struct ControllerConfig {
     pub priority: u32,
     pub dashboard_hosts: Vec<String>,
     pub log: Log,
+    /// Applications on this host. The leader publishes them from feature level 7 on.
+    pub services: ServiceAddresses,
 }
 
 /// How a controller becomes a member.

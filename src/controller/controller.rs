@@ -27,7 +27,7 @@ use super::fleet::Fleet;
 use super::inspection::Inspector;
 use super::leader::Leader;
 use super::list_publisher::ListPublisher;
-use super::membership::MembershipChanges;
+use super::membership::{MembershipChanges, Turns};
 use super::memory::{EventSaver, Files};
 use super::metrics::Metrics;
 use super::rate_limits::RateLimits;
@@ -90,7 +90,7 @@ pub(super) struct Controller {
     upgrade: Arc<Upgrade>,
     rate_limits: Arc<RateLimits>,
     /// Held while the membership or the feature level changes.
-    changing: Arc<tokio::sync::Mutex<()>>,
+    turns: Turns,
 }
 
 impl Controller {
@@ -104,7 +104,7 @@ impl Controller {
         let feed = Arc::new(EventFeed::new(foundation.saved.archive, foundation.alerts));
         let audit_files = Files::of(&config.data_dir).audit;
         let audit = Audit::new(node.clone(), feed.clone(), tasks.clone(), audit_files);
-        let (rate_limits, changing) = (Arc::new(RateLimits::default()), Arc::default());
+        let (rate_limits, turns) = (Arc::new(RateLimits::default()), Turns::default());
         let endorsed = (security.store().cloned(), SideFile::endorsed(&config.data_dir));
         let endorsing = Endorsing::new(serving.clone(), publisher.clone(), events.clone(), endorsed);
         let sessions = Sessions {
@@ -140,7 +140,7 @@ impl Controller {
                 events: events.clone(),
                 metrics: metrics.clone(),
                 audit: audit.clone(),
-                changing: Arc::clone(&changing),
+                turns: turns.clone(),
                 soak: Soak::new(config.finalize_after),
                 intervals: foundation.soak_intervals,
             }),
@@ -155,7 +155,7 @@ impl Controller {
             feed,
             audit,
             rate_limits,
-            changing,
+            turns,
             sessions,
             traces,
             config,
@@ -249,7 +249,7 @@ impl Controller {
             sessions: self.sessions.clone(),
             endorsing: self.endorsing.clone(),
             audit: self.audit.clone(),
-            changing: self.changing.clone(),
+            turns: self.turns.clone(),
             tasks: self.tasks.clone(),
         }
     }

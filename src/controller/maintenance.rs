@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::leader::{LIVE_WITHIN, Leader};
 use super::list_publisher::send_away;
 use super::peers;
-use super::sessions::{GATHER_WITHIN, Sessions};
+use super::sessions::{GATHER_WITHIN, RouterPresence, Sessions, members};
 use pilothouse_domain::command::Change;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
@@ -18,6 +18,7 @@ use pilothouse_domain::placement::{self, RECENTLY_SEEN, strands};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{ChangePlan, DrainRequest, MoveSessionsResponse};
+use pilothouse_proto::router::{Outputs, Providers};
 use pilothouse_rpc::errors::AdminError;
 use pilothouse_rpc::fleet::EXAMPLES;
 use pilothouse_rpc::session::STAYS_AFTER_GOODBYE;
@@ -41,8 +42,16 @@ pub(super) fn tolerance(membership: &Membership, present: &BTreeSet<ControllerId
     u32::try_from(membership.failure_tolerance(present)).unwrap_or(u32::MAX)
 }
 
-/// Checks, on the leader, that every recently seen router has reached a controller that serves without `leaving`.
+/// Checks, on the leader, that every service, and every recently seen router with its outputs, can do without `leaving`.
 pub(super) async fn check_reach(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
+    if let Some(service) = sessions
+        .serving
+        .node()
+        .read(ClusterState::services)
+        .depending_on(leaving)
+    {
+        return Err(Refusal::LastAddress { service }.into());
+    }
     let deadline = Instant::now() + REACH_SETTLES_WITHIN;
     loop {
         match check_reach_now(sessions, leaving).await {
@@ -70,22 +79,45 @@ async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(
             return Err(AdminError::ReachUnknown { silent: leaving });
         }
     }
-    let existing = gathered
-        .routers
-        .iter()
-        .filter(|(id, seen)| !seen.live.is_empty() || registered.contains(id));
-    let stranded: Vec<_> = existing
-        .filter(|(_, seen)| strands(&seen.reached(RECENTLY_SEEN), leaving, &serving))
-        .map(|(id, _)| id.as_str())
-        .collect();
-    match stranded.chunks(EXAMPLES).next() {
-        Some(first) => Err(AdminError::StrandsRouters {
+    let those = |are_stranded: &dyn Fn(&RouterPresence) -> bool| {
+        let all = gathered.routers.iter();
+        let existing = all.filter(|(id, seen)| !seen.live.is_empty() || registered.contains(id));
+        let stranded: Vec<_> = existing
+            .filter(|(_, seen)| are_stranded(seen))
+            .map(|(id, _)| id.as_str())
+            .collect();
+        Some((stranded.len(), stranded.chunks(EXAMPLES).next()?.join(", ")))
+    };
+    if let Some((routers, examples)) = those(&|seen| strands(&seen.reached(RECENTLY_SEEN), leaving, &serving)) {
+        return Err(AdminError::StrandsRouters {
             leaving,
-            routers: stranded.len(),
-            examples: first.join(", "),
+            routers,
+            examples,
+        });
+    }
+    // An application can serve while the controller on its host is down.
+    let in_service = node.read(|state| &members(state).into_iter().collect::<BTreeSet<_>>() - &state.drained);
+    match those(&|seen| {
+        seen.outputs()
+            .is_some_and(|outputs| strands_outputs(outputs, leaving, &in_service))
+    }) {
+        Some((routers, examples)) => Err(AdminError::StrandsOutputs {
+            leaving,
+            routers,
+            examples,
         }),
         None => Ok(()),
     }
+}
+
+/// Outputs that have applied no list since the router's start may use any.
+fn strands_outputs(outputs: &Outputs, leaving: ControllerId, in_service: &BTreeSet<ControllerId>) -> bool {
+    let ids = |set: &Providers| set.ids.iter().copied().filter_map(ControllerId::new).collect();
+    outputs.applied.is_none()
+        || outputs
+            .providers
+            .iter()
+            .any(|set| strands(&ids(set), leaving, in_service))
 }
 
 /// Begins or ends the maintenance of a member, on the leader. `placement` then moves leadership and sessions.

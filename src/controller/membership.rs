@@ -3,15 +3,18 @@
 
 mod newcomer;
 mod progress;
+pub(super) mod services;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedMutexGuard, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 pub(super) use self::progress::pass_on;
+pub(super) use self::turns::{Turn, Turns};
 
 use self::progress::{ProgressReporter, Report, describe, failed};
 use super::audit::{Action, Audit, outcome};
@@ -51,8 +54,7 @@ pub(super) struct MembershipChanges {
     pub(super) sessions: Sessions,
     pub(super) endorsing: Arc<Endorsing>,
     pub(super) audit: Audit,
-    /// Held while the membership or the feature level changes.
-    pub(super) changing: Arc<tokio::sync::Mutex<()>>,
+    pub(super) turns: Turns,
     pub(super) tasks: Tasks,
 }
 
@@ -66,7 +68,7 @@ impl MembershipChanges {
         origin: Origin,
         report: Report,
     ) -> Result<(), AdminError> {
-        let Ok(turn) = self.changing.clone().try_lock_owned() else {
+        let Ok(turn) = self.turns.take().await else {
             return self
                 .audit
                 .run(origin, Action::of(&asked), async { Err(AdminError::ChangeInProgress) })
@@ -98,32 +100,18 @@ impl MembershipChanges {
         })
     }
 
-    /// Makes a change that no operator asked for.
-    pub(super) async fn make(&self, request: Request) -> Result<(), AdminError> {
-        let turn = self
-            .changing
-            .clone()
-            .try_lock_owned()
-            .map_err(|_| AdminError::ChangeInProgress)?;
+    /// Makes a change of one entry, without reports.
+    pub(super) async fn make(&self, _: &Turn, request: Request) -> Result<(), AdminError> {
         let change = MembershipChange {
             changes: self,
             reporter: ProgressReporter(mpsc::channel(1).0),
             wait: false,
             may_strand: false,
         };
-        let made = change.run_steps(change.plan(&request)?).await;
-        drop(turn);
-        made.map(drop)
+        change.run_steps(change.plan(&request)?).await.map(drop)
     }
 
-    async fn run(
-        self,
-        turn: OwnedMutexGuard<()>,
-        asked: RequestedChange,
-        wire: admin::ChangeRequest,
-        origin: Origin,
-        report: Report,
-    ) {
+    async fn run(self, turn: Turn, asked: RequestedChange, wire: admin::ChangeRequest, origin: Origin, report: Report) {
         let reporter = ProgressReporter(report);
         let change = MembershipChange {
             changes: &self,
@@ -188,12 +176,7 @@ impl MembershipChange<'_> {
     }
 
     /// Releases `turn` as soon as nothing is left to change.
-    async fn make(
-        &self,
-        asked: RequestedChange,
-        origin: &Origin,
-        turn: &mut Option<OwnedMutexGuard<()>>,
-    ) -> Result<End, AdminError> {
+    async fn make(&self, asked: RequestedChange, origin: &Origin, turn: &mut Option<Turn>) -> Result<End, AdminError> {
         let (term, deadline) = (self.node().status().term, Instant::now() + LEADER_WITHIN);
         let request = match self.prepare_and_run(asked, origin).await {
             Ok((request, None)) => request,
@@ -215,7 +198,10 @@ impl MembershipChange<'_> {
                 ))
                 .await;
         }
-        let id = subject(&request);
+        let id = subject(&request).ok_or(AdminError::NotMember)?;
+        if let (Request::Add(_) | Request::Promote(_), Some(turn)) = (&request, &turn) {
+            services::publish_newcomer(self.changes, turn, id).await;
+        }
         if self.wait && matches!(request, Request::Add(_)) {
             *turn = None;
             self.reporter.report(format!("controller {id} is a learner now")).await;
@@ -465,14 +451,15 @@ fn promoted(request: &Request) -> Vec<ControllerId> {
     }
 }
 
-fn subject(request: &Request) -> ControllerId {
+fn subject(request: &Request) -> Option<ControllerId> {
     match request {
-        Request::Add(member) => member.id,
+        Request::Add(member) => Some(member.id),
         Request::Promote(id)
         | Request::PromoteAll(id, _)
         | Request::Demote(id)
         | Request::Remove(id)
         | Request::SetZone(id, _)
-        | Request::Readdress { id, .. } => *id,
+        | Request::Readdress { id, .. } => Some(*id),
+        Request::SetServices(_) => None,
     }
 }

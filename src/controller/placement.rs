@@ -1,4 +1,4 @@
-//! Keeps leadership, sessions and zones as operators have configured them. `domain::placement` has the rules.
+//! Keeps leadership, sessions, zones and services as operators have configured them. `domain::placement` has the rules.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::list_publisher::send_away;
 use super::maintenance::{membership, tolerance};
 use super::membership::MembershipChanges;
+use super::membership::services::ServiceCopier;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::Request;
@@ -64,7 +65,7 @@ fn report(events: &Events, reported: &mut Option<ControllerId>, unsteady: Option
 async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Reigns>, events: &Events) {
     let (sessions, node, began) = (&changes.sessions, changes.leader.node(), Instant::now());
     let (mut preference, mut zones_changed) = (LeaderPreference::default(), BTreeMap::new());
-    let (mut failures, mut reported) = (0, None);
+    let (mut failures, mut reported, mut services) = (0, None, ServiceCopier::new(events.clone()));
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         if sessions.serving.is_drained() {
@@ -73,10 +74,12 @@ async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Rei
         let Some(me) = node.me().id.filter(|_| node.status().leads()) else {
             preference = LeaderPreference::default();
             report(events, &mut reported, None);
+            services.report(None);
             continue;
         };
         let answers = sessions.ask_all(true, "").await;
         copy_zones(changes, &answers, &mut zones_changed).await;
+        services.copy(changes, &answers).await;
         let voters = &node.read(membership).voters() & &changes.leader.present();
         let fit: BTreeMap<_, _> = voters
             .iter()
@@ -94,7 +97,7 @@ async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Rei
         report(events, &mut reported, unsteady.map(|(id, _)| (*id, short(*id))));
         let wait = |id| steady * (1 << DOUBLINGS_MAX.min(short(id).saturating_add(failures)));
         if let Some(to) = preference.successor_by(own, &fit, began.elapsed(), wait)
-            && let Ok(_turn) = changes.changing.try_lock()
+            && let Ok(_turn) = changes.turns.take_own()
         {
             preference = LeaderPreference::default();
             let handed = node.transfer_leadership(to).await;
@@ -124,7 +127,12 @@ async fn copy_zones(changes: &MembershipChanges, answers: &Answers, changed: &mu
         };
         let zone = answer.zone.parse().ok();
         if zone != member.zone && !changed.contains_key(&member.id) {
-            match changes.make(Request::SetZone(member.id, zone)).await {
+            let set = async {
+                changes
+                    .make(&changes.turns.take_own()?, Request::SetZone(member.id, zone))
+                    .await
+            };
+            match set.await {
                 Ok(()) => _ = changed.insert(member.id, Instant::now()),
                 Err(error) => tracing::debug!(controller = %member.id, %error, "cannot change a zone yet"),
             }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::config::{Advertise, Bootstrap, ControllerConfig};
 use super::dialer::Dialer;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
+use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{ControllerId, Incarnation, RecoveryId};
 use pilothouse_domain::membership::{Member, next_id};
 use pilothouse_domain::recovery::{NotRecoverable, Survivor, recovered_state, without_stale_grants};
@@ -163,7 +164,7 @@ pub async fn plan_recovery_with(config: &ControllerConfig, accepted: Accepted) -
     } else {
         from.clone()
     };
-    let recovered = recovered_state(start, survivor(member.clone(), Some(marker.incarnation)))?;
+    let recovered = continued(start, survivor(member.clone(), Some(marker.incarnation)), config)?;
     Ok(Plan {
         from,
         member,
@@ -196,7 +197,7 @@ pub async fn plan_restore(
     let start = without_stale_grants(from.clone());
     let id = own_id(config)?.unwrap_or_else(|| next_id(&start.used_ids));
     let member = member(config, id, None)?;
-    let recovered = recovered_state(start, survivor(member.clone(), None))?;
+    let recovered = continued(start, survivor(member.clone(), None), config)?;
     let live = others_that_answer(config, &from, id).await?;
     if !live.is_empty() && !despite_answers {
         return Err(RecoveryError::Answering(live));
@@ -235,6 +236,25 @@ impl Plan {
             state: self.recovered,
         })
     }
+}
+
+/// The recovered state. Its first list has the survivor's configured services, so that routers need not keep old ones.
+fn continued(
+    state: ClusterState,
+    survivor: Survivor,
+    config: &ControllerConfig,
+) -> Result<ClusterState, RecoveryError> {
+    let configured = [(survivor.member.id, config.services.clone())].into();
+    let mut state = recovered_state(state, survivor)?;
+    let (services, _) = state.services().configured(&configured);
+    if let Some(applied) = state
+        .membership
+        .as_mut()
+        .filter(|_| state.level >= Some(FeatureLevel::SEVEN))
+    {
+        applied.membership = applied.membership.clone().with_services(services);
+    }
+    Ok(state)
 }
 
 fn survivor(member: Member, before: Option<Incarnation>) -> Survivor {

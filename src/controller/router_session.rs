@@ -31,6 +31,7 @@ use pilothouse_ops::events::since_1970;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_proto::router::{Ack, ControllerMessage, EventReport, EventsTaken, ListUpdate, Nack, RouterMessage};
+use pilothouse_rpc::convert::services::gravest;
 use pilothouse_rpc::convert::session::{self as convert, SessionIntervals};
 use pilothouse_rpc::list_codec::{Encoded, Publication, digest_from_wire, list_version_from_wire};
 use pilothouse_rpc::session::{
@@ -302,6 +303,7 @@ impl Session {
             Some(FromRouter::Nack(nack)) => self.refused(&nack)?,
             Some(FromRouter::Heartbeat(mut heartbeat)) => {
                 if let Some(conditions) = heartbeat.conditions.take() {
+                    self.live.hear(|facts| facts.conditions = gravest(&conditions));
                     self.service.feed.set_conditions(&self.live.router, conditions);
                 }
                 convert::record_heartbeat(&self.live, heartbeat);

@@ -15,6 +15,8 @@ use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::relay::{LiveSession, SessionsResponse};
+use pilothouse_proto::router::Outputs;
+use pilothouse_rpc::convert::services;
 use pilothouse_rpc::convert::status::live_session;
 
 /// Longest wait for the sessions of one controller; a slower one is listed as unreachable.
@@ -31,6 +33,12 @@ pub(super) struct RouterPresence {
 impl RouterPresence {
     pub(super) const fn is_connected(&self) -> bool {
         !self.live.is_empty() || !self.watches.is_empty()
+    }
+
+    /// What the router last reported about its outputs, if it is connected.
+    pub(super) fn outputs(&self) -> Option<&Outputs> {
+        let (_, latest) = self.live.iter().min_by_key(|(_, session)| session.last_heard_ms)?;
+        latest.outputs.as_ref()
     }
 
     /// Time since any controller heard the router.
@@ -121,19 +129,24 @@ impl Sessions {
         if count_only {
             return SessionsResponse {
                 conditions: self.serving.conditions(),
+                services: services::to_wire(&self.config.services),
                 ..own
             };
         }
+        let shown = |session: &Arc<pilothouse_rpc::session::LiveSession>| {
+            let mut session = live_session(session);
+            // A whole fleet may have the same condition.
+            for condition in session.conditions.iter_mut().filter(|_| only.is_empty()) {
+                (condition.message, condition.hint) = Default::default();
+            }
+            session
+        };
         // In this order, a session that ends meanwhile is in both lists instead of in none.
-        let sessions = publisher
-            .sessions_of(only)
-            .iter()
-            .map(|live| live_session(live))
-            .collect();
+        let sessions = publisher.sessions_of(only).iter().map(shown).collect();
         let (ended, complete_for) = publisher.departures(only);
         SessionsResponse {
             sessions,
-            ended: ended.iter().map(|ended| live_session(ended)).collect(),
+            ended: ended.iter().map(shown).collect(),
             watching: if only.is_empty() {
                 publisher.watching()
             } else {

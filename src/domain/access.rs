@@ -173,6 +173,7 @@ pub const TABLE: &[(&str, Access)] = &[
     ("/pilothouse.admin.v1.Admin/ForgetRouters", Access::Admin),
     ("/pilothouse.admin.v1.Admin/PlanChange", Access::Admin),
     ("/pilothouse.admin.v1.Admin/Drain", Access::Admin),
+    ("/pilothouse.admin.v1.Admin/RetireService", Access::Admin),
     ("/pilothouse.admin.v1.Admin/MoveSessions", Access::Admin),
     ("/pilothouse.admin.v1.Admin/RevokeToken", Access::Admin),
     ("/pilothouse.admin.v1.Admin/SetLogFilter", Access::Admin),

@@ -7,7 +7,7 @@
 //! Nothing here uses async, clocks, files, sockets, randomness, sled, openraft or protobuf. The callers pass in the
 //! time, the received bytes and the random numbers.
 //!
-//! The tables are in the order in which to read the modules: each module uses only modules above it.
+//! The tables are in the order in which to read the modules.
 //!
 //! Who is who:
 //!
@@ -26,6 +26,7 @@
 //! |---|---|
 //! | [`membership`] | Which controllers are members of the cluster, and which of them vote? |
 //! | [`controller_list`] | What does a router know about the cluster, and why is that never empty? |
+//! | [`services`] | Where do the applications on the controllers' hosts listen, and which address does a client get? |
 //! | [`endorsement`] | Which voters signed the list, and are they enough? |
 //! | [`acceptance`] | May the offered list replace the held one? |
 //!
@@ -88,6 +89,7 @@ pub mod rate_limit;
 pub mod recovery;
 pub mod renewal;
 pub mod retry;
+pub mod services;
 pub mod session_pacing;
 pub mod starts;
 pub mod state;

@@ -45,7 +45,7 @@ pub enum NotRecoverable {
     NoRoom,
 }
 
-/// The state with which the survivor continues alone. It keeps routers, bans and tokens.
+/// The state with which the survivor continues alone. It keeps routers, bans, tokens and its own services.
 pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<ClusterState, NotRecoverable> {
     let Survivor {
         member,
@@ -83,7 +83,9 @@ pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<Cluste
     // The announced builds and starts belong to the previous epoch.
     state.announcements.clear();
     state.drained.clear();
-    state.apply_membership(position, Membership::new(vec![BTreeSet::from([member.id])], [member]));
+    let services = state.services().with_drained(BTreeSet::new());
+    let alone = Membership::new(vec![BTreeSet::from([member.id])], [member]);
+    state.apply_membership(position, alone.with_services(services));
     if let Some(membership) = &mut state.membership {
         // The previous list belongs to the previous epoch.
         membership.previous_log_index = None;

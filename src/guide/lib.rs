@@ -4,6 +4,10 @@
 #[doc = include_str!("operations.md")]
 pub mod operations {}
 
+/// Services, the forwarder, templates and the JSON file.
+#[doc = include_str!("agent.md")]
+pub mod agent {}
+
 /// Filters, maintenance, zones and tokens for many routers.
 #[doc = include_str!("fleet.md")]
 pub mod fleet {}
@@ -65,6 +69,11 @@ pub const PAGES: &[Page] = &[
         topic: "operations",
         about: "Daily commands, snapshots and demos",
         text: include_str!("operations.md"),
+    },
+    Page {
+        topic: "agent",
+        about: "Services, the forwarder, templates and the JSON file",
+        text: include_str!("agent.md"),
     },
     Page {
         topic: "fleet",

@@ -1,12 +1,21 @@
 //! Runs a shell command that an operator configured, with a deadline and without secrets.
 
 use std::ffi::OsStr;
+use std::os::fd::OwnedFd;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::unix::pipe;
 use tokio::process::Command;
+use tokio::sync::watch;
+
+/// Bytes at the end of a command's output that are kept.
+const OUTPUT_BYTES_MAX: usize = 1024;
+/// Longest wait for the rest of the output. A daemon that the command has started may keep the pipe open.
+const OUTPUT_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
@@ -20,6 +29,45 @@ pub enum CommandError {
 
 /// Runs a command line with additional environment variables, for at most `within`.
 pub async fn run(line: &str, within: Duration, variables: &[(&str, &OsStr)]) -> Result<(), CommandError> {
+    run_with(line, within, variables, [Stdio::null(), Stdio::inherit()]).await
+}
+
+/// Like [`run`], but an error comes with the end of what the command wrote to stdout and stderr.
+pub async fn run_captured(
+    line: &str,
+    within: Duration,
+    variables: &[(&str, &OsStr)],
+) -> Result<(), (CommandError, String)> {
+    let open = || {
+        let (reader, writer) = std::io::pipe()?;
+        let outputs = [writer.try_clone()?.into(), writer.into()];
+        Ok((pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?, outputs))
+    };
+    let (mut reader, outputs) = open().map_err(|error| (CommandError::Io(error), String::new()))?;
+    let (keep, kept) = watch::channel(Vec::new());
+    // It reads for as long as any process writes, which would otherwise get SIGPIPE.
+    let reading = tokio::spawn(async move {
+        let mut piece = vec![0; 8 * OUTPUT_BYTES_MAX];
+        while let Ok(length @ 1..) = reader.read(&mut piece).await {
+            keep.send_modify(|end| {
+                end.extend_from_slice(&piece[..length]);
+                end.drain(..end.len().saturating_sub(OUTPUT_BYTES_MAX));
+            });
+        }
+    });
+    let Err(error) = run_with(line, within, variables, outputs).await else {
+        return Ok(());
+    };
+    let _ = tokio::time::timeout(OUTPUT_TIMEOUT, reading).await;
+    Err((error, String::from_utf8_lossy(&kept.borrow()).into_owned()))
+}
+
+async fn run_with(
+    line: &str,
+    within: Duration,
+    variables: &[(&str, &OsStr)],
+    [stdout, stderr]: [Stdio; 2],
+) -> Result<(), CommandError> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", line]).envs(variables.iter().copied());
     // Only the daemon itself may notify the service manager.
@@ -29,7 +77,8 @@ pub async fn run(line: &str, within: Duration, variables: &[(&str, &OsStr)]) -> 
     // Its own process group, so that a signal to the daemon does not interrupt it.
     let mut child = command
         .stdin(Stdio::null())
-        .stdout(Stdio::null())
+        .stdout(stdout)
+        .stderr(stderr)
         .process_group(0)
         .kill_on_drop(true)
         .spawn()?;
@@ -113,6 +162,17 @@ mod tests {
         })
         .await
         .expect("the child is killed too");
+    }
+
+    #[tokio::test]
+    async fn a_failure_comes_with_the_end_of_the_output() {
+        let (_, end) = run_captured("seq 100000; echo broken >&2; exit 3", WITHIN, &[])
+            .await
+            .unwrap_err();
+        assert!(
+            end.ends_with("100000\nbroken\n") && end.len() == OUTPUT_BYTES_MAX,
+            "{end}"
+        );
     }
 
     #[tokio::test]

@@ -6,7 +6,8 @@ use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 const AS_JSON: &str = "admin.v1.StatusResponse admin.v1.View admin.v1.VoterSet admin.v1.MemberStatus admin.v1.Transfer \
     admin.v1.ListRoutersResponse admin.v1.RouterStatus admin.v1.RouterSummary admin.v1.RouterGroup admin.v1.ChangePlan \
     admin.v1.TokenStatus admin.v1.Inspection admin.v1.Probe admin.v1.Certificate admin.v1.EventsResponse admin.v1.Event \
-    admin.v1.NotAsked router.v1.ReportedEvent router.v1.Fact router.v1.Diagnosis router.v1.Candidate";
+    admin.v1.NotAsked router.v1.ReportedEvent router.v1.Fact router.v1.Diagnosis router.v1.Candidate \
+    router.v1.Service";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `schemas` links to `proto/`, so that the packaged crate contains these files.

@@ -237,9 +237,9 @@ async fn initialize(node: &Node, members: Vec<Member>, cluster: ClusterId) -> Re
     let disk = |reason: String| Obstacle::Disk { reason };
     let raft = node.running().map_err(|reason| disk(reason.to_owned()))?;
     let count = members.len();
-    let nodes = members.into_iter().map(|member| (member.id.get(), member));
+    let nodes = members.into_iter().map(|member| (member.id.get(), member.into()));
     match raft
-        .initialize(nodes.collect::<std::collections::BTreeMap<_, _>>())
+        .initialize(nodes.collect::<std::collections::BTreeMap<_, crate::types::NodeRecord>>())
         .await
     {
         Ok(()) => {

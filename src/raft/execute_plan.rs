@@ -1,7 +1,7 @@
 //! Executes the steps of a membership plan. [`pilothouse_domain::membership_change::plan`] decides what is allowed.
 //! Here each step becomes one openraft change, which fails if the membership has changed since the plan was made.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -10,12 +10,12 @@ use openraft::raft::ChangeMembershipRequest;
 use openraft::{ChangeMembers, Precondition};
 use tokio::time::Instant;
 
-use super::codec::{log_id_at, position};
+use super::codec::{log_id_at, position, records};
 use super::errors::{ChangeError, PeerError};
 use super::network::discovery;
 use super::node::{Node, STOPPED};
 use super::node_inner::RaftHandle;
-use super::types::{LogId, TypeConfig};
+use super::types::{LogId, NodeRecord, TypeConfig};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, Incarnation};
 use pilothouse_domain::membership::Member;
@@ -41,7 +41,7 @@ const CONFIRM_MS_MAX: u64 = 5_000;
 /// How often the address is tried meanwhile.
 const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-type MemberChanges = ChangeMembers<u64, Member>;
+type MemberChanges = ChangeMembers<u64, NodeRecord>;
 
 impl Node {
     /// Executes one step of a membership plan. `last` is the position of the last membership entry; the step fails if
@@ -55,11 +55,16 @@ impl Node {
     }
 
     async fn execute(&self, step: &Step, last: LogPosition) -> Result<LogPosition, ChangeError> {
+        // If this is outdated, so is `last`: the steps of one plan do not change the services between them.
+        let current = self
+            .read(|state| state.membership.clone())
+            .map(|applied| applied.membership);
+        let current = current.unwrap_or_default();
         match step {
             Step::HandOver { to } => self.transfer_leadership(*to).await.map(|()| last),
             Step::AddLearner(member) => {
                 enlist(self, member).await?;
-                change(self, MemberChanges::AddNodes(one(member)), last).await
+                change(self, MemberChanges::AddNodes(records([member], &current)), last).await
             }
             Step::SetVoters(voters) => {
                 let voters: BTreeSet<u64> = voters.iter().map(|id| id.get()).collect();
@@ -69,7 +74,9 @@ impl Node {
                 await_applied(self, *id, last).await;
                 Ok(last)
             }
-            Step::ReplaceMember(member) => change(self, MemberChanges::SetNodes(one(member)), last).await,
+            Step::ReplaceMember(member) => {
+                change(self, MemberChanges::SetNodes(records([member], &current)), last).await
+            }
             Step::ConfirmAddresses {
                 id,
                 incarnation,
@@ -77,13 +84,13 @@ impl Node {
                 services,
             } => confirm(self, (*id, *incarnation), peer, services).await.map(|()| last),
             Step::RemoveLearner(id) => change(self, MemberChanges::RemoveNodes([id.get()].into()), last).await,
+            Step::SetServices(services) => {
+                let next = current.with_services(services.clone());
+                change(self, MemberChanges::SetNodes(records(next.members(), &next)), last).await
+            }
             Step::NotifyRemoved(_) => Err(ChangeError::NotHere),
         }
     }
-}
-
-fn one(member: &Member) -> BTreeMap<u64, Member> {
-    BTreeMap::from([(member.id.get(), member.clone())])
 }
 
 /// Runs in a separate task to the end, so that a cancelled caller does not leave a change half done.

@@ -29,7 +29,6 @@ use pilothouse_domain::command::{Change, Command, Registration};
 use pilothouse_domain::controller_list::ListState;
 use pilothouse_domain::fixtures::member;
 use pilothouse_domain::ids::{BootId, ControllerId, ControllerName, RouterId};
-use pilothouse_domain::membership::Member;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_storage::{Flusher, IoMode, MemoryDisk, MemoryLog, OnFatal, SnapshotFile, SnapshotFiles};
@@ -74,7 +73,7 @@ impl Link {
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Link;
 
-    async fn new_client(&mut self, target: u64, _: &Member) -> Link {
+    async fn new_client(&mut self, target: u64, _: &crate::types::NodeRecord) -> Link {
         Link {
             network: self.clone(),
             target,
@@ -175,7 +174,9 @@ impl Cluster {
         for id in 1..=3 {
             cluster.start(id, Arc::new(MemoryLog::new())).await;
         }
-        let members: BTreeMap<_, _> = (1..=3).map(|id| (id, member(id))).collect();
+        let members: BTreeMap<_, _> = (1..=3)
+            .map(|id| (id, crate::types::NodeRecord::from(member(id))))
+            .collect();
         cluster.nodes[&1].raft.initialize(members).await.unwrap();
         cluster
     }

@@ -21,10 +21,9 @@ use super::encoded_command::EncodedCommand;
 use super::log_store::{Durable, LogStore};
 use super::snapshot::Meta;
 use super::state_machine::{SnapshotBuilder, StateMachine};
-use super::types::{Entry, LogId, TypeConfig, Vote};
+use super::types::{Entry, LogId, NodeRecord, TypeConfig, Vote};
 use pilothouse_domain::command::Outcome;
 use pilothouse_domain::fixtures::member;
-use pilothouse_domain::membership::Member;
 use pilothouse_domain::state::LogPosition;
 use pilothouse_storage::{
     Directory, DirectoryOptions, Flusher, IoMode, MemoryLog, OnFatal, SnapshotFile, SnapshotFiles,
@@ -47,12 +46,12 @@ openraft::declare_raft_types!(
 type SuiteEntry = EntryOf<SuiteConfig>;
 type SuiteMembership = openraft::Membership<u64, SuiteNode>;
 
-fn store_membership(membership: &SuiteMembership) -> openraft::Membership<u64, Member> {
-    let nodes: BTreeMap<u64, Member> = membership.nodes().map(|(id, _)| (*id, member(*id))).collect();
+fn store_membership(membership: &SuiteMembership) -> openraft::Membership<u64, NodeRecord> {
+    let nodes: BTreeMap<u64, NodeRecord> = membership.nodes().map(|(id, _)| (*id, member(*id).into())).collect();
     openraft::Membership::new(membership.get_joint_config().clone(), nodes).unwrap()
 }
 
-fn suite_membership(membership: &openraft::Membership<u64, Member>) -> SuiteMembership {
+fn suite_membership(membership: &openraft::Membership<u64, NodeRecord>) -> SuiteMembership {
     let nodes: BTreeMap<u64, SuiteNode> = membership.nodes().map(|(id, _)| (*id, SuiteNode)).collect();
     openraft::Membership::new(membership.get_joint_config().clone(), nodes).unwrap()
 }

@@ -1,4 +1,4 @@
-//! The agent: connects keeper, sessions and outputs, and restarts them from disk after a panic in one of them.
+//! The agent: connects keeper, sessions and outputs, and restarts the first two from disk after a panic in one of them.
 //!
 //! It keeps running while no controller responds. Subscribers keep the last list during a restart.
 
@@ -12,11 +12,12 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::config::RouterConfig;
+use super::config::{Output, RouterConfig};
 use super::credentials::{Loader, PendingCredentials};
 use super::keeper::{Keeper, LivenessProbe, PublishedState, Verifier};
 use super::list_store::{Disk, HostDisk, ListStore, OpenError, SavedAddresses, SavedState};
 use super::metrics::Metrics;
+use super::outputs::ListView;
 use super::renewing::CertificateRenewer;
 use super::session_registry::SessionRegistry;
 use super::sessions::{Connector, Context, EventReporter, Registrar, Timing, description, second_opinions, slot};
@@ -25,7 +26,7 @@ use super::status::AgentStatus;
 use super::telemetry::Telemetry;
 use super::{outage_alarm, outputs, status_line};
 use pilothouse_domain::acceptance::HeldList;
-use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::ids::{RouterId, Zone};
 use pilothouse_domain::principal::Role;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_net::Resolver;
@@ -112,6 +113,7 @@ impl fmt::Debug for AgentParts {
 #[derive(Debug)]
 pub struct Agent {
     lists: watch::Receiver<Option<HeldList>>,
+    pub(super) zone: Option<Zone>,
     status: watch::Receiver<AgentStatus>,
     liveness: Liveness,
     registry: Arc<Registry>,
@@ -135,6 +137,9 @@ impl Agent {
         let events = Events::new(&mut registry);
         let metrics = Metrics::new(&mut registry);
         let telemetry = Telemetry::new(events.clone(), metrics, AgentStatus::blank(config.id.clone()));
+        if config.output != Output::default() {
+            telemetry.applied(Default::default());
+        }
         let published = PublishedState::default();
         let (lists, status) = (published.lists.subscribe(), telemetry.status());
         let stop = CancellationToken::new();
@@ -171,13 +176,16 @@ impl Agent {
         });
         // Wait for the first start, so that the saved list is published when this function returns.
         let tasks = runtime.start_parts(opened).await;
+        outputs::start(&runtime.config, &lists, &side_tasks, &runtime.telemetry, &mut registry);
         if runtime.config.renew_certificate {
             let renewer = runtime.certificate_renewer(credentials);
             side_tasks.spawn("renewal", move || renewer.clone().run());
         }
+        let zone = runtime.config.zone.clone();
         let task = Some(tokio::spawn(runtime.supervise(tasks)));
         Ok(Self {
             lists,
+            zone,
             status,
             liveness,
             registry: Arc::new(registry),
@@ -193,6 +201,14 @@ impl Agent {
     #[must_use]
     pub fn lists(&self) -> watch::Receiver<Option<HeldList>> {
         self.lists.clone()
+    }
+
+    /// The list in use with its services, as the JSON file shows it; `None` before the first list. [`Self::lists`] tells
+    /// when it changes.
+    #[must_use]
+    pub fn view(&self) -> Option<ListView> {
+        let held = self.lists.borrow().clone()?;
+        Some(ListView::in_zone(&held, self.zone.as_ref()))
     }
 
     /// Subscribes to the status: list, sessions, counters and failures. Borrow it as briefly as [`Self::lists`].
@@ -371,18 +387,6 @@ impl AgentRuntime {
             tasks.spawn(slot(Arc::clone(&context)));
         }
         tasks.spawn(second_opinions(context, self.config.sessions == 1));
-        let (output, lists, stop) = (
-            self.config.output.clone(),
-            self.published.lists.subscribe(),
-            self.stop.clone(),
-        );
-        let telemetry = self.telemetry.clone();
-        tasks.spawn(async move {
-            tokio::select! {
-                () = outputs::follow(output, lists, disk, telemetry, random) => {}
-                () = stop.cancelled() => {}
-            }
-        });
         tasks
     }
 

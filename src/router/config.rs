@@ -15,7 +15,10 @@ use pilothouse_domain::ids::{ClusterId, RouterId, Zone};
 use pilothouse_ops::config::{AlertsConfig, AlertsFile, InvalidConfig, Log, LogFile};
 use pilothouse_tls::{TlsConfig, TlsFile};
 
+mod outputs;
 mod validation;
+
+pub use outputs::{Forward, ForwardFile, Template, TemplateFile, TemplateSource};
 
 /// Most seeds of a router. More would not make it safer, and a search tries each of them.
 pub const SEEDS_MAX: usize = 64;
@@ -75,6 +78,10 @@ pub struct OutputFile {
     pub json_file: Option<PathBuf>,
     /// Command line for `/bin/sh`, run after each change of the list.
     pub on_change: Option<String>,
+    /// Local TCP forwarders to services; at most 32.
+    pub forward: Vec<ForwardFile>,
+    /// Files that are rendered from the list; at most 32.
+    pub template: Vec<TemplateFile>,
 }
 
 /// The validated configuration of a router. Build it with [`RouterFile::validate`], which checks the limits below.
@@ -119,6 +126,10 @@ pub struct Output {
     pub json_file: Option<PathBuf>,
     /// Command line for `/bin/sh`, run after each change of the list.
     pub on_change: Option<String>,
+    /// Local TCP forwarders to services.
+    pub forward: Vec<Forward>,
+    /// Files that are rendered from the list.
+    pub template: Vec<Template>,
 }
 
 /// Listen address of the HTTP API. Only this host can reach it.

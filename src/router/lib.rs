@@ -15,7 +15,7 @@
 //!   ├── sessions ─ one active, one warm; `candidates` orders the controllers to try
 //!   ├── session_registry ─ which controllers the sessions use
 //!   ├── credentials ─ loads the router's certificate in the background
-//!   ├── outputs ── for the data plane: a JSON file, a command
+//!   ├── outputs ── for the data plane: a forwarder, templates, a JSON file, a command
 //!   ├── renewing ─ renews the certificate through a controller, if configured
 //!   ├── outage_alarm ─ alerts when no controller was reachable for too long
 //!   ├── alerts ─── sends events to a webhook, if configured
@@ -24,7 +24,7 @@
 //! enrolling ─ before the first start: a certificate for a join token, and the first list
 //! ```
 //!
-//! `http` and `alerts` are cargo features, on by default. `pilothouse router run` calls [`run`], which needs `http`.
+//! `http`, `alerts` and `templates` are cargo features, on by default. `pilothouse router run` calls [`run`], which needs `http`.
 #![warn(missing_docs)]
 
 pub mod agent;

@@ -10,7 +10,9 @@ use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::controller_list::{ControllerList, ListVersion};
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::{ClusterId, ControllerId, RouterId};
+use pilothouse_domain::ids::{ClusterId, ControllerId, RouterId, Zone};
+use pilothouse_domain::services::Address;
+use pilothouse_domain::services::forwarding::{Health, Standing};
 
 /// Origin of the list in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, strum::IntoStaticStr, strum::VariantArray)]
@@ -62,6 +64,54 @@ pub struct AgentStatus {
     pub hints: usize,
     /// Whether the cluster has acknowledged the router's registration since the start.
     pub registered: bool,
+    /// The configured outputs.
+    pub outputs: Vec<OutputStatus>,
+}
+
+/// One output for the data plane.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct OutputStatus {
+    /// Its key in the table `[output]`.
+    pub output: &'static str,
+    /// Its file, or its service and address; empty for `on_change`.
+    pub target: String,
+    /// Version of the list that it uses, as `EPOCH.INDEX`; `None` if it has applied none since the start.
+    pub applied: Option<String>,
+    /// Why its last attempt failed.
+    pub error: Option<String>,
+    /// The addresses of a forwarder, as of its last check.
+    pub addresses: Vec<AddressStatus>,
+}
+
+impl OutputStatus {
+    /// Its target with its error, or with the fact that it has applied nothing yet.
+    pub(crate) fn problem(&self) -> String {
+        let error = self.error.as_deref().unwrap_or("no list is applied yet");
+        if self.target.is_empty() {
+            error.to_owned()
+        } else {
+            format!("{}: {error}", self.target)
+        }
+    }
+}
+
+/// An address to which a forwarder sends connections, or still has some.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct AddressStatus {
+    /// Where the application listens.
+    pub address: Address,
+    /// The member that it belongs to.
+    pub controller: ControllerId,
+    /// Zone of that member.
+    pub zone: Option<Zone>,
+    /// What the list says about it.
+    pub standing: Standing,
+    /// What the forwarder has observed.
+    pub health: Health,
+    /// Number of open connections.
+    pub connections: u64,
 }
 
 /// Identity of the list in use, without the controllers' addresses.
@@ -170,6 +220,7 @@ impl AgentStatus {
             reserve: Vec::new(),
             hints: 0,
             registered: false,
+            outputs: Vec::new(),
         }
     }
 

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use super::metrics::Metrics;
 use super::status::AgentStatus;
 use pilothouse_ops::events::Events;
+use pilothouse_proto::router::Outputs;
 
 /// Events, metrics and status of one router.
 #[derive(Debug, Clone)]
@@ -16,6 +17,8 @@ pub struct Telemetry {
     /// Prometheus metrics.
     pub metrics: Metrics,
     status: Arc<watch::Sender<AgentStatus>>,
+    /// What the sessions report about the outputs; `None` if there are none.
+    pub(super) outputs: watch::Sender<Option<Outputs>>,
 }
 
 impl Telemetry {
@@ -27,6 +30,7 @@ impl Telemetry {
             events,
             metrics,
             status: Arc::new(watch::Sender::new(blank)),
+            outputs: watch::Sender::default(),
         }
     }
 
@@ -62,6 +66,11 @@ impl Telemetry {
     pub(super) fn refused(&self, reason: &'static str) {
         self.metrics.refused(reason);
         self.update(|status| *status.offers.refused.entry(reason).or_default() += 1);
+    }
+
+    pub(super) fn applied(&self, report: Outputs) {
+        self.outputs
+            .send_if_modified(|known| known.replace(report.clone()) != Some(report));
     }
 
     pub(super) fn saved(&self, saved: bool) {

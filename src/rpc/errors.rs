@@ -187,6 +187,13 @@ pub enum AdminError {
     /// A request for one certain controller or router got no response.
     #[error("{whom} could not be asked: {reason}")]
     NotAsked { whom: String, reason: String },
+    /// The data planes of routers use an older list, in which they would have no address left.
+    #[error("routers whose outputs may know no serving controller but {leaving}: {routers}, among them {examples}")]
+    StrandsOutputs {
+        leaving: ControllerId,
+        routers: usize,
+        examples: String,
+    },
 }
 
 fn listed(blockers: &[Blocker]) -> String {

@@ -14,7 +14,7 @@ pub const EXAMPLES: usize = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "lowercase")]
 pub enum RouterState {
-    /// It holds the committed list.
+    /// It holds the committed list, and its outputs use it.
     Current,
     Behind,
     /// It holds another list, and rejected the last offer.
@@ -95,9 +95,9 @@ impl Groups {
 /// Counts routers. The caller adds the committed list, and which controller responds.
 #[must_use]
 pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
-    let (mut summary, mut groups) = (RouterSummary::default(), <[Groups; 6]>::default());
+    let (mut summary, mut groups) = (RouterSummary::default(), <[Groups; 7]>::default());
     let mut controllers = BTreeMap::<u64, Groups>::new();
-    let [states, lists, refusals, sources, software, protocols] = &mut groups;
+    let [states, lists, refusals, sources, software, protocols, conditions] = &mut groups;
     for router in routers {
         let state = RouterState::of(&router);
         summary.total += 1;
@@ -109,6 +109,10 @@ pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
             RouterState::Behind => {}
         }
         summary.connected += 1;
+        summary.unapplied += u64::from(router.applied.is_some() && !router.current);
+        for condition in &router.conditions {
+            conditions.add(&condition.code, &router);
+        }
         lists.add(&router.held, &router);
         sources.add(&router.source, &router);
         software.add(&router.software_version, &router);
@@ -125,7 +129,15 @@ pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
                 .map(|group| RouterGroup { controller, ..group }),
         );
     }
-    let [by_state, by_list, by_refusal, by_source, by_software, by_protocol] = groups.map(Groups::by_size);
+    let [
+        by_state,
+        by_list,
+        by_refusal,
+        by_source,
+        by_software,
+        by_protocol,
+        by_condition,
+    ] = groups.map(Groups::by_size);
     RouterSummary {
         by_state,
         by_list,
@@ -133,6 +145,7 @@ pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
         by_source,
         by_software,
         by_protocol,
+        by_condition,
         ..summary
     }
 }

@@ -10,7 +10,7 @@ use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, RouterId};
 use pilothouse_domain::negotiation::{ProtocolSupport, ProtocolVersion};
 use pilothouse_domain::text::excerpt;
-use pilothouse_proto::router::Diagnosis;
+use pilothouse_proto::router::{Diagnosis, Outputs, ReportedEvent};
 
 /// Most controllers that a router can report as reachable: as many as a list has.
 pub const REACHED_MAX: usize = pilothouse_domain::controller_list::CONTROLLERS_MAX;
@@ -98,6 +98,10 @@ pub struct Facts {
     pub signers: Vec<u64>,
     /// Reason of the last rejected list; empty if the router has accepted one since.
     pub last_refusal: String,
+    /// What its data plane uses; `None` if it does not report that.
+    pub outputs: Option<Outputs>,
+    /// Its gravest conditions.
+    pub conditions: Vec<ReportedEvent>,
 }
 
 /// Why a session ends.
@@ -135,6 +139,8 @@ impl LiveSession {
             reached: Vec::new(),
             signers: Vec::new(),
             last_refusal: String::new(),
+            outputs: None,
+            conditions: Vec::new(),
         };
         Self {
             router,

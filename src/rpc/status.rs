@@ -309,6 +309,7 @@ impl From<AdminError> for Status {
                 "earlier steps stay in effect: check `pilothouse cluster status`, then repeat the command",
             ),
             AdminError::StrandsRouters { .. } => (FailedPrecondition, "strands_routers", STRANDS),
+            AdminError::StrandsOutputs { .. } => (FailedPrecondition, "strands_routers", STRANDS),
             AdminError::ReachUnknown { .. } => (FailedPrecondition, "reach_unknown", REACH_UNKNOWN),
             AdminError::NotAsked { .. } => (Unavailable, "not_asked", "`pilothouse check` shows why"),
             AdminError::CopyGone => (NotFound, "copy_gone", "save it again from the beginning"),

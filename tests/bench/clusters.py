@@ -264,12 +264,12 @@ class Pilothouse(Cluster):
         wait_until(lambda: self.metric(self.LEARNER, "pilothouse_limit_max"), "the start of the learner")
         super().add_learner(leader)
 
-    def start_router(self):
+    def start_router(self, *more):
         """Starts a router agent, and returns its process when it has two sessions."""
         path = self.folder / "router.toml"
         seeds = [self.url(member, "router") for member in self.MEMBERS]
         lines = ['id = "agent"', f'data_dir = "{self.folder}/router"', f"seeds = {seeds}", "sessions = 2"]
-        path.write_text("\n".join([*lines, "tls.insecure = true"]))
+        path.write_text("\n".join([*lines, "tls.insecure = true", *more]))
         router = self.start_logged("router", [self.program, "router", "run", "--config", path])
         wait_until(lambda: sum(self.metric(member, "pilothouse_sessions") for member in self.MEMBERS) == 2, "sessions")
         return router

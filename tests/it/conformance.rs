@@ -40,7 +40,8 @@ impl Routed {
         let folder = tempfile::tempdir().unwrap();
         let at = folder.path().display().to_string();
         let config = format!(
-            "id = \"edge-1\"\ndata_dir = \"{at}/data\"\nseeds = [\"{scheme}://127.0.0.1:{port}\"]\nsessions = 4\n[tls]\n{tls}\n"
+            "id = \"edge-1\"\ndata_dir = \"{at}/data\"\nseeds = [\"{scheme}://127.0.0.1:{port}\"]\nsessions = 4\n\
+             output.json_file = \"{at}/list.json\"\n[tls]\n{tls}\n"
         );
         std::fs::write(folder.path().join("router.toml"), config).unwrap();
         let script = folder.path().join("restart.sh");
@@ -88,7 +89,7 @@ async fn our_own_router_passes_every_case() {
     let Answer { code, out, err } = run(port, &["--insecure", "--case", "all", "--restart-command", &restart]).await;
     assert_eq!(code, 0, "{out}\n{err}\n{}", router.log());
     assert!(
-        out.contains("25 pass, 0 fail, 0 skipped, 6 not applicable"),
+        out.contains("26 pass, 0 fail, 0 skipped, 6 not applicable") && out.contains("kept the service until"),
         "{out}\n{err}"
     );
 }
@@ -111,7 +112,7 @@ async fn our_own_router_passes_every_case_over_tls() {
     let Answer { code, out, err } = run(port, &arguments).await;
     assert_eq!(code, 0, "{out}\n{err}\n{}", router.log());
     assert!(
-        out.contains("31 pass, 0 fail, 0 skipped, 0 not applicable"),
+        out.contains("32 pass, 0 fail, 0 skipped, 0 not applicable"),
         "{out}\n{err}"
     );
 }

@@ -29,6 +29,7 @@ mod partial_outages;
 mod pki;
 mod raft;
 mod service_manager;
+mod services;
 mod storage;
 mod support;
 mod surface;

@@ -22,6 +22,9 @@ pub(crate) struct Daemon {
     pub(crate) excuses: Cell<u32>,
     /// Whether the operator has given it up. It may still run.
     pub(crate) abandoned: Cell<bool>,
+    /// The binary that knows services.
+    newest: &'static Path,
+    starts: Cell<u8>,
     asked_to_stop: Cell<bool>,
     holds: Cell<u32>,
     process: RefCell<Option<Child>>,
@@ -38,6 +41,8 @@ impl Daemon {
             binary: binary.into(),
             excuses: 0.into(),
             abandoned: false.into(),
+            newest: binary,
+            starts: 0.into(),
             asked_to_stop: false.into(),
             holds: 1.into(),
             process: None.into(),
@@ -79,7 +84,12 @@ impl Daemon {
     pub(crate) fn start(&self) {
         self.reap();
         if self.holds.get() == 0 && self.process_id().is_none() {
-            let line = format!("{} run --config {}.toml", self.kind, self.name);
+            let mut line = format!("{} run --config {}.toml", self.kind, self.name);
+            // Every other start has lost its `[services]`.
+            let start = self.starts.replace(self.starts.get().wrapping_add(1));
+            if self.kind == "controller" && self.binary.get() == self.newest && start % 2 != self.number % 2 {
+                line += &format!(" --set services.api=['{}']", self.host.get().port(443));
+            }
             self.process
                 .replace(Some(spawn(self.binary.get(), self.host.get(), &line)));
         }

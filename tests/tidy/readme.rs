@@ -111,7 +111,7 @@ fn documented_limits_equal_the_constants() {
 fn every_promise_names_tests_that_exist() {
     let page = document("src/guide/promises.md");
     let promises = promises(&page);
-    let numbers: Vec<String> = (1..=12).map(|number| number.to_string()).collect();
+    let numbers: Vec<String> = (1..=13).map(|number| number.to_string()).collect();
     assert_eq!(
         promises
             .iter()

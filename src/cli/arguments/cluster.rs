@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 use super::{Reach, UpgradeCommand};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{AdminId, ControllerId};
+use pilothouse_domain::services::ServiceName;
 
 const STRAND_ROUTERS: &str = "strand-routers";
 
@@ -19,7 +20,8 @@ pub enum ClusterCommand {
     /// this controller's data is: `controller`, `respondent`, `leader_heard_ms`, and `current`, whether a majority
     /// confirmed it), `next_id` (for a new controller; null if unknown), and `members` with `id`, `name`, `role`,
     /// `leader`, `state`, `version`, `applied_index`, `lag_entries`, `last_contact_ms`, `sessions`, `transfer` (the
-    /// snapshot that it is receiving, or null), `peer`, `router`, `admin`, and if they are set `zone` and `drained`.
+    /// snapshot that it is receiving, or null), `peer`, `router`, `admin`, and if they are set `zone`, `drained` and
+    /// `services`.
     Status(Status),
     /// Show the addresses of all members, and the next free id
     Members(Reach),
@@ -74,11 +76,11 @@ pub enum ClusterCommand {
         #[command(flatten)]
         change: Change,
     },
-    /// Move leadership and sessions away from a controller, and count it as absent, also after its restart
+    /// Move leadership, sessions and new connections to its services away from a controller, and count it as absent
     Drain {
         /// Id of the controller
         id: ControllerId,
-        /// Continue although routers have reached no other controller
+        /// Continue although routers, their outputs or a service would have no other controller
         #[arg(long, value_name = "RISK", value_parser = [STRAND_ROUTERS])]
         accept_risk: Option<String>,
         /// How to carry out the change.
@@ -113,6 +115,49 @@ pub enum ClusterCommand {
         #[command(flatten)]
         reach: Reach,
     },
+    /// Show the applications whose addresses routers receive, or end one
+    ///
+    /// With `-o json`: `services`, which maps each name to its `address`, `controller`, `name`, `zone` and `drained`;
+    /// `retired`; and `view`.
+    Services(ClusterServices),
+}
+
+/// `cluster services`
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+#[non_exhaustive]
+pub struct ClusterServices {
+    /// What to change.
+    #[command(subcommand)]
+    pub command: Option<ServicesCommand>,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}
+
+/// `cluster services …`
+#[derive(Debug, Subcommand)]
+#[non_exhaustive]
+pub enum ServicesCommand {
+    /// End a service: routers give up its addresses, whatever the controllers' configurations say
+    Retire {
+        /// Name of the service
+        name: ServiceName,
+        /// Do not ask, although the service has addresses
+        #[arg(long, short = 'y')]
+        yes: bool,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Publish a retired service again, with the addresses that the controllers have configured
+    Unretire {
+        /// Name of the service
+        name: ServiceName,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
 }
 
 /// `cluster time …`
@@ -142,10 +187,10 @@ pub struct Status {
 /// Flags of commands that remove a controller.
 #[derive(Debug, Args)]
 pub struct RemovalFlags {
-    /// Afterwards, wait until this share of the connected routers holds the new list, as in 95%
+    /// Afterwards, wait until this share of the connected routers has applied the new list, as in 95%
     #[arg(long, value_name = "SHARE", value_parser = super::percent)]
     pub wait_routers: Option<f64>,
-    /// Continue although routers have reached no other controller
+    /// Continue although routers, their outputs or a service would have no other controller
     #[arg(long, value_name = "RISK", value_parser = [STRAND_ROUTERS])]
     pub accept_risk: Option<String>,
 }

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::{ControllerJoin, ControllerRecover, ControllerRestore, OutputFlag, RouterEnroll, RouterPrepare};
 use crate::config_layers::{FlagValue, parse_value};
 use pilothouse_domain::ids::ClusterId;
+use pilothouse_router::config::TemplateSource;
 
 /// `controller …`
 #[derive(Debug, Subcommand)]
@@ -76,6 +77,15 @@ pub enum RouterCommand {
     },
     /// Print a commented configuration to start from
     ExampleConfig,
+    /// Print what a template makes of the saved list, without installing it
+    Render {
+        /// A file, or builtin:nginx, builtin:haproxy, builtin:prometheus or builtin:hosts [default: all configured ones]
+        #[arg(value_name = "TEMPLATE")]
+        source: Option<TemplateSource>,
+        /// Flags of the router.
+        #[command(flatten)]
+        flags: Box<RouterFlags>,
+    },
 }
 
 /// Flags that both daemons have.

@@ -26,7 +26,10 @@ use crate::demo::DemoArguments;
 use pilothouse_domain::endpoint::Endpoint;
 
 pub use bench::{BenchCommand, BenchFanout, BenchLoad, BenchWrites};
-pub use cluster::{AdminsCommand, Change, ClusterCommand, ClusterSetAddress, RemovalFlags, Status, TimeCommand};
+pub use cluster::{
+    AdminsCommand, Change, ClusterCommand, ClusterServices, ClusterSetAddress, RemovalFlags, ServicesCommand, Status,
+    TimeCommand,
+};
 pub use config::{ConfigCommand, ConfigShow, Role};
 pub use conformance::{CaseSelection, ConformanceCommand, LiarConformance, ReportForm, RouterConformance};
 pub use daemon::{CommonFlags, ControllerCommand, ControllerFlags, RouterCommand, RouterFlags};

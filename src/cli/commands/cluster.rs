@@ -2,7 +2,7 @@
 
 use super::membership::make;
 use super::reach::{ANSWER_MAX, connect, within};
-use super::{maintenance, membership, status, upgrade};
+use super::{maintenance, membership, services, status, upgrade};
 use crate::arguments::{ClusterCommand, ClusterSetAddress, Output, Reach, TimeCommand};
 use crate::console::Console;
 use crate::exit::ExitStatus;
@@ -68,6 +68,7 @@ pub(super) async fn dispatch(command: ClusterCommand, console: Console) -> Resul
             };
             maintenance::drain(request, &change, console).await
         }
+        ClusterCommand::Services(asked) => services::dispatch(asked, console).await,
         ClusterCommand::Rebalance(reach) => maintenance::rebalance(&reach, console).await,
         ClusterCommand::SetAddress(asked) => set_address(asked, console).await,
         ClusterCommand::Upgrade(command) => upgrade::dispatch(command, console).await,

@@ -147,7 +147,7 @@ fn has_converged(summary: &RouterSummary, percent: f64) -> bool {
     View::of(summary).current && summary.current as f64 * 100.0 >= (summary.connected + missing) as f64 * percent
 }
 
-/// Waits until this share of the connected routers holds the committed list.
+/// Waits until this share of the connected routers has applied the committed list.
 pub(super) async fn converge(percent: f64, reach: &Reach, console: Console) -> Result<RouterSummary, Failure> {
     let deadline = Instant::now() + reach.deadline_or(CHANGE_MAX);
     let progress = Progress::begin(console, "counting routers …");

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
+use super::fleet::count;
 use super::membership::consent;
 use super::reach::{CHANGE_MAX, REPEAT_EVERY, connect, request, within};
 use super::recovering::confirm;
@@ -13,10 +16,11 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::progress::Progress;
 use crate::render::json;
+use crate::render::view::View;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::placement::{Move, next_move};
 use pilothouse_domain::text::counted;
-use pilothouse_proto::admin::{DrainRequest, MoveSessionsRequest, StatusResponse};
+use pilothouse_proto::admin::{DrainRequest, MoveSessionsRequest, RouterFilter, StatusResponse};
 
 /// Default time limit of a rebalance. A controller hands over 2,000 sessions a second.
 const BALANCED_WITHIN: Duration = Duration::from_secs(600);
@@ -36,6 +40,9 @@ pub(super) async fn drain(asked: DrainRequest, change: &Change, console: Console
         "serves again; `pilothouse cluster rebalance` moves routers to it"
     } else {
         within(reach.deadline_or(CHANGE_MAX), until_empty(id, reach, console)).await?;
+        if !asked.accept_stranded_routers {
+            until_applied(id, reach, console).await?;
+        }
         "is drained, and may be stopped; `pilothouse cluster undrain` ends that"
     };
     console.data(&match reach.output.output {
@@ -63,6 +70,29 @@ async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Fai
             counted(sessions, "session"),
             status.leader
         ));
+        tokio::time::sleep(REPEAT_EVERY).await;
+    }
+}
+
+/// Waits until the outputs of all connected routers send new connections elsewhere.
+async fn until_applied(id: u64, reach: &Reach, console: Console) -> Result<(), Failure> {
+    let (progress, deadline) = (
+        Progress::begin(console, "draining …"),
+        Instant::now() + reach.deadline_or(CHANGE_MAX),
+    );
+    loop {
+        let summary = count(&RouterFilter::default(), reach).await?;
+        if summary.unapplied == 0 && View::of(&summary).current {
+            return Ok(());
+        }
+        let waiting = format!(
+            "the outputs of {} may still use controller {id}",
+            counted(summary.unapplied, "router")
+        );
+        if Instant::now() >= deadline {
+            return Err(Failure::new(waiting).hint("it stays drained; `pilothouse check --routers` shows why"));
+        }
+        progress.so_far(waiting);
         tokio::time::sleep(REPEAT_EVERY).await;
     }
 }

@@ -27,6 +27,7 @@ mod recovering;
 mod report;
 mod router;
 mod routers;
+mod services;
 mod snapshot;
 mod staleness;
 mod status;

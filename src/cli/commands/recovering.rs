@@ -99,6 +99,11 @@ fn missing(plan: &Plan, tls: &TlsConfig) -> Vec<&'static str> {
 
 async fn carry_out(plan: Plan, yes: bool, console: Console) -> Result<ExitStatus, Failure> {
     console.note(&describe(&plan));
+    for lost in plan.from.services().lost_in(&plan.recovered.services()) {
+        console.note(&format!(
+            "the service {lost} loses all addresses; routers keep the last ones until a controller has it, or you retire it"
+        ));
+    }
     if !yes {
         confirm(console)?;
     }

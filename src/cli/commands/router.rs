@@ -6,7 +6,7 @@ use super::enroll::enroll;
 use super::health::router_failures;
 use super::prepare::prepare;
 use super::report::report;
-use super::wait_for;
+use super::{services, wait_for};
 use crate::arguments::{Output, RouterCommand, RouterFlags};
 use crate::config_layers::RawConfig;
 use crate::console::Console;
@@ -25,6 +25,7 @@ use pilothouse_ops::files;
 use pilothouse_router::NO_CONTROLLER_AFTER;
 use pilothouse_router::config::{HttpListen, RouterConfig, RouterFile, SESSIONS_DEFAULT};
 use pilothouse_router::list_store::{FileState, FloorPolicy, Inspection, LOCK, inspect, trust};
+use pilothouse_router::outputs::render;
 use pilothouse_tls::TlsFile;
 
 /// Variables with which other programs find a proxy. The router connects directly.
@@ -77,6 +78,7 @@ pub(super) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitS
             )?;
         }
         RouterCommand::ExampleConfig => console.data(EXAMPLE)?,
+        RouterCommand::Render { source, flags } => services::render(source, &configured_router(&flags)?, console)?,
     }
     Ok(ExitStatus::Done)
 }
@@ -153,6 +155,9 @@ pub(super) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
     if let Some(HttpListen::Tcp(address)) = config.http {
         findings.port("http port", address, running_process(&config));
     }
+    for forward in &config.output.forward {
+        findings.port("forwarder", forward.listen(), running_process(&config));
+    }
     if let Some(http) = config.http.as_ref().filter(|_| running_process(&config).is_some()) {
         for (at, why) in router_failures(http).await.unwrap_or_default() {
             findings.push(Grade::Warn, "sessions", &format!("{at}, last attempt: {why}"), "");
@@ -207,6 +212,23 @@ fn saved(inspection: &Inspection, config: &RouterConfig, findings: &mut Findings
         ),
     };
     findings.add("list", Ok::<_, String>(start));
+    for (template, held) in config
+        .output
+        .template
+        .iter()
+        .zip(inspection.in_use().into_iter().cycle())
+    {
+        // A router must start even so: its next list may have what the template lacks.
+        match render(&template.source, &held.for_data_plane(config.zone.as_ref())) {
+            Ok(_) => findings.push(Grade::Ok, "template", &format!("{} renders", template.source), ""),
+            Err(why) => findings.push(
+                Grade::Warn,
+                "template",
+                &why.to_string(),
+                "try it with `pilothouse router render`",
+            ),
+        }
+    }
     if let (Some(cluster), Some(configured)) = (inspection.cluster, config.cluster)
         && cluster != configured
     {

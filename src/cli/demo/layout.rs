@@ -129,11 +129,29 @@ impl Layout {
         self.base_port + ROUTERS_OFFSET + number
     }
 
+    /// The port at which router 1 forwards to the controllers' HTTP ports.
+    pub(crate) const fn forwarder(&self) -> u16 {
+        self.base_port + ROUTERS_OFFSET
+    }
+
+    /// The table that makes a controller's HTTP port the service `web`, or has router 1 forward to it.
+    pub(crate) fn service_table(&self, unit: Unit) -> String {
+        match unit {
+            Unit::Controller(number) => format!("\n[services]\nweb = [\"127.0.0.1:{}\"]\n", self.ports(number).http),
+            Unit::Router(1) => format!(
+                "\n[[output.forward]]\nservice = \"web\"\nlisten = \"127.0.0.1:{}\"\n",
+                self.forwarder()
+            ),
+            Unit::Router(_) => String::new(),
+        }
+    }
+
     pub(crate) fn all_ports(&self) -> Vec<u16> {
         let controllers = (1..=self.places).map(|number| self.ports(number));
         let routers = (1..=self.routers).map(|number| self.router_http(number));
         controllers
             .flat_map(|ports| [ports.peer, ports.router, ports.admin, ports.http])
+            .chain((self.routers > 0).then_some(self.forwarder()))
             .chain(routers)
             .collect()
     }

@@ -193,6 +193,7 @@ async fn run_mode(demo: &mut RunningDemo, mode: &Mode) -> anyhow::Result<()> {
         Mode::Scenario(scenario) => scenario.begin(demo),
         Mode::Interactive | Mode::Tour => demo.layout.usual_choice(),
     };
+    demo.has_service = !matches!(mode, Mode::Scenario(_));
     demo.open(&choice)?;
     demo.print(&summary::listeners(&demo.layout))?;
     match mode {

@@ -69,6 +69,19 @@ pub(crate) async fn router(layout: &Layout, number: u16) -> anyhow::Result<Route
     serde_json::from_str(&body).with_context(|| format!("router-{number} returned an invalid status"))
 }
 
+/// Requests `/livez` of any controller through the forwarder of router 1, as the suggested `curl` does.
+pub(crate) async fn through_router(layout: &Layout, security: &Security) -> anyhow::Result<()> {
+    let at = layout.endpoint(layout.forwarder());
+    let asking = async {
+        let stream = security.dial_http(&at).await?.stream;
+        anyhow::Ok(http::client::get(stream, &at.authority(), "/livez").await?)
+    };
+    let answer = tokio::time::timeout(2 * ANSWER_DEADLINE, asking).await;
+    let (status, _) = answer.with_context(|| format!("no response from {at}"))??;
+    anyhow::ensure!(status == 200, "{at} responded with status {status}");
+    Ok(())
+}
+
 async fn get(port: u16, path: &str) -> anyhow::Result<(u16, String)> {
     let stream = pilothouse_net::connect_to((Ipv4Addr::LOCALHOST, port).into()).await;
     let stream = stream.with_context(|| format!("connect to port {port}"))?;

@@ -30,6 +30,8 @@ pub(crate) struct RunningDemo {
     pub(crate) program: String,
     /// Credentials for requests to controllers.
     pub(crate) security: Security,
+    /// Whether the controllers have a service. A scenario may run builds that know none.
+    pub(crate) has_service: bool,
     client: Option<AdminClient>,
     began: Instant,
 }
@@ -44,6 +46,7 @@ impl RunningDemo {
             asked,
             program,
             security,
+            has_service: false,
             client: None,
             began: Instant::now(),
         }
@@ -80,7 +83,7 @@ impl RunningDemo {
     pub(crate) fn start_controller(&mut self, number: u16, entry: Entry) -> anyhow::Result<()> {
         let unit = Unit::Controller(number);
         credentials::of_unit(&self.layout, unit)?;
-        Children::configure(&self.layout, unit, &self.layout.controller_config(number, entry))?;
+        self.configure(unit, self.layout.controller_config(number, entry))?;
         self.children.start(&self.layout, unit)?;
         if entry == Entry::Founds {
             self.asked.insert(number);
@@ -90,8 +93,13 @@ impl RunningDemo {
 
     pub(crate) fn start_router(&mut self, number: u16, choice: &RouterChoice) -> anyhow::Result<()> {
         let unit = Unit::Router(number);
-        Children::configure(&self.layout, unit, &self.layout.router_config(number, choice))?;
+        self.configure(unit, self.layout.router_config(number, choice))?;
         self.children.start(&self.layout, unit)
+    }
+
+    fn configure(&self, unit: Unit, mut config: String) -> anyhow::Result<()> {
+        config.extend(self.has_service.then(|| self.layout.service_table(unit)));
+        Children::configure(&self.layout, unit, &config)
     }
 
     /// A client that is connected to any controller that responds.

@@ -61,7 +61,7 @@ pub(crate) fn suggestions(layout: &Layout, program: &str) -> String {
         ),
         ("check a controller", format!("curl {trust}{http}/readyz")),
         (
-            "kill a controller",
+            "kill one, and reach the others",
             format!("kill -9 $(cat {})", shown(&layout.pid_file_of(first))),
         ),
     ];
@@ -75,6 +75,8 @@ pub(crate) fn suggestions(layout: &Layout, program: &str) -> String {
     if layout.routers > 0 {
         let status = format!("curl http://127.0.0.1:{}/api/v1/status", layout.router_http(1));
         lines.insert(2, ("show the status of a router", status));
+        let through = format!("curl {trust}{}/livez", layout.endpoint(layout.forwarder()));
+        lines.insert(4, ("reach any controller through a router", through));
         lines.push((
             "follow the log of a router",
             format!("tail -f {}", shown(&layout.log_of(Unit::Router(1)))),

@@ -8,7 +8,7 @@ use super::events::rfc3339;
 use super::table::{Table, facts};
 use super::{known, listed, or_hyphen};
 use crate::console::{Style, Tone};
-use pilothouse_domain::text::is_unprintable;
+use pilothouse_domain::text::{counted, is_unprintable};
 use pilothouse_proto::admin::Inspection;
 
 /// An address or member, with its response or the reason why there is none.
@@ -65,7 +65,7 @@ pub fn router(own: &Value, style: Style) -> String {
         .into_iter()
         .flatten()
         .map(|(at, why)| format!("{at}, last attempt: {}", text(why)));
-    let lines = vec![
+    let mut lines = vec![
         (
             "router",
             format!("{}, version {}", text(&own["router"]), text(&own["software_version"])),
@@ -90,7 +90,38 @@ pub fn router(own: &Value, style: Style) -> String {
             .to_owned(),
         ),
     ];
+    lines.extend(each("outputs").flat_map(output));
     with_problems(style, lines, conditions.chain(failures).collect())
+}
+
+/// One line for an output of a router, and one for each address of a forwarder.
+fn output(own: &Value) -> Vec<(&'static str, String)> {
+    let text = |value: &Value| value.as_str().unwrap_or("none").replace(is_unprintable, " ");
+    let name = format!("{} {}", text(&own["output"]), text(&own["target"]));
+    let failing = if own["error"].is_null() { "" } else { ", failing" };
+    let address = |one: &Value| {
+        let zone = one["zone"]
+            .as_str()
+            .map(|zone| format!(" in {zone}"))
+            .unwrap_or_default();
+        let [address, health, standing] = ["address", "health", "standing"].map(|key| text(&one[key]));
+        let connections = counted(&one["connections"], "connection");
+        (
+            "",
+            format!(
+                "  {address} (controller {}{zone}): {health}, {standing}, {connections}",
+                one["controller"]
+            ),
+        )
+    };
+    let first = (
+        "output",
+        format!("{}: applied {}{failing}", name.trim_end(), text(&own["applied"])),
+    );
+    [first]
+        .into_iter()
+        .chain(own["addresses"].as_array().into_iter().flatten().map(address))
+        .collect()
 }
 
 fn with_problems(style: Style, mut lines: Vec<(&str, String)>, problems: Vec<String>) -> String {

@@ -16,7 +16,11 @@ pub fn spread(summary: &RouterSummary) -> String {
         list,
         ..
     } = summary;
-    format!("{current} of {connected} connected routers hold list {list}")
+    let held = format!("{current} of {connected} connected routers hold list {list}");
+    match summary.unapplied {
+        0 => held,
+        others => format!("{held} and have applied it; the outputs of {others} have not"),
+    }
 }
 
 #[must_use]
@@ -51,6 +55,7 @@ fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], style: St
         ("state", &summary.by_state),
         ("list", &summary.by_list),
         ("refusal", &summary.by_refusal),
+        ("condition", &summary.by_condition),
     ]
     .iter()
     .chain(more)

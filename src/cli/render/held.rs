@@ -4,6 +4,7 @@ use super::listed;
 use super::routers::endorsement;
 use super::table::{Table, facts};
 use crate::console::{Style, Tone};
+use pilothouse_domain::controller_list::Catalog;
 use pilothouse_router::list_store::{FileState, FileView, Inspection};
 
 /// Formats the list in use and the state of each file.
@@ -43,6 +44,19 @@ pub fn list(inspection: &Inspection, style: Style) -> String {
             controllers.row(Tone::Plain, cells);
         }
         text = text + "\n" + &controllers.render(style);
+        let (catalog, mut services) = (Catalog::of(&held.list), Table::new(&["SERVICE", "ADDRESSES"]));
+        for (name, backends) in catalog.iter() {
+            let kept = if held.list.kept_services().get(name).is_some() {
+                " (kept)"
+            } else {
+                ""
+            };
+            let addresses: Vec<_> = backends.iter().map(|backend| &backend.address).collect();
+            services.row(Tone::Plain, vec![format!("{name}{kept}"), listed(&addresses)]);
+        }
+        if !catalog.is_empty() {
+            text = text + "\n" + &services.render(style);
+        }
     }
     let mut files = Table::new(&["FILE", "STATE"]);
     for file in &inspection.lists {

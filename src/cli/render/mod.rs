@@ -64,12 +64,12 @@ pub fn ago(milliseconds: Option<u64>) -> String {
 }
 
 /// Returns `None` for 0 and empty texts, which are the unknown and absent values of `proto/admin.proto`.
-fn known<T: Default + PartialEq>(value: &T) -> Option<&T> {
+pub(crate) fn known<T: Default + PartialEq>(value: &T) -> Option<&T> {
     Some(value).filter(|value| **value != T::default())
 }
 
 /// The text of a table cell: the value, or `-` if it is missing.
-fn or_hyphen(value: Option<impl ToString>) -> String {
+pub(crate) fn or_hyphen(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".into(), |value| value.to_string())
 }
 

@@ -41,6 +41,7 @@ pub fn router_json(router: &RouterStatus) -> impl Serialize {
         version: known(&router.software_version),
         protocol: known(&router.protocol),
         held: known(&router.held),
+        applied: known(router.applied.as_ref().unwrap_or(&router.held)),
         current: router.current,
         rank: known(&router.rank),
         signers: &router.signers,
@@ -52,13 +53,19 @@ pub fn router_json(router: &RouterStatus) -> impl Serialize {
         labels: &router.labels,
         registered_ms: known(&router.registered_ms),
         updated_ms: known(&router.updated_ms),
+        conditions: Vec::from_iter(router.conditions.iter().map(|one| object! {
+            code: &one.code,
+            severity: &one.severity,
+            message: known(&one.message),
+            hint: known(&one.hint),
+        })),
     }
 }
 
 fn tone(router: &RouterStatus) -> Tone {
     match (
         router.controllers.is_empty(),
-        !router.last_refusal.is_empty() || !router.current,
+        !router.last_refusal.is_empty() || !router.current || !router.conditions.is_empty(),
     ) {
         (true, _) => Tone::Bad,
         (false, true) => Tone::Doubtful,
@@ -78,7 +85,11 @@ fn held(router: &RouterStatus) -> String {
     match (router.held.as_str(), router.current) {
         ("", _) => "-".into(),
         (held, true) => held.into(),
-        (held, false) => format!("{held} (not current)"),
+        (held, false) => match router.applied.as_deref().filter(|applied| *applied != held) {
+            Some("") => format!("{held} (not applied)"),
+            Some(applied) => format!("{held} (applied: {applied})"),
+            None => format!("{held} (not current)"),
+        },
     }
 }
 
@@ -144,32 +155,38 @@ fn table(routers: &[RouterStatus]) -> Table {
         ];
         table.row(tone(router), cells);
     }
+    if routers.iter().any(|router| !router.conditions.is_empty()) {
+        let codes = |router: &RouterStatus| listed(&router.conditions.iter().map(|one| &one.code).collect::<Vec<_>>());
+        table.column("CONDITIONS", routers.iter().map(codes));
+    }
     table
 }
 
 #[must_use]
 pub fn show(router: &RouterStatus, style: Style) -> String {
-    let shown = facts(
-        style,
-        &[
-            ("router", router.id.clone()),
-            ("registered", registered(router).into()),
-            ("version", or_hyphen(known(&router.software_version))),
-            ("protocol", or_hyphen(known(&router.protocol))),
-            ("held list", held(router)),
-            (
-                "endorsed",
-                or_hyphen(known(&router.rank).map(|rank| endorsement(rank, &router.signers))),
-            ),
-            ("source of the list", or_hyphen(known(&router.source))),
-            ("sessions on", listed(&router.controllers)),
-            ("has reached", listed(&router.reached_controllers)),
-            ("last heard", ago(router.last_heard_ms)),
-            ("last refusal", or_hyphen(known(&router.last_refusal))),
-            ("labels", labels(router)),
-        ],
-    );
-    shown
+    let mut lines = vec![
+        ("router", router.id.clone()),
+        ("registered", registered(router).into()),
+        ("version", or_hyphen(known(&router.software_version))),
+        ("protocol", or_hyphen(known(&router.protocol))),
+        ("held list", held(router)),
+        (
+            "endorsed",
+            or_hyphen(known(&router.rank).map(|rank| endorsement(rank, &router.signers))),
+        ),
+        ("source of the list", or_hyphen(known(&router.source))),
+        ("sessions on", listed(&router.controllers)),
+        ("has reached", listed(&router.reached_controllers)),
+        ("last heard", ago(router.last_heard_ms)),
+        ("last refusal", or_hyphen(known(&router.last_refusal))),
+        ("labels", labels(router)),
+    ];
+    let problems = router
+        .conditions
+        .iter()
+        .map(|one| format!("{} (hint: {})", one.message, one.hint));
+    lines.extend(problems.map(|problem| ("problem", problem)));
+    facts(style, &lines)
         .lines()
         .map(|line| line.replace(is_unprintable, " ") + "\n")
         .collect()
@@ -200,6 +217,7 @@ mod tests {
             banned: false,
             rank: "majority".into(),
             signers: vec![1, 2],
+            ..Default::default()
         };
         let refusing = RouterStatus {
             id: "edge-2".into(),

@@ -2,9 +2,11 @@
 
 use tonic::Status;
 
+use crate::audit::Action;
 use crate::fleet::RouterPage;
 use pilothouse_domain::ids::RouterId;
-use pilothouse_proto::admin::{FindRoutersRequest, ListRoutersRequest, RouterFilter};
+use pilothouse_domain::services::ServiceName;
+use pilothouse_proto::admin::{FindRoutersRequest, ListRoutersRequest, RetireServiceRequest, RouterFilter};
 use pilothouse_rpc::convert::InvalidRequest;
 use pilothouse_rpc::errors::AdminError;
 use pilothouse_rpc::fleet::RouterState;
@@ -66,4 +68,16 @@ pub(super) fn invalid(what: &'static str, reason: impl ToString) -> AdminError {
         what,
         reason: reason.to_string(),
     }
+}
+
+/// The service of a request, and its entry in the audit trail.
+pub(super) fn retirement(request: &RetireServiceRequest) -> Result<(ServiceName, Action), AdminError> {
+    let name: ServiceName = request.name.parse().map_err(|why| invalid("the name", why))?;
+    let (action, verb) = if request.lift {
+        ("unretire_service", "unretire")
+    } else {
+        ("retire_service", "retire")
+    };
+    let action = Action::new(action, format!("service {name}"), format!("{verb} the service {name}"));
+    Ok((name, action))
 }

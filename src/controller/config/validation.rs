@@ -45,6 +45,7 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
     let backup = file.backup.resolve(&mut problems);
     let zone = pilothouse_ops::config::zone(file.zone, &mut problems);
     let traces = file.traces.resolve(&mut problems);
+    let services = super::services::resolve(&file.services, &mut problems);
     let alerts = file.alerts.resolve(&mut problems);
     let log = file.log.resolve(&mut problems);
     if let Some(socket) = &file.admin_socket {
@@ -71,6 +72,7 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
                 priority: file.raft.priority.unwrap_or(0),
                 dashboard_hosts: file.dashboard_hosts,
                 log,
+                services,
             })
         }
         _ => Err(problems.into_invalid()),

@@ -29,7 +29,8 @@ fn from_wire(wire: &EndorsedList) -> Option<(ControllerList, Vec<Endorsement>)> 
         return None;
     };
     let endorsements = wire.endorsements.iter().filter_map(endorsement_from_wire).collect();
-    Some((ControllerList::try_from(*list).ok()?, endorsements))
+    let list = list_codec::with_services(ControllerList::try_from(*list).ok()?, &wire.list);
+    Some((list, endorsements))
 }
 
 impl Endorsing {

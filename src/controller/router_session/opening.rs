@@ -14,6 +14,7 @@ use pilothouse_domain::text::excerpt;
 use pilothouse_proto::router::RouterMessage;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_rpc::convert::services::bounded;
 use pilothouse_rpc::convert::session::{self as convert, Opening, PACED, SessionIntervals};
 use pilothouse_rpc::session::{LiveSession, TEXT_CHARS_MAX};
 use pilothouse_rpc::status::refusal;
@@ -37,7 +38,7 @@ pub(super) async fn open(
     incoming: &mut Streaming<RouterMessage>,
 ) -> Result<Opened, Result<Kind, Status>> {
     let timeouts = service.timeouts;
-    let hello = match tokio::time::timeout(timeouts.hello, incoming.message()).await {
+    let mut hello = match tokio::time::timeout(timeouts.hello, incoming.message()).await {
         Err(_) => return Err(Ok(convert::hello_missing(timeouts.hello))),
         Ok(Err(status)) => return Err(Err(unreadable(&status))),
         Ok(Ok(None)) => {
@@ -56,6 +57,7 @@ pub(super) async fn open(
             )));
         }
     };
+    let outputs = hello.outputs.take().map(bounded);
     let opening: Opening =
         convert::opening(hello).map_err(|why| Ok(convert::invalid(&why.to_string(), "correct the hello")))?;
     if !caller.may_speak_for_router(&opening.router) {
@@ -72,6 +74,7 @@ pub(super) async fn open(
         ..
     } = opening;
     let live = Arc::new(LiveSession::new(router, boot, &software_version, agreed.protocol, held));
+    live.hear(|facts| facts.outputs = outputs);
     let subscription = service
         .subscribe(live.clone())
         .map_err(|why| Ok(convert::not_serving(why)))?;

@@ -188,7 +188,7 @@ impl Upgrade {
         };
         let own = self.node().checkpoint_at(position).await.ok_or_else(unhashed)?;
         let compared = self.observations_at(own, until).await;
-        let _turn = self.changing.try_lock().map_err(|_| AdminError::ChangeInProgress)?;
+        let _turn = self.turns.take().await?;
         let seen = self.with_current_builds(compared).await;
         let left = self.node().read(|state| blockers(state, level, &seen));
         if !left.is_empty() {

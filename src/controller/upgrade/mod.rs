@@ -13,7 +13,6 @@ mod report;
 pub mod watching;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -49,8 +48,7 @@ pub(super) struct Upgrade {
     pub(super) events: Events,
     pub(super) metrics: Metrics,
     pub(super) audit: Audit,
-    /// Held while the membership or the level changes.
-    pub(super) changing: Arc<tokio::sync::Mutex<()>>,
+    pub(super) turns: super::membership::Turns,
     pub(super) soak: Soak,
     pub(super) intervals: SoakIntervals,
 }

@@ -4,6 +4,7 @@
 //! from an [`OfferedList`], which validates all received values. Encodings are defined elsewhere, and
 //! `acceptance` decides whether a list may replace another one.
 
+mod catalog;
 mod defect;
 mod offered;
 mod version;
@@ -12,12 +13,14 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::catalog::{Backend, Catalog, KEPT_ADDRESSES_MAX, KEPT_SERVICES_MAX};
 pub use self::defect::Defect;
 pub use self::offered::{OfferedController, OfferedList};
 pub use self::version::{Digest, DigestScheme, Epoch, ListVersion};
 use super::endpoint::Endpoint;
 use super::ids::{ClusterId, ControllerId, ControllerName, Incarnation, RecoveryId, Zone};
 use super::membership::{Member, Membership};
+use super::services::Services;
 // Also their paths in version 0.2.
 #[doc(hidden)]
 pub use super::membership::{PublicKey, Role};
@@ -91,6 +94,10 @@ pub struct ControllerList {
     voter_sets: Vec<BTreeSet<ControllerId>>,
     retired: BTreeSet<ControllerId>,
     predecessor: Option<ListVersion>,
+    #[serde(skip_serializing_if = "Services::is_empty")]
+    services: Services,
+    #[serde(skip_serializing_if = "Catalog::is_empty")]
+    kept_services: Catalog,
 }
 
 /// A controller's own list, which may be unknown. An unknown list is not empty: it is not sent at all.
@@ -148,6 +155,8 @@ impl ControllerList {
                 .filter(|id| membership.member(*id).is_none())
                 .collect(),
             predecessor: applied.previous_log_index.map(version),
+            services: membership.services().published(),
+            kept_services: Catalog::default(),
         };
         list.check().map(ListState::Known)
     }
@@ -211,6 +220,42 @@ impl ControllerList {
     #[must_use]
     pub const fn predecessor(&self) -> Option<ListVersion> {
         self.predecessor
+    }
+
+    /// The services as the cluster published them. A data plane uses [`Catalog::of`] instead.
+    #[must_use]
+    pub const fn services(&self) -> &Services {
+        &self.services
+    }
+
+    /// On a router: the last addresses of services that this list lacks without retiring them. Never encoded or signed.
+    #[must_use]
+    pub const fn kept_services(&self) -> &Catalog {
+        &self.kept_services
+    }
+
+    /// Adds the decoded services. They are no part of [`OfferedList`], so that they never decide whether a list is adopted.
+    #[must_use]
+    pub fn with_services(self, services: &Services) -> Self {
+        let services = services.published().among(|id| self.get(id).is_some());
+        Self { services, ..self }
+    }
+
+    /// Keeps those of these services that the list neither has nor retires.
+    #[must_use]
+    pub fn keeping(self, services: Catalog) -> Self {
+        let kept_services = services.missing_in(&self);
+        Self { kept_services, ..self }
+    }
+
+    /// The list as a router holds it after `before`, with the last addresses of every service that it has lost (P13).
+    #[must_use]
+    pub fn after(self, before: &Self) -> Self {
+        if before.identity.cluster == self.identity.cluster {
+            self.keeping(Catalog::of(before))
+        } else {
+            self
+        }
     }
 
     /// Checks all invariants of the type.

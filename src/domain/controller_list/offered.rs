@@ -83,6 +83,8 @@ impl TryFrom<OfferedList> for ControllerList {
             voter_sets: offered.voter_sets.into_iter().map(ids).collect::<Result<_, _>>()?,
             retired: ids(offered.retired)?,
             predecessor: offered.predecessor,
+            services: Default::default(),
+            kept_services: Default::default(),
         }
         .check()
     }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 pub use self::numbering::{MEMBER_ID_MAX, next_id};
 use super::endpoint::Endpoint;
 use super::ids::{ControllerId, ControllerName, Incarnation, Zone};
+use super::services::Services;
 
 /// A controller's role in Raft. Learners serve routers like voters do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -75,6 +76,7 @@ impl Member {
 pub struct Membership {
     voter_sets: Vec<BTreeSet<ControllerId>>,
     members: BTreeMap<ControllerId, Member>,
+    services: Services,
 }
 
 impl Membership {
@@ -84,7 +86,21 @@ impl Membership {
         Self {
             voter_sets,
             members: members.into_iter().map(|member| (member.id, member)).collect(),
+            services: Services::default(),
         }
+    }
+
+    /// Replaces the services. Those of controllers that are no members are left out.
+    #[must_use]
+    pub fn with_services(self, services: Services) -> Self {
+        let services = services.among(|id| self.members.contains_key(&id));
+        Self { services, ..self }
+    }
+
+    /// The members' services, from feature level 7 on.
+    #[must_use]
+    pub const fn services(&self) -> &Services {
+        &self.services
     }
 
     /// Whether no membership entry has been applied yet. That means unknown, not empty.
@@ -166,13 +182,13 @@ impl Membership {
     pub(super) fn without_member(&self, id: ControllerId) -> Self {
         let mut next = self.clone();
         next.members.remove(&id);
-        next
+        next.with_services(self.services.clone())
     }
 
     pub(super) fn with_voter_sets(&self, voter_sets: Vec<BTreeSet<ControllerId>>) -> Self {
         Self {
             voter_sets,
-            members: self.members.clone(),
+            ..self.clone()
         }
     }
 }

@@ -17,6 +17,7 @@ use super::controller_list::{
 use super::endpoint::Endpoint;
 use super::ids::{ControllerId, Incarnation, Zone};
 use super::membership::{MEMBER_ID_MAX, Member, Membership, Role, shortfall};
+use super::services::{RETIRED_SERVICES_MAX, Services};
 use super::state::LogPosition;
 
 /// A learner can be promoted when it lags behind the leader by at most this many log entries.
@@ -49,6 +50,8 @@ pub enum Request {
     },
     /// Changes the zone of a member.
     SetZone(ControllerId, Option<Zone>),
+    /// Replaces the services of all members. Only a retired service may lose its last address.
+    SetServices(Services),
 }
 
 /// One step of a plan. The memberships that it commits were already checked by [`plan`].
@@ -84,6 +87,8 @@ pub enum Step {
     RemoveLearner(ControllerId),
     /// Notify this controller that it was removed, if it is online.
     NotifyRemoved(Member),
+    /// Replace the services of all members with one membership entry.
+    SetServices(Services),
 }
 
 /// The steps of a membership change. They are carried out in order, and each only if the previous one succeeded. There
@@ -147,6 +152,7 @@ pub fn plan(current: &Current<'_>, request: &Request, judge: &Judge<'_>) -> Resu
                 vec![current.membership.with_member(member)],
             )
         }
+        Request::SetServices(services) => set_services(current, services)?,
         Request::Readdress {
             id,
             peer,
@@ -237,6 +243,17 @@ fn remove(current: &Current<'_>, id: ControllerId) -> Result<Steps, Refusal> {
     ]);
     memberships.push(memberships.last().unwrap_or(current.membership).without_member(id));
     Ok((steps, memberships))
+}
+
+fn set_services(current: &Current<'_>, services: &Services) -> Result<Steps, Refusal> {
+    let next = current.membership.clone().with_services(services.clone());
+    if let Some(service) = current.membership.services().lost_in(next.services()).pop_first() {
+        return Err(Refusal::LastAddress { service });
+    }
+    if services.retired().len() > RETIRED_SERVICES_MAX {
+        return Err(Refusal::TooManyRetiredServices);
+    }
+    Ok((vec![Step::SetServices(next.services().clone())], vec![next]))
 }
 
 fn readdress(current: &Current<'_>, id: ControllerId, kinds: [Option<&Vec<Endpoint>>; 3]) -> Result<Steps, Refusal> {

@@ -6,6 +6,7 @@ use crate::controller_list::{CONTROLLERS_MAX, Defect, ENDPOINTS_PER_CONTROLLER_M
 use crate::endpoint::Endpoint;
 use crate::ids::{ControllerId, ControllerName};
 use crate::membership::MEMBER_ID_MAX;
+use crate::services::{RETIRED_SERVICES_MAX, ServiceName};
 
 /// Why a membership change is rejected. Nothing was proposed then.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
@@ -101,6 +102,12 @@ pub enum Refusal {
     /// Routers would reject the list of the new membership.
     #[error("routers would reject the resulting controller list: {0}")]
     RefusedList(#[source] acceptance::Refusal),
+    /// A service that is not retired would have no address, or only those of drained members.
+    #[error("the service {service} would lose its last address in service")]
+    LastAddress { service: ServiceName },
+    /// [`RETIRED_SERVICES_MAX`] services are retired.
+    #[error("{RETIRED_SERVICES_MAX} services are retired, which is the limit")]
+    TooManyRetiredServices,
 }
 
 impl Refusal {
@@ -145,6 +152,13 @@ impl Refusal {
                 "nothing has to be done; `pilothouse cluster members` shows the addresses of every member"
             }
             Self::DefectiveList(_) => "correct that controller's configuration, restart it, and repeat the command",
+            Self::LastAddress { .. } => {
+                "configure it on another controller first, or end it with `pilothouse cluster services retire NAME`; to \
+                 continue anyway, add --accept-risk strand-routers"
+            }
+            Self::TooManyRetiredServices => {
+                "run `pilothouse cluster services unretire NAME` for an old one that no controller has any more"
+            }
             Self::RefusedList(_) => {
                 "look at the leader's log and at the versions in `pilothouse cluster members`, and repeat the command"
             }

@@ -22,6 +22,7 @@ use super::feature::{Announcement, FeatureLevel};
 use super::ids::{AdminId, ControllerId, RouterId};
 use super::membership::Membership;
 use super::principal::Role;
+use super::services::Services;
 use super::token::Tokens;
 
 /// Most routers in a cluster.
@@ -77,7 +78,7 @@ pub struct ClusterState {
     pub banned_admins: BTreeSet<AdminId>,
     /// Join tokens; at most [`super::token::TOKENS_MAX`]. Expired ones are removed when the next token is created.
     pub tokens: Tokens,
-    /// Members in maintenance. They still vote, but avoid leadership and sessions.
+    /// Members in maintenance. They still vote, but avoid leadership and sessions. The leader copies this to the list.
     pub drained: BTreeSet<ControllerId>,
 }
 
@@ -151,6 +152,13 @@ impl ClusterState {
                 previous_log_index: applied.previous_log_index,
             },
         )
+    }
+
+    /// The services in the applied membership.
+    #[must_use]
+    pub fn services(&self) -> Services {
+        let services = self.membership.as_ref().map(|applied| applied.membership.services());
+        services.cloned().unwrap_or_default()
     }
 
     /// Checks whether [`Change::Ban`] would be accepted now.

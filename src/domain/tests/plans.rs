@@ -11,6 +11,7 @@ use crate::fixtures::{Draft, endpoint, id, identity, ids, member, membership};
 use crate::ids::{ControllerId, ControllerName, Incarnation};
 use crate::membership::{Member, Membership};
 use crate::membership_change::{Current, Plan, Refusal, Request, Step, found, plan};
+use crate::services::{ServiceAddresses, Services};
 use crate::state::LogPosition;
 
 #[test]
@@ -91,6 +92,7 @@ impl Cluster {
         ids(&question.numbers("unknown-lag"))
             .iter()
             .for_each(|id| _ = self.lag.remove(id));
+        self.membership = self.membership.clone().with_services(services(question));
         self.routers_refuse = question.get("routers") == Some("refuse");
         let tolerance = self.membership.failure_tolerance(&self.live);
         format!("{}, tolerates {tolerance} failures\n", show(&self.membership))
@@ -127,6 +129,7 @@ fn request(question: &Question) -> Request {
         "promote" => Request::Promote(id(number())),
         "demote" => Request::Demote(id(number())),
         "remove" => Request::Remove(id(number())),
+        "services" => Request::SetServices(services(question)),
         "readdress" => Request::Readdress {
             id: id(number()),
             peer: addresses("peer"),
@@ -135,6 +138,20 @@ fn request(question: &Question) -> Request {
         },
         other => panic!("{other}?"),
     }
+}
+
+/// `api=` names the members that have this service, and `retired=` the number of retired ones, of which it is the first.
+fn services(question: &Question) -> Services {
+    let others = (1..).map(|n| format!("old-{n}"));
+    let retired = ["api".to_owned()]
+        .into_iter()
+        .chain(others)
+        .take(question.number("retired", 0) as usize);
+    let none = Services::default().with_retired(retired.map(|name| name.parse().unwrap()).collect());
+    question.numbers("api").into_iter().fold(none, |all, member| {
+        let at = [format!("10.0.{member}.1:443")];
+        all.with_addresses(id(member), ServiceAddresses::lenient([("api", &at[..])]))
+    })
 }
 
 fn newcomer(number: u64, question: &Question) -> Member {
@@ -197,6 +214,7 @@ fn print(plan: &Plan) -> String {
             }
             Step::RemoveLearner(id) => writeln!(text, "remove learner {id}"),
             Step::NotifyRemoved(member) => writeln!(text, "notify {} that it was removed", member.id),
+            Step::SetServices(_) => writeln!(text, "set services"),
         }
         .unwrap();
     }

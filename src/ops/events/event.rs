@@ -312,7 +312,7 @@ pub enum Event {
     )]
     RoutersLost { routers: usize, examples: String },
 
-    // All below have values that every check measures again: see `Kind::is_measured`.
+    // Those below, up to `LeaderUnsteady`, have values that every check measures again: see `Kind::is_measured`.
     /// Syncs of this controller's log are so slow that elections are at risk.
     #[error("the disk takes {sync_ms} ms for a sync; the election times allow {allowed_ms} ms")]
     #[strum(message = "move data_dir to a faster disk, or set raft.profile = \"far\" on every controller")]
@@ -489,4 +489,10 @@ pub enum Event {
     #[error("controller {controller} lost the leadership within a minute, {times} times in a row")]
     #[strum(message = "look at its log for crashes, or lower its raft.priority; it waits twice as long each time")]
     LeaderUnsteady { controller: ControllerId, times: u32 },
+    /// The list does not follow the controllers' `[services]`.
+    #[error("the configured services are not published: {message}")]
+    ServicesHeldBack { message: String, hint: &'static str },
+    /// The list of a router lacks services without retiring them.
+    #[error("the list lacks services, whose last addresses stay in use: {services}")]
+    ServicesKept { services: String },
 }

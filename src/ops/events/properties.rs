@@ -54,7 +54,7 @@ impl Kind {
 
     /// Whether its values change with every check, so that only another severity is news.
     pub(super) fn is_measured(self) -> bool {
-        self >= Self::DiskSlow
+        (Self::DiskSlow..=Self::LeaderUnsteady).contains(&self)
     }
 }
 
@@ -176,7 +176,10 @@ impl Event {
                 self,
                 Self::NoLeader { .. } | Self::MemberDown { .. } | Self::MemberBehind { .. }
             )
-            || matches!(self, Self::RoutersLost { .. } | Self::CapacityShort { .. })
+            || matches!(
+                self,
+                Self::RoutersLost { .. } | Self::CapacityShort { .. } | Self::ServicesHeldBack { .. }
+            )
     }
 
     /// Whether a condition is reported again without news, compared with the last report of its kind and subject.
@@ -197,6 +200,10 @@ impl Event {
             Self::OfferRefused { hint, .. } => hint,
             Self::EnrolmentRefused { hint, .. } | Self::UpgradeBlocked { hint, .. } | Self::LimitNear { hint, .. } => {
                 hint
+            }
+            Self::ServicesHeldBack { hint, .. } => hint,
+            Self::ServicesKept { .. } => {
+                "add them to [services] of a controller, or end them with `pilothouse cluster services retire NAME`"
             }
             Self::ListPublished { behind: 0, .. } => "no action needed",
             Self::MemberBehind { receives: true, .. } => {
@@ -266,6 +273,7 @@ impl Event {
             RoutersLost { routers, examples },
             BackupOld { age_s, every_s },
             LeaderUnsteady { controller, times },
+            ServicesKept { services },
             LimitNear { what, used, limit },
             CapacityShort { sessions, capacity },
             BacklogShort { limit };
@@ -283,7 +291,7 @@ impl Event {
                 let theirs = theirs.map_or_else(|| "unknown".to_owned(), |epoch| epoch.to_string());
                 facts![controller, at, theirs, own]
             },
-            Self::Removed | Self::DiskHangs => Vec::new(),
+            Self::Removed | Self::DiskHangs | Self::ServicesHeldBack { .. } => Vec::new(),
             Self::NotSaved { .. } | Self::CertificateUnusable { .. } | Self::BackupFailed { .. } => Vec::new(),
         }
     }

@@ -4,29 +4,42 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 
-use super::super::types::TypeConfig;
+use super::super::types::{NodeRecord, TypeConfig};
 use super::CodecError;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, ControllerName, Incarnation};
 use pilothouse_domain::membership::{Member, Membership, PublicKey};
+use pilothouse_domain::services::{ServiceAddresses, Services};
+use pilothouse_proto::router::Service;
 use pilothouse_proto::store;
 
-type RaftMembership = openraft::Membership<u64, Member>;
+type RaftMembership = openraft::Membership<u64, NodeRecord>;
 const _: fn(openraft::alias::StoredMembershipOf<TypeConfig>) -> RaftMembership = |stored| stored.membership().clone();
 
 #[must_use]
 pub fn membership_from_raft(membership: &RaftMembership) -> Membership {
     let ids = |set: &BTreeSet<u64>| set.iter().filter_map(|id| ControllerId::new(*id)).collect();
     let voter_sets = membership.get_joint_config().iter().map(ids).collect();
-    Membership::new(voter_sets, membership.nodes().map(|(_, member)| member.clone()))
+    let records = || membership.nodes().map(|(_, record)| record);
+    let services = records().fold(Services::default(), |all, record| all.merged(record.services.clone()));
+    Membership::new(voter_sets, records().map(|record| record.member.clone())).with_services(services)
 }
 
 /// Fails if a voter has no member record.
 pub fn membership_to_raft(membership: &Membership) -> Result<RaftMembership, CodecError> {
     let ids = |set: &BTreeSet<ControllerId>| set.iter().map(|id| id.get()).collect::<BTreeSet<_>>();
     let voter_sets = membership.voter_sets().iter().map(ids).collect();
-    let nodes: BTreeMap<u64, Member> = membership.members().map(|m| (m.id.get(), m.clone())).collect();
+    let nodes = records(membership.members(), membership);
     RaftMembership::new(voter_sets, nodes).map_err(|error| CodecError::invalid("the membership")(&error))
+}
+
+/// openraft's records of these members, with the services that they have in `membership`.
+pub(crate) fn records<'a>(
+    members: impl IntoIterator<Item = &'a Member>,
+    membership: &Membership,
+) -> BTreeMap<u64, NodeRecord> {
+    let record = |member: &Member| (member.id.get(), NodeRecord::of(member, membership));
+    members.into_iter().map(record).collect()
 }
 
 /// Encodes a membership in the format of the file `FORMER`.
@@ -40,9 +53,14 @@ pub fn membership_from_bytes(bytes: &[u8]) -> Result<Membership, CodecError> {
 }
 
 pub(super) fn encode(membership: &Membership) -> store::Membership {
+    let services = membership.services();
     store::Membership {
         voter_sets: membership.voter_sets().iter().map(encode_voter_set).collect(),
-        members: membership.members().map(encode_member).collect(),
+        members: membership
+            .members()
+            .map(|member| encode_member(member, services))
+            .collect(),
+        retired_services: services.retired().iter().map(ToString::to_string).collect(),
     }
 }
 
@@ -52,12 +70,28 @@ pub(super) fn decode(membership: store::Membership) -> Result<Membership, CodecE
         .iter()
         .map(decode_voter_set)
         .collect::<Result<_, _>>()?;
+    let services = decode_services(&membership)?;
     let members = membership
         .members
         .into_iter()
         .map(decode_member)
         .collect::<Result<Vec<_>, _>>()?;
-    Ok(Membership::new(voter_sets, members))
+    Ok(Membership::new(voter_sets, members).with_services(services))
+}
+
+fn decode_services(membership: &store::Membership) -> Result<Services, CodecError> {
+    let (mut services, mut drained) = (Services::default(), BTreeSet::new());
+    for member in &membership.members {
+        let id = decode_id(member.id)?;
+        let own = member
+            .services
+            .iter()
+            .map(|one| (one.name.as_str(), &one.addresses[..]));
+        services = services.with_addresses(id, ServiceAddresses::lenient(own));
+        drained.extend(member.drained.then_some(id));
+    }
+    let retired = membership.retired_services.iter().filter_map(|name| name.parse().ok());
+    Ok(services.with_drained(drained).with_retired(retired.collect()))
 }
 
 fn encode_voter_set(set: &BTreeSet<ControllerId>) -> store::VoterSet {
@@ -70,7 +104,8 @@ fn decode_voter_set(set: &store::VoterSet) -> Result<BTreeSet<ControllerId>, Cod
     set.ids.iter().map(|id| decode_id(*id)).collect()
 }
 
-fn encode_member(member: &Member) -> store::Member {
+fn encode_member(member: &Member, services: &Services) -> store::Member {
+    let service = |(name, addresses)| Service { name, addresses };
     let texts = |endpoints: &[Endpoint]| endpoints.iter().map(ToString::to_string).collect();
     store::Member {
         id: member.id.get(),
@@ -81,6 +116,8 @@ fn encode_member(member: &Member) -> store::Member {
         admin: texts(&member.admin),
         keys: encode_keys(&member.keys),
         zone: member.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
+        services: services.of(member.id).texts().map(service).collect(),
+        drained: services.drained().contains(&member.id),
     }
 }
 

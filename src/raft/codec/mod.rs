@@ -7,6 +7,8 @@
 mod command;
 mod membership;
 mod router_record;
+#[cfg(test)]
+mod services_tests;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -18,6 +20,7 @@ use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, alias};
 use prost::Message;
 
+pub(crate) use self::membership::records;
 pub use self::membership::{membership_from_bytes, membership_from_raft, membership_to_bytes, membership_to_raft};
 pub use self::snapshot::{SnapshotDecoder, encode_snapshot};
 use super::encoded_command::EncodedCommand;
@@ -96,6 +99,9 @@ pub fn entry_bytes_max(command: &EncodedCommand) -> usize {
 fn stored_entry(entry: &Entry) -> StoredEntry {
     let level = match &entry.payload {
         EntryPayload::Normal(command) => command.change.level(),
+        EntryPayload::Membership(members) if members.nodes().any(|(_, record)| !record.services.is_empty()) => {
+            FeatureLevel::SEVEN
+        }
         EntryPayload::Membership(members) if members.nodes().any(|(_, member)| member.zone.is_some()) => {
             FeatureLevel::SIX
         }

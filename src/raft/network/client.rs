@@ -21,7 +21,7 @@ use super::match_search::MatchSearch;
 use super::peer_channel::{ChannelPool, PeerChannel, Traffic};
 use super::{commit_delay, snapshot_pieces, snapshot_stream};
 use crate::snapshot::RaftSnapshot;
-use crate::types::{TypeConfig, Vote};
+use crate::types::{NodeRecord, TypeConfig, Vote};
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::retry;
 use pilothouse_storage::SnapshotFile;
@@ -52,7 +52,7 @@ impl Network {
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Client;
 
-    async fn new_client(&mut self, _target: u64, node: &Member) -> Client {
+    async fn new_client(&mut self, _target: u64, node: &NodeRecord) -> Client {
         // Raft's core waits for this call, so the log is still that of this leader.
         Client {
             search: MatchSearch::up_to(self.pool.log().last()),
@@ -60,11 +60,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         }
     }
 
-    async fn new_heartbeat_client(&mut self, _target: u64, node: &Member) -> Client {
+    async fn new_heartbeat_client(&mut self, _target: u64, node: &NodeRecord) -> Client {
         self.client(node, Traffic::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, _target: u64, node: &Member) -> Client {
+    async fn new_snapshot_client(&mut self, _target: u64, node: &NodeRecord) -> Client {
         self.client(node, Traffic::Snapshot)
     }
 }

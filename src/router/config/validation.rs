@@ -189,7 +189,15 @@ fn output(file: OutputFile, data_dir: Option<&Path>, problems: &mut Problems) ->
             "put the command into a script",
         );
     }
-    Output { json_file, on_change }
+    if !file.template.is_empty() && !cfg!(feature = "templates") {
+        lacks_feature("output.template", "templates", problems);
+    }
+    Output {
+        forward: super::outputs::forwards(file.forward, problems),
+        template: super::outputs::templates(file.template, [data_dir, json_file.as_deref()], problems),
+        json_file,
+        on_change,
+    }
 }
 
 fn http(text: &str, problems: &mut Problems) -> Option<HttpListen> {

@@ -2,8 +2,10 @@
 //! read-only.
 
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
-use axum::extract::{Request, State};
+use axum::extract::{Query, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::HOST;
 use axum::http::uri::Authority;
@@ -11,27 +13,52 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use tokio::sync::watch;
+use serde::Deserialize;
+use tokio::sync::{Semaphore, watch};
 
 use crate::outputs::ListView;
 use crate::status::AgentStatus;
 use pilothouse_domain::acceptance::HeldList;
+use pilothouse_domain::ids::Zone;
 use pilothouse_ops::Check;
 use pilothouse_ops::events::Events;
 use pilothouse_rpc::convert::events;
+
+/// Longest wait for a newer list: less than the server allows a request.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(8);
+/// Most requests that wait. They leave half of the server's connections to probes and scrapers.
+const WAITING_MAX: usize = 64;
+
+#[derive(Deserialize)]
+struct ListQuery {
+    /// Wait for a list that is newer than this version.
+    after: Option<String>,
+}
 
 #[derive(Clone)]
 struct AgentWatches {
     status: watch::Receiver<AgentStatus>,
     lists: watch::Receiver<Option<HeldList>>,
+    zone: Option<Zone>,
+    waiting: Arc<Semaphore>,
 }
 
 /// The two API routes. `/api/v1/controllers` responds with 404 until the router holds a list.
-pub(super) fn routes(status: watch::Receiver<AgentStatus>, lists: watch::Receiver<Option<HeldList>>) -> Router {
+pub(super) fn routes(
+    status: watch::Receiver<AgentStatus>,
+    lists: watch::Receiver<Option<HeldList>>,
+    zone: Option<Zone>,
+) -> Router {
+    let waiting = Arc::new(Semaphore::new(WAITING_MAX));
     Router::new()
         .route("/api/v1/status", get(show_status))
         .route("/api/v1/controllers", get(show_controllers))
-        .with_state(AgentWatches { status, lists })
+        .with_state(AgentWatches {
+            status,
+            lists,
+            zone,
+            waiting,
+        })
 }
 
 /// `/api/v1/conditions`: what is wrong at the moment, with hints.
@@ -66,14 +93,25 @@ fn is_local(authority: &str) -> bool {
     })
 }
 
-/// The checks of `/readyz`. A router is ready as soon as it holds a saved list, even if no controller is reachable: its
+/// The checks of `/readyz`. A router is ready as soon as it holds a saved list and its outputs work, even if no controller is reachable: its
 /// data plane can work with that.
 pub(super) fn checks(status: &watch::Receiver<AgentStatus>) -> Vec<Check> {
     let check = |name, run: fn(&AgentStatus) -> Result<(), String>| {
         let status = status.clone();
         Check::new(name, move || run(&status.borrow()))
     };
-    vec![check("list", holds_list), check("saved", is_saved)]
+    vec![
+        check("list", holds_list),
+        check("saved", is_saved),
+        check("outputs", outputs_work),
+    ]
+}
+
+/// An output that is still busy with a newer list counts as working.
+fn outputs_work(status: &AgentStatus) -> Result<(), String> {
+    let mut outputs = status.outputs.iter();
+    let failing = outputs.find(|output| output.error.is_some() || output.applied.is_none());
+    failing.map_or(Ok(()), |one| Err(format!("output.{}: {}", one.output, one.problem())))
 }
 
 fn holds_list(status: &AgentStatus) -> Result<(), String> {
@@ -99,9 +137,26 @@ async fn show_status(State(followed): State<AgentWatches>) -> Json<AgentStatus> 
     Json(followed.status.borrow().clone())
 }
 
-async fn show_controllers(State(followed): State<AgentWatches>) -> Response {
-    match &*followed.lists.borrow() {
-        Some(held) => Json(ListView::of(held)).into_response(),
+async fn show_controllers(State(mut followed): State<AgentWatches>, Query(query): Query<ListQuery>) -> Response {
+    if let Some(after) = query.after {
+        let parts = after.split_once('.');
+        let Some(after) = parts.and_then(|(epoch, index)| Some((epoch.parse().ok()?, index.parse().ok()?))) else {
+            return (
+                StatusCode::BAD_REQUEST,
+                "`after` is a version, as in 1.7; 0.0 is before all lists\n",
+            )
+                .into_response();
+        };
+        let Ok(_place) = followed.waiting.try_acquire() else {
+            return (StatusCode::TOO_MANY_REQUESTS, "too many requests wait for a list\n").into_response();
+        };
+        let is_newer = |held: &HeldList| (held.list.version().epoch.get(), held.list.version().index) > after;
+        let newer = followed.lists.wait_for(|held| held.as_ref().is_some_and(is_newer));
+        drop(tokio::time::timeout(WAIT_TIMEOUT, newer).await);
+    }
+    let held = followed.lists.borrow().clone();
+    match held {
+        Some(held) => Json(ListView::in_zone(&held, followed.zone.as_ref())).into_response(),
         None => (StatusCode::NOT_FOUND, "no list is held yet\n").into_response(),
     }
 }

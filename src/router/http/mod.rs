@@ -22,7 +22,8 @@ impl Agent {
             registry: Arc::clone(self.registry()),
             alive: Some(self.service_status().alive),
             checks: api::checks(&self.status()),
-            routes: api::routes(self.status(), self.lists()).merge(api::conditions(self.events().clone())),
+            routes: api::routes(self.status(), self.lists(), self.zone.clone())
+                .merge(api::conditions(self.events().clone())),
         }
     }
 }

@@ -249,7 +249,12 @@ impl Keeper {
         }
     }
 
-    async fn adopt(&mut self, update: ListUpdate, held: HeldList, from: &SessionPeer) {
+    async fn adopt(&mut self, update: ListUpdate, mut held: HeldList, from: &SessionPeer) {
+        let list = list_codec::with_services(Arc::unwrap_or_clone(held.list), &update.list);
+        held.list = Arc::new(match &self.state.held.list {
+            Some(before) => list.after(&before.list),
+            None => list,
+        });
         let before = self.state.held.list.as_ref().map(|before| before.list.version());
         let recovered = before.filter(|before| before.epoch < held.list.version().epoch);
         let returned = from.id.filter(|id| self.state.trust.retired.contains(id));
@@ -378,6 +383,7 @@ impl Keeper {
             published.clone_from(&state.held.list);
             changed
         });
+        report_kept_services(&self.telemetry, state);
         self.telemetry.update(|status| {
             status.source = state.source;
             status.held = state.held.list.as_ref().map(HeldStatus::of);
@@ -386,6 +392,14 @@ impl Keeper {
             status.reserve.clone_from(&state.reserve);
             status.hints = state.held.hints.len();
         });
+    }
+}
+
+fn report_kept_services(telemetry: &Telemetry, state: &HeldState) {
+    let kept = state.held.list.as_ref().map(|held| held.list.kept_services());
+    match kept.filter(|kept| !kept.is_empty()) {
+        Some(kept) => telemetry.events.raise(Event::ServicesKept { services: kept.names() }),
+        None => telemetry.events.resolve(Kind::ServicesKept, &Subject::Itself),
     }
 }
 

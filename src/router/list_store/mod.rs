@@ -3,7 +3,7 @@
 //! | file | what |
 //! |---|---|
 //! | `lock` | locked by the router that uses the directory, before it reads anything |
-//! | `list.current` | the newest saved list |
+//! | `list.current` | the newest saved list, with the last addresses of services that it lacks |
 //! | `list.previous` | the list before it |
 //! | `floor` | the router's cluster, the highest version that it ever adopted, and retired controllers; outlives the
 //! lists |

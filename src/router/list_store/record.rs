@@ -4,15 +4,18 @@
 //! offer. Records live on disks: add new fields, never change or reuse a field number.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::frame::{self, FileDefect, FileKind};
 use pilothouse_domain::acceptance::{self, Floor, Held, HeldList, Offer, Offerer, Verdict};
+use pilothouse_domain::controller_list::{Backend, Catalog};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, RecoveryId};
 use pilothouse_domain::negotiation::ProtocolVersion;
+use pilothouse_domain::services::ServiceName;
 use pilothouse_proto::router as wire;
 use pilothouse_rpc::list_codec;
 
@@ -84,6 +87,49 @@ struct ListRecord {
     /// 0 if unknown.
     #[prost(uint64, tag = "8")]
     offered_by: u64,
+    /// The last addresses of services that the list lacks.
+    #[prost(message, repeated, tag = "9")]
+    kept: Vec<KeptRecord>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct KeptRecord {
+    #[prost(string, tag = "1")]
+    service: String,
+    #[prost(string, tag = "2")]
+    address: String,
+    #[prost(uint64, tag = "3")]
+    controller: u64,
+    #[prost(string, tag = "4")]
+    name: String,
+    #[prost(string, tag = "5")]
+    zone: String,
+    #[prost(bool, tag = "6")]
+    drained: bool,
+}
+
+impl KeptRecord {
+    fn all(kept: &Catalog) -> Vec<Self> {
+        let each = kept
+            .iter()
+            .flat_map(|(service, backends)| backends.iter().map(move |one| (service, one)));
+        let record = |(service, backend): (&ServiceName, &Backend)| Self {
+            service: service.to_string(),
+            address: backend.address.to_string(),
+            controller: backend.controller.get(),
+            name: backend.name.to_string(),
+            zone: backend.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
+            drained: backend.drained,
+        };
+        each.map(record).collect()
+    }
+
+    fn parse(&self) -> Option<(ServiceName, Backend)> {
+        let (address, name) = (self.address.parse().ok()?, self.name.parse().ok()?);
+        let mut backend = Backend::new(address, ControllerId::new(self.controller)?, name);
+        (backend.zone, backend.drained) = (self.zone.parse().ok(), self.drained);
+        Some((self.service.parse().ok()?, backend))
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -159,6 +205,7 @@ impl Record for Generation {
             trust_floor: None,
             signers: self.held.signers.iter().map(|id| id.get()).collect(),
             offered_by: self.offered_by.map_or(0, ControllerId::get),
+            kept: KeptRecord::all(self.held.list.kept_services()),
         }
         .encode_to_vec()
     }
@@ -177,6 +224,9 @@ impl Record for Generation {
         // The signatures were verified at the adoption. They remain valid for a held list after certificates have
         // expired.
         let endorsed = |held: HeldList| HeldList {
+            list: list_codec::with_services(Arc::unwrap_or_clone(held.list), &record.list)
+                .keeping(record.kept.iter().filter_map(KeptRecord::parse).collect())
+                .into(),
             rank: stated.rank.unwrap_or_default(),
             signers: record.signers.iter().copied().filter_map(ControllerId::new).collect(),
             ..held
@@ -302,5 +352,29 @@ impl Record for RegistrationId {
             boot,
             sequence: record.sequence,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_bytes_of_kept_services() {
+        let mut saved = crate::fixtures::generation(5, &[1]);
+        let mut backend = Backend::new(
+            "h:1".parse().unwrap(),
+            ControllerId::new(2).unwrap(),
+            "c".parse().unwrap(),
+        );
+        (backend.zone, backend.drained) = ("z".parse().ok(), true);
+        let kept = [("api".parse().unwrap(), backend)].into_iter().collect();
+        saved.held.list = Arc::unwrap_or_clone(saved.held.list).keeping(kept).into();
+        assert!(
+            saved
+                .payload()
+                .ends_with(b"\x4a\x14\x0a\x03api\x12\x03h:1\x18\x02\x22\x01c\x2a\x01z\x30\x01")
+        );
+        assert_eq!(Generation::open(&saved.seal()).unwrap(), saved);
     }
 }

@@ -1,25 +1,43 @@
-//! Outputs for the data plane on the router's host: a JSON file and a command, updated after each change of the list. A
-//! failed output is retried and never delays the list itself.
+//! Outputs for the data plane on the router's host. Each follows the list in a task of its own, so that one that hangs
+//! delays neither the others nor the list. A failed output is retried.
+//!
+//! | module | content |
+//! |---|---|
+//! | `view` | the list as the data plane reads it |
+//! | `forward` | a TCP forwarder to the addresses of a service |
+//! | `template` | renders a file, and has the data plane check and reload it |
+//! | `files` | replaces a file that the data plane reads |
+//! | `progress` | which list each output has applied, for the status and for the cluster |
+
+mod files;
+mod forward;
+mod progress;
+#[cfg(feature = "templates")]
+mod template;
+mod view;
 
 use std::ffi::OsStr;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Serialize;
+use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 
-use super::config::Output;
-use super::list_store::Disk;
+use self::forward::{ForwardMetrics, Forwarder};
+use self::progress::{Progress, Reporter};
+#[cfg(feature = "templates")]
+pub use self::template::{TemplateError, render};
+pub use self::view::{AddressView, ControllerView, ListView};
+use super::config::RouterConfig;
+use super::side_tasks::SideTasks;
 use super::telemetry::Telemetry;
 use pilothouse_domain::acceptance::HeldList;
-use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::{ClusterId, ControllerId, ControllerName};
+use pilothouse_domain::ids::Zone;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_ops::command;
-use pilothouse_ops::events::{Event, Kind, Subject};
 
-/// Longest run time of `output.on_change`.
+/// Longest run time of `output.on_change`, and of each command of a template.
 pub const COMMAND_MAX: Duration = Duration::from_secs(30);
 
 /// Delay before a failed output is retried.
@@ -27,153 +45,128 @@ const AGAIN: Backoff = Backoff {
     base: Duration::from_secs(1),
     cap: Duration::from_secs(60),
 };
+/// Tells a command the version of the list.
+const VERSION_VARIABLE: &str = "CONTROLLER_LIST_VERSION";
 
-/// A list as the data plane reads it, in the JSON file and from `/api/v1/controllers`. New fields may be added;
-/// existing ones never change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct ListView {
-    /// The cluster that published the list.
-    pub cluster: ClusterId,
-    /// Version as `EPOCH.INDEX`.
-    pub version: String,
-    /// First bytes of the list's digest, in hexadecimal, as in logs.
-    pub digest: String,
-    /// The listed controllers, ordered by id. Never empty.
-    pub controllers: Vec<ControllerView>,
+type Lists = watch::Receiver<Option<HeldList>>;
+
+/// An output that is brought up to date once for each list.
+enum Output {
+    /// Passes each list on once it is in the file, because the command may read that.
+    JsonFile(PathBuf, watch::Sender<Option<HeldList>>),
+    OnChange(String, Option<PathBuf>),
+    #[cfg(feature = "templates")]
+    Template(super::config::Template),
 }
 
-/// A controller in the list.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct ControllerView {
-    /// Id, unique within the cluster and never reused.
-    pub id: ControllerId,
-    /// Name that the operator gave it.
-    pub name: ControllerName,
-    /// `voter` or `learner`.
-    pub role: String,
-    /// Addresses of its router service, in order of preference.
-    pub endpoints: Vec<Endpoint>,
-}
-
-impl ListView {
-    /// Converts the held list.
-    #[must_use]
-    pub fn of(held: &HeldList) -> Self {
-        let controllers = held.list.controllers().iter().map(|controller| ControllerView {
-            id: controller.id,
-            name: controller.name.clone(),
-            role: controller.role.to_string(),
-            endpoints: controller.endpoints.clone(),
+/// Starts all configured outputs. The forwarders have tried to listen when it returns.
+pub(super) fn start(
+    config: &RouterConfig,
+    lists: &Lists,
+    tasks: &SideTasks,
+    telemetry: &Telemetry,
+    registry: &mut Registry,
+) {
+    let (outputs, progress) = (&config.output, Progress::new(telemetry.clone()));
+    let spawn = |reporter: Reporter, output: Output, lists: Lists| {
+        let (output, zone, random) = (Arc::new(output), config.zone.clone(), tasks.random.clone());
+        tasks.spawn("output", move || {
+            follow(
+                output.clone(),
+                lists.clone(),
+                zone.clone(),
+                reporter.clone(),
+                random.clone(),
+            )
         });
-        Self {
-            cluster: held.list.identity().cluster,
-            version: held.list.version().to_string(),
-            digest: held.digest.to_string(),
-            controllers: controllers.collect(),
-        }
+    };
+    let mut for_command = lists.clone();
+    if let Some(path) = &outputs.json_file {
+        let written;
+        (written, for_command) = watch::channel(None);
+        let output = Output::JsonFile(path.clone(), written);
+        spawn(
+            progress.add("json_file", path.display().to_string()),
+            output,
+            lists.clone(),
+        );
+    }
+    if let Some(line) = &outputs.on_change {
+        // The command line may contain a secret.
+        let output = Output::OnChange(line.clone(), outputs.json_file.clone());
+        spawn(progress.add("on_change", String::new()), output, for_command);
+    }
+    #[cfg(feature = "templates")]
+    for template in &outputs.template {
+        let reporter = progress.add("template", template.destination.display().to_string());
+        spawn(reporter, Output::Template(template.clone()), lists.clone());
+    }
+    let metrics = ForwardMetrics::new(registry);
+    for forward in &outputs.forward {
+        let reporter = progress.add("forward", format!("{} on {}", forward.service, forward.listen));
+        let forwarder = Forwarder::new(forward, config, reporter, &metrics, tasks);
+        let lists = lists.clone();
+        tasks.spawn("forwarder", move || forwarder.clone().run(lists.clone()));
     }
 }
 
-/// Updates all outputs after each change of the list, until the list's sender is gone.
-pub(super) async fn follow(
-    output: Output,
-    mut lists: watch::Receiver<Option<HeldList>>,
-    disk: Arc<dyn Disk>,
-    telemetry: Telemetry,
+/// Applies each list, until the list's sender is gone.
+async fn follow(
+    output: Arc<Output>,
+    mut lists: Lists,
+    zone: Option<Zone>,
+    reporter: Reporter,
     random: Arc<dyn Fn() -> u32 + Send + Sync>,
 ) {
     let mut attempt = 0;
     loop {
         let held = lists.borrow_and_update().clone();
-        let done = match &held {
-            Some(held) => bring_up_to_date(&output, held, &disk, &telemetry).await,
-            None => true,
-        };
-        let again = async {
-            match done {
-                true => std::future::pending().await,
-                false => tokio::time::sleep(retry::delay(AGAIN, attempt, random())).await,
-            }
-        };
+        let mut has_failed = false;
+        if let Some(held) = held {
+            let applied = output.apply(&held, zone.as_ref()).await;
+            has_failed = applied.is_err();
+            reporter.report(applied.map(|()| held.list));
+        }
         tokio::select! {
             changed = lists.changed() => match changed {
                 Ok(()) => attempt = 0,
                 Err(_) => return,
             },
-            () = again => attempt = attempt.saturating_add(1),
+            () = tokio::time::sleep(retry::delay(AGAIN, attempt, random())), if has_failed => {
+                attempt = attempt.saturating_add(1);
+            }
         }
     }
 }
 
-/// Updates all outputs and returns whether all succeeded. The file comes first, because the command may read it.
-async fn bring_up_to_date(output: &Output, held: &HeldList, disk: &Arc<dyn Disk>, telemetry: &Telemetry) -> bool {
-    let view = ListView::of(held);
-    if let Some(path) = &output.json_file {
-        let (path, disk, view) = (path.clone(), Arc::clone(disk), view.clone());
-        let written = tokio::task::spawn_blocking(move || write(&path, &view, &*disk)).await;
-        let written = written.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()));
-        if let Err(error) = written {
-            return stale("json_file", &error, telemetry);
+impl Output {
+    /// Fails with a message for the operator.
+    async fn apply(&self, held: &HeldList, zone: Option<&Zone>) -> Result<(), String> {
+        let view = ListView::in_zone(held, zone);
+        match self {
+            Self::JsonFile(path, written) => {
+                let mut bytes = serde_json::to_vec_pretty(&view).map_err(|error| error.to_string())?;
+                bytes.push(b'\n');
+                let path = path.clone();
+                files::blocking(move || files::replace(&path, &bytes))
+                    .await
+                    .map_err(|error| error.to_string())?;
+                written.send_replace(Some(held.clone()));
+                Ok(())
+            }
+            Self::OnChange(line, file) => {
+                let mut variables = vec![(VERSION_VARIABLE, OsStr::new(&view.version))];
+                variables.extend(file.as_ref().map(|file| ("CONTROLLER_LIST_FILE", file.as_os_str())));
+                command::run(line, COMMAND_MAX, &variables)
+                    .await
+                    .map_err(|error| error.to_string())
+            }
+            #[cfg(feature = "templates")]
+            Self::Template(template) => template::apply(template, view).await,
         }
     }
-    if let Some(line) = &output.on_change
-        && let Err(error) = run_command(line, &view.version, output.json_file.as_deref()).await
-    {
-        return stale("on_change", &error, telemetry);
-    }
-    telemetry.events.resolve(Kind::OutputStale, &Subject::Itself);
-    true
-}
-
-fn stale(output: &'static str, error: &dyn std::error::Error, telemetry: &Telemetry) -> bool {
-    telemetry.metrics.output_failed(output);
-    telemetry.events.raise(Event::OutputStale {
-        output,
-        message: error.to_string(),
-    });
-    false
-}
-
-/// Passes the version of the list and the path of the JSON file to the command, as environment variables.
-async fn run_command(line: &str, version: &str, file: Option<&Path>) -> Result<(), command::CommandError> {
-    let mut variables = vec![("CONTROLLER_LIST_VERSION", OsStr::new(version))];
-    variables.extend(file.map(|file| ("CONTROLLER_LIST_FILE", file.as_os_str())));
-    command::run(line, COMMAND_MAX, &variables).await
-}
-
-/// Replaces the file atomically, so that a reader never sees a part of it.
-fn write(path: &Path, view: &ListView, disk: &dyn Disk) -> std::io::Result<()> {
-    let mut bytes = serde_json::to_vec_pretty(view)?;
-    bytes.push(b'\n');
-    let path = &pilothouse_ops::files::replaceable(path)?;
-    let mut made = path.as_os_str().to_owned();
-    made.push(".tmp");
-    let made = Path::new(&made);
-    // Other users may read this file: create it with the process's default mode, and not with that of the data
-    // directory. It must be new, because another user may have put a symbolic link there.
-    let _ = std::fs::remove_file(made);
-    std::fs::File::create_new(made)?;
-    disk.replace(path, made, &bytes)
 }
 
 #[doc(hidden)]
 #[deprecated(note = "use `ops::command::CommandError`")]
 pub type CommandError = pilothouse_ops::command::CommandError;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fixtures::generation;
-    use crate::list_store::HostDisk;
-
-    #[test]
-    fn json_file_is_not_written_through_a_symbolic_link() {
-        let folder = tempfile::tempdir().unwrap();
-        let [list, link, other] = ["list.json", "list.json.tmp", "other"].map(|name| folder.path().join(name));
-        std::fs::write(&other, "kept").unwrap();
-        std::os::unix::fs::symlink(&other, link).unwrap();
-        write(&list, &ListView::of(&generation(5, &[1]).held), &HostDisk).unwrap();
-        assert!(list.is_file());
-        assert_eq!(std::fs::read_to_string(other).unwrap(), "kept");
-    }
-}

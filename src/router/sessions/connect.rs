@@ -172,6 +172,7 @@ fn hello(context: &Context) -> Hello {
             .map(|held| held_to_wire(held.held_version())),
         trust_floor: None,
         required_capabilities: Vec::new(),
+        outputs: context.telemetry.outputs.borrow().clone(),
     }
 }
 

@@ -133,6 +133,7 @@ impl Session {
     async fn run(&mut self) -> End {
         let mut known = self.context.known.clone();
         let mut happened = self.context.event_reporter.events().newest();
+        let mut applied = self.context.telemetry.outputs.subscribe();
         self.reconsider();
         while !(self.leaving && self.verdicts.is_empty()) {
             let open = !self.closed.is_cancelled();
@@ -157,6 +158,7 @@ impl Session {
                     self.reconsider();
                     None
                 }
+                Ok(()) = applied.changed(), if open => self.send_heartbeat(false).await,
                 Ok(()) = happened.changed(), if self.live.takes_events && open => {
                     self.send_events();
                     None
@@ -395,6 +397,7 @@ impl Session {
             conditions,
             signers,
             diagnosis,
+            outputs: self.context.telemetry.outputs.borrow().clone(),
         };
         self.send(FromRouter::Heartbeat(heartbeat)).await
     }

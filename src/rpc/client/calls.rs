@@ -42,6 +42,7 @@ calls! {
     diagnose_router(admin::DiagnoseRouterRequest) -> Diagnosis;
     plan_change(admin::ChangeRequest) -> admin::ChangePlan;
     drain(admin::DrainRequest) -> admin::ChangePlan;
+    retire_service(admin::RetireServiceRequest) -> admin::RetireServiceResponse;
     move_sessions(admin::MoveSessionsRequest) -> admin::MoveSessionsResponse;
     list_tokens(admin::ListTokensRequest) -> admin::ListTokensResponse;
     revoke_token(admin::RevokeTokenRequest) -> admin::RevokeTokenResponse;

@@ -4,8 +4,8 @@ use super::{AdminClient, ClientError, calls};
 use pilothouse_proto::admin::{
     ChangePlan, ChangeRequest, DiagnoseRouterRequest, DrainRequest, FindRoutersRequest, ForgetRoutersRequest,
     ForgetRoutersResponse, InspectRequest, Inspection, ListRoutersResponse, ListTokensRequest, ListTokensResponse,
-    MoveSessionsRequest, MoveSessionsResponse, RevokeTokenRequest, RevokeTokenResponse, RouterFilter, RouterSummary,
-    SetLogFilterRequest, SetLogFilterResponse,
+    MoveSessionsRequest, MoveSessionsResponse, RetireServiceRequest, RetireServiceResponse, RevokeTokenRequest,
+    RevokeTokenResponse, RouterFilter, RouterSummary, SetLogFilterRequest, SetLogFilterResponse,
 };
 use pilothouse_proto::router::Diagnosis;
 
@@ -38,6 +38,13 @@ impl AdminClient {
 
     pub async fn drain(&mut self, request: DrainRequest) -> Result<ChangePlan, ClientError> {
         self.ask(request, calls::drain).await
+    }
+
+    pub async fn retire_service(
+        &mut self,
+        request: RetireServiceRequest,
+    ) -> Result<RetireServiceResponse, ClientError> {
+        self.ask(request, calls::retire_service).await
     }
 
     pub async fn move_sessions(&mut self, request: MoveSessionsRequest) -> Result<MoveSessionsResponse, ClientError> {

@@ -3,6 +3,7 @@
 pub mod change;
 pub mod events;
 pub mod registration;
+pub mod services;
 pub mod session;
 pub mod status;
 pub mod token;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::list_codec::{held_from_wire, held_to_wire};
+use crate::list_codec::{held_from_wire, held_to_wire, list_version_from_wire};
 use crate::session::LiveSession;
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::endpoint::Endpoint;
@@ -76,6 +76,7 @@ pub fn member(member: &Member, role: Role, health: MemberHealth) -> admin::Membe
         zone: member.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
         drained: health.drained,
         conditions: health.conditions,
+        services: Vec::new(),
         transfer: health.transfer.map(
             |Transfer {
                  received_bytes,
@@ -112,6 +113,8 @@ pub fn live_session(live: &LiveSession) -> relay::LiveSession {
         reached_controllers: facts.reached,
         last_refusal: facts.last_refusal,
         signers: facts.signers,
+        outputs: facts.outputs,
+        conditions: facts.conditions,
     }
 }
 
@@ -141,12 +144,17 @@ pub fn router(
         .iter()
         .map(|(_, session)| &session.last_refusal)
         .find(|refusal| !refusal.is_empty());
+    let outputs = latest.and_then(|session| session.outputs.as_ref());
+    let applied = outputs.map(|outputs| outputs.applied.as_ref().and_then(list_version_from_wire));
+    let is_applied = applied.is_none_or(|applied| applied == held.map(|held| held.version));
     admin::RouterStatus {
         id: id.to_string(),
         software_version: latest.map_or_else(registered_version, |session| session.software_version.clone()),
         protocol: latest.map_or(0, |session| session.protocol),
         held: held.map(|held| held.version.to_string()).unwrap_or_default(),
-        current: held.as_ref().is_some_and(current),
+        current: held.as_ref().is_some_and(current) && is_applied,
+        applied: applied.map(|applied| applied.map(|version| version.to_string()).unwrap_or_default()),
+        conditions: latest.map(|session| session.conditions.clone()).unwrap_or_default(),
         controllers: sessions.iter().map(|(controller, _)| *controller).collect(),
         last_heard_ms: latest.map(|session| session.last_heard_ms),
         labels: record

@@ -70,6 +70,12 @@ pub fn decode(protocol: u32, bytes: &[u8], stated: Option<Digest>) -> Content {
     decoded.unwrap_or_else(|detail| Content::Undecodable { detail })
 }
 
+/// Completes a list with the services in the bytes that it was decoded from. [`decode`] leaves them out.
+#[must_use]
+pub fn with_services(list: ControllerList, bytes: &[u8]) -> ControllerList {
+    list.with_services(&structured::decode_services(bytes).unwrap_or_default())
+}
+
 /// Converts a list update to an offer for [`acceptance::decide`], with the verified signers.
 #[must_use]
 pub fn offer(update: &ListUpdate, from: Offerer, signers: BTreeSet<ControllerId>) -> Offer {
@@ -290,7 +296,9 @@ fn examine(
         return Err(refusal);
     }
     let same = match offer.content {
-        Content::Structured { list: decoded, .. } => ControllerList::try_from(*decoded)? == *list,
+        Content::Structured { list: decoded, .. } => {
+            with_services(ControllerList::try_from(*decoded)?, &encoded.bytes) == *list
+        }
         Content::Flat { .. } => flat::says(&encoded.bytes, list),
         Content::Undecodable { .. } => false,
     };

@@ -10,8 +10,9 @@ use super::wire::{list_version_from_wire, list_version_to_wire, public_key_from_
 use pilothouse_domain::controller_list::{
     ClusterIdentity, ControllerList, DigestScheme, Epoch, ListedController, OfferedController, OfferedList,
 };
-use pilothouse_domain::ids::{ClusterId, Incarnation, RecoveryId};
+use pilothouse_domain::ids::{ClusterId, ControllerId, Incarnation, RecoveryId};
 use pilothouse_domain::membership::Role;
+use pilothouse_domain::services::{ServiceAddresses, Services};
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::elements;
 use pilothouse_proto::router as proto;
@@ -22,7 +23,7 @@ pub const DOMAIN_TAG: &str = "pilothouse.list.2";
 const TAG_EXCERPT_CHARS_MAX: usize = 32;
 
 pub(super) fn encode(list: &ControllerList) -> Bytes {
-    let identity = list.identity();
+    let (identity, services) = (list.identity(), list.services());
     proto::ControllerList {
         domain_tag: DOMAIN_TAG.to_owned(),
         cluster_id: identity.cluster.to_bytes().to_vec(),
@@ -31,7 +32,11 @@ pub(super) fn encode(list: &ControllerList) -> Bytes {
             .recovery
             .map_or_else(Vec::new, |recovery| recovery.to_bytes().to_vec()),
         term: list.term(),
-        controllers: list.controllers().iter().map(controller_to_wire).collect(),
+        controllers: list
+            .controllers()
+            .iter()
+            .map(|one| controller_to_wire(one, services))
+            .collect(),
         voter_sets: list
             .voter_sets()
             .iter()
@@ -41,6 +46,7 @@ pub(super) fn encode(list: &ControllerList) -> Bytes {
         predecessor_version: list.predecessor().map(list_version_to_wire),
         predecessor_digest: None,
         digest_scheme: DigestScheme::SHA256.0,
+        retired_services: services.retired().iter().map(ToString::to_string).collect(),
     }
     .encode_to_vec()
     .into()
@@ -64,6 +70,24 @@ pub(super) fn decode(bytes: &[u8]) -> Result<OfferedList, String> {
     })
 }
 
+/// The services in the bytes of a list. Malformed ones are left out.
+pub(super) fn decode_services(bytes: &[u8]) -> Option<Services> {
+    elements::check::<proto::ControllerList>(bytes).ok()?;
+    let list = proto::ControllerList::decode(bytes).ok()?;
+    let listed = || {
+        list.controllers
+            .iter()
+            .filter_map(|one| Some((ControllerId::new(one.id)?, one)))
+    };
+    let services = listed().fold(Services::default(), |all, (id, one)| {
+        let own = one.services.iter().map(|one| (one.name.as_str(), &one.addresses[..]));
+        all.with_addresses(id, ServiceAddresses::lenient(own))
+    });
+    let drained = listed().filter(|(_, one)| one.drained).map(|(id, _)| id);
+    let retired = list.retired_services.iter().filter_map(|name| name.parse().ok());
+    Some(services.with_drained(drained.collect()).with_retired(retired.collect()))
+}
+
 /// Returns `None` if the cluster id or the epoch is missing or malformed, or the recovery id is malformed.
 fn identity(list: &proto::ControllerList) -> Option<ClusterIdentity> {
     let recovery = match list.recovery_id.as_slice() {
@@ -77,7 +101,8 @@ fn identity(list: &proto::ControllerList) -> Option<ClusterIdentity> {
     })
 }
 
-fn controller_to_wire(controller: &ListedController) -> proto::ListedController {
+fn controller_to_wire(controller: &ListedController, services: &Services) -> proto::ListedController {
+    let service = |(name, addresses)| proto::Service { name, addresses };
     let role = match controller.role {
         Role::Voter => proto::listed_controller::Role::Voter,
         Role::Learner => proto::listed_controller::Role::Learner,
@@ -90,6 +115,8 @@ fn controller_to_wire(controller: &ListedController) -> proto::ListedController 
         incarnation: controller.incarnation.to_bytes().to_vec(),
         keys: controller.keys.iter().map(public_key_to_wire).collect(),
         zone: controller.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
+        services: services.of(controller.id).texts().map(service).collect(),
+        drained: services.drained().contains(&controller.id),
     }
 }
 
@@ -110,6 +137,6 @@ fn controller_from_wire(controller: proto::ListedController) -> OfferedControlle
     }
 }
 
-fn bare<'a>(ids: impl IntoIterator<Item = &'a pilothouse_domain::ids::ControllerId>) -> Vec<u64> {
+fn bare<'a>(ids: impl IntoIterator<Item = &'a ControllerId>) -> Vec<u64> {
     ids.into_iter().map(|id| id.get()).collect()
 }

@@ -125,3 +125,22 @@ fn decoding_never_panics() {
         }
     }
 }
+
+#[test]
+fn bytes_of_services_never_change_and_malformed_ones_cost_no_list() {
+    use pilothouse_domain::fixtures::{id, ids};
+    use pilothouse_domain::services::{ServiceAddresses, Services};
+    let services = Services::default()
+        .with_addresses(id(1), ServiceAddresses::lenient([("api", &["h:1".to_owned()][..])]))
+        .with_drained(ids(&[1]))
+        .with_retired(["old".parse().unwrap()].into());
+    let listed = list(1).with_services(&services);
+    let mut bytes = encode(&listed, ProtocolVersion::STRUCTURED).to_vec();
+    let golden = b"\x42\x0a\x0a\x03api\x12\x03h:1\x48\x01";
+    let at = bytes.windows(golden.len()).position(|part| part == golden).unwrap();
+    assert!(bytes.ends_with(b"\x62\x03old"));
+    assert_eq!(judge(&listed, None), Ok(()));
+    bytes[at + 9] = b';';
+    assert!(matches!(decode(2, &bytes, None), Content::Structured { .. }));
+    assert!(with_services(list(1), &bytes).services().providers().is_empty());
+}

@@ -6,7 +6,7 @@
 //! DIR/before-recovery-TIME/     the old data afterwards
 //! ```
 //!
-//! The old files move out, then the new ones move in. Whoever opens the directory next finishes these moves. Files that
+//! The old files move out, then the new ones move in. The next process that opens the directory finishes. Files that
 //! Pilothouse did not make are never touched.
 
 use std::fs::{self, File};

@@ -325,6 +325,7 @@ pub(super) fn offer_that_retires(
                 incarnation: vec![u8::try_from(*id).unwrap(); 16],
                 keys: Vec::new(),
                 zone: String::new(),
+                ..Default::default()
             })
             .collect(),
         voter_sets: vec![VoterSet {

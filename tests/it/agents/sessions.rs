@@ -241,6 +241,7 @@ async fn outputs_follow_the_list_and_are_retried_after_a_failure() {
         output: OutputFile {
             json_file: Some(json_file.clone()),
             on_change: Some(format!("echo $CONTROLLER_LIST_VERSION >> {}", seen.display())),
+            ..Default::default()
         },
         ..RouterFile::default()
     };

@@ -12,9 +12,10 @@ use pilothouse::proto::admin::{
     EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse,
     ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, ListRoutersRequest, ListRoutersResponse,
     ListTokensRequest, ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, NotAsked, ResetTimeRequest,
-    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RevokeTokenRequest, RevokeTokenResponse, RouterFilter,
-    RouterStatus, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece,
-    StatusRequest, StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
+    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RetireServiceRequest, RetireServiceResponse,
+    RevokeTokenRequest, RevokeTokenResponse, RouterFilter, RouterStatus, RouterSummary, SaveSnapshotRequest,
+    SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece, StatusRequest, StatusResponse, TransferRequest,
+    TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
 };
 use pilothouse::proto::router::{Diagnosis, ReportedEvent};
 use pilothouse::rpc::status::refusal;
@@ -164,6 +165,13 @@ impl Admin for Scripted {
 
     async fn plan_change(&self, _: Request<ChangeRequest>) -> Result<Response<ChangePlan>, Status> {
         Ok(Response::new(ChangePlan::default()))
+    }
+
+    async fn retire_service(
+        &self,
+        _: Request<RetireServiceRequest>,
+    ) -> Result<Response<RetireServiceResponse>, Status> {
+        Err(Status::unimplemented(""))
     }
 
     async fn drain(&self, _: Request<DrainRequest>) -> Result<Response<ChangePlan>, Status> {

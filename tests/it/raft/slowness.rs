@@ -70,7 +70,7 @@ async fn a_transfer_that_fails_is_taken_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_without_a_quorum_falls_silent_although_nobody_can_take_over_from_it() {
+async fn a_leader_without_a_quorum_falls_silent_even_without_a_successor() {
     let nodes = Nodes::tuned(5, brisk).await;
     writes_without(&nodes, &[]).await;
     let (leader, followers) = (nodes.leader().await, nodes.followers().await);

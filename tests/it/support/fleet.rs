@@ -219,7 +219,7 @@ pub(crate) struct Fleet {
     pub(crate) routers: Vec<(u16, Unit)>,
     /// The executable of new processes.
     pub(crate) program: PathBuf,
-    /// Additional tables in the configurations of controllers.
+    /// Additional tables in the configurations of controllers. `{n}` stands for the number of each.
     tables: String,
     folder: TempDir,
 }
@@ -263,7 +263,7 @@ impl Fleet {
     }
 
     fn start(&mut self, name: &str, ports: Ports, config: String) {
-        let config = config + &self.tables;
+        let config = config + &self.tables.replace("{n}", &(self.controllers.len() + 1).to_string());
         let unit = Unit::start_by(&self.program, "controller", self.folder.path(), name, &config);
         self.controllers.push((ports, unit));
     }
@@ -282,6 +282,11 @@ impl Fleet {
 
     /// Starts a router whose seeds are all controllers.
     pub(crate) fn router(&mut self, id: &str) {
+        self.router_with(id, "");
+    }
+
+    /// The same, with further keys before its tables.
+    pub(crate) fn router_with(&mut self, id: &str, keys: &str) {
         let seeds: Vec<_> = self
             .controllers
             .iter()
@@ -290,7 +295,7 @@ impl Fleet {
         let port = ports::free_port();
         let data = self.folder.path().join(id);
         let config = format!(
-            "id = \"{id}\"\ndata_dir = \"{}\"\nseeds = [{}]\nhttp = \"127.0.0.1:{port}\"\n[labels]\nzone = \"north\"\n[tls]\ninsecure = true\n",
+            "id = \"{id}\"\ndata_dir = \"{}\"\nseeds = [{}]\nhttp = \"127.0.0.1:{port}\"\n{keys}\n[labels]\nzone = \"north\"\n[tls]\ninsecure = true\n",
             data.display(),
             seeds.join(", ")
         );

@@ -8,6 +8,7 @@ mod linearizable;
 mod never_backwards;
 mod never_empty;
 pub(crate) mod never_stranded;
+mod no_empty_service;
 mod no_silent_refusal;
 mod old_routers_served;
 pub(crate) mod one_truth;
@@ -26,6 +27,7 @@ pub(crate) fn check(record: &Record) {
     upgrades_stay_writable::check(record);
     least_privilege::check(record);
     bounded::check(record);
+    no_empty_service::check(record);
 }
 
 /// The same, with what needs the whole record.

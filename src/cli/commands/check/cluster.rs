@@ -223,6 +223,14 @@ pub(super) fn routers(summary: &RouterSummary) -> Findings {
         Grade::Fail,
         "see `pilothouse events --router ID`",
     );
+    for condition in describe_groups("with the condition ", &summary.by_condition, |_| true) {
+        findings.push(
+            Grade::Warn,
+            "conditions",
+            &condition,
+            "see `pilothouse routers show ID`",
+        );
+    }
     let fallbacks = describe_groups("on the fallback ", &summary.by_source, |source| {
         !["newest", "unknown"].contains(&source)
     });

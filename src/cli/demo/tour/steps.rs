@@ -10,12 +10,12 @@ use futures::future::LocalBoxFuture;
 
 use super::checks::{RefusalObservations, Restart};
 use super::{REPLACEMENTS, Tour, checks};
-use crate::demo::credentials;
 use crate::demo::imposter::{Claim, Imposter};
 use crate::demo::layout::{Entry, RouterChoice, Unit};
 use crate::demo::prober::Prober;
 use crate::demo::view::ClusterView;
 use crate::demo::wait::until;
+use crate::demo::{credentials, observe};
 
 /// Longest wait for a result, with elections and restarts on a busy machine.
 const RESULT_DEADLINE: Duration = Duration::from_secs(20);
@@ -33,9 +33,10 @@ type Step = for<'a> fn(&'a mut Tour<'_>) -> LocalBoxFuture<'a, anyhow::Result<St
 pub(super) const STEPS: &[(&str, Step)] = &[
     ("a cluster forms", |tour| Box::pin(form(tour))),
     ("routers register and hold the list", |tour| Box::pin(register(tour))),
-    ("the leader is killed, and writes continue", |tour| {
-        Box::pin(fail_over(tour))
-    }),
+    (
+        "the leader is killed; writes continue, and so do requests through a router",
+        |tour| Box::pin(fail_over(tour)),
+    ),
     ("another controller joins as a learner", |tour| Box::pin(join(tour))),
     ("it is promoted, and all routers get the new list", |tour| {
         Box::pin(promote(tour))
@@ -62,6 +63,10 @@ async fn form(tour: &mut Tour<'_>) -> anyhow::Result<String> {
 
 /// Waits until all routers are registered and have acknowledged the list.
 async fn register(tour: &mut Tour<'_>) -> anyhow::Result<String> {
+    until(RESULT_DEADLINE, async || {
+        observe::through_router(&tour.demo.layout, &tour.demo.security).await
+    })
+    .await?;
     until(RESULT_DEADLINE, async || tour.agreed().await).await
 }
 
@@ -75,6 +80,11 @@ async fn fail_over(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     tour.demo.reconnect();
     tour.demo.children.kill(Unit::Controller(number)).await?;
     let before = prober.count();
+    // One more than there are addresses, so that one tries the killed controller first.
+    for _ in 0..=tour.members.len() {
+        let through = observe::through_router(&tour.demo.layout, &tour.demo.security).await;
+        through.context("a request through the router failed")?;
+    }
     let next = until(RESULT_DEADLINE, async || {
         let view = tour.cluster().await?;
         anyhow::ensure!(

@@ -219,6 +219,11 @@ fn other_findings() -> Vec<Event> {
             controller: pilothouse_domain::fixtures::id(2),
             times: 2,
         },
+        Event::ServicesHeldBack {
+            message: "no address would be left for api".into(),
+            hint: "add it to [services] again",
+        },
+        Event::ServicesKept { services: "api".into() },
         Event::BackupOld {
             age_s: 200,
             every_s: 60,

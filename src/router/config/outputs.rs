@@ -1,0 +1,253 @@
+//! The tables `[[output.forward]]` and `[[output.template]]`, as written and as validated.
+
+use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use pilothouse_domain::services::ServiceName;
+use pilothouse_ops::config::Problems;
+
+/// Most forwarders of a router, and most templates.
+const OUTPUTS_MAX: usize = 32;
+const GRACE_S_DEFAULT: u64 = 30;
+const GRACE_S_MAX: u64 = 24 * 3_600;
+const CONNECTIONS_DEFAULT: usize = 8_192;
+const CONNECTIONS_MAX: usize = 1_000_000;
+
+/// A forwarder, as written.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct ForwardFile {
+    /// Name of the service. Required.
+    pub service: String,
+    /// Where clients connect: `ADDRESS:PORT`, or `PORT` for 127.0.0.1. Required.
+    pub listen: String,
+    /// Seconds for which connections to a drained member stay open; at most a day. Default: 30.
+    pub grace_s: Option<u64>,
+    /// Most connections at a time; further ones are reset. Default: 8,192.
+    pub connections_max: Option<usize>,
+}
+
+/// A template, as written.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct TemplateFile {
+    /// A file, or `builtin:` with `nginx`, `haproxy`, `prometheus` or `hosts`. Required.
+    pub source: String,
+    /// The file to write. Required.
+    pub destination: PathBuf,
+    /// Command line for `/bin/sh` that fails if the new file is unusable.
+    pub check: Option<String>,
+    /// Command line for `/bin/sh` that makes the data plane use the new file.
+    pub reload: Option<String>,
+}
+
+/// A validated [`ForwardFile`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Forward {
+    pub(crate) service: ServiceName,
+    pub(crate) listen: SocketAddr,
+    pub(crate) grace: Duration,
+    pub(crate) connections_max: usize,
+}
+
+/// A validated [`TemplateFile`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Template {
+    /// What is rendered.
+    pub source: TemplateSource,
+    /// The file to write, outside the data directory.
+    pub destination: PathBuf,
+    pub(crate) check: Option<String>,
+    pub(crate) reload: Option<String>,
+}
+
+/// Where the text of a template comes from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TemplateSource {
+    /// An `upstream` block for each service.
+    Nginx,
+    /// A `backend` section for each service.
+    Haproxy,
+    /// Targets for `file_sd_configs`.
+    Prometheus,
+    /// A hosts file with the preferred IP addresses of each service.
+    Hosts,
+    /// A file, which is read again for each list.
+    File(PathBuf),
+}
+
+const BUILT_IN: [(&str, TemplateSource); 4] = [
+    ("builtin:nginx", TemplateSource::Nginx),
+    ("builtin:haproxy", TemplateSource::Haproxy),
+    ("builtin:prometheus", TemplateSource::Prometheus),
+    ("builtin:hosts", TemplateSource::Hosts),
+];
+
+impl FromStr for TemplateSource {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match BUILT_IN.into_iter().find(|(name, _)| *name == text) {
+            Some((_, source)) => Ok(source),
+            None if text.is_empty() || text.starts_with("builtin:") => {
+                Err("name a file, or builtin:nginx, builtin:haproxy, builtin:prometheus or builtin:hosts")
+            }
+            None => Ok(Self::File(text.into())),
+        }
+    }
+}
+
+impl fmt::Display for TemplateSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(path) => path.display().fmt(f),
+            _ => f.write_str(
+                BUILT_IN
+                    .iter()
+                    .find(|(_, source)| source == self)
+                    .map_or("", |(name, _)| name),
+            ),
+        }
+    }
+}
+
+impl Forward {
+    /// Where clients connect.
+    #[must_use]
+    pub const fn listen(&self) -> SocketAddr {
+        self.listen
+    }
+}
+
+/// Adds a problem with the key of one table of a list.
+type Complain<'a> = &'a mut dyn FnMut(&str, String, &str);
+
+/// Validates each table of the list `key`. `one` also gets the valid tables before it.
+fn each<W, T>(
+    key: &str,
+    written: Vec<W>,
+    problems: &mut Problems,
+    one: impl Fn(W, &[T], Complain<'_>) -> Option<T>,
+) -> Vec<T> {
+    if written.len() > OUTPUTS_MAX {
+        problems.add(
+            key,
+            format!("has {} tables, the limit is {OUTPUTS_MAX}", written.len()),
+            "use fewer",
+        );
+    }
+    let mut valid = Vec::new();
+    for (place, table) in written.into_iter().take(OUTPUTS_MAX).enumerate() {
+        let mut complain =
+            |name: &str, reason, remedy: &str| problems.add(format!("{key}[{place}].{name}"), reason, remedy);
+        valid.extend(one(table, &valid, &mut complain));
+    }
+    valid
+}
+
+pub(super) fn forwards(written: Vec<ForwardFile>, problems: &mut Problems) -> Vec<Forward> {
+    each(
+        "output.forward",
+        written,
+        problems,
+        |file, before: &[Forward], complain| {
+            let service = file.service.parse::<ServiceName>();
+            if let Err(why) = &service {
+                complain(
+                    "service",
+                    format!("{:?} {why}", file.service),
+                    "name one of `pilothouse cluster services`",
+                );
+            }
+            let port = file
+                .listen
+                .strip_prefix("localhost:")
+                .unwrap_or(&file.listen)
+                .parse::<u16>();
+            let listen = port
+                .map(|port| (Ipv4Addr::LOCALHOST, port).into())
+                .or_else(|_| file.listen.parse());
+            let listen = listen.ok().filter(|at: &SocketAddr| at.port() != 0);
+            if listen.is_none() {
+                complain(
+                    "listen",
+                    format!("{:?} is not ADDRESS:PORT", file.listen),
+                    "write it as in \"127.0.0.1:6443\"",
+                );
+            } else if before.iter().any(|other| Some(other.listen) == listen) {
+                complain(
+                    "listen",
+                    format!("{} is used twice", file.listen),
+                    "give each forwarder its own port",
+                );
+            }
+            let grace_s = file.grace_s.unwrap_or(GRACE_S_DEFAULT);
+            if grace_s > GRACE_S_MAX {
+                complain("grace_s", format!("is {grace_s}"), "choose 0 to 86400");
+            }
+            let connections_max = file.connections_max.unwrap_or(CONNECTIONS_DEFAULT);
+            if !(1..=CONNECTIONS_MAX).contains(&connections_max) {
+                complain(
+                    "connections_max",
+                    format!("is {connections_max}"),
+                    "choose 1 to 1000000",
+                );
+            }
+            Some(Forward {
+                service: service.ok()?,
+                listen: listen?,
+                grace: Duration::from_secs(grace_s),
+                connections_max,
+            })
+        },
+    )
+}
+
+/// `taken` are the data directory and the JSON file.
+pub(super) fn templates(
+    written: Vec<TemplateFile>,
+    taken: [Option<&Path>; 2],
+    problems: &mut Problems,
+) -> Vec<Template> {
+    each(
+        "output.template",
+        written,
+        problems,
+        |file, before: &[Template], complain| {
+            let source = file.source.parse::<TemplateSource>();
+            if let Err(remedy) = source {
+                complain("source", format!("is {:?}", file.source), remedy);
+            }
+            let destination = file.destination;
+            let others = before.iter().map(|other| other.destination.as_path());
+            let mut used = others
+                .chain(taken.into_iter().flatten())
+                .chain([Path::new(&file.source)]);
+            if destination.file_name().is_none() {
+                complain("destination", "is missing".to_owned(), "name the file to write");
+            } else if used.any(|used| used == destination || Some(used) == destination.parent()) {
+                let reason = format!(
+                    "{} is the source, another output, or inside data_dir",
+                    destination.display()
+                );
+                complain("destination", reason, "choose a file of its own");
+            }
+            let command = |line: Option<String>| line.filter(|line| !line.trim().is_empty());
+            Some(Template {
+                source: source.ok()?,
+                destination,
+                check: command(file.check),
+                reload: command(file.reload),
+            })
+        },
+    )
+}

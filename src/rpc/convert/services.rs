@@ -1,0 +1,76 @@
+//! Converts services, and what routers report about their outputs and conditions.
+
+use std::collections::BTreeSet;
+
+use pilothouse_domain::controller_list::{Catalog, ControllerList};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::services::ServiceAddresses;
+use pilothouse_domain::text::excerpt;
+use pilothouse_ops::events::{Severity, TEXT_CHARS_MAX};
+use pilothouse_proto::router::{Conditions, Outputs, Providers, ReportedEvent, Service};
+
+use crate::list_codec::list_version_to_wire;
+
+/// Most sets of providers in a report, and most ids in each. A larger set does not depend on one member.
+const PROVIDER_SETS_MAX: usize = 8;
+const PROVIDERS_MAX: usize = 16;
+/// Most conditions that a session remembers, and the length of their codes.
+const CONDITIONS_MAX: usize = 4;
+const CODE_CHARS_MAX: usize = 32;
+
+#[must_use]
+pub fn to_wire(services: &ServiceAddresses) -> Vec<Service> {
+    let service = |(name, addresses)| Service { name, addresses };
+    services.texts().map(service).collect()
+}
+
+/// Leaves out what is malformed.
+#[must_use]
+pub fn from_wire(services: &[Service]) -> ServiceAddresses {
+    ServiceAddresses::lenient(services.iter().map(|one| (one.name.as_str(), &one.addresses[..])))
+}
+
+/// The report of a router whose oldest output uses this list.
+#[must_use]
+pub fn outputs(applied: &ControllerList) -> Outputs {
+    let ids = |ids: &mut dyn Iterator<Item = ControllerId>| ids.map(ControllerId::get).collect::<BTreeSet<_>>();
+    let mut sets: Vec<_> = Catalog::of(applied)
+        .iter()
+        .map(|(_, backends)| ids(&mut backends.iter().map(|backend| backend.controller)))
+        .chain([ids(&mut applied.controllers().iter().map(|listed| listed.id))])
+        .map(Vec::from_iter)
+        .collect();
+    sets.sort_by_key(|set| (set.len(), set.clone()));
+    sets.dedup();
+    bounded(Outputs {
+        applied: Some(list_version_to_wire(applied.version())),
+        providers: sets.into_iter().map(|ids| Providers { ids }).collect(),
+    })
+}
+
+/// A report within the limits.
+#[must_use]
+pub fn bounded(outputs: Outputs) -> Outputs {
+    let first = |set: &Providers| Providers {
+        ids: set.ids.iter().copied().take(PROVIDERS_MAX).collect(),
+    };
+    Outputs {
+        providers: outputs.providers.iter().take(PROVIDER_SETS_MAX).map(first).collect(),
+        ..outputs
+    }
+}
+
+/// The gravest conditions of a router, without their facts.
+#[must_use]
+pub fn gravest(conditions: &Conditions) -> Vec<ReportedEvent> {
+    let graded = [Severity::Error, Severity::Warning].map(Severity::as_str).into_iter();
+    let ordered = graded.flat_map(|severity| conditions.events.iter().filter(move |one| one.severity == severity));
+    let shortened = |one: &ReportedEvent| ReportedEvent {
+        severity: one.severity.clone(),
+        code: excerpt(&one.code, CODE_CHARS_MAX),
+        message: excerpt(&one.message, TEXT_CHARS_MAX),
+        hint: excerpt(&one.hint, TEXT_CHARS_MAX),
+        ..ReportedEvent::default()
+    };
+    ordered.take(CONDITIONS_MAX).map(shortened).collect()
+}

@@ -1,0 +1,210 @@
+//! The forwarder between real clients and servers.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{applied, cli, on_router, reconfigure, router_shows, serving};
+use crate::support::fleet::Fleet;
+use crate::support::ports::free_port;
+use crate::support::{SOON, eventually, expect, http};
+
+fn listen(number: u8, port: u16, backlog: u32) -> TcpListener {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, number], port).into()).unwrap();
+    socket.listen(backlog).unwrap()
+}
+
+/// An application that sends its number, echoes all bytes, and says `bye` after the client's half-close.
+fn application(number: u8, port: u16) -> AbortOnDropHandle<()> {
+    let listener = listen(number, port, 128);
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        loop {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            tokio::spawn(async move {
+                stream.write_u8(number).await?;
+                let (mut from, mut to) = stream.split();
+                tokio::io::copy(&mut from, &mut to).await?;
+                to.write_all(b"bye").await
+            });
+        }
+    }))
+}
+
+/// Connects through the forwarder, and returns which application answers.
+async fn connect(port: u16) -> io::Result<(u8, TcpStream)> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
+    Ok((timeout(SOON, stream.read_u8()).await??, stream))
+}
+
+/// The applications that answer six connections, none of which may fail.
+async fn answering(port: u16) -> Vec<u8> {
+    let mut numbers = BTreeSet::new();
+    for _ in 0..6 {
+        numbers.insert(connect(port).await.unwrap().0);
+    }
+    numbers.into_iter().collect()
+}
+
+async fn until_answering(port: u16, numbers: &[u8]) {
+    eventually("the applications that answer", SOON, || async {
+        let seen = answering(port).await;
+        expect(seen == numbers, || format!("{seen:?}"))
+    })
+    .await;
+}
+
+async fn connected_to(number: u8, port: u16) -> TcpStream {
+    eventually("a connection to the application", SOON, || async {
+        let (answered, stream) = connect(port).await.unwrap();
+        expect(answered == number, || answered.to_string()).map(|()| stream)
+    })
+    .await
+}
+
+async fn echoes(stream: &mut TcpStream) -> bool {
+    stream.write_u8(7).await.is_ok() && stream.read_u8().await.is_ok()
+}
+
+/// Starts a router with a forwarder, and returns its port.
+async fn forward(fleet: &mut Fleet, zone: &str, keys: &str) -> u16 {
+    let port = free_port();
+    fleet.router_with(
+        "edge",
+        &format!("{zone}\noutput.forward = [{{ service = 'api', listen = '{port}'{keys} }}]"),
+    );
+    applied(fleet).await;
+    port
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn passes_bytes_and_half_closes_without_any_controller() {
+    let at = free_port();
+    let (mut fleet, _serving) = (serving(1, at).await, application(1, at));
+    let port = forward(&mut fleet, "", ", connections_max = 2").await;
+    fleet.controllers[0].1.kill().await;
+    fleet.routers[0].1.kill().await;
+    fleet.routers[0].1.run();
+    router_shows(&fleet, "status", |_| true).await;
+
+    let ((_, mut stream), _idle) = (connect(port).await.unwrap(), connect(port).await.unwrap());
+    assert_eq!(
+        connect(port).await.unwrap_err().kind(),
+        ErrorKind::ConnectionReset,
+        "the limit"
+    );
+    // More than all buffers hold, so that each side has to wait for the other.
+    let sent: Vec<u8> = (0..24_000_000_u32).map(|n| (n % 251) as u8).collect();
+    let ((mut from, mut to), mut received) = (stream.split(), Vec::new());
+    let sending = async { to.write_all(&sent).await.and(to.shutdown().await) };
+    tokio::try_join!(sending, from.read_to_end(&mut received)).unwrap();
+    assert!(received.strip_suffix(b"bye") == Some(&sent), "{} bytes", received.len());
+    let (_, metrics) = http::get(fleet.routers[0].0, "/metrics").await.unwrap();
+    let labels = format!("service=\"api\",listen=\"127.0.0.1:{port}\"");
+    for line in [
+        format!("forward_refused_total{{{labels},reason=\"limit\"}} 1\n"),
+        format!("forward_connections_total{{{labels},address=\"127.0.0.1:{at}\"}} 2\n"),
+    ] {
+        assert!(metrics.contains(&line), "{line}\n{metrics}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn passes_a_reset_on_and_refuses_without_an_address() {
+    let at = free_port();
+    let (mut fleet, listener) = (serving(1, at).await, listen(1, at, 8));
+    let port = forward(&mut fleet, "", "").await;
+    let serve = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.write_u8(1).await.map(|()| stream)
+    };
+    let ((_, mut client), server) = tokio::try_join!(connect(port), serve).unwrap();
+    server.set_zero_linger().unwrap();
+    drop((server, listener));
+    assert_eq!(client.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    assert_eq!(connect(port).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn avoids_addresses_that_refuse_or_hang_and_returns_to_its_zone() {
+    let at = free_port();
+    let (mut fleet, _third) = (serving(3, at).await, application(3, at));
+    reconfigure(&mut fleet, 0, |config| format!("zone = 'north'\n{config}")).await;
+    // The kernel ignores new connections to a listener whose queue is full.
+    let hanging = listen(2, at, 0);
+    let queued = TcpStream::connect(("127.0.0.2", at)).await.unwrap();
+    let port = forward(&mut fleet, "zone = 'north'", "").await;
+    router_shows(&fleet, "status", |own| {
+        own["outputs"][0]["addresses"][0]["zone"] == "north"
+    })
+    .await;
+    assert_eq!(answering(port).await, [3]);
+    router_shows(&fleet, "status", |own| {
+        own["outputs"][0]["addresses"][1]["health"] == "down"
+    })
+    .await;
+    on_router(&fleet, "status")
+        .await
+        .is(0, &format!("127.0.0.1:{at} (controller 1 in north): down, serving"));
+    drop((hanging, queued));
+    let _second = application(2, at);
+    until_answering(port, &[2, 3]).await;
+    let _first = application(1, at);
+    until_answering(port, &[1]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connections_get_a_grace_after_a_drain_and_end_with_a_removal() {
+    let at = free_port();
+    let (mut fleet, _serving) = (serving(3, at).await, [1, 2, 3].map(|number| application(number, at)));
+    let port = forward(&mut fleet, "", ", grace_s = 3600").await;
+    let hurried = free_port();
+    fleet.router_with(
+        "hurried",
+        &format!("output.forward = [{{ service = 'api', listen = '{hurried}', grace_s = 1 }}]"),
+    );
+    applied(&fleet).await;
+    let (mut patient, mut staying) = (connected_to(2, port).await, connected_to(3, port).await);
+    let mut short = connected_to(2, hurried).await;
+    cli(&fleet, "cluster drain 2 --yes").await.is(0, "is drained");
+    assert_eq!(answering(port).await, [1, 3], "the command waits for the outputs");
+    assert_eq!(timeout(SOON, short.read(&mut [0])).await.unwrap().unwrap(), 0);
+    assert!(echoes(&mut patient).await);
+    cli(&fleet, "cluster remove 2 --yes").await.is(0, "removed");
+    assert_eq!(timeout(SOON, patient.read(&mut [0])).await.unwrap().unwrap(), 0);
+    assert!(echoes(&mut staying).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closes_connections_to_a_host_that_answers_nothing() {
+    let at = free_port();
+    let (mut fleet, listener) = (serving(1, at).await, listen(1, at, 0));
+    let port = forward(&mut fleet, "", "").await;
+    let mut client = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    let _server = listener.accept().await.unwrap();
+    let _queued = TcpStream::connect(("127.0.0.1", at)).await.unwrap();
+    assert_eq!(timeout(2 * SOON, client.read(&mut [0])).await.unwrap().unwrap(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reports_a_used_port_an_unknown_service_and_a_loop() {
+    let (at, used) = (free_port(), free_port());
+    let (mut fleet, blocking) = (serving(1, at).await, listen(1, used, 8));
+    let tables = [("api", used), ("typo", free_port()), ("api", at)];
+    let tables = tables.map(|(service, port)| format!("{{ service = '{service}', listen = '{port}' }}"));
+    fleet.router_with("edge", &format!("output.forward = [{}]", tables.join(", ")));
+    let reasons = [
+        "cannot listen",
+        "no such service; its services: api",
+        "no address but that of the forwarder",
+    ];
+    let says = |own: &serde_json::Value, nth: usize| own["outputs"][nth]["error"].to_string().contains(reasons[nth]);
+    router_shows(&fleet, "status", |own| (0..3).all(|nth| says(own, nth))).await;
+    drop(blocking);
+    router_shows(&fleet, "status", |own| own["outputs"][0]["applied"].is_string()).await;
+}

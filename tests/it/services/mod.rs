@@ -1,0 +1,71 @@
+//! Services from the controllers' configurations to the data plane, with real processes.
+
+mod forwarder;
+mod list;
+mod templates;
+
+use std::path::Path;
+
+use serde_json::Value;
+
+use crate::support::fleet::{Answer, Fleet, run, steady};
+use crate::support::process::PROGRAM;
+use crate::support::{SOON, eventually, expect, http};
+
+/// A cluster in which controller N has the service `api` at 127.0.0.N.
+async fn serving(controllers: usize, port: u16) -> Fleet {
+    let tables = format!("{}[services]\napi = ['127.0.0.{{n}}:{port}']\n", steady());
+    let fleet = Fleet::found_by(Path::new(PROGRAM), &tables, controllers).await;
+    published(&fleet, controllers).await;
+    fleet
+}
+
+/// Waits until the service has this many addresses.
+async fn published(fleet: &Fleet, addresses: usize) {
+    eventually("the addresses of the service", SOON, || async {
+        let shown = cli(fleet, "cluster services -o json").await;
+        let count = serde_json::from_str::<Value>(&shown.out)
+            .ok()
+            .map(|all| all["services"]["api"].as_array().map_or(0, Vec::len));
+        expect(count == Some(addresses), || format!("{shown:?}"))
+    })
+    .await;
+}
+
+async fn cli(fleet: &Fleet, line: &str) -> Answer {
+    fleet.cli(&line.split(' ').collect::<Vec<_>>()).await
+}
+
+/// Runs a command with the configuration of the first router.
+async fn on_router(fleet: &Fleet, line: &str) -> Answer {
+    let config = fleet.routers[0].1.config.to_str().unwrap();
+    run(&line.split(' ').chain(["--config", config]).collect::<Vec<_>>(), &[]).await
+}
+
+/// Waits until a response of the first router's API meets a condition.
+async fn router_shows(fleet: &Fleet, path: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+    eventually(path, SOON, || async {
+        let shown = http::get_json(fleet.routers[0].0, &format!("/api/v1/{path}")).await?;
+        expect(wanted(&shown), || shown.to_string()).map(|()| shown)
+    })
+    .await
+}
+
+/// Waits until all routers are connected and have applied the committed list.
+async fn applied(fleet: &Fleet) {
+    fleet.routers_are_current().await;
+    cli(fleet, "routers convergence --wait 100%").await.is(0, "");
+}
+
+/// Restarts a controller with a changed configuration.
+async fn reconfigure(fleet: &mut Fleet, controller: usize, change: impl FnOnce(&str) -> String) {
+    let unit = &mut fleet.controllers[controller].1;
+    unit.kill().await;
+    std::fs::write(&unit.config, change(&std::fs::read_to_string(&unit.config).unwrap())).unwrap();
+    unit.run();
+    fleet.settled(fleet.controllers.len()).await;
+}
+
+fn without_services(config: &str) -> String {
+    config.split_once("[services]").unwrap().0.to_owned()
+}
