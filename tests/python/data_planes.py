@@ -133,7 +133,7 @@ def start_edge():
     server = f"include upstreams.conf; server {{ listen {EDGE}:{NGINX}; location / {{ proxy_pass http://web; }} }}"
     nginx = nginx_config("edge", "", server)
     pathlib.Path("haproxy.cfg").write_text(
-        "global\n stats socket ./stats expose-fd listeners\n"
+        f"global\n stats socket {os.getcwd()}/stats expose-fd listeners\n"
         "defaults\n mode http\n timeout connect 2s\n timeout client 1m\n timeout server 1m\n"
         f"frontend edge\n bind {EDGE}:{HAPROXY}\n default_backend web\n"
     )

@@ -95,9 +95,9 @@ pub struct ControllerList {
     retired: BTreeSet<ControllerId>,
     predecessor: Option<ListVersion>,
     #[serde(skip_serializing_if = "Services::is_empty")]
-    services: Services,
+    services: Box<Services>,
     #[serde(skip_serializing_if = "Catalog::is_empty")]
-    kept_services: Catalog,
+    kept_services: Box<Catalog>,
 }
 
 /// A controller's own list, which may be unknown. An unknown list is not empty: it is not sent at all.
@@ -155,8 +155,8 @@ impl ControllerList {
                 .filter(|id| membership.member(*id).is_none())
                 .collect(),
             predecessor: applied.previous_log_index.map(version),
-            services: membership.services().published(),
-            kept_services: Catalog::default(),
+            services: membership.services().published().into(),
+            kept_services: Box::default(),
         };
         list.check().map(ListState::Known)
     }
@@ -237,14 +237,14 @@ impl ControllerList {
     /// Adds the decoded services. They are no part of [`OfferedList`], so that they never decide whether a list is adopted.
     #[must_use]
     pub fn with_services(self, services: &Services) -> Self {
-        let services = services.published().among(|id| self.get(id).is_some());
+        let services = services.published().among(|id| self.get(id).is_some()).into();
         Self { services, ..self }
     }
 
     /// Keeps those of these services that the list neither has nor retires.
     #[must_use]
     pub fn keeping(self, services: Catalog) -> Self {
-        let kept_services = services.missing_in(&self);
+        let kept_services = services.missing_in(&self).into();
         Self { kept_services, ..self }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 
+use pilothouse::net::connect_to;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
@@ -38,7 +39,7 @@ fn application(number: u8, port: u16) -> AbortOnDropHandle<()> {
 
 /// Connects through the forwarder, and returns which application answers.
 async fn connect(port: u16) -> io::Result<(u8, TcpStream)> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
+    let mut stream = connect_to(([127, 0, 0, 1], port).into()).await?;
     Ok((timeout(SOON, stream.read_u8()).await??, stream))
 }
 
@@ -137,7 +138,7 @@ async fn avoids_addresses_that_refuse_or_hang_and_returns_to_its_zone() {
     reconfigure(&mut fleet, 0, |config| format!("zone = 'north'\n{config}")).await;
     // The kernel ignores new connections to a listener whose queue is full.
     let hanging = listen(2, at, 0);
-    let queued = TcpStream::connect(("127.0.0.2", at)).await.unwrap();
+    let queued = connect_to(([127, 0, 0, 2], at).into()).await.unwrap();
     let port = forward(&mut fleet, "zone = 'north'", "").await;
     router_shows(&fleet, "status", |own| {
         own["outputs"][0]["addresses"][0]["zone"] == "north"
@@ -185,9 +186,9 @@ async fn closes_connections_to_a_host_that_answers_nothing() {
     let at = free_port();
     let (mut fleet, listener) = (serving(1, at).await, listen(1, at, 0));
     let port = forward(&mut fleet, "", "").await;
-    let mut client = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    let mut client = connect_to(([127, 0, 0, 1], port).into()).await.unwrap();
     let _server = listener.accept().await.unwrap();
-    let _queued = TcpStream::connect(("127.0.0.1", at)).await.unwrap();
+    let _queued = connect_to(([127, 0, 0, 1], at).into()).await.unwrap();
     assert_eq!(timeout(2 * SOON, client.read(&mut [0])).await.unwrap().unwrap(), 0);
 }
 
