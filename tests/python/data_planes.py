@@ -241,7 +241,7 @@ def lose_services():
         stop(f"controller-{n}")
         start_controller(n, has_services=False)
         until("a healthy cluster", lambda: json.loads(pilothouse("cluster", "status", "-o", "json"))["failure_tolerance"])
-    until("the alert", lambda: any(alert["labels"]["alertname"].endswith("services_held_back") for alert in ALERTS))
+    until("the alert", lambda: any(alert["labels"]["alertname"] == "ServicesHeldBack" for alert in ALERTS))
     pilothouse("routers", "convergence", "--wait", "100%")
     say("all controllers have lost [services], and an alert says so")
 
