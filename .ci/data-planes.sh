@@ -17,5 +17,6 @@ if [[ ! -d $root ]]; then
     mv "$root.new" "$root"
 fi
 (($#)) || exit 0
-PATH=$root/usr/sbin:$root/usr/bin:$PATH LD_LIBRARY_PATH=$root/usr/lib/$(gcc -dumpmachine):$root/usr/lib \
+machine=$(gcc -dumpmachine)
+PATH=$root/usr/sbin:$root/usr/bin:$PATH LD_LIBRARY_PATH=$root/usr/lib/$machine:$root/lib/$machine:$root/usr/lib \
     python3 tests/python/data_planes.py "$@"

@@ -31,7 +31,7 @@ pub enum RecoveryError {
     State(#[from] NotRecoverable),
     #[error(transparent)]
     Tls(#[from] CredentialsError),
-    #[error("{} belongs to no cluster: recover a controller that has data, or restore a snapshot", .0.display())]
+    #[error("{} is missing or belongs to no cluster: check the path, recover a controller that has data, or restore a snapshot", .0.display())]
     Blank(PathBuf),
     #[error("{} already belongs to controller {id}: restore into an empty data directory", path.display())]
     NotBlank { path: PathBuf, id: ControllerId },
@@ -112,7 +112,9 @@ fn read(directory: &Stopped, data_dir: &Path, accepted: Accepted) -> Result<Foun
         Ok(whole) => (whole, None),
         Err(damage) if accepted.loss && damage.is_damage() => {
             let salvaged = directory.salvage(|remains| salvaged_state(&remains).map(|state| (remains.marker, state)));
-            (salvaged??, Some(damage.to_string()))
+            let (marker, state) = salvaged??;
+            state.identity.ok_or(NotRecoverable::NotFounded)?;
+            ((marker, state), Some(damage.to_string()))
         }
         Err(error) => return Err(error.into()),
     };

@@ -27,7 +27,7 @@ pub struct Survivor {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotRecoverable {
     /// The cluster had not been founded yet.
-    #[error("the data belongs to no cluster: there is nothing to recover")]
+    #[error("no state of a cluster is left in this data: recover another member, or restore a snapshot")]
     NotFounded,
     /// The id belonged to a member with another data directory.
     #[error(

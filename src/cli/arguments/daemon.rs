@@ -25,7 +25,7 @@ pub enum ControllerCommand {
     /// Continue with the data of this controller alone, after a majority of the members was lost for good
     ///
     /// Stop its process first. All other members are removed forever; add new ones afterwards. The command is refused
-    /// while a majority of the voters responds. The old data directory is kept next to the new one.
+    /// while any other member responds. The old data is kept in a folder inside the data directory.
     Recover(Box<ControllerRecover>),
     /// Restore the cluster from a snapshot, on a controller without data
     ///

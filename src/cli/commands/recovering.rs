@@ -133,15 +133,19 @@ fn describe(plan: &Plan) -> String {
         .map(|member| member.id.to_string())
         .collect();
     let last = plan.from.applied.map_or(0, |applied| applied.index);
-    format!(
-        "controller {} ({}) will continue alone with the state up to log index {last} and {}\n\
-         {} {} will be removed forever; data that only they have is lost",
-        plan.member.id,
-        plan.member.name,
-        counted(plan.from.routers.len(), "router"),
-        if gone.len() == 1 { "controller" } else { "controllers" },
-        gone.join(", "),
-    )
+    let (member, routers) = (&plan.member, counted(plan.from.routers.len(), "router"));
+    let mut text = format!(
+        "controller {} ({}) will continue alone with the state up to log index {last} and {routers}",
+        member.id, member.name
+    );
+    if !gone.is_empty() {
+        let noun = if gone.len() == 1 { "controller" } else { "controllers" };
+        text += &format!(
+            "\n{noun} {} will be removed forever; data that only they have is lost",
+            gone.join(", ")
+        );
+    }
+    text
 }
 
 pub(super) fn confirm(console: Console) -> Result<(), Failure> {

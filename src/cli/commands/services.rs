@@ -24,12 +24,8 @@ pub(super) async fn dispatch(asked: ClusterServices, console: Console) -> Result
     match asked.command {
         None => show(&asked.reach, console).await?,
         Some(ServicesCommand::Retire { name, yes, reach }) => {
-            let cluster = status::ask(&reach).await?;
-            if !by_service(&cluster).contains_key(name.as_str()) {
-                console.note(&format!(
-                    "the list has no address of {name}; routers give up those that they have kept"
-                ));
-            } else if !yes {
+            // Routers may keep a service that the list has lost, so an unknown name is confirmed too.
+            if !yes {
                 console.note(&format!(
                     "routers will stop forwarding to {name}, and remove it from their files"
                 ));

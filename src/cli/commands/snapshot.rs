@@ -157,7 +157,10 @@ fn verify(files: &[PathBuf], console: Console) -> Result<ExitStatus, Failure> {
     if damaged == 0 {
         return Ok(ExitStatus::Done);
     }
-    Err(Failure::new(format!("{damaged} of {} snapshots cannot be restored", files.len())).hint("save a new one now"))
+    Err(
+        Failure::new(format!("{damaged} of {} snapshots cannot be restored", files.len()))
+            .hint("save a new one now; if the cluster is lost, use an older one"),
+    )
 }
 
 fn inspect(path: &Path, output: Output, console: Console) -> Result<ExitStatus, Failure> {

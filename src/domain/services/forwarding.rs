@@ -75,6 +75,17 @@ impl Observations {
         }
     }
 
+    /// Whether the application has ever sent something.
+    #[must_use]
+    pub const fn has_answered(&self) -> bool {
+        self.has_answered
+    }
+
+    /// Records that the application answers at another address, so that it should here too.
+    pub const fn expect_answers(&mut self) {
+        self.has_answered = true;
+    }
+
     /// The verdict on the address.
     #[must_use]
     pub const fn health(&self) -> Health {

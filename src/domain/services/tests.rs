@@ -194,6 +194,10 @@ fn an_application_that_stops_answering_is_avoided_for_a_while() {
     let mut seen = Observations::default();
     (0..9).for_each(|_| seen.checked(false, true));
     assert_eq!(seen.health(), Health::Up, "it has never answered");
+    let mut beside_others = seen;
+    beside_others.expect_answers();
+    (0..3).for_each(|_| beside_others.checked(false, true));
+    assert_eq!(beside_others.health(), Health::Mute);
     seen.checked(true, true);
     let healths = [(); 29].map(|()| {
         seen.checked(false, false);

@@ -81,7 +81,9 @@ async fn router_keeps_a_lost_service_also_over_a_restart() {
     on_router(&fleet, "status")
         .await
         .is(0, "last addresses stay in use: api");
-    cli(&fleet, "cluster services retire api").await.is(0, "is retired");
+    cli(&fleet, "cluster services retire api --yes")
+        .await
+        .is(0, "is retired");
     router_shows(&fleet, "controllers", |list| list["services"] == json!({})).await;
     router_shows(&fleet, "conditions", |all| !all.to_string().contains("services_kept")).await;
 }

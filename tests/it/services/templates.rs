@@ -41,7 +41,9 @@ async fn a_failed_check_puts_the_previous_file_back() {
     assert!(link.is_symlink() && file.metadata().unwrap().permissions().mode() & 0o777 == 0o640);
 
     // Neither another list nor a restart changes the bytes.
-    cli(&fleet, "cluster services retire other").await.is(0, "is retired");
+    cli(&fleet, "cluster services retire other --yes")
+        .await
+        .is(0, "is retired");
     applied(&fleet).await;
     fleet.routers[0].1.kill().await;
     fleet.routers[0].1.run();

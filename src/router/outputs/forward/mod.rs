@@ -113,6 +113,9 @@ impl Forwarder {
                 self.reporter.report(match backends {
                     Some(_) if is_usable => Ok(list),
                     Some(_) => Err("the service has no address but that of the forwarder: change `listen`".to_owned()),
+                    None if list.services().retired().contains(&self.config.service) => {
+                        Err("the service is retired: remove this output, or unretire the service".to_owned())
+                    }
                     None => Err(format!(
                         "the list has no such service; its services: {}",
                         catalog.names()

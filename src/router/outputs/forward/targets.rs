@@ -131,7 +131,12 @@ impl Targets {
     pub(super) fn settle(&mut self) -> Vec<AddressStatus> {
         let serves = |entry: &Entry| entry.standing == Standing::Serving && entry.target.health() == Health::Up;
         let has_alternative = self.entries.iter().any(serves);
+        let answers = |entry: &Entry| entry.target.observations.lock().has_answered();
+        let is_answering = self.entries.iter().any(answers);
         self.entries.retain(|entry| {
+            if is_answering {
+                entry.target.observations.lock().expect_answers();
+            }
             let is_over = entry
                 .standing
                 .ends_connections(entry.since.elapsed(), self.grace, has_alternative);

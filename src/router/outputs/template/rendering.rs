@@ -90,14 +90,12 @@ pub fn render(source: &TemplateSource, list: &ListView) -> Result<String, Templa
         (Ok(_), None) => (None, format!("the result has more than {RENDERED_BYTES_MAX} bytes")),
         (Err(error), None) => {
             let shown = failed_at.and_then(|line| text.lines().nth(line.saturating_sub(1)));
+            let shown = excerpt(shown.unwrap_or_default().trim(), LINE_CHARS_MAX);
             let what = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
-            (
-                failed_at,
-                format!(
-                    "{what}, in `{}`",
-                    excerpt(shown.unwrap_or_default().trim(), LINE_CHARS_MAX)
-                ),
-            )
+            match source {
+                TemplateSource::File(_) => (failed_at, format!("{what}, in `{shown}`")),
+                _ => (None, what),
+            }
         }
     };
     let line = line.map(|line| format!(":{line}")).unwrap_or_default();
