@@ -48,10 +48,13 @@ groups:
         labels: {severity: warning}
         annotations: {summary: A limit is used to 80 %, hint: pilothouse check}
       - alert: PilothouseCertificateExpires
-        expr: count by (job) (pilothouse_certificate_not_after_timestamp_seconds - time() < 7 * 86400)
+        expr: >-
+          count by (job) (pilothouse_certificate_not_after_timestamp_seconds - time() < clamp_max(
+          (pilothouse_certificate_not_after_timestamp_seconds - pilothouse_certificate_not_before_timestamp_seconds) / 6,
+          7 * 86400))
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: Certificates expire within a week, hint: pilothouse pki renew}
+        annotations: {summary: Certificates have less than a week and a sixth of their life left, hint: pilothouse pki rotate}
       - alert: PilothouseCondition
         expr: sum by (job, kind) (pilothouse_events_lasting{kind!="address_silent"}) > 0
         for: 10m

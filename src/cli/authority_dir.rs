@@ -1,5 +1,7 @@
 //! The directory of a certificate authority, and the directories of certificates that it issues.
 
+mod succession;
+
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -67,11 +69,11 @@ impl AuthorityDir<'_> {
                 .hint("this must be a directory of `pilothouse pki init`")
         })?;
         match Issuer::open(&certificate, &key) {
-            Ok(issuer) if issuer.kind() == kind => Ok(issuer),
+            Ok(issuer) if issuer.kind() == kind => self.with_crosses(issuer).map_err(|why| why.doing(doing)),
             Ok(other) => Err(Failure::new(format!("it is the issuer of {}", plural(other.kind())))
                 .doing(doing)
                 .hint("restore the files of this directory as `pilothouse pki init` created them")),
-            // A rollover writes the bundle first, then the key, then the certificate.
+            // Version 0.5 wrote the bundle first, then the key, then the certificate.
             Err(why @ IssuerError::Mismatch) => Err(Failure::of(why).doing(doing).hint(format!(
                 "if its replacement was interrupted, the last certificate in {} matches this key: copy it to this file",
                 bundle_name(kind)
@@ -80,7 +82,7 @@ impl AuthorityDir<'_> {
         }
     }
 
-    pub(super) fn put_issuer(&self, issuer: &Issuer) -> Result<(), Failure> {
+    fn put_issuer(&self, issuer: &Issuer) -> Result<(), Failure> {
         let kind = issuer.kind();
         write_pair(
             &self.key(kind),
@@ -112,7 +114,8 @@ impl AuthorityDir<'_> {
             RoleKind::Router | RoleKind::Admin => &[RoleKind::Controller],
         };
         for kind in trusted {
-            write_certificates(&out.join(bundle_name(*kind)), &self.anchors(*kind)?).map_err(Failure::of)?;
+            let content = self.anchors(*kind)? + &self.appendix(*kind);
+            write_certificates(&out.join(bundle_name(*kind)), &content).map_err(Failure::of)?;
         }
         Ok(())
     }

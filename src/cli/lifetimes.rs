@@ -6,8 +6,8 @@ use pilothouse_domain::principal::RoleKind;
 
 /// Default lifetime of an issuer: ten years, because its replacement touches every host.
 pub(crate) const ISSUER_DAYS: u32 = 3650;
-/// Default lifetime of a controller's certificate: a year, because it is renewed by hand and an expired one costs a
-/// voter.
+/// Default lifetime of a controller's certificate: a year, because only the operator can renew it, and an expired one
+/// costs a voter.
 const CONTROLLER_DAYS: u32 = 365;
 /// Default lifetime of a router's certificate: a quarter, because a router can be enrolled again at any time.
 const ROUTER_DAYS: u32 = 90;

@@ -39,12 +39,12 @@ use pilothouse_proto::admin::{
     AllowRouterRequest, AllowRouterResponse, BanAdminRequest, BanAdminResponse, ChangePlan, ChangeProgress,
     ChangeRequest, CreateTokenRequest, CreateTokenResponse, DiagnoseRouterRequest, DrainRequest, EventsRequest,
     EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse,
-    ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, ListRoutersRequest, ListRoutersResponse,
-    ListTokensRequest, ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, ResetTimeRequest,
-    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RetireServiceRequest, RetireServiceResponse,
-    RevokeTokenRequest, RevokeTokenResponse, RouterFilter, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest,
-    SetLogFilterResponse, SnapshotPiece, StatusRequest, StatusResponse, TransferRequest, TransferResponse,
-    UpgradeProgress, UpgradeRequest, UpgradeResponse,
+    ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, InstallCertificatesRequest,
+    InstalledCertificates, ListRoutersRequest, ListRoutersResponse, ListTokensRequest, ListTokensResponse,
+    MoveSessionsRequest, MoveSessionsResponse, ResetTimeRequest, ResetTimeResponse, ResetTrustRequest,
+    ResetTrustResponse, RetireServiceRequest, RetireServiceResponse, RevokeTokenRequest, RevokeTokenResponse,
+    RouterFilter, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece,
+    StatusRequest, StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
 };
 use pilothouse_proto::router::Diagnosis;
 use pilothouse_rpc::client::AdminClient;
@@ -141,7 +141,7 @@ impl Admin for AdminService {
     }
 
     async fn events(&self, request: Request<EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
-        let events = self.events.stream_to_operator(request.into_inner().follow)?;
+        let events = self.events.stream_to_operator(&request)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(events).map(Ok))))
     }
 
@@ -464,6 +464,15 @@ impl Admin for AdminService {
             Ok(self.inspector.inspect(request).await)
         })
         .await
+    }
+
+    async fn install_certificates(
+        &self,
+        request: Request<InstallCertificatesRequest>,
+    ) -> Result<Response<InstalledCertificates>, Status> {
+        Ok(Response::new(
+            self.install(origin(&request), request.into_inner()).await?,
+        ))
     }
 
     async fn set_log_filter(

@@ -2,18 +2,22 @@
 //! on request and never enter the log.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
+use tonic::Request;
 
 use super::event_feed::{EventFeed, own_source};
+use super::guard::caller;
 use super::peers;
 use super::serving::Serving;
 use super::sessions::{GATHER_WITHIN, members};
 use super::tasks::Tasks;
-use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::ids::{AdminId, ControllerId};
+use pilothouse_domain::principal::Role;
 use pilothouse_ops::events::{Archive, EventRecord, Events};
 use pilothouse_proto::admin;
 use pilothouse_proto::relay::{EventsRequest, EventsResponse};
@@ -31,6 +35,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const SEND_EVERY: Duration = Duration::from_secs(10);
 /// Most operators that follow events on one controller at a time: for each, every member is asked once a second.
 const FOLLOWERS_MAX: usize = 16;
+/// Most of those places that one viewer takes.
+const FOLLOWERS_PER_VIEWER_MAX: usize = 4;
 
 /// The position up to which each controller was read.
 type Cursors = BTreeMap<ControllerId, EventsResponse>;
@@ -44,6 +50,8 @@ pub(super) struct ClusterEvents {
     /// Events that it keeps besides.
     feed: Arc<EventFeed>,
     followers: Arc<Semaphore>,
+    /// The viewers among them, once for each request.
+    viewers: Arc<Mutex<Vec<Weak<AdminId>>>>,
     tasks: Tasks,
 }
 
@@ -54,6 +62,7 @@ impl ClusterEvents {
             own,
             feed,
             followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)),
+            viewers: Arc::default(),
             tasks,
         }
     }
@@ -176,10 +185,37 @@ impl ClusterEvents {
         }
     }
 
-    pub(super) fn stream_to_operator(&self, follow: bool) -> Result<mpsc::Receiver<admin::EventsResponse>, AdminError> {
+    /// Counts a request of a viewer until the result is dropped.
+    fn admit(&self, viewer: &AdminId) -> Result<Arc<AdminId>, AdminError> {
+        let (place, mut viewers) = (Arc::new(viewer.clone()), self.viewers.lock());
+        viewers.retain(|other| other.strong_count() > 0);
+        if viewers
+            .iter()
+            .filter(|other| other.upgrade().as_ref() == Some(&place))
+            .count()
+            >= FOLLOWERS_PER_VIEWER_MAX
+        {
+            return Err(AdminError::Invalid {
+                what: "the request",
+                reason: format!("this viewer already follows events {FOLLOWERS_PER_VIEWER_MAX} times here; end one"),
+            });
+        }
+        viewers.push(Arc::downgrade(&place));
+        Ok(place)
+    }
+
+    pub(super) fn stream_to_operator(
+        &self,
+        request: &Request<admin::EventsRequest>,
+    ) -> Result<mpsc::Receiver<admin::EventsResponse>, AdminError> {
         if self.node().me().cluster.is_none() || self.serving.is_removed() {
             return Err(AdminError::NotMember);
         }
+        let (follow, caller) = (request.get_ref().follow, caller(request.extensions()));
+        let viewer = match caller.role() {
+            Some(Role::Viewer(viewer)) => Some(self.admit(viewer)?),
+            _ => None,
+        };
         let turn = self
             .followers
             .clone()
@@ -192,7 +228,7 @@ impl ClusterEvents {
         let (to, events) = mpsc::channel(1);
         self.tasks.follow("events", async move {
             this.stream(follow, to).await;
-            drop(turn);
+            drop((turn, viewer));
         });
         Ok(events)
     }

@@ -16,11 +16,13 @@ use pilothouse_ops::config::{AlertsConfig, AlertsFile, InvalidConfig, Log, LogFi
 use pilothouse_tls::{ControllerTlsFile, TlsConfig};
 
 mod backup;
+mod certificates;
 mod services;
 mod traces;
 mod validation;
 
 pub use backup::{BACKUP_EVERY_MAX, BACKUP_EVERY_MIN, BACKUPS_MAX, BackupConfig, BackupFile};
+pub use certificates::{CertificatesConfig, CertificatesFile};
 pub use pilothouse_raft::InitialMember;
 pub use traces::{TracesConfig, TracesFile};
 
@@ -79,6 +81,7 @@ pub struct ControllerFile {
     pub log: LogFile,
     /// Applications on this host, by name, each with its addresses as `HOST:PORT`. Routers receive them in the list.
     pub services: BTreeMap<String, Vec<String>>,
+    pub certificates: CertificatesFile,
 }
 
 /// One founding member, as written.
@@ -170,6 +173,7 @@ pub struct ControllerConfig {
     pub log: Log,
     /// Applications on this host. The leader publishes them from feature level 7 on.
     pub services: ServiceAddresses,
+    pub certificates: CertificatesConfig,
 }
 
 /// How a controller becomes a member.

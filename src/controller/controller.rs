@@ -15,6 +15,7 @@ use prometheus_client::registry::Registry;
 use super::admin_service::AdminService;
 use super::audit::Audit;
 use super::backup::{self, Snapshots};
+use super::certificates::Certificates;
 use super::cluster_events::ClusterEvents;
 use super::cluster_status::ClusterStatus;
 use super::config::ControllerConfig;
@@ -111,6 +112,7 @@ impl Controller {
             serving: serving.clone(),
             publisher: publisher.clone(),
             config: config.clone(),
+            certificates: Certificates::new(node.clone(), security.clone(), config.certificates),
         };
         gauges::register(&mut foundation.registry, leader.clone(), sessions.clone());
         let (arrivals, traces) = (Arrivals::default(), Traces::start(&config, &tasks));
@@ -129,6 +131,7 @@ impl Controller {
                 serving: serving.clone(),
                 publisher: publisher.clone(),
                 authority: foundation.authority,
+                certificates: sessions.certificates.clone(),
                 rate_limits: rate_limits.clone(),
                 events: events.clone(),
                 metrics: metrics.clone(),
@@ -239,6 +242,7 @@ impl Controller {
             metrics: self.metrics.clone(),
             tasks: self.tasks.clone(),
             traces: self.traces.clone(),
+            certificates: self.sessions.certificates.clone(),
             timeouts,
         }))
     }

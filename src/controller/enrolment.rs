@@ -5,7 +5,8 @@
 //! after a read barrier. Repeating a request is safe, because a redeemed token stays valid for its key. `tls` defines
 //! what a certificate contains.
 
-use std::num::NonZeroU32;
+mod tokens;
+
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status, async_trait};
 
 use super::audit::{Action, Audit, outcome};
-use super::decisions;
+use super::certificates::Certificates;
 use super::guard::caller;
 use super::leader::{Leader, Location, Origin};
 use super::list_publisher::ListPublisher;
@@ -21,21 +22,22 @@ use super::metrics::Metrics;
 use super::peers;
 use super::rate_limits::RateLimits;
 use super::serving::Serving;
+use pilothouse_domain::access::Caller;
+use pilothouse_domain::certificates::{GraceRefusal, Lapsed};
 use pilothouse_domain::command::{Change, Outcome};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{RouterId, TokenId};
-use pilothouse_domain::principal::{Role, RoleKind, TrustDomain};
+use pilothouse_domain::principal::Role;
 use pilothouse_domain::rate_limit::RateLimited;
-use pilothouse_domain::token::{Redemption, RedemptionKind, Token, TokenRefusal};
+use pilothouse_domain::token::{Redemption, RedemptionKind, TokenRefusal};
 use pilothouse_ops::events::{Event, Events};
-use pilothouse_proto::admin;
 use pilothouse_proto::enrolment::enrolment_server::{Enrolment, EnrolmentServer};
 use pilothouse_proto::enrolment::{
     EnrollRequest, EnrollResponse, RenewRequest, RenewResponse, TrustRequest, TrustResponse,
 };
 use pilothouse_raft::Node;
-use pilothouse_rpc::errors::{AdminError, EnrolmentError, NotServing};
-use pilothouse_rpc::join_token::{CONTROLLERS_IN_TOKEN_MAX, JoinToken, SECRET_BYTES, Secret};
+use pilothouse_rpc::errors::{EnrolmentError, NotServing};
+use pilothouse_rpc::join_token::{SECRET_BYTES, Secret};
 use pilothouse_tls::enrol::EnrolmentAuthority;
 
 /// Largest certificate request in bytes. The request for a large RSA key has about 2 KiB.
@@ -47,8 +49,6 @@ pub const REDEMPTION_WITHIN: Duration = Duration::from_secs(10);
 pub const REDEMPTION_HOPS_MAX: u32 = 2;
 /// Longest wait for one response of the leader.
 const FORWARD_WITHIN: Duration = Duration::from_secs(3);
-/// Longest wait for the list whose addresses a token names. A new cluster publishes it a moment after it has a leader.
-const FIRST_LIST_WITHIN: Duration = Duration::from_secs(3);
 
 /// The cluster's decision about a token.
 type Judgement = Result<RedemptionKind, TokenRefusal>;
@@ -71,6 +71,7 @@ pub(super) struct Enroller {
     pub(super) serving: Serving,
     pub(super) publisher: Arc<ListPublisher>,
     pub(super) authority: EnrolmentAuthority,
+    pub(super) certificates: Certificates,
     pub(super) rate_limits: Arc<RateLimits>,
     pub(super) events: Events,
     pub(super) metrics: Metrics,
@@ -80,7 +81,17 @@ pub(super) struct Enroller {
 #[async_trait]
 impl Enrolment for Enroller {
     async fn trust(&self, _: Request<TrustRequest>) -> Result<Response<TrustResponse>, Status> {
-        Ok(Response::new(self.trusted()?))
+        // Routers count this response as the word of a member.
+        if self.serving.is_removed() {
+            return Err(NotServing::NotMember.into());
+        }
+        let trust = self.authority.trust.as_ref().ok_or(EnrolmentError::NoTrust)?;
+        Ok(Response::new(TrustResponse {
+            ca_controllers: trust.ca_controllers(),
+            trust_domain: trust.domain(),
+            time_s: self.node().clock_ms() / 1_000,
+            anchors: self.certificates.statement(),
+        }))
     }
 
     async fn enroll(&self, request: Request<EnrollRequest>) -> Result<Response<EnrollResponse>, Status> {
@@ -110,13 +121,15 @@ impl Enrolment for Enroller {
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewResponse>, Status> {
         // The router id comes only from the verified certificate. A caller over plain text has no certificate.
-        let router = match caller(request.extensions()).role() {
-            Some(Role::Router(router)) => router.clone(),
+        let caller = caller(request.extensions());
+        let (router, lapsed) = match (&caller, caller.role()) {
+            (Caller::Lapsed(lapsed), _) => (lapsed.router.clone(), Some(&**lapsed)),
+            (_, Some(Role::Router(router))) => (router.clone(), None),
             _ => return Err(EnrolmentError::NoTrust.into()),
         };
         let request = sized(request.into_inner().request)?;
-        let answer = self.renewed(&router, &request);
-        if answer.is_ok() || self.rate_limits.audits_refused_renewal(&router) {
+        let answer = self.renewed(&router, lapsed, &request);
+        if answer.is_ok() || lapsed.is_none() && self.rate_limits.audits_refused_renewal(&router) {
             let subject = format!("router {router}");
             let action = Action::new("renew_certificate", &subject, "renew its certificate");
             self.audit
@@ -142,33 +155,34 @@ impl Enroller {
         self.leader.node()
     }
 
-    /// The certificates that clients of this cluster must trust.
-    fn trusted(&self) -> Result<TrustResponse, EnrolmentError> {
-        let trust = self.authority.trust.as_ref().ok_or(EnrolmentError::NoTrust)?;
-        Ok(TrustResponse {
-            ca_controllers: trust.ca_controllers(),
-            trust_domain: trust.domain(),
-        })
-    }
-
     /// The guard rejects banned routers according to this controller's state, which is current only while it has a
     /// leader.
-    fn renewed(&self, router: &RouterId, request: &[u8]) -> Result<RenewResponse, EnrolmentError> {
+    fn renewed(
+        &self,
+        router: &RouterId,
+        lapsed: Option<&Lapsed>,
+        request: &[u8],
+    ) -> Result<RenewResponse, EnrolmentError> {
         self.serving.check()?;
         if self.node().live_leader().is_none() {
             return Err(NotServing::NotReady.into());
         }
         let issuer = self.authority.issuer.as_ref().ok_or(EnrolmentError::NoIssuer)?;
+        let invalid = |reason| EnrolmentError::Invalid {
+            what: "the certificate request",
+            reason,
+        };
+        // This comes first, so that a discarded disk does not use up the renewals of its successor.
+        if let Some(lapsed) = lapsed {
+            let (key, policy) = (issuer.key_sha256(request).map_err(invalid)?, self.certificates.policy());
+            self.node().read(|state| policy.renews(state, lapsed, key))?;
+        }
         self.rate_limits
             .renewal(router)
             .map_err(|why| EnrolmentError::TooOften {
                 what: "this router had its certificate renewed too often",
                 retry_after_ms: why.retry_after_ms,
             })?;
-        let invalid = |reason| EnrolmentError::Invalid {
-            what: "the certificate request",
-            reason,
-        };
         issuer.key_sha256(request).map_err(invalid)?;
         let at = self.certified_from(router);
         let certificate = issuer
@@ -180,7 +194,7 @@ impl Enroller {
     async fn apply(&self, application: Application) -> Result<EnrollResponse, EnrolmentError> {
         self.serving.check()?;
         let issuer = self.authority.issuer.as_ref().ok_or(EnrolmentError::NoIssuer)?;
-        let ca_controllers = self.trusted()?.ca_controllers;
+        let trust = self.authority.trust.as_ref().ok_or(EnrolmentError::NoTrust)?;
         let Application {
             token,
             secret,
@@ -231,7 +245,7 @@ impl Enroller {
             .collect();
         Ok(EnrollResponse {
             certificate,
-            ca_controllers,
+            ca_controllers: trust.ca_controllers(),
             controllers,
         })
     }
@@ -266,6 +280,12 @@ impl Enroller {
                 reason: refusal.code(),
                 message: refusal.to_string(),
                 hint: refusal.hint(),
+            }),
+            EnrolmentError::NoGrace(refusal) => self.events.raise(Event::EnrolmentRefused {
+                router: router.to_string(),
+                reason: refusal.code(),
+                message: refusal.to_string(),
+                hint: GraceRefusal::HINT,
             }),
             EnrolmentError::NotSigned { .. } => tracing::error!(%router, %error, "could not issue a certificate"),
             error => tracing::debug!(%router, reason = error.code(), %error, "no certificate was issued"),
@@ -305,79 +325,6 @@ impl Enroller {
                 None
             }
         }
-    }
-
-    /// Creates a token, on the leader.
-    pub(super) async fn create_token(
-        &self,
-        request: admin::CreateTokenRequest,
-    ) -> Result<admin::CreateTokenResponse, AdminError> {
-        let invalid = |what, why: &dyn std::fmt::Display| AdminError::Invalid {
-            what,
-            reason: why.to_string(),
-        };
-        let role: RoleKind = request.role.parse().map_err(|why| invalid("the role", &why))?;
-        let uses = NonZeroU32::new(request.uses);
-        let subject = RouterId::new(if uses.is_some() { request.prefix } else { request.id })
-            .map_err(|why| invalid("the id", &why))?;
-        let trust = self.authority.trust.as_ref().ok_or(AdminError::NoTrust)?;
-        let trust_domain = TrustDomain::new(trust.domain()).map_err(|why| invalid("the trust domain", &why))?;
-        let mut published = self.publisher.published();
-        let _ = tokio::time::timeout(FIRST_LIST_WITHIN, published.wait_for(Option::is_some)).await;
-        let controllers = self.router_endpoints(CONTROLLERS_IN_TOKEN_MAX);
-        if controllers.is_empty() {
-            return Err(AdminError::NoLeader);
-        }
-        // Not from the injected random source, which may repeat itself: this is a secret.
-        let secret: [u8; SECRET_BYTES] = rand::random();
-        let id = TokenId::from_u128(rand::random::<u128>().max(1));
-        let secret_sha256 = Sha256::digest(secret).into();
-        let token = Token {
-            id,
-            secret_sha256,
-            role,
-            subject: subject.clone(),
-            ttl_ms: request.ttl_ms,
-            uses,
-        };
-        let expires_ms = decisions::write_token(&self.leader, token).await?;
-        let secret = Secret::new(secret);
-        let ca_sha256 = trust.ca_sha256();
-        let token = JoinToken {
-            role,
-            router: subject,
-            is_prefix: uses.is_some(),
-            trust_domain,
-            ca_sha256,
-            controllers,
-            id,
-            secret,
-        };
-        Ok(admin::CreateTokenResponse {
-            token: token.to_string(),
-            expires_ms,
-            token_id: id.to_string(),
-        })
-    }
-
-    /// The tokens that have not expired.
-    pub(super) fn tokens(&self) -> Vec<admin::TokenStatus> {
-        let now_ms = self.node().clock_ms();
-        self.node().read(|state| {
-            let valid = state
-                .tokens
-                .iter()
-                .filter(|(_, token)| token.expires_ms > state.time_ms.max(now_ms));
-            valid
-                .map(|(id, token)| admin::TokenStatus {
-                    id: id.to_string(),
-                    routers: format!("{}{}", token.subject, if token.shared.is_some() { "*" } else { "" }),
-                    uses: token.uses() as u32,
-                    used: token.users().count() as u32,
-                    expires_ms: token.expires_ms,
-                })
-                .collect()
-        })
     }
 
     /// The router endpoints in the published list: one of each member first, then the others.

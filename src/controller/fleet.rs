@@ -11,11 +11,14 @@ use tokio::sync::Semaphore;
 
 use super::sessions::{ClusterSessions, RouterPresence, Sessions};
 use pilothouse_domain::acceptance::HeldVersion;
+use pilothouse_domain::certificates::Policy;
 use pilothouse_domain::controller_list::{Digest, ListVersion};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::negotiation::ProtocolVersion;
-use pilothouse_domain::state::RouterTable;
-use pilothouse_proto::admin::{ListRoutersResponse, RouterFilter, RouterStatus, RouterSummary, View};
+use pilothouse_domain::state::{RouterRecord, RouterTable};
+use pilothouse_proto::admin::{
+    ListRoutersResponse, RouterCertificate, RouterFilter, RouterStatus, RouterSummary, View,
+};
 use pilothouse_rpc::convert::status;
 use pilothouse_rpc::fleet::{RouterState, matches, summarize};
 use pilothouse_rpc::list_codec::Publication;
@@ -136,6 +139,7 @@ impl Fleet {
             published: publisher.newest(),
             committed: serving.committed(),
             now_ms: serving.node().clock_ms(),
+            policy: self.sessions.certificates.policy(),
         };
         let found = tokio::task::spawn_blocking(move || (search(all), turn).0).await;
         found.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
@@ -151,6 +155,7 @@ struct AllRouters {
     published: Option<Arc<Publication>>,
     committed: Option<ListVersion>,
     now_ms: u64,
+    policy: Policy,
 }
 
 impl AllRouters {
@@ -198,7 +203,12 @@ impl AllRouters {
             self.banned.contains(id),
         );
         let live = seen.map_or(&[][..], |seen| &seen.live);
-        let router = status::router(id, record.as_ref(), live, |held| self.is_current(held), banned);
+        let router = RouterStatus {
+            certificate: record
+                .as_ref()
+                .and_then(|record| self.certificate(record, !live.is_empty())),
+            ..status::router(id, record.as_ref(), live, |held| self.is_current(held), banned)
+        };
         // Operators delete routers by their silence, so time that a controller cannot account for does not count.
         let registered_ms = record
             .as_ref()
@@ -213,6 +223,20 @@ impl AllRouters {
         let is_mistaken =
             filter.state == RouterState::Disconnected.as_str() && seen.is_some_and(RouterPresence::is_connected);
         (exists && !is_mistaken && matches(filter, &router, silent_ms)).then_some(router)
+    }
+
+    fn certificate(&self, record: &RouterRecord<'_>, is_connected: bool) -> Option<RouterCertificate> {
+        let ((standing, returns_until_s), known) = self
+            .policy
+            .standing(record, is_connected)
+            .zip(record.notes.certificate)?;
+        Some(RouterCertificate {
+            state: <&str>::from(standing).to_owned(),
+            not_after_s: known.not_after_s,
+            returns_until_s,
+            issuer_s: known.issuer_s,
+            anchors: record.notes.upkeep.anchors(),
+        })
     }
 
     fn is_current(&self, held: &HeldVersion) -> bool {

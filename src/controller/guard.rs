@@ -54,7 +54,7 @@ pub(super) fn caller(extensions: &Extensions) -> Caller {
 fn denied(why: Denial) -> Status {
     let code = match why {
         Denial::Unknown => Code::Unimplemented,
-        Denial::NoCertificate => Code::Unauthenticated,
+        Denial::NoCertificate | Denial::Lapsed => Code::Unauthenticated,
         Denial::WrongRole(_) | Denial::Retired | Denial::Banned | Denial::Replaced | Denial::NotAMember => {
             Code::PermissionDenied
         }

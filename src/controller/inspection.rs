@@ -46,6 +46,7 @@ impl Inspector {
             serving,
             publisher,
             config,
+            ..
         }: Sessions,
         security: Security,
         registry: Registry,

@@ -29,6 +29,7 @@ mod audit;
 mod backup;
 mod bans;
 pub mod call_limits;
+mod certificates;
 mod cluster_events;
 mod cluster_status;
 mod coalesced;

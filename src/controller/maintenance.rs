@@ -8,14 +8,15 @@ use tokio::time::Instant;
 use super::leader::{LIVE_WITHIN, Leader};
 use super::list_publisher::send_away;
 use super::peers;
-use super::sessions::{GATHER_WITHIN, RouterPresence, Sessions, members};
+use super::sessions::{GATHER_WITHIN, RouterPresence, Sessions, members, those};
+use super::tasks::blocking;
 use pilothouse_domain::command::Change;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Membership;
 use pilothouse_domain::membership_change::Refusal;
 use pilothouse_domain::placement::{self, RECENTLY_SEEN, strands};
-use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::state::{ClusterState, RouterRecord};
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{ChangePlan, DrainRequest, MoveSessionsResponse};
 use pilothouse_proto::router::{Outputs, Providers};
@@ -110,6 +111,28 @@ async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(
     }
 }
 
+/// Names the disconnected routers that may know no member but `leaving`; empty if there are none.
+pub(super) async fn left_behind(sessions: &Sessions, leaving: ControllerId) -> String {
+    let (node, gathered) = (sessions.serving.node(), sessions.gather("").await);
+    let (registered, members) = node.read(|state| (state.routers.clone(), members(state)));
+    let oldest = members
+        .into_iter()
+        .find(|id| *id != leaving)
+        .map_or(0, ControllerId::get);
+    let is_behind = move |record: &RouterRecord<'_>| {
+        let seen = gathered.routers.get(record.router);
+        let has_reached =
+            |seen: &RouterPresence| seen.reached(Duration::MAX).last().is_some_and(|id| id.get() >= oldest);
+        record.notes.newest_controller < oldest && !seen.is_some_and(|seen| seen.is_connected() || has_reached(seen))
+    };
+    blocking(move || those(&registered, is_behind)).await.map_or_else(String::new, |(routers, examples)| {
+        format!(
+            "disconnected routers that may know none of the remaining controllers: {routers}, among them {examples}; \
+             they return only if one of their seeds or former addresses leads to a controller"
+        )
+    })
+}
+
 /// Outputs that have applied no list since the router's start may use any.
 fn strands_outputs(outputs: &Outputs, leaving: ControllerId, in_service: &BTreeSet<ControllerId>) -> bool {
     let ids = |set: &Providers| set.ids.iter().copied().filter_map(ControllerId::new).collect();
@@ -166,6 +189,7 @@ pub(super) async fn drain(
     }
     Ok(ChangePlan {
         steps: vec![step],
+        warning: String::new(),
         failure_tolerance_before: tolerance(&members, &before),
         failure_tolerance_after: tolerance(&members, &after),
     })

@@ -21,7 +21,7 @@ use super::audit::{Action, Audit, outcome};
 use super::endorsing::Endorsing;
 use super::leader::{LEADER_WITHIN, LIVE_WITHIN, Leader, Origin, forwarded};
 
-use super::maintenance::{check_reach, membership, tolerance};
+use super::maintenance::{check_reach, left_behind, membership, tolerance};
 use super::peers;
 use super::sessions::Sessions;
 use super::tasks::Tasks;
@@ -87,7 +87,7 @@ impl MembershipChanges {
             wait: false,
             may_strand,
         };
-        let (_, plan) = change.prepare(asked).await?;
+        let (request, plan) = change.prepare(asked).await?;
         let (now, present) = (self.leader.node().read(membership), self.leader.present());
         Ok(admin::ChangePlan {
             steps: plan
@@ -95,6 +95,10 @@ impl MembershipChanges {
                 .iter()
                 .map(|step| describe(step, change.absent(&plan)))
                 .collect(),
+            warning: match request {
+                Request::Remove(id) => left_behind(&self.sessions, id).await,
+                _ => String::new(),
+            },
             failure_tolerance_before: tolerance(&now, &present),
             failure_tolerance_after: tolerance(plan.memberships.last().unwrap_or(&now), &present),
         })
@@ -269,6 +273,10 @@ impl MembershipChange<'_> {
             message: "done".to_owned(),
             done: true,
             member: member.get(),
+            warning: match now.member(member) {
+                None => left_behind(&self.changes.sessions, member).await,
+                Some(_) => String::new(),
+            },
             failure_tolerance: tolerance(&now, &self.changes.leader.present()),
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::certificates::write_notes;
 use super::list_publisher::send_away;
 use super::maintenance::{membership, tolerance};
 use super::membership::MembershipChanges;
@@ -80,6 +81,7 @@ async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Rei
         let answers = sessions.ask_all(true, "").await;
         copy_zones(changes, &answers, &mut zones_changed).await;
         services.copy(changes, &answers).await;
+        write_notes(&changes.leader, &answers).await;
         let voters = &node.read(membership).voters() & &changes.leader.present();
         let fit: BTreeMap<_, _> = voters
             .iter()

@@ -81,7 +81,7 @@ impl Ports {
 
         let mut outside = Vec::new();
         let tasks = &controller.tasks;
-        let coming = routers.incoming(router, gate(ListenerKind::Router));
+        let coming = routers.incoming(router, controller.enroller.certificates.clone());
         let routes = router_handler(controller, timeouts);
         outside.push(tasks.spawn("router port", serve(coming, routes, None, stop.clone())));
         // The port and the socket share the limits of this service.

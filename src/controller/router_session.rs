@@ -20,6 +20,7 @@ use super::server::{Replies, StreamEnded};
 use super::traces::Span;
 use pilothouse_domain::acceptance::{HeldVersion, RefusalKind};
 use pilothouse_domain::access::Caller;
+use pilothouse_domain::certificates::{RouterNotes, Upkeep};
 use pilothouse_domain::controller_list::Digest;
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::ids::ClusterId;
@@ -86,6 +87,8 @@ pub(super) async fn run(
         intervals,
         paced,
         first_list,
+        // Over plain text there is no certificate to look after.
+        upkeep: caller.role().map(|_| Upkeep::Unknown),
     };
     if let Err(SessionEnded(Some(error))) = session.serve(&mut incoming).await {
         session.replies.fail(error);
@@ -154,6 +157,8 @@ struct Session {
     first_list: Option<Box<Span>>,
     intervals: SessionIntervals,
     paced: bool,
+    /// What the router has last said about that.
+    upkeep: Option<Upkeep>,
 }
 
 impl Session {
@@ -223,8 +228,14 @@ impl Session {
     /// hold the preceding lists that it needs to accept the newest one, these are sent first.
     async fn offer(&mut self, newest: &Publication) -> Result<(), StreamEnded> {
         let held = self.live.held();
-        if held.is_some_and(|held| held.is_ahead_of(&newest.held().held_version())) {
-            return Ok(());
+        if let Some(held) = held.filter(|held| held.is_ahead_of(&newest.held().held_version())) {
+            let is_sent = self
+                .sent
+                .as_ref()
+                .is_some_and(|sent| sent.digest == newest.held().digest);
+            if is_sent || !newest.held().may_replace(&held, self.live.facts().signers.len()) {
+                return Ok(());
+            }
         }
         if self.live.protocol.has_versioned_lists() {
             for before in newest.bridge() {
@@ -293,7 +304,10 @@ impl Session {
         let newest = self.service.publisher.newest();
         let digest = newest.as_ref().map(|newest| newest.encoding(self.live.protocol).digest);
         let (serving, diagnose) = (&self.service.serving, why == Beat::Diagnose);
-        let heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), self.intervals, diagnose);
+        let mut heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), self.intervals, diagnose);
+        if let Kind::Heartbeat(heartbeat) = &mut heartbeat {
+            heartbeat.upkeep = self.service.certificates.upkeep();
+        }
         self.send(heartbeat)
     }
 
@@ -305,6 +319,15 @@ impl Session {
                 if let Some(conditions) = heartbeat.conditions.take() {
                     self.live.hear(|facts| facts.conditions = gravest(&conditions));
                     self.service.feed.set_conditions(&self.live.router, conditions);
+                }
+                let upkeep = heartbeat.anchors.map_or(Upkeep::Manual, Upkeep::Follows);
+                if self
+                    .upkeep
+                    .as_mut()
+                    .is_some_and(|said| std::mem::replace(said, upkeep) != upkeep)
+                {
+                    let notes = &self.service.certificates.notes;
+                    notes.observe(&self.live.router, RouterNotes::new(None, upkeep, 0));
                 }
                 convert::record_heartbeat(&self.live, heartbeat);
                 if let Some(newest) = self.service.publisher.newest().filter(|newest| self.missed(newest)) {

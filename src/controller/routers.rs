@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::bans;
+use super::certificates::Certificates;
 use super::duplicate_sessions::is_outdated;
 use super::event_feed::EventFeed;
 use super::list_publisher::{ListPublisher, Subscription};
@@ -55,6 +56,7 @@ pub(super) struct Routers {
     pub(super) metrics: Metrics,
     pub(super) tasks: Tasks,
     pub(super) traces: Traces,
+    pub(super) certificates: Certificates,
     pub(super) timeouts: SessionTimeouts,
 }
 

@@ -6,18 +6,20 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::certificates::Certificates;
 use super::config::ControllerConfig;
 use super::list_publisher::ListPublisher;
 use super::peers;
 use super::places::session_capacity;
 use super::serving::Serving;
 use pilothouse_domain::ids::{ControllerId, RouterId};
-use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::state::{ClusterState, RouterRecord, RouterTable};
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::relay::{LiveSession, SessionsResponse};
 use pilothouse_proto::router::Outputs;
 use pilothouse_rpc::convert::services;
 use pilothouse_rpc::convert::status::live_session;
+use pilothouse_rpc::fleet::EXAMPLES;
 
 /// Longest wait for the sessions of one controller; a slower one is listed as unreachable.
 pub(super) const GATHER_WITHIN: Duration = Duration::from_secs(1);
@@ -102,6 +104,7 @@ pub(super) struct Sessions {
     pub(super) serving: Serving,
     pub(super) publisher: Arc<ListPublisher>,
     pub(super) config: Arc<ControllerConfig>,
+    pub(super) certificates: Certificates,
 }
 
 impl Sessions {
@@ -129,6 +132,7 @@ impl Sessions {
         if count_only {
             return SessionsResponse {
                 conditions: self.serving.conditions(),
+                notes: self.certificates.notes.next(),
                 services: services::to_wire(&self.config.services),
                 ..own
             };
@@ -207,4 +211,11 @@ pub(super) fn members(state: &ClusterState) -> Vec<ControllerId> {
     applied
         .map(|applied| applied.membership.members().map(|member| member.id).collect())
         .unwrap_or_default()
+}
+
+/// How many registered routers meet a condition, and the first few; `None` if there are none.
+pub(super) fn those(registered: &RouterTable, meets: impl Fn(&RouterRecord<'_>) -> bool) -> Option<(usize, String)> {
+    let mut all = registered.iter().filter(meets);
+    let first: Vec<_> = all.by_ref().take(EXAMPLES).map(|record| record.router).collect();
+    (!first.is_empty()).then(|| (first.len() + all.count(), first.join(", ")))
 }

@@ -4,6 +4,7 @@
 //! name depends on the message: see [`Caller::may_speak_for_router`], and `raft::identity` for headers between
 //! controllers.
 
+use super::certificates::Lapsed;
 use super::ids::{ControllerId, RouterId};
 use super::principal::{Principal, Role};
 
@@ -18,6 +19,8 @@ pub enum Caller {
     Anonymous,
     /// TLS with a verified certificate: its identity and its issue time in seconds since 1970.
     Verified(Principal, u64),
+    /// TLS with a router's certificate that has expired, or whose issuer was replaced. It has no role.
+    Lapsed(Box<Lapsed>),
 }
 
 /// Identifies a certificate. A router can have several, and a ban may reject only the older ones.
@@ -38,7 +41,7 @@ impl Caller {
                 role: principal.role.clone(),
                 made_s: *made_s,
             }),
-            Self::Plain | Self::Local(_) | Self::Anonymous => None,
+            Self::Plain | Self::Local(_) | Self::Anonymous | Self::Lapsed(_) => None,
         }
     }
 
@@ -47,7 +50,7 @@ impl Caller {
     pub const fn role(&self) -> Option<&Role> {
         match self {
             Self::Verified(principal, _) => Some(&principal.role),
-            Self::Plain | Self::Local(_) | Self::Anonymous => None,
+            Self::Plain | Self::Local(_) | Self::Anonymous | Self::Lapsed(_) => None,
         }
     }
 
@@ -56,8 +59,14 @@ impl Caller {
     pub const fn made_s(&self) -> Option<u64> {
         match self {
             Self::Verified(_, made_s) => Some(*made_s),
-            Self::Plain | Self::Local(_) | Self::Anonymous => None,
+            Self::Plain | Self::Local(_) | Self::Anonymous | Self::Lapsed(_) => None,
         }
+    }
+
+    /// Whether it came over TLS without a valid certificate.
+    #[must_use]
+    pub const fn is_stranger(&self) -> bool {
+        matches!(self, Self::Anonymous | Self::Lapsed(_))
     }
 
     /// Whether the caller may send messages in the name of this router.
@@ -100,6 +109,7 @@ impl std::fmt::Display for Caller {
             Self::Local(uid) => write!(f, "uid {uid}"),
             Self::Anonymous => f.write_str("a caller without a certificate"),
             Self::Verified(principal, _) => principal.fmt(f),
+            Self::Lapsed(lapsed) => write!(f, "router {} with a lapsed certificate", lapsed.router),
         }
     }
 }
@@ -124,6 +134,9 @@ pub enum Access {
     Viewer,
 }
 
+/// The only RPC for routers that a lapsed certificate may call.
+const RENEW: &str = "/pilothouse.enrolment.v1.Enrolment/Renew";
+
 /// Every RPC and its access rule.
 pub const TABLE: &[(&str, Access)] = &[
     ("/pilothouse.router.v1.RouterControl/Register", Access::Router),
@@ -131,7 +144,7 @@ pub const TABLE: &[(&str, Access)] = &[
     ("/pilothouse.router.v1.RouterControl/Watch", Access::Router),
     ("/pilothouse.enrolment.v1.Enrolment/Trust", Access::Anyone),
     ("/pilothouse.enrolment.v1.Enrolment/Enroll", Access::Anyone),
-    ("/pilothouse.enrolment.v1.Enrolment/Renew", Access::Router),
+    (RENEW, Access::Router),
     ("/pilothouse.peer.v1.RaftPeer/Identify", Access::Controller),
     ("/pilothouse.peer.v1.RaftPeer/Enlist", Access::Controller),
     ("/pilothouse.peer.v1.RaftPeer/Append", Access::Controller),
@@ -177,6 +190,7 @@ pub const TABLE: &[(&str, Access)] = &[
     ("/pilothouse.admin.v1.Admin/MoveSessions", Access::Admin),
     ("/pilothouse.admin.v1.Admin/RevokeToken", Access::Admin),
     ("/pilothouse.admin.v1.Admin/SetLogFilter", Access::Admin),
+    ("/pilothouse.admin.v1.Admin/InstallCertificates", Access::Admin),
     ("/grpc.health.v1.Health/Check", Access::Anyone),
     ("/grpc.health.v1.Health/Watch", Access::Identified),
     (
@@ -224,6 +238,9 @@ pub enum Denial {
     /// The controller has not joined the cluster yet.
     #[error("this controller is not a member of the cluster yet")]
     NotAMember,
+    /// The certificate is good for its renewal alone.
+    #[error("this certificate has expired, or its issuer was replaced")]
+    Lapsed,
 }
 
 impl Denial {
@@ -244,6 +261,7 @@ impl Denial {
             Self::WrongRole(_) => "use a certificate of the right role, or another port",
             Self::Retired => "add it again as a new controller, under a new id and with a new certificate",
             Self::NotAMember => "add it with `pilothouse cluster add`",
+            Self::Lapsed => "a router with renew_certificate = true renews it by itself; enroll any other again",
             Self::Banned => {
                 "another operator can lift the ban: `pilothouse routers unban` or `pilothouse admins unban`"
             }
@@ -280,6 +298,9 @@ pub struct IdentityStatus {
 
 /// Decides whether a caller may call an RPC.
 pub fn judge(path: &str, caller: &Caller, status: IdentityStatus) -> Result<Access, Denial> {
+    if matches!(caller, Caller::Lapsed(_)) && path == RENEW {
+        return Ok(Access::Router);
+    }
     grant(access(path).ok_or(Denial::Unknown)?, caller, status)
 }
 
@@ -298,6 +319,7 @@ pub fn grant(access: Access, caller: &Caller, status: IdentityStatus) -> Result<
         (Access::Anyone, _) | (_, Caller::Plain) => return Ok(access),
         (Access::Identified | Access::Admin | Access::Viewer, Caller::Local(_)) => return Ok(access),
         (_, Caller::Anonymous) => return Err(Denial::NoCertificate),
+        (_, Caller::Lapsed(_)) => return Err(Denial::Lapsed),
         (_, Caller::Local(_)) => return Err(Denial::WrongRole(access)),
         (_, Caller::Verified(principal, _)) => &principal.role,
     };
@@ -389,6 +411,16 @@ mod tests {
                 judge(path, &verified("spiffe://x/router/r"), replaced),
                 Err(Denial::Replaced)
             );
+        }
+    }
+
+    #[test]
+    fn lapsed_certificate_adds_only_its_renewal_to_what_anyone_may_call() {
+        let certificate = crate::certificates::RouterCertificate::new([1; 32], 1, 2, 3);
+        let lapsed = Caller::Lapsed(Lapsed::new(RouterId::new("r").unwrap(), certificate, false).into());
+        for (path, access) in TABLE {
+            let is_allowed = judge(path, &lapsed, IdentityStatus::default()).is_ok();
+            assert_eq!(is_allowed, *access == Access::Anyone || *path == RENEW, "{path}");
         }
     }
 

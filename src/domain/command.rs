@@ -3,9 +3,11 @@
 //! Membership changes are not commands: they are Raft's own membership entries. The storage format defines how a
 //! command is encoded.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use super::certificates::RouterNotes;
 use super::controller_list::ClusterIdentity;
 use super::feature::{Announcement, FeatureLevel, SOFTWARE_VERSION_BYTES_MAX};
 use super::ids::{AdminId, BootId, ControllerId, RouterId, TokenId};
@@ -82,6 +84,8 @@ pub enum Change {
     },
     /// Deletes a join token.
     RevokeToken(TokenId),
+    /// Merges observations into the records of those routers that are registered.
+    NoteRouters(BTreeMap<RouterId, RouterNotes>),
 }
 
 impl Change {
@@ -98,6 +102,7 @@ impl Change {
             Self::Raise(level) => level.raised_by(),
             Self::ResetTime { .. } => FeatureLevel::FOUR,
             Self::BanAdmin { .. } => FeatureLevel::FIVE,
+            Self::NoteRouters(_) => FeatureLevel::SEVEN,
         }
     }
 }
@@ -335,6 +340,7 @@ impl fmt::Display for Change {
             } => write!(f, "drain controller {controller}"),
             Self::Drain { controller, .. } => write!(f, "undrain controller {controller}"),
             Self::RevokeToken(id) => write!(f, "revoke token {id}"),
+            Self::NoteRouters(routers) => write!(f, "note observations of {} routers", routers.len()),
         }
     }
 }

@@ -33,7 +33,8 @@ impl FeatureLevel {
     pub const FIVE: Self = Self(NonZeroU32::MIN.saturating_add(4));
     /// Zones and maintenance of controllers; join tokens for several routers, and their revocation.
     pub const SIX: Self = Self(NonZeroU32::MIN.saturating_add(5));
-    /// Membership entries and lists state the members' services, and which members are drained.
+    /// Membership entries and lists state the members' services, and which members are drained. The records of
+    /// routers have notes on their certificates.
     pub const SEVEN: Self = Self(NonZeroU32::MIN.saturating_add(6));
     /// The newest level that this build can read.
     pub const SUPPORTED: Self = Self::SEVEN;

@@ -37,6 +37,7 @@
 //! | [`starts`] | Does a controller run on its latest data, or on an older copy of its disk? |
 //! | [`feature`] | Which formats can every member read? |
 //! | [`token`] | Which client without a certificate may request one? |
+//! | [`certificates`] | Which certificate does a router have, and can it still return with it? |
 //! | [`command`] | What can a log entry change? |
 //! | [`state`] | Is a log entry accepted, and what is the state after it? |
 //!
@@ -68,6 +69,7 @@
 
 pub mod acceptance;
 pub mod access;
+pub mod certificates;
 pub mod clocks;
 pub mod command;
 pub mod controller_list;

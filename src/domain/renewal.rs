@@ -1,4 +1,4 @@
-//! When a certificate is renewed.
+//! When a certificate is renewed, whether its successor is put to use, and which time a router goes by.
 //!
 //! SPIRE's agents renew halfway through the lifetime. Here renewals are also spread over a tenth of the lifetime,
 //! because a fleet is often enrolled within an hour. The caller passes in time and random numbers.
@@ -12,6 +12,9 @@ const PAUSE_LEAST: Duration = Duration::from_secs(1);
 
 /// Longest pause between two renewals of a router whose clock is ahead.
 const CLOCK_AHEAD_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A clock that is off by no more than this many seconds counts as right: certificates are back-dated by as much.
+const CLOCK_TOLERANCE_S: u64 = 5 * 60;
 
 /// When to renew a certificate, in seconds since 1970: after 40 to 50 percent of its lifetime. The caller draws
 /// `random` uniformly from all of `u32`. A certificate that ends before it begins is due at its beginning.
@@ -46,6 +49,32 @@ pub fn pause_max(usual: Duration, not_after: i64, now: i64) -> Duration {
 pub fn pause_if_clock_is_ahead(issued: i64, not_after: i64, now: i64) -> Option<Duration> {
     let is_ahead = now.saturating_sub(issued) > not_after.saturating_sub(issued) / 4;
     is_ahead.then(|| pause_max(CLOCK_AHEAD_PAUSE, not_after, issued))
+}
+
+/// Whether a new certificate replaces the present one, given how many controllers accept it and how many reject only
+/// the new one. One controller can neither prevent that, nor pass its own certificate off, unless `one_suffices`.
+#[must_use]
+pub const fn passes_trial(accepted: usize, rejected: usize, one_suffices: bool) -> bool {
+    accepted > rejected && (accepted > 1 || one_suffices)
+}
+
+/// The seconds to add to the own clock, from how far the clocks of different controllers are ahead of it; `None` if
+/// they do not settle that. One controller cannot set the time, unless `one_suffices`.
+#[must_use]
+pub fn clock_correction(ahead_s: &[i64], one_suffices: bool) -> Option<i64> {
+    let mut sorted = ahead_s.to_vec();
+    sorted.sort_unstable();
+    let agreed = match sorted[..] {
+        [only] if one_suffices => only,
+        _ => sorted.windows(2).find(|two| !clocks_differ(two[0], two[1]))?[0],
+    };
+    Some(if clocks_differ(agreed, 0) { agreed } else { 0 })
+}
+
+/// Whether two clocks, or two corrections, differ by enough to matter for certificates.
+#[must_use]
+pub const fn clocks_differ(one_s: i64, other_s: i64) -> bool {
+    one_s.abs_diff(other_s) > CLOCK_TOLERANCE_S
 }
 
 #[cfg(test)]
@@ -89,6 +118,18 @@ mod tests {
             [Some(Duration::from_hours(24)); 4]
         );
         assert_eq!(pause_if_clock_is_ahead(0, 3_600, 3_000), Some(Duration::from_secs(360)));
+    }
+
+    #[test]
+    fn one_controller_neither_decides_a_trial_nor_sets_the_time() {
+        let trials = [(2, 1), (1, 0), (1, 1), (1, 2), (0, 0)];
+        let passed = |one_suffices| trials.map(|(accepted, rejected)| passes_trial(accepted, rejected, one_suffices));
+        assert_eq!(passed(false), [true, false, false, false, false]);
+        assert_eq!(passed(true), [true, true, false, false, false]);
+        let reports: [&[i64]; 5] = [&[DAY, -DAY, DAY + 9], &[300, 299], &[DAY, 0], &[DAY], &[]];
+        let corrections = |one_suffices| reports.map(|reports| clock_correction(reports, one_suffices));
+        assert_eq!(corrections(false), [Some(DAY), Some(0), None, None, None]);
+        assert_eq!(corrections(true), [Some(DAY), Some(0), None, Some(DAY), None]);
     }
 
     proptest! {

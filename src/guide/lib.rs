@@ -36,7 +36,11 @@ pub mod upgrades {}
 #[doc = include_str!("recovery.md")]
 pub mod recovery {}
 
-/// Certificates, bans, and stolen keys.
+/// Renewal, new issuers, and your own CA.
+#[doc = include_str!("certificates.md")]
+pub mod certificates {}
+
+/// Roles, bans, and stolen keys.
 #[doc = include_str!("security.md")]
 pub mod security {}
 
@@ -111,8 +115,13 @@ pub const PAGES: &[Page] = &[
         text: include_str!("recovery.md"),
     },
     Page {
+        topic: "certificates",
+        about: "Renewal, new issuers, and your own CA",
+        text: include_str!("certificates.md"),
+    },
+    Page {
         topic: "security",
-        about: "Certificates, bans, and stolen keys",
+        about: "Roles, bans, and stolen keys",
         text: include_str!("security.md"),
     },
     Page {

@@ -7,7 +7,7 @@ const AS_JSON: &str = "admin.v1.StatusResponse admin.v1.View admin.v1.VoterSet a
     admin.v1.ListRoutersResponse admin.v1.RouterStatus admin.v1.RouterSummary admin.v1.RouterGroup admin.v1.ChangePlan \
     admin.v1.TokenStatus admin.v1.Inspection admin.v1.Probe admin.v1.Certificate admin.v1.EventsResponse admin.v1.Event \
     admin.v1.NotAsked router.v1.ReportedEvent router.v1.Fact router.v1.Diagnosis router.v1.Candidate \
-    router.v1.Service";
+    router.v1.Service admin.v1.RouterCertificate";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `schemas` links to `proto/`, so that the packaged crate contains these files.
@@ -41,6 +41,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".pilothouse.enrolment.v1.EnrollRequest",
             ".pilothouse.enrolment.v1.JoinToken",
             ".pilothouse.admin.v1.CreateTokenResponse",
+            ".pilothouse.admin.v1.InstallCertificatesRequest",
         ])
         .compile_fds(descriptors)?;
     Ok(())

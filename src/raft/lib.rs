@@ -76,6 +76,7 @@ mod threads;
 pub mod timekeeping;
 pub mod types;
 
+pub use codec::notes::{decode_notes, encode_notes};
 pub use errors::{ChangeError, Fatal, PeerError, ProposeError, StartError};
 pub use identity::Identity;
 pub use level_trial::STATE_HASH_TIMEOUT;

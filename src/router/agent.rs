@@ -140,6 +140,7 @@ impl Agent {
         if config.output != Output::default() {
             telemetry.applied(Default::default());
         }
+        telemetry.upkeep.lock().anchors = config.renew_certificate.then_some(0);
         let published = PublishedState::default();
         let (lists, status) = (published.lists.subscribe(), telemetry.status());
         let stop = CancellationToken::new();
@@ -177,10 +178,8 @@ impl Agent {
         // Wait for the first start, so that the saved list is published when this function returns.
         let tasks = runtime.start_parts(opened).await;
         outputs::start(&runtime.config, &lists, &side_tasks, &runtime.telemetry, &mut registry);
-        if runtime.config.renew_certificate {
-            let renewer = runtime.certificate_renewer(credentials);
-            side_tasks.spawn("renewal", move || renewer.clone().run());
-        }
+        let renewer = runtime.certificate_renewer(credentials);
+        side_tasks.spawn("renewal", move || renewer.clone().run());
         let zone = runtime.config.zone.clone();
         let task = Some(tokio::spawn(runtime.supervise(tasks)));
         Ok(Self {
@@ -394,9 +393,8 @@ impl AgentRuntime {
         CertificateRenewer {
             credentials,
             known: self.published.known.subscribe(),
-            status: self.telemetry.status(),
-            events: self.telemetry.events.clone(),
-            metrics: self.telemetry.metrics.clone(),
+            telemetry: self.telemetry.clone(),
+            renews: self.config.renew_certificate,
             random: self.parts.random.clone(),
         }
     }

@@ -40,6 +40,7 @@ mod fixtures;
 mod http;
 pub mod keeper;
 pub mod list_store;
+mod mailbox;
 pub mod metrics;
 mod outage_alarm;
 pub mod outputs;

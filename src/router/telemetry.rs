@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use super::mailbox::Mailbox;
 use super::metrics::Metrics;
 use super::status::AgentStatus;
 use pilothouse_ops::events::Events;
@@ -19,6 +20,8 @@ pub struct Telemetry {
     status: Arc<watch::Sender<AgentStatus>>,
     /// What the sessions report about the outputs; `None` if there are none.
     pub(super) outputs: watch::Sender<Option<Outputs>>,
+    /// What the sessions have heard about certificates, and what they report.
+    pub(super) upkeep: Arc<parking_lot::Mutex<Mailbox>>,
 }
 
 impl Telemetry {
@@ -31,6 +34,7 @@ impl Telemetry {
             metrics,
             status: Arc::new(watch::Sender::new(blank)),
             outputs: watch::Sender::default(),
+            upkeep: Arc::default(),
         }
     }
 

@@ -99,6 +99,8 @@ pub enum EnrolmentError {
     NoLeader { waited_s: u64 },
     #[error("the certificate could not be issued: {reason}")]
     NotSigned { reason: String },
+    #[error(transparent)]
+    NoGrace(#[from] pilothouse_domain::certificates::GraceRefusal),
 }
 
 impl EnrolmentError {
@@ -115,6 +117,7 @@ impl EnrolmentError {
             Self::NotServing(_) => "not_serving",
             Self::NoLeader { .. } => "no_leader",
             Self::NotSigned { .. } => "not_signed",
+            Self::NoGrace(refusal) => refusal.code(),
         }
     }
 }
@@ -194,6 +197,9 @@ pub enum AdminError {
         routers: usize,
         examples: String,
     },
+    /// Certificate files stay as they were.
+    #[error("{reason}")]
+    NotInstalled { reason: String },
 }
 
 fn listed(blockers: &[Blocker]) -> String {

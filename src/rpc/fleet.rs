@@ -95,13 +95,25 @@ impl Groups {
 /// Counts routers. The caller adds the committed list, and which controller responds.
 #[must_use]
 pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
-    let (mut summary, mut groups) = (RouterSummary::default(), <[Groups; 7]>::default());
+    let (mut summary, mut groups) = (RouterSummary::default(), <[Groups; 8]>::default());
     let mut controllers = BTreeMap::<u64, Groups>::new();
-    let [states, lists, refusals, sources, software, protocols, conditions] = &mut groups;
+    let [
+        states,
+        lists,
+        refusals,
+        sources,
+        software,
+        protocols,
+        conditions,
+        certificates,
+    ] = &mut groups;
     for router in routers {
         let state = RouterState::of(&router);
         summary.total += 1;
         states.add(state.as_str(), &router);
+        if let Some(certificate) = &router.certificate {
+            certificates.add(&certificate.state, &router);
+        }
         match state {
             RouterState::Disconnected | RouterState::Banned => continue,
             RouterState::Current => summary.current += 1,
@@ -137,6 +149,7 @@ pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
         by_software,
         by_protocol,
         by_condition,
+        by_certificate,
     ] = groups.map(Groups::by_size);
     RouterSummary {
         by_state,
@@ -146,6 +159,7 @@ pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
         by_software,
         by_protocol,
         by_condition,
+        by_certificate,
         ..summary
     }
 }

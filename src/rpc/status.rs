@@ -10,6 +10,7 @@ use tonic::{Code, Status};
 
 use super::convert::InvalidRequest;
 use super::errors::{AdminError, EnrolmentError, ForwardedError, NotServing, RegisterError};
+use pilothouse_domain::certificates::GraceRefusal;
 use pilothouse_domain::command::RegistrationRefusal;
 use pilothouse_domain::negotiation::Incompatible;
 use pilothouse_domain::upgrade::Blocker;
@@ -212,6 +213,7 @@ impl From<EnrolmentError> for Status {
         match error {
             EnrolmentError::Invalid { .. } => refusal(Code::InvalidArgument, code, message, ""),
             EnrolmentError::Refused(why) => refusal(Code::PermissionDenied, why.public_code(), message, why.hint()),
+            EnrolmentError::NoGrace(_) => refusal(Code::PermissionDenied, code, message, GraceRefusal::HINT),
             EnrolmentError::TooOften { retry_after_ms, .. } => temporary_refusal(code, &message, retry_after_ms),
             EnrolmentError::NoIssuer => refusal(
                 Code::FailedPrecondition,
@@ -274,6 +276,7 @@ impl From<AdminError> for Status {
             AdminError::Command(why) => (FailedPrecondition, why.code(), why.hint()),
             AdminError::Token(why) => (FailedPrecondition, why.code(), why.hint()),
             AdminError::NoTrust => (FailedPrecondition, "no_trust", NO_TRUST),
+            AdminError::NotInstalled { .. } => (FailedPrecondition, "not_installed", ""),
             AdminError::Invalid { .. } => (InvalidArgument, "invalid", ""),
             AdminError::NoLeader => (
                 Unavailable,

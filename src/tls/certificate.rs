@@ -6,7 +6,7 @@ use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Name};
 
-use super::authority::CLOCK_SKEW;
+use super::authority::{CLOCK_SKEW, parsed};
 use super::validity::Validity;
 use pilothouse_domain::principal::{InvalidPrincipal, Principal};
 use pilothouse_domain::text::excerpt;
@@ -68,8 +68,7 @@ impl Leaf {
     /// The time for verifying others, if the own clock shows `clock`. It is wrong if it is before the start of the own
     /// certificate: a device without a battery starts in 1970, when no controller is valid yet.
     pub(super) fn present(&self, clock: UnixTime) -> UnixTime {
-        let begins = Duration::from_secs(u64::try_from(self.not_before).unwrap_or(0));
-        clock.max(UnixTime::since_unix_epoch(begins))
+        clock.max(unix_time(self.not_before))
     }
 }
 
@@ -136,6 +135,24 @@ pub(super) fn allows_clients(der: &[u8]) -> bool {
     certificate
         .extended_key_usage()
         .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.client_auth))
+}
+
+/// Whether `issuer` is a CA whose key has signed `certificate` (both DER).
+pub(super) fn has_signed(issuer: &[u8], certificate: &[u8]) -> bool {
+    parsed(issuer)
+        .zip(parsed(certificate))
+        .is_some_and(|(issuer, certificate)| {
+            issuer.is_ca() && certificate.verify_signature(Some(issuer.public_key())).is_ok()
+        })
+}
+
+/// When a certificate (DER) becomes valid, in Unix seconds; 0 if it is not readable.
+pub(super) fn since_s(der: &[u8]) -> u64 {
+    validity(der).map_or(0, |valid| valid.not_before.try_into().unwrap_or(0))
+}
+
+pub(super) fn unix_time(seconds: i64) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_secs(seconds.try_into().unwrap_or(0)))
 }
 
 /// The validity of any certificate (DER); `None` if it is not readable.

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::credentials::Credentials;
 use super::security::Security;
-use super::store::{Reload, unix_now};
+use super::store::Reload;
 use super::validity::{Expiry, Validity};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 
@@ -19,10 +19,11 @@ struct CertificateLabel {
     certificate: &'static str,
 }
 
-/// The metric `pilothouse_certificate_not_after_timestamp_seconds`, by certificate file.
+/// The start and the end of each certificate file.
 #[derive(Debug, Clone, Default)]
 pub struct CertificateMetrics {
     not_after: Family<CertificateLabel, Gauge>,
+    not_before: Family<CertificateLabel, Gauge>,
 }
 
 impl CertificateMetrics {
@@ -32,17 +33,22 @@ impl CertificateMetrics {
         let metrics = Self::default();
         registry.register(
             "pilothouse_certificate_not_after_timestamp_seconds",
-            "When the certificates of a file end, the first of each",
+            "When a certificate file stops being of use",
             metrics.not_after.clone(),
+        );
+        registry.register(
+            "pilothouse_certificate_not_before_timestamp_seconds",
+            "When the certificate that ends then became valid",
+            metrics.not_before.clone(),
         );
         metrics
     }
 
     fn set(&self, validities: &[(&'static str, Validity)]) {
         for (certificate, validity) in validities {
-            self.not_after
-                .get_or_create(&CertificateLabel { certificate })
-                .set(validity.not_after);
+            let label = CertificateLabel { certificate };
+            self.not_after.get_or_create(&label).set(validity.not_after);
+            self.not_before.get_or_create(&label).set(validity.not_before);
         }
     }
 }
@@ -51,19 +57,19 @@ impl CertificateMetrics {
 pub async fn follow(security: Security, events: Events, metrics: CertificateMetrics, stop: CancellationToken) {
     let Some(store) = security.store() else { return };
     let mut reported = ReportedExpiry::default();
-    reported.update(&store.current(), &events, &metrics);
+    reported.update(&store.current(), store.clock_s(), &events, &metrics);
     store
         .follow(stop, |reload| match reload {
             Reload::Replaced(credentials) => {
                 let principal = credentials.leaf().principal.to_string();
                 events.raise(Event::CertificateReplaced { principal });
                 events.resolve(Kind::CertificateUnusable, &Subject::Itself);
-                reported.update(&credentials, &events, &metrics);
+                reported.update(&credentials, store.clock_s(), &events, &metrics);
             }
             // This also covers a restore of the earlier files.
             Reload::Unchanged(credentials) => {
                 events.resolve(Kind::CertificateUnusable, &Subject::Itself);
-                reported.update(&credentials, &events, &metrics);
+                reported.update(&credentials, store.clock_s(), &events, &metrics);
             }
             Reload::Failed(why) => {
                 let message = format!("{why}; the earlier ones stay in use");
@@ -78,10 +84,10 @@ pub async fn follow(security: Security, events: Events, metrics: CertificateMetr
 struct ReportedExpiry(BTreeMap<&'static str, Expiry>);
 
 impl ReportedExpiry {
-    fn update(&mut self, credentials: &Credentials, events: &Events, metrics: &CertificateMetrics) {
+    fn update(&mut self, credentials: &Credentials, now_s: i64, events: &Events, metrics: &CertificateMetrics) {
         metrics.set(credentials.validities());
         for (certificate, validity) in credentials.validities() {
-            let now = validity.expiry(unix_now());
+            let now = validity.expiry(now_s);
             let before = self.0.insert(certificate, now);
             if now == Expiry::Far {
                 events.resolve(

@@ -1,26 +1,28 @@
 //! Certificate, key and trust anchors of one process. They are loaded and checked together, and used only if all of
 //! them fit.
 
+mod own_chain;
 mod pem_files;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{ClientConfig, ServerConfig};
 
-pub(super) use self::pem_files::certificates;
 pub use self::pem_files::{ANCHORS_MAX, CredentialsError, FILE_BYTES_MAX};
+pub(super) use self::pem_files::{certificates, read};
 
-use self::pem_files::{anchors, key, read, read_key, store};
+use self::own_chain::OwnChain;
+use self::pem_files::{anchors, key, read_key, store};
 use super::authority::{Issuer, PrivateKey};
-use super::certificate::{Leaf, allows_clients, read_leaf, validity};
+use super::certificate::{Leaf, read_leaf};
 use super::handshake::{HandshakeConfigs, ListenerKind};
+use super::rotation::{RouterIssuers, Statement};
 use super::validity::Validity;
 use super::verify::TrustAnchors;
 use pilothouse_domain::principal::{RoleKind, TrustDomain};
@@ -59,37 +61,6 @@ impl CredentialFiles {
     }
 }
 
-/// Checks that controllers with the same trust anchors would accept this certificate. Otherwise only their
-/// logs would say why it cannot join. Ignores expiry: the check runs at the last second of the certificate's validity.
-fn check_accepted_by_peers(
-    chain: &[CertificateDer<'_>],
-    leaf: &Leaf,
-    anchors: &TrustAnchors,
-    files: &CredentialFiles,
-) -> Result<(), CredentialsError> {
-    if !allows_clients(&chain[0]) {
-        let reason = "would be rejected by every controller: its extended key usage lacks clientAuth".to_owned();
-        return Err(CredentialsError::Content {
-            path: files.certificate.clone(),
-            reason,
-        });
-    }
-    // Only controllers have the trust anchors of their own role.
-    if files.expected != RoleKind::Controller {
-        return Ok(());
-    }
-    let valid = Duration::from_secs(u64::try_from(leaf.not_after).unwrap_or(0).saturating_sub(1));
-    let verified = anchors.controller(&chain[0], &chain[1..], UnixTime::since_unix_epoch(valid));
-    verified.map(drop).map_err(|why| {
-        let anchors = files.ca_controllers.display();
-        let reason = format!("would be rejected by every other controller that trusts {anchors}: {why}");
-        CredentialsError::Content {
-            path: files.certificate.clone(),
-            reason,
-        }
-    })
-}
-
 /// Certificate chain, private key and trust anchors, with the rustls configurations made of them.
 #[derive(Clone)]
 pub struct Credentials {
@@ -98,6 +69,9 @@ pub struct Credentials {
     anchors: TrustAnchors,
     anchor_certificates: Vec<CertificateDer<'static>>,
     validities: Vec<(&'static str, Validity)>,
+    pub(super) statement: Option<Arc<Statement>>,
+    /// The number of that statement, unless the anchors were changed by hand since, and the start of the router issuer.
+    offered: (u64, u64),
     router_issuer: Option<(String, zeroize::Zeroizing<String>)>,
     configs: HandshakeConfigs,
     key: Arc<CertifiedKey>,
@@ -141,22 +115,19 @@ impl Credentials {
         let key = certified_key(files, &chain, &provider)?;
 
         let controllers = anchors(&files.ca_controllers)?;
-        let roots = |path: &Option<PathBuf>| path.as_deref().map(|path| store(path, &anchors(path)?)).transpose();
-        let (routers, admins) = (roots(&files.ca_routers)?, roots(&files.ca_admins)?);
-        let trusted = store(&files.ca_controllers, &controllers)?;
-        let anchors = TrustAnchors::new(domain.clone(), &provider, trusted, routers, admins).map_err(|reason| {
-            CredentialsError::Content {
-                path: files.ca_controllers.clone(),
-                reason,
-            }
-        })?;
-        check_accepted_by_peers(&chain, &leaf, &anchors, files)?;
+        let statement = Statement::in_file(&read(&files.ca_controllers)?).map(Arc::new);
+        let anchors = trust_anchors(files, &domain, &controllers, statement.as_deref())?;
+        let own = OwnChain::new(&chain, &controllers);
+        own.check_accepted_by_peers(&anchors, files)?;
         let router_issuer = files
             .router_issuer
             .as_ref()
             .map(|paths| router_issuer(paths, &domain, files))
             .transpose()?;
-        let validities = validities(files, &leaf)?;
+        let validities = own.validities(files)?;
+        let issuer = router_issuer.as_ref().map_or("", |(certificate, _)| certificate);
+        let current = statement.as_ref().filter(|statement| statement.names(&controllers));
+        let offered = (current.map_or(0, |one| one.number()), crate::rotation::newest_s(issuer));
         let key = Arc::new(key);
         let configs = HandshakeConfigs::new(&provider, &anchors, &key).map_err(|why| CredentialsError::Content {
             path: at(),
@@ -168,6 +139,8 @@ impl Credentials {
             anchors,
             anchor_certificates: controllers,
             validities,
+            statement,
+            offered,
             router_issuer,
             configs,
             key,
@@ -216,8 +189,8 @@ impl Credentials {
         self.anchor_certificates.iter().map(AsRef::as_ref)
     }
 
-    /// The validity of each certificate file, by name. For a file with several certificates, that of the first one to
-    /// expire.
+    /// The validity of each certificate file, by name. A chain ends with its first certificate to end. Trust anchors end
+    /// with the one that the own chain depends on, or else with the last.
     pub fn validities(&self) -> &[(&'static str, Validity)] {
         &self.validities
     }
@@ -227,6 +200,21 @@ impl Credentials {
         self.router_issuer
             .as_ref()
             .map(|(certificate, key)| (certificate.as_str(), key.as_str()))
+    }
+
+    /// The number of the statement of anchors that this process passes on; 0 if there is none.
+    pub const fn offered_anchors(&self) -> u64 {
+        self.offered.0
+    }
+
+    /// When the issuer that signs routers here became valid, in Unix seconds; 0 if there is none.
+    pub const fn router_issuer_s(&self) -> u64 {
+        self.offered.1
+    }
+
+    /// The configuration of the router port if it admits lapsed certificates.
+    pub(super) fn server_with_grace(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.configs.with_grace)
     }
 
     pub(super) fn signing_key(&self) -> &dyn SigningKey {
@@ -354,23 +342,25 @@ fn router_issuer(
     Ok((pem, key))
 }
 
-fn validities(files: &CredentialFiles, leaf: &Leaf) -> Result<Vec<(&'static str, Validity)>, CredentialsError> {
-    let mut validities = vec![("certificate", leaf.validity())];
-    let others = [
-        ("ca-controllers", Some(&files.ca_controllers)),
-        ("ca-routers", files.ca_routers.as_ref()),
-        ("ca-admins", files.ca_admins.as_ref()),
-        (
-            "router-issuer",
-            files.router_issuer.as_ref().map(|(certificate, _)| certificate),
-        ),
-    ];
-    for (name, path) in others.into_iter().filter_map(|(name, path)| Some((name, path?))) {
-        let first = certificates(path)?
-            .iter()
-            .filter_map(|one| validity(one))
-            .min_by_key(|one| one.not_after);
-        validities.extend(first.map(|first| (name, first)));
+fn trust_anchors(
+    files: &CredentialFiles,
+    domain: &TrustDomain,
+    controllers: &[CertificateDer<'static>],
+    statement: Option<&Statement>,
+) -> Result<TrustAnchors, CredentialsError> {
+    let roots = |path: &Option<PathBuf>| path.as_deref().map(|path| store(path, &anchors(path)?)).transpose();
+    let (routers, admins) = (roots(&files.ca_routers)?, roots(&files.ca_admins)?);
+    let trusted = store(&files.ca_controllers, controllers)?;
+    let mut all =
+        TrustAnchors::new(domain.clone(), &crate::provider::ring(), trusted, routers, admins).map_err(|reason| {
+            CredentialsError::Content {
+                path: files.ca_controllers.clone(),
+                reason,
+            }
+        })?;
+    if let Some(path) = &files.ca_routers {
+        let former = statement.map_or("", |statement| &statement.anchors().former_routers);
+        all.router_issuers = Arc::new(RouterIssuers::new(&anchors(path)?, former));
     }
-    Ok(validities)
+    Ok(all)
 }

@@ -10,6 +10,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::sign::SigningKey;
 use rustls::{Error, SignatureScheme};
 
+use super::certificate::unix_time;
 use super::credentials::Credentials;
 use super::store::CredentialStore;
 use super::verify::VerifyError;
@@ -146,7 +147,7 @@ impl CredentialStore {
         endorsements: &[Endorsement],
     ) -> (BTreeSet<ControllerId>, Vec<(ControllerId, EndorsementError)>) {
         let credentials = self.current();
-        let now = credentials.leaf().present(UnixTime::now());
+        let now = unix_time(self.now_s());
         let (mut signers, mut rejected) = (BTreeSet::new(), Vec::new());
         for endorsement in endorsements {
             match credentials.verify_endorsement(list, endorsement, now) {

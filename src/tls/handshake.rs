@@ -53,6 +53,8 @@ impl ListenerKind {
 pub(super) struct HandshakeConfigs {
     /// In the order of [`ListenerKind`].
     pub(super) servers: Vec<Arc<ServerConfig>>,
+    /// That of the router port, if it admits lapsed certificates.
+    pub(super) with_grace: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,
     pub(super) http_client: Arc<ClientConfig>,
 }
@@ -63,7 +65,7 @@ impl HandshakeConfigs {
         anchors: &TrustAnchors,
         key: &Arc<CertifiedKey>,
     ) -> Result<Self, rustls::Error> {
-        let server = |listener| server_config(provider, anchors, key, listener);
+        let server = |listener| server_config(provider, anchors, key, listener, false);
         let servers = ListenerKind::VARIANTS
             .iter()
             .copied()
@@ -73,6 +75,7 @@ impl HandshakeConfigs {
         let http_client = Arc::new(http_client_config(&client));
         Ok(Self {
             servers,
+            with_grace: server_config(provider, anchors, key, ListenerKind::Router, true)?,
             client,
             http_client,
         })
@@ -85,11 +88,13 @@ fn server_config(
     anchors: &TrustAnchors,
     key: &Arc<CertifiedKey>,
     listener: ListenerKind,
+    has_grace: bool,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
     let clients = ClientVerifier {
         anchors: anchors.clone(),
         roles: listener.roles(),
         mandatory: listener.mandatory(),
+        has_grace,
     };
     // As strong as the key exchange, and processors have instructions for its hash, which most lack for SHA-384.
     let mut provider = CryptoProvider::clone(provider);
@@ -141,12 +146,16 @@ fn http_client_config(client: &ClientConfig) -> ClientConfig {
 
 /// Accepts any server certificate. Use it only where a forged answer does no harm, as in a liveness probe.
 pub(super) fn unverified_http_client_config(http_client: &ClientConfig) -> ClientConfig {
-    let algorithms = http_client.crypto_provider().signature_verification_algorithms;
-    let mut config = http_client.clone();
-    config.dangerous().set_certificate_verifier(Arc::new(ServerVerifier {
-        trust: ServerTrust::AnyCertificate,
-        algorithms,
-    }));
+    with_trust(http_client, ServerTrust::AnyCertificate)
+}
+
+/// The same client, with another rule for servers.
+pub(super) fn with_trust(client: &ClientConfig, trust: ServerTrust) -> ClientConfig {
+    let algorithms = client.crypto_provider().signature_verification_algorithms;
+    let mut config = client.clone();
+    config
+        .dangerous()
+        .set_certificate_verifier(Arc::new(ServerVerifier { trust, algorithms }));
     config
 }
 

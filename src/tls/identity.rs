@@ -17,6 +17,7 @@ use pilothouse_domain::principal::Principal;
 
 /// Other users cannot read the key.
 const DIR_MODE: u32 = 0o700;
+const NEXT_KEY: &str = "next-key.pem";
 
 /// How far the enrolment of a directory has come.
 #[derive(Debug)]
@@ -76,7 +77,11 @@ pub fn prepare(dir: &Path, principal: &Principal) -> Result<Enrolment, IdentityE
         source,
     };
     make_private(dir).map_err(directory)?;
-    let path = dir.join(file_names::KEY);
+    request_with(dir.join(file_names::KEY), principal).map(Enrolment::Requested)
+}
+
+/// A request for the key in this file, which is created if it is missing.
+fn request_with(path: PathBuf, principal: &Principal) -> Result<KeyAndRequest, IdentityError> {
     let unusable = |why| IdentityError::Key {
         path: path.clone(),
         why,
@@ -87,15 +92,44 @@ pub fn prepare(dir: &Path, principal: &Principal) -> Result<Enrolment, IdentityE
             if mode & 0o077 != 0 {
                 return Err(IdentityError::OpenKey { path, mode });
             }
-            Ok(Enrolment::Requested(
-                make_request_with_key(principal, &read_key(&path)?).map_err(unusable)?,
-            ))
+            make_request_with_key(principal, &read_key(&path)?).map_err(unusable)
         }
         Err(_) => {
             let request = make_request(principal).map_err(unusable)?;
             write_key(&path, &request.key)?;
-            Ok(Enrolment::Requested(request))
+            Ok(request)
         }
+    }
+}
+
+/// The next enrolment of a directory that has a certificate. Its files stay in use until the end.
+#[derive(Debug)]
+pub struct Replacement {
+    dir: PathBuf,
+    made: KeyAndRequest,
+}
+
+impl Replacement {
+    /// A new key waits in a file of its own, because a retry with the same token must use the same key.
+    pub fn prepare(dir: &Path, principal: &Principal, with_new_key: bool) -> Result<Self, IdentityError> {
+        let is_new = with_new_key || dir.join(NEXT_KEY).exists();
+        let made = request_with(dir.join(if is_new { NEXT_KEY } else { file_names::KEY }), principal)?;
+        Ok(Self { dir: dir.into(), made })
+    }
+
+    /// The certificate request (PKCS#10).
+    #[must_use]
+    pub fn request_der(&self) -> &[u8] {
+        &self.made.request_der
+    }
+
+    /// Writes what a controller has issued.
+    pub fn complete(self, certificate_pem: &str, ca_controllers_pem: &str) -> Result<(), FileError> {
+        write_key(&self.dir.join(file_names::KEY), &self.made.key)?;
+        complete(&self.dir, certificate_pem, ca_controllers_pem)?;
+        // If it stays, the next enrolment only keeps its key.
+        let _ = fs::remove_file(self.dir.join(NEXT_KEY));
+        Ok(())
     }
 }
 

@@ -11,6 +11,8 @@
 //! | [`bootstrap_trust`] | a client without a certificate that learns which issuers to trust |
 //! | [`identity`] | the key and certificate files of a node that is being enrolled |
 //! | [`renewal`] | replaces a certificate with a later one for the same key |
+//! | [`rotation`] | signed statements of trust anchors, their installation, and routers with lapsed certificates |
+//! | `pem` | reads PEM as editors and `cat` leave it |
 //! | [`security`] | transport security: every outgoing and incoming connection passes through it |
 //! | [`certificate_monitor`] | metrics and events about certificates that expire, change or cannot be loaded |
 //! | [`config`] | the `[tls]` table of every configuration file |
@@ -28,8 +30,10 @@ pub mod endorsement;
 pub mod enrol;
 mod handshake;
 pub mod identity;
+mod pem;
 mod provider;
 pub mod renewal;
+pub mod rotation;
 pub mod security;
 pub mod store;
 pub mod validity;

@@ -8,6 +8,7 @@ use super::authority::{
     FileError, RequestError, StagedCertificateFile, UnexpectedCertificate, check_issued, make_request_with_key,
     read_key, stage_certificates,
 };
+use super::certificate::{has_signed, since_s};
 use super::credentials::{CredentialFiles, Credentials, CredentialsError};
 use super::security::Security;
 use super::store::CredentialStore;
@@ -54,8 +55,10 @@ impl CredentialStore {
             certificate: staged.temporary().to_owned(),
             ..self.files().clone()
         };
-        let store = Self::open(files.clone())?;
-        if store.current().leaf().not_after <= self.current().leaf().not_after {
+        let mut store = Self::open(files.clone())?;
+        store.correction_s = self.correction_s.clone();
+        let (new, present) = (store.current(), self.current());
+        if new.leaf().not_after <= present.leaf().not_after && new.issuer_s() <= present.issuer_s() {
             return Err(RenewalError::NoLonger);
         }
         Ok(StagedCertificate {
@@ -71,19 +74,47 @@ impl CredentialStore {
     }
 }
 
+impl Credentials {
+    /// When the issuer of the certificate became valid, in Unix seconds. If the file lacks it, the leaf stands in.
+    #[must_use]
+    pub fn issuer_s(&self) -> u64 {
+        self.chain().take(2).last().map_or(0, since_s)
+    }
+}
+
 impl StagedCertificate {
+    /// As [`Credentials::issuer_s`], for the new certificate.
+    #[must_use]
+    pub fn issuer_s(&self) -> u64 {
+        self.security.store().map_or(0, |store| store.current().issuer_s())
+    }
+
+    /// Whether the issuer of the present certificate has signed the new one, or an issuer in the statement of anchors.
+    #[must_use]
+    pub fn has_known_issuer(&self) -> bool {
+        let (present, new) = (
+            self.replaces.current(),
+            self.security.store().map(CredentialStore::current),
+        );
+        let stated = present.statement.as_ref().map_or("", |one| &one.anchors().routers);
+        let stated = crate::pem::certificates(stated.as_bytes()).unwrap_or_default();
+        let signed = |issuer: &[u8], of: &Credentials| of.chain().next().is_some_and(|leaf| has_signed(issuer, leaf));
+        let own = present.chain().filter(|issuer| signed(issuer, &present));
+        let mut known = own.chain(stated.iter().map(AsRef::as_ref));
+        new.is_some_and(|new| known.any(|issuer| signed(issuer, &new)))
+    }
+
     /// Transport security with the new certificate, to try it before [`StagedCertificate::replace`].
     pub fn security(&self) -> Security {
         self.security.clone()
     }
 
-    /// Replaces the present certificate on disk. The reload of [`CredentialStore::follow`] then puts it to use.
-    /// After an error the present certificate stays.
+    /// Replaces the present certificate on disk, and puts the new one to use. After an error the present one stays.
     pub fn replace(self) -> Result<(), RenewalError> {
         // An operator may have replaced the key while the certificate was tried.
-        self.replaces
-            .tried
-            .send_replace(Some(Credentials::load(&self.files)?.leaf().clone()));
-        Ok(self.staged.switch()?)
+        let credentials = Credentials::load(&self.files)?;
+        self.staged.switch()?;
+        self.replaces.current.send_replace(credentials.into());
+        Ok(())
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, OtherError};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -21,6 +21,7 @@ use super::handshake::{ListenerKind, unverified_http_client_config};
 use super::store::CredentialStore;
 use super::verify::VerifyError;
 use pilothouse_domain::access::Caller;
+use pilothouse_domain::certificates::RouterCertificate;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::{Principal, Role};
@@ -90,7 +91,7 @@ impl Security {
         let handshake = match self {
             Self::Plain { off_loopback } => plain(*off_loopback, expected),
             Self::Bootstrap(bootstrap) => secured(bootstrap.0.clone(), to, expected),
-            Self::Tls(store) => secured(store.current().client(), to, expected),
+            Self::Tls(store) => secured(store.client(), to, expected),
         };
         self.connect(to, within, handshake).await
     }
@@ -162,6 +163,31 @@ impl Security {
                 Ok((Stream::Tls(Box::new(stream)), caller))
             }
         }
+    }
+
+    /// As [`Security::accept`] for the router port. Also returns the facts of a router's valid certificate. With
+    /// `has_grace`, a router whose certificate has lapsed passes as [`Caller::Lapsed`].
+    pub async fn accept_router(
+        &self,
+        stream: TcpStream,
+        has_grace: bool,
+    ) -> io::Result<(Stream, Caller, Option<RouterCertificate>)> {
+        let Self::Tls(store) = self else {
+            let (stream, caller) = self.accept(ListenerKind::Router, stream).await?;
+            return Ok((stream, caller, None));
+        };
+        stream.set_nodelay(true)?;
+        let credentials = store.current();
+        let config = match has_grace {
+            true => credentials.server_with_grace(),
+            false => credentials.server(ListenerKind::Router),
+        };
+        let stream = TlsStream::from(TlsAcceptor::from(config).accept(stream).await.map_err(readable)?);
+        let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let issuers = &credentials.anchors().router_issuers;
+        let identified = leaf.and_then(|leaf| issuers.identify(leaf, UnixTime::now().as_secs()));
+        let (caller, certificate) = identified.unwrap_or((Caller::Anonymous, None));
+        Ok((Stream::Tls(Box::new(stream)), caller, certificate))
     }
 }
 

@@ -5,15 +5,18 @@
 
 use std::io::Read;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
+use rustls::ClientConfig;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::authority::PrivateKey;
-use super::certificate::Leaf;
 use super::credentials::{CredentialFiles, Credentials, CredentialsError, FILE_BYTES_MAX};
+use super::handshake::with_trust;
+use super::verify::ServerTrust;
 use pilothouse_ops::events::since_1970;
 use pilothouse_ops::files::open_regular;
 
@@ -29,9 +32,11 @@ pub struct CredentialStore {
     files: Arc<CredentialFiles>,
     /// Hash of the files, taken before they were first loaded.
     first: [u8; 32],
-    current: Arc<watch::Sender<Arc<Credentials>>>,
-    /// A renewed certificate that a controller has accepted. It is valid, whatever this host's clock shows.
-    pub(super) tried: watch::Sender<Option<Leaf>>,
+    pub(super) current: Arc<watch::Sender<Arc<Credentials>>>,
+    /// Seconds by which the controllers are ahead of this host's clock.
+    pub(super) correction_s: Arc<AtomicI64>,
+    /// If set, any controller passes whose certificate was valid at some moment since then, in Unix seconds.
+    valid_since_s: Option<i64>,
 }
 
 /// Delay before files that do not fit together are loaded again.
@@ -57,7 +62,8 @@ impl CredentialStore {
             files: Arc::new(files),
             first,
             current: Arc::new(current),
-            tried: watch::Sender::new(None),
+            correction_s: Arc::default(),
+            valid_since_s: None,
         })
     }
 
@@ -88,6 +94,48 @@ impl CredentialStore {
 
     pub fn files(&self) -> &CredentialFiles {
         &self.files
+    }
+
+    /// Seconds that are added to this host's clock wherever certificates are judged.
+    pub fn correction_s(&self) -> i64 {
+        self.correction_s.load(Relaxed)
+    }
+
+    /// Sets that correction. The clock itself stays as it is.
+    pub fn correct_clock(&self, by_s: i64) {
+        self.correction_s.store(by_s, Relaxed);
+    }
+
+    /// The corrected clock, in Unix seconds.
+    pub fn clock_s(&self) -> i64 {
+        unix_now().saturating_add(self.correction_s())
+    }
+
+    /// The same, but never before the start of the own certificate.
+    pub fn now_s(&self) -> i64 {
+        self.clock_s().max(self.current().leaf().not_before)
+    }
+
+    /// The same credentials for a client that cannot rely on the time. It accepts a controller whose certificate was
+    /// valid at any moment since `since_s`, in Unix seconds.
+    #[must_use]
+    pub fn ignoring_the_clock(&self, since_s: i64) -> Self {
+        Self {
+            valid_since_s: Some(since_s),
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn client(&self) -> Arc<ClientConfig> {
+        let current = self.current();
+        let (from_s, until_s) = match self.valid_since_s {
+            Some(since_s) => (since_s, None),
+            None if self.correction_s() != 0 => (self.now_s(), Some(self.now_s())),
+            None => return current.client(),
+        };
+        let range = from_s..=until_s.unwrap_or(i64::MAX).max(from_s);
+        let trust = ServerTrust::ControllersWithin(current.anchors().clone(), range);
+        Arc::new(with_trust(&current.client(), trust))
     }
 
     /// Compares the files every [`POLL_INTERVAL`] until `stop`, and reports the result of each comparison.
@@ -142,7 +190,7 @@ impl CredentialStore {
 
     /// Rejects a certificate with another identity, because a running process cannot change its own, and an invalid one
     /// in place of a valid one. One that is not valid yet is loaded again until it is.
-    fn check_successor(&self, credentials: Credentials) -> Result<Credentials, String> {
+    pub(super) fn check_successor(&self, credentials: Credentials) -> Result<Credentials, String> {
         let (current, path) = (self.current(), self.files.certificate.display());
         let (used, new) = (current.leaf(), credentials.leaf());
         if new.principal != used.principal {
@@ -151,8 +199,8 @@ impl CredentialStore {
                 "{path}: the certificate belongs to {new}, but this process is {used}: restore its own certificate"
             ));
         }
-        let now = unix_now();
-        if (used.not_before..=used.not_after).contains(&now) && self.tried.borrow().as_ref() != Some(new) {
+        let now = self.clock_s();
+        if (used.not_before..=used.not_after).contains(&now) && used != new {
             if new.not_after < now {
                 return Err(format!("{path}: the certificate has expired: issue a new one"));
             }

@@ -4,6 +4,7 @@
 //! cannot sign a controller. The identity comes from the leaf, whose key the handshake verifies, never from another
 //! certificate of the chain. Host names are not compared: addresses change, identities do not (SPIFFE X.509-SVID).
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -17,7 +18,8 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer, X509Name};
 
-use super::certificate::{InvalidLeaf, common_name, issuer_name, read_leaf};
+use super::certificate::{InvalidLeaf, common_name, issuer_name, read_leaf, unix_time};
+use super::rotation::RouterIssuers;
 use pilothouse_domain::principal::{Principal, RoleKind, TrustDomain};
 
 /// Most certificates between a leaf and its trust anchor. Two are enough in practice.
@@ -72,6 +74,19 @@ fn chain_error(reason: &Error, issuers: &str) -> String {
             "no issuer trusted here signed it ({reason}; {issuers}): renew it with \
              `pilothouse pki renew`, or add its issuer here if it is new"
         ),
+        Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => "an issuer signs in a way that the TLS library cannot verify, such as with P-521, ECDSA with SHA-512, or \
+              SHA-1: use P-256 or P-384 with SHA-256 or SHA-384, Ed25519, or RSA"
+            .to_owned(),
+        Error::InvalidCertificate(CertificateError::Other(OtherError(other)))
+            if matches!(other.downcast_ref(), Some(webpki::Error::NameConstraintViolation)) =>
+        {
+            "an issuer has a name constraint that excludes it, or one on URIs, which the TLS library cannot check: use \
+             an issuer without it"
+                .to_owned()
+        }
         reason => reason.to_string(),
     }
 }
@@ -110,6 +125,7 @@ pub struct TrustAnchors {
     admins: Option<Arc<dyn ClientCertVerifier>>,
     controllers_as_clients: Arc<dyn ClientCertVerifier>,
     algorithms: WebPkiSupportedAlgorithms,
+    pub(super) router_issuers: Arc<RouterIssuers>,
 }
 
 impl TrustAnchors {
@@ -136,6 +152,7 @@ impl TrustAnchors {
             controllers_as_clients: as_clients(Arc::clone(&controllers))?,
             controllers,
             algorithms: provider.signature_verification_algorithms,
+            router_issuers: Arc::default(),
         })
     }
 
@@ -187,6 +204,21 @@ impl TrustAnchors {
         verified.map_err(|reason| untrusted(principal, reason, leaf, verifier))
     }
 
+    /// Whether this is a router's certificate that has lapsed, and that its issuer would have vouched for before.
+    fn has_lapsed(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>], now: UnixTime) -> bool {
+        let Some(lapsed) = self.router_issuers.lapsed(leaf, now.as_secs()) else {
+            return false;
+        };
+        let issuers = match lapsed.is_of_former_issuer {
+            true => &self.router_issuers.former_verifier,
+            false => &self.routers,
+        };
+        let then = now.min(unix_time(lapsed.certificate.not_after_s.cast_signed()));
+        let verifies =
+            |issuers: &Arc<dyn ClientCertVerifier>| issuers.verify_client_cert(leaf, intermediates, then).is_ok();
+        self.claimed(leaf, intermediates, &[RoleKind::Router]).is_ok() && issuers.as_ref().is_some_and(verifies)
+    }
+
     /// Whether the key of `leaf` made this signature. The caller has verified the leaf.
     pub(super) fn verify_signature(
         &self,
@@ -226,6 +258,8 @@ pub(super) struct ClientVerifier {
     pub(super) roles: &'static [RoleKind],
     /// Whether a client without a certificate is rejected.
     pub(super) mandatory: bool,
+    /// Whether routers with lapsed certificates pass. The caller must then ask [`RouterIssuers::lapsed`].
+    pub(super) has_grace: bool,
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -244,7 +278,12 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        Ok(self.anchors.client(leaf, intermediates, now, self.roles)?)
+        match self.anchors.client(leaf, intermediates, now, self.roles) {
+            Err(_) if self.has_grace && self.anchors.has_lapsed(leaf, intermediates, now) => {
+                Ok(ClientCertVerified::assertion())
+            }
+            verified => Ok(verified?),
+        }
     }
 
     fn verify_tls12_signature(
@@ -277,6 +316,8 @@ pub(super) enum ServerTrust {
     AnyCertificate,
     /// Controllers whose chain ends in these trust anchors.
     Controllers(TrustAnchors),
+    /// The same, if they are valid at some moment in this range of Unix seconds, whatever the clock shows.
+    ControllersWithin(TrustAnchors, RangeInclusive<i64>),
 }
 
 #[derive(Debug)]
@@ -294,8 +335,14 @@ impl ServerCertVerifier for ServerVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let ServerTrust::Controllers(anchors) = &self.trust {
-            anchors.controller(leaf, intermediates, now)?;
+        match &self.trust {
+            ServerTrust::AnyCertificate => {}
+            ServerTrust::Controllers(anchors) => _ = anchors.controller(leaf, intermediates, now)?,
+            ServerTrust::ControllersWithin(anchors, range) => {
+                let begins = read_leaf(leaf).map_or(0, |leaf| leaf.not_before);
+                let moment = unix_time(begins.clamp(*range.start(), *range.end()));
+                anchors.controller(leaf, intermediates, moment)?;
+            }
         }
         Ok(ServerCertVerified::assertion())
     }

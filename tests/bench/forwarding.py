@@ -50,10 +50,11 @@ def forwarding(cluster, seconds):
 def serve(cluster, port):
     folder = cluster.folder
     (folder / "large").write_bytes(bytes(LARGE_MIB << 20))
+    paths = "".join(f"{kind}_temp_path {folder}/tmp; " for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     (folder / "nginx.conf").write_text(
         f"daemon off; master_process off; pid {folder}/nginx.pid; events {{ worker_connections 12000; }}\n"
-        f"http {{ access_log off; sendfile on; keepalive_requests 100000000; server {{ listen 127.0.0.1:{port} backlog=4096;\n"
-        f"location = /large {{ root {folder}; }} location / {{ return 200 ok; }} }} }}"
+        f"http {{ access_log off; sendfile on; keepalive_requests 100000000; {paths}\n"
+        f"server {{ listen 127.0.0.1:{port} backlog=4096; location = /large {{ root {folder}; }} location / {{ return 200 ok; }} }} }}"
     )
     cluster.start_logged("nginx", ["nginx", "-e", "stderr", "-c", folder / "nginx.conf"])
 

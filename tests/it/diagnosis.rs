@@ -150,11 +150,14 @@ async fn log_filters_change_without_a_restart() {
 async fn a_bundle_has_what_the_live_controllers_know_and_no_secret() {
     let folder = tempfile::tempdir().unwrap();
     let backup = format!(
-        "[backup]\ndir = {:?}\nafter_save = \"false --password hunter2\"\n",
-        folder.path()
+        "[backup]\ndir = {:?}\nafter_save = \"false --password hunter2\"\n\
+         [alerts]\nurl = \"http://127.0.0.1:{}/hunter2\"\n",
+        folder.path(),
+        crate::support::ports::free_port()
     );
     let mut fleet = Fleet::found_by(PROGRAM.as_ref(), &(backup + &steady()), 3).await;
     fleet.controllers[0].1.says("backup.after_save for").await;
+    fleet.controllers[0].1.says("cannot post alerts").await;
     fleet.controllers[2].1.kill().await;
     let file = folder.path().join("debug.tar");
     let arguments = ["debug", "bundle", file.to_str().unwrap()];

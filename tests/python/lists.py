@@ -4,15 +4,18 @@ It does not know sessions or certificates.
 """
 
 import hashlib
+import time
 from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
 
-from endorsements import rank
+from endorsements import MAJORITY, SIGNERS_MIN, rank
 
 DOMAIN_TAG = "pilothouse.list.2"
 LIST_BYTES_MAX = 192 * 1024
 SHA256 = 1
+INDEX_JUMP_MAX = 2**32
+EPOCH_AHEAD_S_MAX = 365 * 86400
 
 
 class Refused(Exception):
@@ -30,6 +33,9 @@ class ControllerList:
     recovery: bytes = b""
     voter_sets: list = field(default_factory=list)
     rank: int = 0
+    # Of the last list that two signed, which may be this one.
+    cosigned: tuple = ()
+    retired: frozenset = frozenset()
 
     @property
     def voters(self):
@@ -49,7 +55,17 @@ def judge(messages, update, signers, held):
         raise Refused("undecodable") from why
     if not offered.addresses:
         raise Refused("empty")
-    return newer(offered, held) if held else offered
+    chosen = newer(offered, held) if held else offered
+    if chosen is offered and update.protocol != 1 and is_too_far_ahead(offered, held):
+        raise Refused("too_far_ahead")
+    return chosen
+
+
+def is_too_far_ahead(offered, held):
+    (epoch, index), (held_epoch, held_index) = offered.version, held.version if held else (0, 0)
+    if epoch == held_epoch:
+        return index - held_index > INDEX_JUMP_MAX
+    return epoch > max(held_epoch, time.time() + EPOCH_AHEAD_S_MAX)
 
 
 def flat(messages, encoded, digest, _signers, _held):
@@ -65,14 +81,20 @@ def structured(messages, encoded, digest, signers, held):
     if len(set(ids)) < len(ids):
         raise Refused("duplicate_controller")
     voter_sets = [set(voters.ids) for voters in listed.voter_sets]
+    version, last = (listed.version.epoch, listed.version.index), held or ControllerList((), [], b"")
+    signers = signers - last.retired
+    ranked = rank(voter_sets, signers, last.voters, last.rank)
+    is_cosigned = ranked == MAJORITY and len(signers) >= SIGNERS_MIN
     return ControllerList(
-        version=(listed.version.epoch, listed.version.index),
+        version=version,
         addresses=[endpoint for controller in listed.controllers for endpoint in controller.endpoints],
         digest=digest,
         cluster=listed.cluster_id,
         recovery=listed.recovery_id,
         voter_sets=voter_sets,
-        rank=rank(voter_sets, signers, held.voters, held.rank) if held else rank(voter_sets, signers),
+        rank=ranked,
+        cosigned=version if is_cosigned else last.cosigned,
+        retired=(last.retired | set(listed.retired_ids)) - set(ids) if is_cosigned else last.retired,
     )
 
 
@@ -80,7 +102,7 @@ def newer(offered, held):
     """Compares cluster and rank first. Versions matter only between lists of the same rank."""
     if offered.cluster != held.cluster:
         raise Refused("foreign_cluster")
-    if offered.rank > held.rank:
+    if offered.rank > held.rank or () < held.cosigned < min(held.version, offered.cosigned):
         return offered
     if (offered.version, offered.digest) == (held.version, held.digest):
         return held

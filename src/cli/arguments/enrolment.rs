@@ -56,7 +56,12 @@ pub struct RouterEnroll {
     /// Output file for the configuration; it is never overwritten [default: router.toml, next to the tls directory]
     #[arg(long, value_name = "FILE")]
     pub config_out: Option<PathBuf>,
-    /// Exit with 0 if the router has a certificate already, without using the token or the network
+    /// Replace the key and the certificate of an enrolled router, also while it runs; its configuration stays
+    ///
+    /// An expired certificate is replaced without this flag, for the same key.
+    #[arg(long, conflicts_with = "if_needed")]
+    pub again: bool,
+    /// Exit with 0 if the router has a certificate already; only if that has expired, try the token for 5 s
     ///
     /// For init containers and scripts that run at every start: a router must be able to start while all controllers
     /// are unreachable.

@@ -37,7 +37,7 @@ pub use diagnosis::{Check, DebugCommand};
 pub use enrolment::{ControllerJoin, Owner, RouterEnroll, RouterPrepare, SecretText};
 pub use events::{EventsArguments, MinSeverity};
 pub use health::Health;
-pub use pki::{PkiCluster, PkiCommand, PkiInit, PkiIssue, PkiRenew, PkiShow};
+pub use pki::{PkiCluster, PkiCommand, PkiInit, PkiIssue, PkiRenew, PkiRotate, PkiShow, RotationRisk};
 pub use routers::{Filter, RoutersCommand, Targets};
 pub use snapshot::{ControllerRecover, ControllerRestore, SnapshotCommand, SnapshotSave};
 pub use token::{TokenCommand, TokenCreate};

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use strum::VariantArray as _;
 
-use super::OutputFlag;
+use super::{OutputFlag, Reach};
 use crate::lifetimes::ISSUER_DAYS;
 use pilothouse_domain::principal::{RoleKind, TrustDomain};
 use pilothouse_tls::authority::plural;
@@ -44,6 +44,47 @@ pub enum PkiCommand {
     /// With `-o json`: `certificates` with `file`, `identity` (or null), `ca`, `issuer`, `from`, `until`, `days_left`,
     /// `sha256`, `dns`, `ips`.
     Show(PkiShow),
+    /// Renew the certificates of all controllers and your own when they are due, or replace an issuer
+    ///
+    /// Run it on the host of the authority, also from cron. It copies no file and restarts nothing, and can be repeated
+    /// after any interruption. With `-o json`: `changes`, `dry_run`. See `pilothouse help certificates`.
+    Rotate(Box<PkiRotate>),
+}
+
+/// `pki rotate`
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct PkiRotate {
+    /// Directory of the issuers
+    #[arg(long, value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Also replace the issuer of controllers, routers or admins, or complete its replacement
+    #[arg(long, value_name = "ROLES", value_parser = role_of_plural)]
+    pub issuer: Option<RoleKind>,
+    /// The key of that issuer was stolen: print what to install on which host, and change nothing
+    #[arg(long, requires = "issuer")]
+    pub stolen: bool,
+    /// Show what would be done, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Continue although this may happen (repeatable)
+    #[arg(long, value_name = "RISK", value_delimiter = ',')]
+    pub accept_risk: Vec<RotationRisk>,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}
+
+/// What `pki rotate` avoids unless it is told otherwise.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum RotationRisk {
+    /// Routers that depend on the old issuer are cut off
+    StrandRouters,
+    /// Other operators lose their access
+    LockOutAdmins,
+    /// A controller is believed although its certificate has expired
+    ExpiredControllers,
 }
 
 /// `pki init`
@@ -160,6 +201,6 @@ fn role_of_plural(text: &str) -> Result<RoleKind, &'static str> {
     RoleKind::VARIANTS
         .iter()
         .copied()
-        .find(|kind| plural(*kind) == text)
+        .find(|kind| plural(*kind) == text || kind.to_string() == text)
         .ok_or("give controllers, routers or admins")
 }

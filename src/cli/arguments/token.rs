@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::Reach;
+use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::ids::{RouterId, TokenId};
 use pilothouse_domain::principal::RoleKind;
 
@@ -47,9 +48,17 @@ pub struct TokenCreate {
     /// Lifetime of the token, from 1m to 30d, as in 90s, 15m, 12h, 7d
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
     pub ttl: Duration,
+    /// Router address under a name that will outlast the present controllers; it becomes a seed (repeatable)
+    #[arg(long = "seed", value_name = "https://NAME:PORT", value_parser = seed)]
+    pub seeds: Vec<Endpoint>,
     /// How to reach the cluster.
     #[command(flatten)]
     pub reach: Reach,
+}
+
+fn seed(text: &str) -> Result<Endpoint, &'static str> {
+    let seed = text.parse().ok().filter(|seed: &Endpoint| seed.scheme() == Scheme::Tls);
+    seed.ok_or("write it as in https://controllers.example.org:7002")
 }
 
 /// Parses a number with a unit, as in `15m`.

@@ -1,6 +1,8 @@
 //! `router enroll`: exchanges a join token for a certificate, writes a configuration and fetches the first list, using
 //! `router::enrolling`.
 
+mod again;
+
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -9,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use serde::Serialize;
 
 use super::new_config::{absolute, beside, refuse_existing, write_new};
-use crate::arguments::{Output, RouterEnroll};
+use crate::arguments::{Output, RouterEnroll, SecretText};
 use crate::config_layers::quoted;
 use crate::console::Console;
 use crate::exit::ExitStatus;
@@ -19,9 +21,11 @@ use crate::render::pki::instant;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::principal::{Principal, RoleKind};
 use pilothouse_domain::text::counted;
+use pilothouse_router::agent::AgentError;
 use pilothouse_router::config::{RouterConfig, RouterFile, SEEDS_MAX};
-use pilothouse_router::enrolling::first_list::first_list;
+use pilothouse_router::enrolling::first_list::{FirstListError, first_list, saved_list};
 use pilothouse_router::enrolling::{EnrollError, enroll as ask, principal};
+use pilothouse_router::list_store::OpenError;
 use pilothouse_router::status::HeldStatus;
 use pilothouse_rpc::join_token::{JOIN_TOKEN_CHARS_MAX, JoinToken};
 use pilothouse_tls::TlsFile;
@@ -52,11 +56,14 @@ struct RouterPaths {
 }
 
 pub(super) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<ExitStatus, Failure> {
-    if asked.if_needed && enrolled_before(asked, console)? {
+    if asked.if_needed && enrolled_before(asked, console).await? {
         return Ok(ExitStatus::Done);
     }
-    let mut token = token(asked)?;
-    match &asked.id {
+    let mut token = token(asked.token.clone(), asked.token_file.clone())?;
+    let places = places(asked)?;
+    let enrolled = identity::certificate_owner(&places.tls_dir).map_err(Failure::of)?;
+    let enrolled = enrolled.flatten().filter(|_| token.is_prefix);
+    match asked.id.as_ref().or(enrolled.as_ref().and_then(again::router_of)) {
         Some(id) => token.router = id.clone(),
         None if token.is_prefix => {
             return Err(Failure::usage("this token is for several routers").hint(format!(
@@ -67,17 +74,20 @@ pub(super) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
         None => {}
     }
     let principal = principal(&token).map_err(Failure::of)?;
-    let places = places(asked)?;
     // Find configuration errors before the token is used up.
     router_file(&token, &places, &[]).validate().map_err(Failure::of)?;
     let within = Duration::from_secs(asked.timeout.get().into());
-    let seeds = match identity::prepare(&places.tls_dir, &principal).map_err(Failure::of)? {
+    let enrolment = identity::prepare(&places.tls_dir, &principal).map_err(Failure::of)?;
+    let is_first = matches!(enrolment, Enrolment::Requested(_));
+    let seeds = match enrolment {
         Enrolment::Requested(made) => {
             refuse_existing(&places.config)?;
             certified(&token, &places, &made, within, console).await?
         }
+        Enrolment::Complete if asked.again || until(&identity::certificate(&places.tls_dir))? <= now() => {
+            again::replace(&token, &places.tls_dir, asked.again, within, console).await?
+        }
         Enrolment::Complete => {
-            still_good(&identity::certificate(&places.tls_dir))?;
             console.note(&format!(
                 "{} already exists: only the list is fetched, and the token is not used",
                 identity::certificate(&places.tls_dir).display()
@@ -86,7 +96,7 @@ pub(super) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
         }
     };
     let file = router_file(&token, &places, &seeds);
-    if seeds.is_empty() && places.config.exists() {
+    if !is_first && places.config.exists() {
         console.note(&format!(
             "{} already exists and stays unchanged",
             places.config.display()
@@ -95,13 +105,13 @@ pub(super) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
         write_new(&places.config, &text(&file)?)?;
     }
     let config = file.validate().map_err(Failure::of)?;
-    let held = listed(config, &places, within).await?;
+    let held = listed(config, &places, within, console).await?;
     report(&token, &principal, places, held, asked.output.output, console)?;
     Ok(ExitStatus::Done)
 }
 
 /// Whether the router has a certificate, even an expired one, because the router can still start from its saved list.
-fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool, Failure> {
+async fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool, Failure> {
     let RouterPaths { tls_dir, config, .. } = places(asked)?;
     let path = identity::certificate(&tls_dir);
     let owner = match identity::certificate_owner(&tls_dir).map_err(Failure::of)? {
@@ -116,20 +126,26 @@ fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool, Failu
         }
     };
     let until = until(&path)?;
-    let end = if until > now() { "valid until" } else { "expired at" };
-    let until_text = instant(until);
-    console.note(&format!(
-        "{} already exists: {owner}, {end} {until_text}; skipping the enrollment",
-        path.display()
-    ));
+    if until > now() {
+        let until = instant(until);
+        console.note(&format!(
+            "{} already exists: {owner}, valid until {until}; skipping the enrollment",
+            path.display()
+        ));
+    } else if let Err(failure) = again::try_briefly(asked, &owner, &tls_dir, console).await {
+        console.note(&format!(
+            "{} already exists: {owner}, expired at {}; the token did not replace it: {}\n\
+             the router starts from its saved list, and renews it by itself within the grace; else give it a new token",
+            path.display(),
+            instant(until),
+            failure.into_texts().0
+        ));
+    }
     if !config.exists() {
         console.note(&format!(
             "{} is missing: create it, unless variables configure the router",
             config.display()
         ));
-    }
-    if until <= now() {
-        console.note("controllers refuse it: enroll the router again, with another --tls-dir and a new token");
     }
     Ok(true)
 }
@@ -153,9 +169,23 @@ async fn certified(
     Ok(token.controllers.iter().cloned().chain(granted.controllers).collect())
 }
 
-async fn listed(config: RouterConfig, places: &RouterPaths, within: Duration) -> Result<HeldStatus, Failure> {
-    let router = config.id.clone();
-    first_list(config, within).await.map_err(|why| {
+async fn listed(
+    config: RouterConfig,
+    places: &RouterPaths,
+    within: Duration,
+    console: Console,
+) -> Result<HeldStatus, Failure> {
+    let (router, seeds) = (config.id.clone(), crate::render::listed(&config.seeds));
+    let fetched = first_list(config, within).await;
+    if let Err(FirstListError::Start(AgentError::Open(OpenError::Locked { .. }))) = &fetched
+        && let Some(held) = saved_list(&places.data_dir)
+    {
+        console.note(&format!(
+            "the router runs, and loads the certificate by itself; if it finds no controller, add to its seeds: {seeds}"
+        ));
+        return Ok(held);
+    }
+    fetched.map_err(|why| {
         Failure::of(why)
             .doing(format!("router {router} has its certificate, but no list yet"))
             .hint(format!(
@@ -166,8 +196,8 @@ async fn listed(config: RouterConfig, places: &RouterPaths, within: Duration) ->
     })
 }
 
-fn token(asked: &RouterEnroll) -> Result<JoinToken, Failure> {
-    let text = match (&asked.token, &asked.token_file) {
+fn token(text: Option<SecretText>, file: Option<PathBuf>) -> Result<JoinToken, Failure> {
+    let text = match (&text, &file) {
         (Some(token), _) if token.0 != "-" => token.0.clone(),
         (_, Some(path)) => {
             let file = File::open(path).and_then(read);
@@ -262,19 +292,6 @@ fn until(certificate: &Path) -> Result<time::OffsetDateTime, Failure> {
 
 fn now() -> time::OffsetDateTime {
     SystemTime::now().into()
-}
-
-fn still_good(certificate: &Path) -> Result<(), Failure> {
-    let until = until(certificate)?;
-    if until > now() {
-        return Ok(());
-    }
-    Err(Failure::new(format!(
-        "{} already exists and expired at {}",
-        certificate.display(),
-        instant(until)
-    ))
-    .hint("move it and key.pem away, and repeat the command to get a new key and certificate"))
 }
 
 fn report(

@@ -23,6 +23,8 @@ use pilothouse_proto::admin::{
 };
 use pilothouse_rpc::fleet::EXAMPLES;
 
+pub(super) const ENDS_GRACE: &str =
+    "note: a forgotten router cannot renew a certificate that has expired, and a shared token can take its id";
 /// Routers in one request of a bulk change.
 const CHANGED_AT_ONCE: usize = 250;
 
@@ -191,6 +193,9 @@ pub(super) async fn forget(
     }
     let ids: Vec<_> = found.routers.into_iter().map(|router| router.id).collect();
     let (all, done) = (counted(ids.len(), "router"), if ban { "banned" } else { "forgotten" });
+    if !ban {
+        console.note(ENDS_GRACE);
+    }
     if !targets.yes {
         console.note(&format!(
             "{all} will be {done}, among them {}",

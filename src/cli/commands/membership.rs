@@ -127,7 +127,8 @@ const fn lowers(plan: &ChangePlan) -> bool {
     plan.failure_tolerance_after < plan.failure_tolerance_before
 }
 
-/// Shows the plan of a dry run, or asks about one that lowers the failure tolerance. Returns whether to carry it out.
+/// Shows the plan of a dry run, or asks about one that lowers the failure tolerance or has a warning. Returns
+/// whether to carry it out.
 pub(super) fn consent(
     plan: &ChangePlan,
     change: &Change,
@@ -139,7 +140,7 @@ pub(super) fn consent(
             Output::Json => json(plan),
             Output::Table => cluster::plan(plan) + "dry run: nothing was changed\n",
         })?;
-    } else if lowers(plan) && !change.yes {
+    } else if (lowers(plan) || !plan.warning.is_empty()) && !change.yes {
         console.note(&format!("this would mean:\n{}", cluster::plan(plan).trim_end()));
         ask(console)?;
     }
@@ -197,6 +198,14 @@ async fn run(
     };
     let progress = Progress::begin(console, &format!("{name} …"));
     let done = within(deadline, carry_out(request, &change.reach, |step| progress.step(step))).await?;
+    drop(progress);
+    if !done.warning.is_empty() {
+        console.note(&format!(
+            "{} {}",
+            console.err_paint(Tone::Doubtful, "warning:"),
+            done.warning
+        ));
+    }
     Ok(MembershipChange {
         change: name,
         member: done.member,

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_ops::config::Problems;
 use pilothouse_rpc::client::{AdminClient, ClientError};
-use pilothouse_tls::{Security, TlsConfig, TlsFile};
+use pilothouse_tls::{Expiry, Security, TlsConfig, TlsFile};
 
 /// Default timeout of a request.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(15);
@@ -28,6 +29,7 @@ pub(super) const CHANGE_MAX: Duration = Duration::from_secs(60);
 /// no progress.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
 
+const RENEW_OWN: &str = "`pilothouse pki rotate` or `pki renew` renews it, on the host of the authority";
 /// A terminal shows that a command waits once it takes longer than this.
 const QUIET_FOR: Duration = Duration::from_secs(1);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
@@ -59,6 +61,28 @@ struct Destination {
 
 /// Connects to the first controller that responds.
 pub(super) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
+    static WARNED: Once = Once::new();
+    let (endpoints, socket, security) = open(reach)?;
+    if let Some(warning) = own_expiry(&security) {
+        WARNED.call_once(|| Console::detect().note(&format!("warning: {warning}\nhint: {RENEW_OWN}")));
+    }
+    Ok(AdminClient::connect(&endpoints, socket, security).await?)
+}
+
+/// A warning if the certificate that the command shows ends soon.
+fn own_expiry(security: &Security) -> Option<String> {
+    let store = security.store()?;
+    let (_, validity) = *store.current().validities().first()?;
+    let path = store.files().certificate.display();
+    match validity.expiry(store.clock_s()) {
+        Expiry::Far => None,
+        Expiry::Expired => Some(format!("your certificate {path} has expired")),
+        within => Some(format!("your certificate {path} expires {within}")),
+    }
+}
+
+/// The endpoints, the socket and the credentials that the operator has named.
+pub(super) fn open(reach: &Reach) -> Result<(Vec<Endpoint>, Option<PathBuf>, Security), Failure> {
     let Destination { endpoints, socket, tls } = find(reach, Path::new(ADMIN_SOCKET))?;
     let security = match (tls, endpoints.is_empty()) {
         (Some(tls), _) => tls.open().map_err(|why| Failure::new(why.to_string()))?,
@@ -71,7 +95,7 @@ pub(super) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
             ));
         }
     };
-    Ok(AdminClient::connect(&endpoints, socket, security).await?)
+    Ok((endpoints, socket, security))
 }
 
 /// Connects, and makes requests within the usual deadline.

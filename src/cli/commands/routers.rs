@@ -218,6 +218,7 @@ async fn forget(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitSt
     if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
         return Err(unknown(id));
     }
+    console.note(fleet::ENDS_GRACE);
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({ "forgotten": id.to_string() })),
         Output::Table => format!("router {id} was deleted; if it connects again, it registers again\n"),

@@ -11,6 +11,10 @@ use crate::render::json;
 use crate::render::view::View;
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest};
+use pilothouse_rpc::join_token::{CONTROLLERS_IN_TOKEN_MAX, JoinToken};
+
+/// Most lasting seeds in a token, so that it has room for the present controllers.
+const SEEDS_IN_TOKEN_MAX: usize = CONTROLLERS_IN_TOKEN_MAX / 2;
 
 pub(super) async fn dispatch(command: TokenCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
@@ -54,8 +58,12 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
         prefix,
         uses,
         ttl,
+        seeds,
         reach,
     } = creation;
+    if seeds.len() > SEEDS_IN_TOKEN_MAX {
+        return Err(Failure::usage(format!("a token has at most {SEEDS_IN_TOKEN_MAX} seeds")).hint("give one name"));
+    }
     let [id, prefix] = [id, prefix].map(|name| name.map(String::from).unwrap_or_default());
     let (shown, certificates, flag) = match uses {
         Some(uses) => (format!("{prefix}*"), format!("{uses} certificates"), " --id ID"),
@@ -68,7 +76,16 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
         prefix,
         uses: uses.map_or(0, u32::from),
     };
-    let made = request(&reach, async |mut client| client.create_token(asked).await).await?;
+    let mut made = request(&reach, async |mut client| client.create_token(asked).await).await?;
+    if !seeds.is_empty() {
+        let mut token: JoinToken = made
+            .token
+            .parse()
+            .map_err(|why| Failure::new(format!("the token {why}")))?;
+        token.controllers.splice(..0, seeds);
+        token.controllers.truncate(CONTROLLERS_IN_TOKEN_MAX);
+        made.token = token.to_string();
+    }
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({
             "token": made.token,

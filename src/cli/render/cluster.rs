@@ -334,8 +334,11 @@ pub fn changed(changed: &MembershipChange) -> String {
 #[must_use]
 pub fn plan(plan: &admin::ChangePlan) -> String {
     let steps: String = plan.steps.iter().map(|step| format!("  {step}\n")).collect();
+    let warning = known(&plan.warning)
+        .map(|text| format!("warning: {text}\n"))
+        .unwrap_or_default();
     format!(
-        "{steps}failure tolerance: {} now, {} afterwards\n",
+        "{steps}{warning}failure tolerance: {} now, {} afterwards\n",
         plan.failure_tolerance_before, plan.failure_tolerance_after
     )
 }

@@ -1,13 +1,16 @@
 //! Output of `routers list` and `routers show`. The JSON field names are stable.
 
 use serde::Serialize;
+use time::OffsetDateTime;
 
+use super::pki::instant;
 use super::table::{Table, facts};
 use super::view::View;
 use super::{ago, known, listed, or_hyphen};
 use crate::console::{Style, Tone};
+use pilothouse_domain::certificates::Standing;
 use pilothouse_domain::text::is_unprintable;
-use pilothouse_proto::admin::{ListRoutersResponse, RouterStatus};
+use pilothouse_proto::admin::{ListRoutersResponse, RouterCertificate, RouterStatus};
 use pilothouse_proto::router::Diagnosis;
 
 /// The routers, as `routers list -o json` prints them.
@@ -53,6 +56,7 @@ pub fn router_json(router: &RouterStatus) -> impl Serialize {
         labels: &router.labels,
         registered_ms: known(&router.registered_ms),
         updated_ms: known(&router.updated_ms),
+        certificate: &router.certificate,
         conditions: Vec::from_iter(router.conditions.iter().map(|one| object! {
             code: &one.code,
             severity: &one.severity,
@@ -162,6 +166,21 @@ fn table(routers: &[RouterStatus]) -> Table {
     table
 }
 
+/// Whether a router can connect with its certificate, and what to do if not.
+fn certificate(known: &RouterCertificate) -> String {
+    const ENROLL: &str = "give it a token: `pilothouse router enroll --again`";
+    let [end, last] = [known.not_after_s, known.returns_until_s]
+        .map(|at_s| OffsetDateTime::from_unix_timestamp(at_s.cast_signed()).map_or_else(|_| at_s.to_string(), instant));
+    match known.state.parse() {
+        Ok(Standing::Valid) => format!("valid until {end}"),
+        Ok(Standing::Renewable) => format!("lapsed (its end is {end}); the router renews it if it returns by {last}"),
+        Ok(Standing::Expiring) => format!("its end is {end}; start the router by {last}, or it cannot return"),
+        Ok(Standing::Expired) => format!("expired at {end}; {ENROLL}"),
+        Ok(Standing::Untrusted) => format!("its issuer is no longer trusted; {ENROLL}"),
+        _ => known.state.clone(),
+    }
+}
+
 #[must_use]
 pub fn show(router: &RouterStatus, style: Style) -> String {
     let mut lines = vec![
@@ -181,6 +200,12 @@ pub fn show(router: &RouterStatus, style: Style) -> String {
         ("last refusal", or_hyphen(known(&router.last_refusal))),
         ("labels", labels(router)),
     ];
+    lines.extend(
+        router
+            .certificate
+            .as_ref()
+            .map(|known| ("certificate", certificate(known))),
+    );
     let problems = router
         .conditions
         .iter()

@@ -55,7 +55,7 @@ impl<Io> Connection<Io> {
             io,
             closed: Box::pin(entry.closed().cancelled_owned()),
             silent: Some(Box::pin(sleep(limits.first_bytes))),
-            allowance: limits.anonymous.filter(|_| caller == Caller::Anonymous).map(allow),
+            allowance: limits.anonymous.filter(|_| caller.is_stranger()).map(allow),
             stuck: None,
             patience: limits.taken,
             caller,

@@ -443,19 +443,23 @@ impl Gate for SecuredTcp {
     }
 
     async fn open(&self, io: TcpStream) -> io::Result<(pilothouse_tls::Stream, Caller)> {
-        // A client that gave up in the backlog or in the queue is not worth a signature.
-        if self.0.store().is_some() && has_left(&io) {
-            return Err(io::Error::new(
-                io::ErrorKind::ConnectionAborted,
-                "the peer left before its handshake",
-            ));
-        }
+        check_present(&self.0, &io)?;
         self.0.accept(self.1, io).await
     }
 }
 
-/// Whether the peer has closed its side, even behind unread bytes. This asks the kernel, because tokio only assumes the
-/// state of a socket that it has just accepted.
+/// Fails if the peer has closed its side, even behind unread bytes: a client that gave up in the backlog or in the queue
+/// is not worth a signature. This asks the kernel, because tokio only assumes the state of a socket that is new to it.
+pub(crate) fn check_present(security: &Security, io: &TcpStream) -> io::Result<()> {
+    if security.store().is_some() && has_left(io) {
+        return Err(io::Error::new(
+            io::ErrorKind::ConnectionAborted,
+            "the peer left before its handshake",
+        ));
+    }
+    Ok(())
+}
+
 fn has_left(io: &TcpStream) -> bool {
     let closed = PollFd::new(io.as_fd(), PollFlags::from_bits_retain(nix::libc::POLLRDHUP));
     poll(&mut [closed], PollTimeout::ZERO) == Ok(1)

@@ -256,7 +256,7 @@ impl Entry {
                 theirs.insert(self.number);
                 excess(theirs, self.open.limits.per_identity)
             }
-            (None, Some(limits)) if *caller == Caller::Anonymous => {
+            (None, Some(limits)) if caller.is_stranger() => {
                 registry.anonymous.insert(self.number);
                 excess(&mut registry.anonymous, limits.connections)
             }

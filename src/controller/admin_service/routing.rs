@@ -159,6 +159,37 @@ impl AdminService {
         Ok(Response::new(answer?))
     }
 
+    /// Replaces certificate files, always here: a controller that forwarded this could keep the key in it.
+    pub(super) async fn install(
+        &self,
+        origin: Origin,
+        request: admin::InstallCertificatesRequest,
+    ) -> Result<admin::InstalledCertificates, AdminError> {
+        let parts = [
+            ("trust anchors", request.anchors.len()),
+            ("certificate", request.certificate.len()),
+            ("issuer of routers", request.router_issuer.len()),
+        ];
+        let parts: Vec<_> = parts
+            .iter()
+            .filter(|(_, bytes)| *bytes > 0)
+            .map(|(what, _)| *what)
+            .collect();
+        let install = self.sessions.certificates.clone().install(request);
+        if parts.is_empty() {
+            return install.await;
+        }
+        let name = &self.sessions.config.name;
+        let what = format!("replace the {} of {name}", parts.join(" and "));
+        self.audit
+            .run(
+                origin,
+                Action::new("install_certificates", name.to_string(), what),
+                install,
+            )
+            .await
+    }
+
     /// A response of the leader to a read; `None` if this controller leads, or has to respond instead.
     pub(super) async fn read<T, F: Future<Output = Result<T, ClientError>>>(
         &self,

@@ -46,6 +46,7 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
     let zone = pilothouse_ops::config::zone(file.zone, &mut problems);
     let traces = file.traces.resolve(&mut problems);
     let services = super::services::resolve(&file.services, &mut problems);
+    let certificates = file.certificates.resolve(&mut problems);
     let alerts = file.alerts.resolve(&mut problems);
     let log = file.log.resolve(&mut problems);
     if let Some(socket) = &file.admin_socket {
@@ -73,6 +74,7 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
                 dashboard_hosts: file.dashboard_hosts,
                 log,
                 services,
+                certificates,
             })
         }
         _ => Err(problems.into_invalid()),

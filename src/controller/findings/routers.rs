@@ -1,4 +1,4 @@
-//! Reports new routers, lost ones, and a fleet that is too large for the loss of a controller. However many routers are
+//! Reports new routers, lost ones, those whose certificates end, and a fleet that is too large for the loss of a controller. However many routers are
 //! affected, each of these is one event.
 
 use std::collections::BTreeMap;
@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::sessions::Sessions;
+use crate::sessions::{RouterPresence, Sessions, those};
+use pilothouse_domain::certificates::{RouterNotes, Standing, Upkeep};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::placement::lacking_capacity;
+use pilothouse_domain::state::{ClusterState, RouterRecord};
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::{Event, Finding};
-use pilothouse_rpc::fleet::EXAMPLES;
+use pilothouse_rpc::list_codec::list_version_to_wire;
 
 /// How often the sessions of all controllers are collected within the time after which a router is lost.
 const CHECKS_PER_PATIENCE: u32 = 3;
@@ -60,29 +62,49 @@ impl FleetWatch {
         self.found.clone()
     }
 
-    async fn lost(&mut self, sessions: &Sessions, now: Duration, patience: Duration) -> Option<Finding> {
-        let seen = sessions.gather("").await.routers.into_iter();
+    async fn lost(&mut self, sessions: &Sessions, now: Duration, patience: Duration) -> Vec<Finding> {
+        let seen = sessions.gather("").await.routers;
+        note_what_they_know(sessions, &seen);
         self.connected.retain(|_, at| now < *at + patience);
-        self.connected
-            .extend(seen.filter(|(_, seen)| seen.is_connected()).map(|(id, _)| (id, now)));
+        let connected = seen.into_iter().filter(|(_, seen)| seen.is_connected());
+        self.connected.extend(connected.map(|(id, _)| (id, now)));
         if now < *self.since.get_or_insert(now) + patience {
-            return None;
+            return Vec::new();
         }
-        let node = sessions.serving.node();
+        let (node, policy) = (sessions.serving.node(), sessions.certificates.policy());
         let (registered, connected) = (node.read(|state| state.routers.clone()), self.connected.clone());
         let settled_ms = node.clock_ms().saturating_sub(millis(patience));
         // There may be a million.
         let search = tokio::task::spawn_blocking(move || {
-            let mut lost = registered
-                .iter()
-                .filter(|record| record.history.registered_ms <= settled_ms && !connected.contains_key(record.router));
-            let first: Vec<_> = lost.by_ref().take(EXAMPLES).map(|record| record.router).collect();
-            (!first.is_empty()).then(|| Finding::RoutersLost {
-                routers: first.len() + lost.count(),
-                examples: first.join(", "),
-            })
+            let is_connected = |record: &RouterRecord<'_>| connected.contains_key(record.router);
+            let lost = those(&registered, |record| {
+                record.history.registered_ms <= settled_ms && !is_connected(record)
+            });
+            let ending = those(&registered, |record| {
+                let standing = policy.standing(record, is_connected(record));
+                !matches!(standing, None | Some((Standing::Valid | Standing::Renewable, _)))
+            });
+            let lost = lost.map(|(routers, examples)| Finding::RoutersLost { routers, examples });
+            let ending = ending.map(|(routers, examples)| Finding::RouterCertificatesEnd { routers, examples });
+            lost.into_iter().chain(ending).collect()
         });
-        search.await.ok()?
+        search.await.unwrap_or_default()
+    }
+}
+
+/// Notes which routers have heard of the newest member, so that a removal can name those that have not.
+fn note_what_they_know(sessions: &Sessions, seen: &BTreeMap<RouterId, RouterPresence>) {
+    let committed = sessions.serving.committed().map(list_version_to_wire);
+    let newest = sessions.serving.node().read(ClusterState::newest_controller);
+    for (router, seen) in seen {
+        if seen
+            .live
+            .iter()
+            .any(|(_, live)| live.held.as_ref().is_some_and(|held| held.version == committed))
+        {
+            let notes = RouterNotes::new(None, Upkeep::Unknown, newest);
+            sessions.certificates.notes.observe(router, notes);
+        }
     }
 }
 

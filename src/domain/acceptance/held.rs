@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::controller_list::{ControllerList, Digest, ListVersion};
-use crate::endorsement::Rank;
+use crate::endorsement::{Rank, SIGNERS_MIN};
 use crate::endpoint::Endpoint;
 use crate::ids::{ClusterId, ControllerId, RecoveryId};
 
@@ -40,9 +40,48 @@ pub struct Held {
     pub retired: BTreeSet<ControllerId>,
     /// Additional addresses from protocol 1 offers.
     pub hints: BTreeSet<Endpoint>,
-    /// The latest time that the router knows from its clock and its disk, in seconds since 1970. Unsigned lists with a
-    /// much later epoch are rejected. `None` disables this check.
+    /// The latest time that the router knows from its clock and its disk, in seconds since 1970. Lists with a much
+    /// later epoch are rejected. `None` disables this check.
     pub latest_time_s: Option<u64>,
+    /// The last list that two controllers signed; `None` if there was none.
+    pub cosigned: Option<Cosigned>,
+}
+
+/// What a router keeps of the last list that two controllers signed. A sole voter's signature continues that list, but
+/// changes none of this: the voter may be lying, after it has replayed how the cluster once shrank.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Cosigned {
+    /// A later list that two signed replaces any that one signed alone.
+    pub version: ListVersion,
+    /// Removed controllers. Their signatures do not count.
+    pub retired: BTreeSet<ControllerId>,
+}
+
+impl Cosigned {
+    /// The arguments are the fields, in their order.
+    #[must_use]
+    pub const fn new(version: ListVersion, retired: BTreeSet<ControllerId>) -> Self {
+        Self { version, retired }
+    }
+
+    /// The state after a list was adopted. If the state was lost, a list of the highest rank stands in for it.
+    #[must_use]
+    pub fn after(before: Option<Self>, adopted: &HeldList) -> Option<Self> {
+        if adopted.rank < Rank::Majority || before.is_some() && !adopted.is_cosigned() {
+            return before;
+        }
+        let mut retired = before.map(|before| before.retired).unwrap_or_default();
+        retired.retain(|id| adopted.list.get(*id).is_none());
+        retired.extend(adopted.list.retired());
+        Some(Self::new(adopted.list.version(), retired))
+    }
+
+    /// Whether `list` replaces the one at this floor, whatever their versions.
+    #[must_use]
+    pub fn overrules(&self, floor: &Floor, list: &HeldList) -> bool {
+        floor.version > self.version && list.is_cosigned() && list.list.version() > self.version
+    }
 }
 
 impl Floor {
@@ -93,6 +132,20 @@ impl HeldList {
         }
     }
 
+    /// Whether two controllers signed it, and it has not only inherited that rank.
+    #[must_use]
+    pub fn is_cosigned(&self) -> bool {
+        self.rank == Rank::Majority && (self.list.sole_voter().is_none() || self.signers.len() >= SIGNERS_MIN)
+    }
+
+    /// Whether a router may adopt this list although its own, of that many `signers`, seems to be ahead. That depends on
+    /// what only the router knows: whether this sole voter has a higher rank with it, or when two last signed its list.
+    #[must_use]
+    pub fn may_replace(&self, theirs: &HeldVersion, signers: usize) -> bool {
+        let continues = self.list.sole_voter().is_some() && self.list.version() > theirs.version;
+        continues || signers == 1 && self.is_cosigned()
+    }
+
     /// The floor that adopting this list sets.
     #[must_use]
     pub fn floor(&self) -> Floor {
@@ -138,7 +191,9 @@ impl HeldVersion {
     pub fn is_ahead_of(&self, other: &Self) -> bool {
         let ranks = self.rank.zip(other.rank);
         let by_rank = ranks.map_or(Ordering::Equal, |(own, theirs)| own.cmp(&theirs));
-        self.cluster == other.cluster && by_rank.then(self.version.cmp(&other.version)).is_gt()
+        // A sole voter loses the rank of its list when the signatures of those who left expire. Its routers keep it.
+        let is_same = self.digest.zip(other.digest).is_some_and(|(own, theirs)| own == theirs);
+        self.cluster == other.cluster && !is_same && by_rank.then(self.version.cmp(&other.version)).is_gt()
     }
 }
 

@@ -7,7 +7,8 @@
 //! 2. The list is valid: it is not empty, every controller has an address, and all ids, names and addresses are unique.
 //! 3. It belongs to the same cluster.
 //! 4. It is not below the floor, the best list that was ever adopted. Its [`Rank`] is compared first, then its version.
-//! 5. It does not contradict a list of the same version.
+//!    Removed controllers are no signers, and what two signed replaces what one signed alone: see [`Cosigned`].
+//! 5. It does not contradict a list of the same version, and its version leaves room for later ones.
 //! 6. If fewer than two controllers signed it, it also passes the checks of `unsigned`, because the controller that
 //!    sends it may be faulty.
 //!
@@ -21,7 +22,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-pub use self::held::{Floor, Held, HeldList, HeldVersion};
+pub use self::held::{Cosigned, Floor, Held, HeldList, HeldVersion};
 pub use self::refusal::{LATE_WITHIN, Refusal, RefusalKind};
 pub use self::unsigned::{EPOCH_AHEAD_S_MAX, INDEX_JUMP_MAX, LATEST_TIME_S_MIN};
 use super::controller_list::{ControllerList, Defect, Digest, LIST_BYTES_MAX, OfferedList};
@@ -149,7 +150,8 @@ fn adopt(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Digest) 
         .list
         .as_ref()
         .filter(|current| current.list.identity().cluster == identity.cluster);
-    let signers = offer.signers.clone();
+    let cosigned = held.cosigned.as_ref();
+    let signers = cosigned.map_or_else(|| offer.signers.clone(), |last| &offer.signers - &last.retired);
     // The floor's file may be lost or outdated, so the held list counts as a floor too.
     let floors = [held.floor, current.map(HeldList::floor)];
     let floors = floors.iter().flatten();
@@ -171,13 +173,18 @@ fn adopt(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Digest) 
         rank,
         signers,
     };
-    floors.clone().try_for_each(|floor| check_floor(floor, &offered))?;
-    if current.is_some_and(|current| current.list.version() == offered.list.version() && current.rank >= rank) {
+    let applies = |floor: &Floor| !cosigned.is_some_and(|last| last.overrules(floor, &offered));
+    let mut floors = floors.filter(|floor| applies(floor));
+    floors.try_for_each(|floor| check_floor(floor, &offered))?;
+    let current_floor = current.map(HeldList::floor).filter(applies);
+    if current_floor.is_some_and(|current| current.version == offered.list.version() && current.rank >= rank) {
         return Ok(Verdict::Unchanged);
     }
     // If two controllers signed the list, it does not matter which one sends it.
     if rank < Rank::Majority {
         unsigned::check(held, current, offer.from, &offered.list)?;
+    } else {
+        unsigned::check_distance(held, current, &offered.list)?;
     }
     Ok(Verdict::Adopt(offered))
 }

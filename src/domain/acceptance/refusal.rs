@@ -95,7 +95,7 @@ pub enum Refusal {
     /// An unsigned list says that its own sender was removed.
     #[error("the offer comes from controller {from} and says that this controller was removed")]
     RetiresOfferer { from: ControllerId },
-    /// The version of an unsigned list is so high that later lists could be rejected.
+    /// The version of a list is so high that later lists could be rejected.
     #[error("the offer has version {version}, which is too far ahead to be one of this cluster")]
     TooFarAhead { version: ListVersion },
     /// A controller offers new lists more often than a cluster changes.

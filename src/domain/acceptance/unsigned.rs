@@ -34,8 +34,9 @@ pub(super) fn check(
     })
 }
 
-/// Rejects versions that are too high, because the router would reject all later lists after it adopted one.
-fn check_distance(held: &Held, current: Option<&HeldList>, offered: &ControllerList) -> Result<(), Refusal> {
+/// Rejects versions that are too high, because the router would reject all later lists after it adopted one. This
+/// applies to every rank.
+pub(super) fn check_distance(held: &Held, current: Option<&HeldList>, offered: &ControllerList) -> Result<(), Refusal> {
     let version = offered.version();
     let known = held
         .floor

@@ -112,6 +112,12 @@ impl ClusterState {
                 self.tokens.entry(*id).and_modify(|token| token.expires_ms = 0);
                 Outcome::Done
             }
+            Change::NoteRouters(routers) => {
+                for (router, news) in routers {
+                    self.routers.note(router, |known| known.merged(*news));
+                }
+                Outcome::Done
+            }
         }
     }
 
@@ -152,6 +158,19 @@ impl ClusterState {
                 previous_log_index: applied.previous_log_index,
             },
         )
+    }
+
+    /// Whether the records of routers have notes, which older builds would drop.
+    #[must_use]
+    pub fn takes_notes(&self) -> bool {
+        self.level >= Some(FeatureLevel::SEVEN)
+    }
+
+    /// The highest id of a member; 0 if there is none.
+    #[must_use]
+    pub fn newest_controller(&self) -> u64 {
+        let members = self.membership.iter().flat_map(|applied| applied.membership.members());
+        members.map(|member| member.id.get()).max().unwrap_or(0)
     }
 
     /// The services in the applied membership.

@@ -87,6 +87,10 @@ impl ClusterState {
         if registered == RegistrationEffect::Unchanged {
             return Ok(registered);
         }
+        let mut notes = before.as_ref().map(|before| before.notes).unwrap_or_default();
+        if self.takes_notes() {
+            notes.newest_controller = self.newest_controller();
+        }
         let history = RouterHistory {
             registered_ms: before
                 .as_ref()
@@ -94,7 +98,7 @@ impl ClusterState {
             updated_ms: self.time_ms,
             superseded_boots: before.map_or_else(Vec::new, |before| superseded(before, registration.boot)),
         };
-        self.routers.insert(registration, &history);
+        self.routers.insert_with(registration, &history, &notes);
         Ok(registered)
     }
 }

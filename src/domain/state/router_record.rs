@@ -3,6 +3,7 @@
 //! The packed form is a sequence of LEB128 numbers and of fields that begin with their length, and then two times of
 //! fixed width, which can change in place. It never leaves the process, so it may change with any build.
 
+use crate::certificates::{RouterCertificate, RouterNotes, Upkeep};
 use crate::command::Registration;
 use crate::ids::{BootId, NAME_BYTES_MAX, RouterId};
 use crate::membership::PublicKey;
@@ -41,6 +42,8 @@ pub struct RouterRecord<'a> {
     pub protocols: ProtocolRange,
     /// Times and previous starts.
     pub history: RouterHistory,
+    /// What controllers have observed of the router, from feature level 7 on.
+    pub notes: RouterNotes,
     keys: Unpacker<'a>,
     labels: Unpacker<'a>,
 }
@@ -76,7 +79,7 @@ impl<'a> RouterRecord<'a> {
     }
 }
 
-pub(super) fn pack(registration: &Registration, history: &RouterHistory) -> Vec<u8> {
+pub(super) fn pack(registration: &Registration, history: &RouterHistory, notes: &RouterNotes) -> Vec<u8> {
     let mut keys = Packer::default();
     for key in &registration.keys {
         keys.number(key.scheme.into()).field(&key.bytes);
@@ -91,6 +94,7 @@ pub(super) fn pack(registration: &Registration, history: &RouterHistory) -> Vec<
         .number(registration.protocols.min().get().into())
         .number(registration.protocols.max().get().into())
         .field(boots.as_flattened())
+        .notes(notes)
         .field(&keys.0);
     for (name, value) in registration.labels.iter() {
         record.field(name.as_bytes()).field(value.as_bytes());
@@ -114,6 +118,7 @@ pub(super) fn unpack(packed: &[u8]) -> RouterRecord<'_> {
             updated_ms,
             superseded_boots: record.field().chunks(size_of::<BootId>()).map(boot).collect(),
         },
+        notes: record.notes(),
         keys: Unpacker(record.field()),
         labels: record,
     }
@@ -159,6 +164,18 @@ impl Packer {
         self.number(bytes.len() as u64).0.extend_from_slice(bytes);
         self
     }
+
+    fn notes(&mut self, notes: &RouterNotes) -> &mut Self {
+        match &notes.certificate {
+            Some(known) => self
+                .field(&known.key_sha256)
+                .number(known.made_s)
+                .number(known.not_after_s)
+                .number(known.issuer_s),
+            None => self.field(&[]),
+        };
+        self.number(notes.upkeep.to_wire()).number(notes.newest_controller)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -179,6 +196,12 @@ impl<'a> Unpacker<'a> {
 
     fn text(&mut self) -> &'a str {
         str::from_utf8(self.field()).expect(PACKED_HERE)
+    }
+
+    fn notes(&mut self) -> RouterNotes {
+        let key = self.field().try_into().ok();
+        let certificate = key.map(|key| RouterCertificate::new(key, self.number(), self.number(), self.number()));
+        RouterNotes::new(certificate, Upkeep::from_wire(self.number()), self.number())
     }
 
     /// Reads elements until the bytes end.
@@ -222,8 +245,11 @@ mod tests {
             };
             let superseded_boots = superseded.into_iter().map(BootId::from_u128).collect();
             let history = RouterHistory { registered_ms, updated_ms, superseded_boots };
-            let packed = pack(&registration, &history);
+            let certificate = (min % 2 == 0).then(|| RouterCertificate::new([7; 32], sequence, updated_ms, 0));
+            let notes = RouterNotes::new(certificate, Upkeep::from_wire(registered_ms), sequence);
+            let packed = pack(&registration, &history, &notes);
             let record = unpack(&packed);
+            prop_assert_eq!(record.notes, notes);
             prop_assert_eq!((record.registration(), record.history), (registration, history));
             prop_assert_eq!(router_of(&packed), router);
         }

@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::router_record::{RouterHistory, RouterRecord, limit_times, pack, router_of, unpack};
+use crate::certificates::RouterNotes;
 use crate::command::Registration;
 use crate::ids::NAME_BYTES_MAX;
 
@@ -75,8 +76,20 @@ impl RouterTable {
 
     /// Adds the record of a router, or replaces it.
     pub fn insert(&mut self, registration: &Registration, history: &RouterHistory) {
+        self.insert_with(registration, history, &RouterNotes::default());
+    }
+
+    /// Changes the notes on a router, if it is registered.
+    pub(super) fn note(&mut self, router: impl AsRef<str>, change: impl FnOnce(RouterNotes) -> RouterNotes) {
+        if let Some(record) = self.get(router) {
+            let (registration, history, notes) = (record.registration(), record.history, change(record.notes));
+            self.insert_with(&registration, &history, &notes);
+        }
+    }
+
+    pub(super) fn insert_with(&mut self, registration: &Registration, history: &RouterHistory, notes: &RouterNotes) {
         let (mut place, at) = self.search(registration.router.as_str());
-        let record = pack(registration, history);
+        let record = pack(registration, history, notes);
         if self.chunks.is_empty() {
             self.chunks.push(Chunk::beginning_with(&record, 0).into());
         }
@@ -92,7 +105,13 @@ impl RouterTable {
     /// densely than [`RouterTable::insert`].
     #[must_use]
     pub fn push(&mut self, registration: &Registration, history: &RouterHistory) -> bool {
-        let (record, last) = (pack(registration, history), self.chunks.last());
+        self.push_with(registration, history, &RouterNotes::default())
+    }
+
+    /// Like [`RouterTable::push`], with notes.
+    #[must_use]
+    pub fn push_with(&mut self, registration: &Registration, history: &RouterHistory, notes: &RouterNotes) -> bool {
+        let (record, last) = (pack(registration, history, notes), self.chunks.last());
         if last.is_some_and(|last| router_of(last.record(last.spans.len() - 1)) >= router_of(&record)) {
             return false;
         }
@@ -316,7 +335,7 @@ mod tests {
 
     /// Routers whose packed records have 1 KiB each.
     fn of_one_kib(count: usize) -> RouterTable {
-        table_of(&(0..count).map(|number| (format!("{number:04}"), 977)).collect())
+        table_of(&(0..count).map(|number| (format!("{number:04}"), 974)).collect())
     }
 
     fn entry(record: RouterRecord<'_>) -> (String, usize) {
@@ -418,7 +437,7 @@ mod tests {
     #[test]
     fn pushed_records_fill_their_chunks_and_must_be_sorted() {
         let mut table = RouterTable::default();
-        assert!((0..33).all(|number| push(&mut table, &format!("{number:04}"), 977)));
+        assert!((0..33).all(|number| push(&mut table, &format!("{number:04}"), 974)));
         assert!(!push(&mut table, "0032", 0) && !push(&mut table, "00310", 0));
         assert!(table.chunks.iter().map(|one| one.bytes.len()).eq([32 * 1024, 1024]));
     }

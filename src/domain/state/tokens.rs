@@ -1,6 +1,7 @@
 //! The join tokens of the cluster: when one is created or redeemed, and how that lifts a ban.
 
 use super::ClusterState;
+use crate::certificates::{RouterCertificate, RouterNotes, Upkeep};
 use crate::command::BANNED_ROUTERS_MAX;
 use crate::feature::FeatureLevel;
 use crate::ids::RouterId;
@@ -45,6 +46,10 @@ impl ClusterState {
         // Many hosts know such a token, so it neither lifts a ban nor gives a second key to an id.
         if self.banned.contains(router) {
             return Err(TokenRefusal::Banned);
+        }
+        let known = self.routers.get(router).and_then(|record| record.notes.certificate);
+        if known.is_some_and(|known| known.key_sha256 == redemption.key_sha256) {
+            return Ok(redeemed);
         }
         let claims =
             |other: &TokenRecord| other.key_of(router).is_some() || other.shared.is_none() && other.subject == *router;
@@ -110,6 +115,12 @@ impl ClusterState {
                 Some(shared) => _ = shared.users.insert(redemption.subject.clone(), redemption.key_sha256),
                 None => token.used_by = Some(redemption.key_sha256),
             }
+        }
+        // This ends the grace of every other key.
+        if self.takes_notes() {
+            let enrolled = RouterCertificate::new(redemption.key_sha256, self.time_ms / 1_000, 0, 0);
+            let notes = |known: RouterNotes| RouterNotes::new(Some(enrolled), Upkeep::Unknown, known.newest_controller);
+            self.routers.note(&redemption.subject, notes);
         }
         // The new token lifts a ban, but only for the new key: certificates from before stay rejected.
         if self.banned.remove(&redemption.subject) {

@@ -170,7 +170,7 @@ impl AlertSender {
     fn failed(&self, failure: &PostError, throttle: &LogThrottle) {
         self.metrics.failed(failure.code());
         if throttle.allow() {
-            tracing::warn!(url = %self.config.url(), reason = failure.code(), "cannot post alerts, will retry: {failure}");
+            tracing::warn!(url = %self.config.to, reason = failure.code(), "cannot post alerts, will retry: {failure}");
         }
     }
 }

@@ -110,7 +110,11 @@ impl Webhook {
             return Ok(());
         }
         let text = match answer.body(ANSWER_BYTES_MAX).await {
-            Ok(body) => excerpt(&String::from_utf8_lossy(&body), EXCERPT_CHARS_MAX),
+            // Error pages repeat the path, which may be a secret.
+            Ok(body) => excerpt(
+                &String::from_utf8_lossy(&body).replace(&self.path, "(the path)"),
+                EXCERPT_CHARS_MAX,
+            ),
             Err(_) => "an unreadable body".to_owned(),
         };
         Err(PostError::answered(status, text))

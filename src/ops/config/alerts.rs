@@ -200,7 +200,8 @@ fn target(url: &str, problems: &mut Problems) -> Option<(Endpoint, String)> {
         Err(why) => {
             problems.add(
                 "alerts.url",
-                format!("{url:?} {why}"),
+                // Not the path, and no password: either may be a secret.
+                format!("{:?} {why}", url[..end].rsplit('@').next().unwrap_or_default()),
                 "as in url = \"http://127.0.0.1:9093\"",
             );
             None

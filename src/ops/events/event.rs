@@ -107,7 +107,6 @@ pub enum Event {
     #[error("router {router} registered{}", if *.others > 0 { format!(", and {others} more") } else { String::new() })]
     #[strum(message = "no action needed")]
     RouterRegistered { router: String, others: u64 },
-    /// This controller was removed from the cluster.
     #[error("this controller was removed from the cluster")]
     #[strum(
         message = "its data stays; stop the process, or wipe its data directory to let it join as a new controller"
@@ -132,14 +131,12 @@ pub enum Event {
         name: ControllerName,
         index: u64,
     },
-    /// A controller became a voter.
     #[error("controller {controller} ({name}) was promoted: it votes")]
     ControllerPromoted {
         controller: ControllerId,
         name: ControllerName,
         index: u64,
     },
-    /// A controller became a learner.
     #[error("controller {controller} ({name}) was demoted: it no longer votes")]
     ControllerDemoted {
         controller: ControllerId,
@@ -161,7 +158,6 @@ pub enum Event {
         index: u64,
         at: String,
     },
-    /// The feature level was raised.
     #[error("the feature level was raised to {level}")]
     #[strum(message = "no action needed; controllers of builds that cannot read this level no longer start")]
     LevelRaised { level: FeatureLevel, index: u64 },
@@ -233,7 +229,6 @@ pub enum Event {
                        differs from a majority, wipe its data directory, add it again under a new id, and report this"
     )]
     StateDiffers { controller: ControllerId, index: u64 },
-    /// An upgrade cannot be finalized.
     #[error("the upgrade to feature level {level} is blocked: {message}")]
     UpgradeBlocked {
         level: FeatureLevel,
@@ -246,7 +241,7 @@ pub enum Event {
     CertificateUnusable { message: String },
     /// A certificate expires soon or has expired.
     #[error("a certificate ({certificate}) {}", expiry(.within, *.over))]
-    #[strum(message = "renew it with `pilothouse pki renew`; the new file is used without a restart")]
+    #[strum(message = "renew it with `pilothouse pki rotate` or `pki renew`; the new file is used without a restart")]
     CertificateExpires {
         /// The name of the file, such as `certificate` or `ca-routers`.
         certificate: &'static str,
@@ -263,10 +258,10 @@ pub enum Event {
     )]
     NotListening { at: String, message: String },
     /// A router cannot renew its certificate.
-    #[error("the certificate cannot be renewed and stays in use until it expires: {message}")]
+    #[error("the certificate cannot be renewed: {message}")]
     #[strum(
         message = "check that controllers are reachable, have the routers' issuer and its key, and trust it \
-                       (`tls.ca_routers`); before the certificate ends, enroll this router again: `pilothouse router enroll`"
+                       (`tls.ca_routers`); else give it a new token: `pilothouse router enroll --again`"
     )]
     NotRenewed {
         /// Whether the certificate expires soon.
@@ -495,4 +490,8 @@ pub enum Event {
     /// The list of a router lacks services without retiring them.
     #[error("the list lacks services, whose last addresses stay in use: {services}")]
     ServicesKept { services: String },
+    #[error("the clock of this host differs from the controllers' by {by_s:+} s; certificates are judged by theirs")]
+    ClockWrong { by_s: i64 },
+    #[error("routers that cannot connect with their certificates, or soon cannot: {routers}, among them {examples}")]
+    RouterCertificatesEnd { routers: usize, examples: String },
 }

@@ -54,7 +54,7 @@ impl Kind {
 
     /// Whether its values change with every check, so that only another severity is news.
     pub(super) fn is_measured(self) -> bool {
-        (Self::DiskSlow..=Self::LeaderUnsteady).contains(&self)
+        (Self::DiskSlow..=Self::LeaderUnsteady).contains(&self) || self == Self::ClockWrong
     }
 }
 
@@ -176,6 +176,7 @@ impl Event {
                 self,
                 Self::NoLeader { .. } | Self::MemberDown { .. } | Self::MemberBehind { .. }
             )
+            || matches!(self, Self::RouterCertificatesEnd { .. })
             || matches!(
                 self,
                 Self::RoutersLost { .. } | Self::CapacityShort { .. } | Self::ServicesHeldBack { .. }
@@ -204,6 +205,11 @@ impl Event {
             Self::ServicesHeldBack { hint, .. } => hint,
             Self::ServicesKept { .. } => {
                 "add them to [services] of a controller, or end them with `pilothouse cluster services retire NAME`"
+            }
+            Self::ClockWrong { .. } => "set the clock, and turn on NTP: other programs on this host may depend on it",
+            Self::RouterCertificatesEnd { .. } => {
+                "`pilothouse routers show ID` says why: start them in time, or enroll them again; delete those that are \
+                 gone with `pilothouse routers forget`"
             }
             Self::ListPublished { behind: 0, .. } => "no action needed",
             Self::MemberBehind { receives: true, .. } => {
@@ -274,6 +280,8 @@ impl Event {
             BackupOld { age_s, every_s },
             LeaderUnsteady { controller, times },
             ServicesKept { services },
+            ClockWrong { by_s },
+            RouterCertificatesEnd { routers, examples },
             LimitNear { what, used, limit },
             CapacityShort { sessions, capacity },
             BacklogShort { limit };

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::membership::{decode_id, decode_incarnation, decode_keys, encode_keys};
+use super::notes::{decode_notes, encode_notes};
 use super::{CodecError, check_level, decode_router_id, token};
 use crate::encoded_command::EncodedCommand;
 use pilothouse_domain::command::{Change, Command, Registration};
@@ -65,6 +66,12 @@ fn encode(command: &Command) -> store::Command {
         Change::RevokeToken(id) => Wire::RevokeToken(store::RevokeToken {
             id: id.to_bytes().into(),
         }),
+        Change::NoteRouters(all) => Wire::NoteRouters(store::NoteRouters {
+            routers: all
+                .iter()
+                .map(|(id, one)| (id.to_string(), encode_notes(one)))
+                .collect(),
+        }),
     };
     store::Command {
         time_ms: command.time_ms,
@@ -111,6 +118,10 @@ fn decode(command: store::Command) -> Result<Command, CodecError> {
             lift: drain.lift,
         },
         Wire::RevokeToken(revoke) => Change::RevokeToken(token::decode_id(&revoke.id)?),
+        Wire::NoteRouters(all) => {
+            let each = |(id, notes)| Ok((decode_router_id(id)?, decode_notes(&notes)));
+            Change::NoteRouters(all.routers.into_iter().map(each).collect::<Result<_, CodecError>>()?)
+        }
     };
     Ok(Command {
         time_ms: command.time_ms,

@@ -6,6 +6,7 @@
 
 mod command;
 mod membership;
+pub(crate) mod notes;
 mod router_record;
 #[cfg(test)]
 mod services_tests;

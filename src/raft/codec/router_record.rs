@@ -1,8 +1,11 @@
 //! Encodes a `RouterRecord` of `proto/store.proto` straight from the table. A snapshot and each hash of the state have up
 //! to a million, and to fill prost's message first takes most of their time. The bytes are the same as prost's.
 
+use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
+use super::notes::encode_notes;
+use pilothouse_domain::certificates::RouterNotes;
 use pilothouse_domain::state::RouterRecord;
 
 /// Enough for most records, so that encoding allocates once.
@@ -17,6 +20,9 @@ pub(super) fn encode(record: &RouterRecord<'_>) -> Vec<u8> {
         fields.number(3, record.history.updated_ms);
         for boot in &record.history.superseded_boots {
             fields.bytes(4, boot.to_bytes());
+        }
+        if record.notes != RouterNotes::default() {
+            fields.message(5, |notes| encode_notes(&record.notes).encode_raw(&mut notes.0));
         }
     });
     encoded.0
@@ -80,8 +86,6 @@ impl Fields {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
-
     use super::*;
     use crate::codec::command::encode_registration;
     use pilothouse_domain::command::Registration;
@@ -115,14 +119,16 @@ mod tests {
                 updated_ms: number,
                 superseded_boots: vec![registration.boot; count],
             };
+            let notes = RouterNotes::new(None, Default::default(), count as u64);
             let expected = store::RouterRecord {
+                notes: (count > 0).then(|| encode_notes(&notes)),
                 registration: Some(encode_registration(&registration)),
                 registered_ms: history.registered_ms,
                 updated_ms: history.updated_ms,
                 superseded_boots: vec![registration.boot.to_bytes().into(); count],
             };
             let mut table = RouterTable::default();
-            table.insert(&registration, &history);
+            assert!(table.push_with(&registration, &history, &notes));
             let encoded = encode(&table.iter().next().unwrap());
             assert!(
                 encoded == expected.encode_length_delimited_to_vec(),

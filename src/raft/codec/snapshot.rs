@@ -11,6 +11,7 @@ use super::command::{
     encode_announcement, encode_identity,
 };
 use super::membership::decode_id;
+use super::notes::decode_notes;
 use super::{CodecError, check_level, decode_router_id, membership, router_record, token};
 use pilothouse_domain::command::Registration;
 use pilothouse_domain::feature::FeatureLevel;
@@ -117,9 +118,11 @@ fn decode_record(state: &mut ClusterState, announced: RecordCounts, record: &[u8
     let present = RecordCounts::present(state);
     if present.routers < announced.routers {
         elements::check::<store::RouterRecord>(record)?;
-        let (registration, history) = decode_router(store::RouterRecord::decode(record)?)?;
+        let record = store::RouterRecord::decode(record)?;
+        let notes = record.notes.as_ref().map(decode_notes).unwrap_or_default();
+        let (registration, history) = decode_router(record)?;
         // Every build writes them in order.
-        if !state.routers.push(&registration, &history) {
+        if !state.routers.push_with(&registration, &history, &notes) {
             return Err(CodecError::invalid("the snapshot")(&"its routers are not sorted by id"));
         }
     } else if present.banned < announced.banned {

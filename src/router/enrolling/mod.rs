@@ -27,8 +27,7 @@ use pilothouse_proto::enrolment::enrolment_client::EnrolmentClient;
 use pilothouse_proto::enrolment::{EnrollRequest, TrustRequest};
 use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_rpc::status::{hint_of, message_and_hint, reason_of};
-use pilothouse_tls::authority::{check_issued, describe, merge_bundles};
-use pilothouse_tls::credentials::ANCHORS_MAX;
+use pilothouse_tls::authority::check_issued;
 use pilothouse_tls::store::unix_now;
 use pilothouse_tls::{BootstrapClient, Security};
 
@@ -45,7 +44,7 @@ const ENROLL_WITHIN: Duration = Duration::from_secs(12);
 pub struct IssuedCredentials {
     /// The router's certificate chain as PEM, leaf first. It matches the request.
     pub certificate: String,
-    /// Certificate authorities for controllers, as PEM.
+    /// The certificate authorities for controllers that the token pins, as PEM. One controller cannot add to them.
     pub ca_controllers: String,
     /// Router endpoints of the cluster's controllers, as reported by the controller.
     pub controllers: Vec<Endpoint>,
@@ -191,7 +190,7 @@ impl Enroller<'_> {
         )
         .await?;
         let (domain, fingerprints) = (self.token.trust_domain.clone(), &self.token.ca_sha256);
-        let (pinned, _) =
+        let (pinned, ca_controllers) =
             BootstrapClient::with_pinned_issuers(domain, &trust.ca_controllers, fingerprints).map_err(retryable)?;
         // This connection accepts only verified controllers, so the secret may be sent.
         let mut client = self::client(Security::Bootstrap(pinned), at).await?;
@@ -209,16 +208,6 @@ impl Enroller<'_> {
             unix_now(),
         )
         .map_err(retryable)?;
-        // The response comes from a verified controller. So certificate authorities that are newer than the token can
-        // be trusted as well.
-        let ca_controllers = merge_bundles(&[&answer.ca_controllers]).map_err(retryable)?;
-        match describe(&ca_controllers).map_err(retryable)?.len() {
-            1..=ANCHORS_MAX => {}
-            count => {
-                let why = format!("it sent {count} certificate authorities, allowed are 1 to {ANCHORS_MAX}");
-                return Err(AttemptError::Retryable(why));
-            }
-        }
         // Skip addresses that this build cannot parse; the certificate is usable without them.
         let controllers = answer.controllers.iter().filter_map(|text| text.parse().ok()).collect();
         Ok(IssuedCredentials {

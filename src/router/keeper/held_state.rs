@@ -7,7 +7,6 @@ use crate::candidates::KnownControllers;
 use crate::list_store::{Generation, RESERVE_MAX, ReserveController, SavedState, Trust};
 use crate::status::Source;
 use pilothouse_domain::acceptance::{Held, HeldList};
-use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 
@@ -48,6 +47,7 @@ impl HeldState {
         let held = Held {
             cluster: loaded.trust.cluster,
             floor: loaded.trust.floor,
+            cosigned: loaded.trust.cosigned.clone(),
             list: current.as_ref().map(|current| current.held.clone()),
             ..Held::default()
         };
@@ -106,6 +106,7 @@ impl HeldState {
         self.reserve.drain(..excess);
         self.held.cluster = self.trust.cluster;
         self.held.floor = self.trust.floor;
+        self.held.cosigned.clone_from(&self.trust.cosigned);
         self.held.hints.clear();
         self.previous = replaced.or(self.previous.take());
         self.current = Some(generation);
@@ -118,7 +119,7 @@ impl HeldState {
             cluster: self.trust.cluster,
             ..Trust::default()
         };
-        (self.held.floor, self.held.retired) = (None, BTreeSet::new());
+        (self.held.floor, self.held.retired, self.held.cosigned) = (None, BTreeSet::new(), None);
     }
 
     /// Handles contact with a controller. A member of the newest list that responds at its listed address confirms the
@@ -134,7 +135,7 @@ impl HeldState {
             list.get(id)
                 .is_some_and(|member| member.endpoints.contains(&from.endpoint))
         };
-        let vouched = current.held.rank == Rank::Majority || member != current.offered_by;
+        let vouched = current.held.is_cosigned() || member != current.offered_by;
         if !vouched || !member.is_some_and(where_listed) {
             return false;
         }
@@ -199,6 +200,7 @@ impl HeldState {
 mod tests {
     use super::*;
     use crate::fixtures::generation;
+    use pilothouse_domain::endorsement::Rank;
 
     #[test]
     fn uses_a_list_below_the_rank_of_the_floor_only_for_addresses() {

@@ -10,9 +10,11 @@ use tokio::time::Instant;
 
 use super::{Keeper, SessionPeer};
 use pilothouse_domain::acceptance::{self, Held, HeldList, Offer, Offerer, Verdict};
+use pilothouse_domain::controller_list::CONTROLLERS_MAX;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::rate_limit::{KeyedLimiter, Rate, RateLimited};
 use pilothouse_domain::timing::millis;
+use pilothouse_ops::LogThrottle;
 use pilothouse_ops::events::{Event, Subject};
 use pilothouse_proto::router::{Endorsement, ListUpdate};
 use pilothouse_rpc::list_codec::endorsement_from_wire;
@@ -33,7 +35,10 @@ type Verify = dyn Fn(&[u8], &[Endorsement]) -> BTreeSet<ControllerId> + Send + S
 
 /// Determines which controllers signed the canonical bytes of a list.
 #[derive(Clone)]
-pub struct Verifier(Arc<Verify>);
+pub struct Verifier {
+    verify: Arc<Verify>,
+    store: Arc<dyn Fn() -> Option<CredentialStore> + Send + Sync>,
+}
 
 impl fmt::Debug for Verifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -52,30 +57,47 @@ impl Verifier {
     /// Uses this function, which gets the canonical bytes and the endorsements and returns the controllers with a valid
     /// signature. It is not called for a list that is already held with a majority of signatures.
     pub fn new(verify: impl Fn(&[u8], &[Endorsement]) -> BTreeSet<ControllerId> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(verify))
+        Self {
+            verify: Arc::new(verify),
+            store: Arc::new(|| None),
+        }
     }
 
     /// Verifies signatures against the certificate authorities that the store trusts for controllers at the time of the
     /// offer. Without a store, no signature is valid.
     pub fn by(store: impl Fn() -> Option<CredentialStore> + Send + Sync + 'static) -> Self {
-        Self::new(move |list, endorsements| {
-            let Some(store) = store() else { return BTreeSet::new() };
-            let endorsements: Vec<_> = endorsements.iter().filter_map(endorsement_from_wire).collect();
-            let (signers, rejected) = store.signers(list, &endorsements);
-            for (controller, why) in rejected {
-                tracing::warn!(%controller, %why, "rejected an endorsement of a controller list");
+        let (store, throttle) = (Arc::new(store), LogThrottle::new());
+        let current = store.clone();
+        let verify = Self::new(move |list, endorsements| {
+            let Some(store) = current() else { return BTreeSet::new() };
+            let (signers, rejected) = store.signers(list, &one_of_each(endorsements));
+            if let Some((controller, why)) = rejected.first().filter(|_| throttle.allow()) {
+                tracing::warn!(%controller, %why, count = rejected.len(), "rejected an endorsement of a controller list");
             }
             signers
-        })
+        });
+        Self { store, ..verify }
+    }
+
+    /// The time by which signatures are judged, in seconds since 1970; 0 without a certificate.
+    pub(super) fn now_s(&self) -> u64 {
+        (self.store)().map_or(0, |store| store.now_s().try_into().unwrap_or(0))
     }
 
     pub(super) fn signers(&self, update: &ListUpdate) -> BTreeSet<ControllerId> {
         if update.endorsements.is_empty() {
             BTreeSet::new()
         } else {
-            (self.0)(&update.list, &update.endorsements)
+            (self.verify)(&update.list, &update.endorsements)
         }
     }
+}
+
+/// The first endorsement of each controller, for as many as a list can have. Each costs a verification.
+fn one_of_each(endorsements: &[Endorsement]) -> Vec<pilothouse_tls::endorsement::Endorsement> {
+    let mut seen = BTreeSet::new();
+    let first = endorsements.iter().filter(|one| seen.insert(one.controller_id));
+    first.take(CONTROLLERS_MAX).filter_map(endorsement_from_wire).collect()
 }
 
 impl Keeper {
@@ -195,6 +217,16 @@ mod tests {
             contacts.is_last_resort(later + LAST_RESORT_AFTER, |_| false),
             "no member answers"
         );
+    }
+
+    #[test]
+    fn verifies_one_endorsement_of_each_controller_up_to_a_limit() {
+        let of = |controller_id| Endorsement {
+            controller_id,
+            ..Endorsement::default()
+        };
+        assert_eq!(one_of_each(&[1, 1, 2, 1].map(of)).len(), 2);
+        assert_eq!(one_of_each(&Vec::from_iter((1..2_000).map(of))).len(), CONTROLLERS_MAX);
     }
 
     #[test]

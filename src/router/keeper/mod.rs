@@ -321,7 +321,8 @@ impl Keeper {
     /// The latest time known to this router. Its clock may be far behind, but the held list was adopted before now.
     fn latest_time_s(&self) -> u64 {
         let adopted_ms = self.state.current.as_ref().map_or(0, |current| current.adopted_ms);
-        (self.disk.now_ms().max(adopted_ms) / 1_000).max(LATEST_TIME_S_MIN)
+        let own_s = self.disk.now_ms().max(adopted_ms) / 1_000;
+        own_s.max(self.verifier.now_s()).max(LATEST_TIME_S_MIN)
     }
 
     fn check_members(&mut self) {

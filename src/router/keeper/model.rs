@@ -1,13 +1,16 @@
 //! Exhaustive search for ways to mislead a router, over the functions that judge, hold and publish lists.
 //!
-//! The third of the three founding controllers lies. It offers every list that it can make up, unsigned or with its
+//! In the first search, the third of the three founding controllers lies. It offers every list that it can make up, unsigned or with its
 //! own signature, and every signed list of the past with any subset of its signatures. Meanwhile the cluster removes
 //! it, shrinks to one voter, grows again, and is restored and recovered. The router restarts and loses one of its
 //! files.
 //!
-//! The search is a queue and a set of visited states.
+//! In the second, the cluster shrinks to the first controller, outlives the signatures of those that left, and grows
+//! again. Then that controller lies: it replays this history, signs alone, and uses the keys of the removed ones.
+//!
+//! Each search is a queue and a set of visited states.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,10 +19,10 @@ use super::SessionPeer;
 use super::held_state::HeldState;
 use crate::fixtures::{CLUSTER, draft, id, member, update};
 use crate::list_store::{Generation, SavedState};
-use pilothouse_domain::acceptance::{self, Offer, Offerer, Verdict};
+use pilothouse_domain::acceptance::{self, HeldList, Offer, Offerer, Verdict};
 use pilothouse_domain::controller_list::{ControllerList, Digest};
 use pilothouse_domain::endorsement::Rank;
-use pilothouse_domain::ids::ClusterId;
+use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::negotiation::ProtocolVersion;
 use pilothouse_rpc::list_codec::{self, Codec, Publication};
 use pilothouse_tls::endorsement::Endorsement;
@@ -40,6 +43,8 @@ pub(crate) struct Offered {
     from: u64,
     pub(crate) offer: Offer,
     pub(crate) bytes: Bytes,
+    /// The list as an honest controller holds it.
+    published: Option<HeldList>,
 }
 
 impl Offered {
@@ -51,6 +56,7 @@ impl Offered {
             from,
             offer,
             bytes: update.list,
+            published: None,
         }
     }
 
@@ -68,12 +74,15 @@ pub(crate) struct Era {
     pub(crate) wins: bool,
 }
 
-pub(crate) fn history() -> Vec<Era> {
-    let era = |epoch, index, voters: &[u64], retired: &[u64], signers: &[u64], wins| Era {
+fn era(epoch: u32, index: u64, voters: &[u64], retired: &[u64], signers: &[u64], wins: bool) -> Era {
+    Era {
         list: list(epoch, index, voters, retired),
         signers: signers.to_vec(),
         wins,
-    };
+    }
+}
+
+pub(crate) fn history() -> Vec<Era> {
     vec![
         era(1, 5, &[1, 2, 3], &[], &[1, 2], true),
         era(1, 6, &[1, 2], &[3], &[1, 2], true),
@@ -110,7 +119,10 @@ pub(crate) fn publications(history: &[Era]) -> Vec<Vec<Offered>> {
         let lists = next.bridge().iter().chain([&next]);
         let signed = |one: &Arc<Publication>| {
             let signers: Vec<u64> = one.held().signers.iter().map(|id| id.get()).collect();
-            Offered::new(era.signers[0], &one.held().list, &signers)
+            Offered {
+                published: Some(one.held().clone()),
+                ..Offered::new(era.signers[0], &one.held().list, &signers)
+            }
         };
         all.push(lists.map(signed).collect());
         last = Some(next);
@@ -147,20 +159,26 @@ pub(crate) fn stale(era: &Era) -> Vec<Offered> {
         .collect()
 }
 
+/// A router, and the removals that two signers have told it of.
 #[derive(Clone)]
-struct Router(HeldState);
+struct Router(HeldState, BTreeSet<ControllerId>);
 
 impl Router {
     fn new() -> Self {
         let seeds = [1, 2, 3].map(|n| member(&n).router[0].clone()).to_vec();
-        Self(HeldState::from_loaded(SavedState::default(), seeds))
+        Self(HeldState::from_loaded(SavedState::default(), seeds), BTreeSet::new())
     }
 
     /// The part of the state that influences later offers.
     fn key(&self) -> String {
-        let held = self.0.held.list.as_ref().map(|held| (held.digest, held.rank));
+        let held = self
+            .0
+            .held
+            .list
+            .as_ref()
+            .map(|held| (held.digest, held.rank, &held.signers));
         let offered_by = self.0.current.as_ref().and_then(|current| current.offered_by);
-        format!("{held:?} {offered_by:?} {:?}", self.0.trust)
+        format!("{held:?} {offered_by:?} {:?} {:?}", self.0.trust, self.1)
     }
 
     fn digest(&self) -> Option<Digest> {
@@ -177,8 +195,10 @@ impl Router {
         state.held.member_answers = member_answers && state.held.list.is_some();
         state.held.retired.clone_from(&state.trust.retired);
         let before = state.trust.floor.map(|floor| floor.place());
-        let from = id(offered.from);
+        let (from, mut is_cosigned) = (id(offered.from), false);
         if let Verdict::Adopt(held) = acceptance::decide(&state.held, &offered.offer) {
+            is_cosigned = held.is_cosigned();
+            self.1.extend(held.list.retired().iter().filter(|_| is_cosigned));
             let (protocol, bytes) = (ProtocolVersion::STRUCTURED, offered.bytes.clone());
             state.adopt(Generation {
                 held,
@@ -189,7 +209,7 @@ impl Router {
             });
         }
         assert!(
-            state.trust.floor.map(|floor| floor.place()) >= before,
+            is_cosigned || state.trust.floor.map(|floor| floor.place()) >= before,
             "the floor was lowered"
         );
         let peer = SessionPeer {
@@ -199,6 +219,32 @@ impl Router {
             protocol: ProtocolVersion::STRUCTURED,
         };
         state.contact(&peer);
+    }
+
+    /// The router after a session with an honest controller, which sends nothing to one that it takes to be ahead.
+    fn led(&self, lists: &[Offered]) -> Self {
+        let (newest, mut led) = (
+            lists.last().and_then(|last| last.published.as_ref()).unwrap(),
+            self.clone(),
+        );
+        let is_ahead = |held: &HeldList| {
+            let version = held.held_version();
+            version.is_ahead_of(&newest.held_version()) && !newest.may_replace(&version, held.signers.len())
+        };
+        if !self.0.held.list.as_ref().is_some_and(is_ahead) {
+            lists.iter().for_each(|list| led.receives(list, true));
+        }
+        led
+    }
+
+    /// The router after each of these lies, while members answer and while they do not.
+    fn misled<'a>(&self, lies: impl Iterator<Item = &'a Offered>) -> Vec<Self> {
+        let after = |lie, member_answers| {
+            let mut misled = self.clone();
+            misled.receives(lie, member_answers);
+            misled
+        };
+        lies.flat_map(|lie| [after(lie, true), after(lie, false)]).collect()
     }
 
     /// Restarts the router without one of its files.
@@ -214,7 +260,8 @@ impl Router {
             trust,
             ..SavedState::default()
         };
-        Self(HeldState::from_loaded(loaded, self.0.seeds.clone()))
+        let removed = if without_list { self.1.clone() } else { BTreeSet::new() };
+        Self(HeldState::from_loaded(loaded, self.0.seeds.clone()), removed)
     }
 
     /// Whether the router can connect to this controller after a long time without others.
@@ -229,56 +276,102 @@ impl Router {
     }
 }
 
+/// Visits every state that `step` and the passing of the eras lead to. Returns their number.
+fn search(eras: usize, step: impl Fn(&Router, usize) -> Vec<Router>) -> usize {
+    let (mut queue, mut seen) = (VecDeque::from([(Router::new(), 0)]), HashSet::new());
+    while let Some((router, now)) = queue.pop_front() {
+        let later = (now + 1 < eras).then(|| (router.clone(), now + 1));
+        let next = step(&router, now).into_iter().map(|next| (next, now)).chain(later);
+        queue.extend(next.filter(|(router, now)| seen.insert((router.key(), *now))));
+        assert!(seen.len() < STATES_MAX);
+    }
+    println!("{} states", seen.len());
+    seen.len()
+}
+
 #[test]
 fn one_lying_controller_cannot_mislead_or_isolate_a_router() {
     let history = history();
     let (published, made_up) = (publications(&history), made_up());
     let stale: Vec<Vec<Offered>> = history.iter().map(stale).collect();
     let honest: HashSet<Digest> = published.iter().flatten().map(Offered::digest).collect();
-    let mut queue = VecDeque::from([(Router::new(), 0)]);
-    let mut seen = HashSet::new();
-    while let Some((router, now)) = queue.pop_front() {
-        if !seen.insert((router.key(), now)) {
-            continue;
-        }
-        assert!(seen.len() < STATES_MAX);
+    let states = search(history.len(), |router, now| {
         if router.rank() == Rank::Majority {
             let held = router.digest().is_none_or(|held| honest.contains(&held));
             assert!(held, "it holds a false list: {:?}", router.0.held.list);
         }
         // Whatever the router holds, one honest member of the current list must be enough to correct it.
-        let (member, mut led) = (history[now].signers[0], router.clone());
-        published[now].iter().for_each(|list| led.receives(list, true));
+        let (led, newest) = (router.led(&published[now]), published[now].last().map(Offered::digest));
         if history[now].wins {
-            let newest = published[now].last().map(Offered::digest);
             assert_eq!(
                 led.digest(),
                 newest,
-                "era {now}: {newest:?} is refused because of {:?}",
+                "era {now}: refused because of {:?}",
                 router.0.held
             );
             assert!(
-                led.finds(member),
-                "era {now}: no honest controller is left to connect to"
+                led.finds(history[now].signers[0]),
+                "era {now}: no honest controller is left"
             );
         }
         assert!(router.finds(1) && router.finds(2), "seeds are always tried");
-        let mut next = vec![(led, now), (router.restarts(true), now), (router.restarts(false), now)];
-        for lie in made_up.iter().chain(stale[..=now].iter().flatten()) {
-            for member_answers in [true, false] {
-                let mut misled = router.clone();
-                misled.receives(lie, member_answers);
-                next.push((misled, now));
-            }
+        let mut next = router.misled(made_up.iter().chain(stale[..=now].iter().flatten()));
+        next.extend([led, router.restarts(true), router.restarts(false)]);
+        next
+    });
+    assert!(states > 100);
+}
+
+#[test]
+fn former_sole_voter_wins_neither_by_replays_nor_with_removed_keys() {
+    let history = [
+        era(1, 5, &[1, 2, 3], &[], &[1, 2], true),
+        era(1, 6, &[1, 2], &[3], &[1, 2], true),
+        era(1, 7, &[1], &[2, 3], &[1, 2], true),
+        // The signature of the second controller has expired.
+        era(1, 8, &[1], &[2, 3, 4], &[1], false),
+        era(1, 9, &[1, 5], &[2, 3, 4], &[5, 1], true),
+        era(1, 10, &[1, 5, 6], &[2, 3, 4], &[5, 6], true),
+        era(1, 11, &[1, 5, 6], &[2, 3, 4, 7], &[5, 6], true),
+    ];
+    let (published, lies_from) = (publications(&history), 5);
+    let honest: HashSet<Digest> = published.iter().flatten().map(Offered::digest).collect();
+    let mut lies = Vec::new();
+    for (epoch, index) in [(1, 8), (1, 10), (2, 1)] {
+        for (voters, retired) in [(&[1][..], &[][..]), (&[1], &[5, 6]), (&[1, 3], &[5, 6]), (&[2, 3], &[])] {
+            let lie = list(epoch, index, voters, retired);
+            lies.extend([&[1][..], &[1, 3], &[1, 2, 3]].map(|keys| Offered::new(1, &lie, keys)));
         }
-        if now + 1 < history.len() {
-            next.push((router, now + 1));
-        }
-        queue.extend(
-            next.into_iter()
-                .filter(|(router, now)| !seen.contains(&(router.key(), *now))),
-        );
     }
-    println!("{} states", seen.len());
-    assert!(seen.len() > 100, "{} states", seen.len());
+    let endless = Offered::new(1, &list(u32::MAX, 1, &[1, 3], &[]), &[1, 3]);
+    let states = search(history.len(), |router, now| {
+        let held = router.0.held.list.as_ref();
+        let is_false = held.is_some_and(|held| !honest.contains(&held.digest));
+        assert!(
+            !(is_false && held.is_some_and(HeldList::is_cosigned)),
+            "removed keys sign {held:?}"
+        );
+        let (led, newest) = (router.led(&published[now]), published[now].last().map(Offered::digest));
+        if history[now].wins || held.is_some_and(|held| held.list.sole_voter().is_some()) {
+            assert_eq!(
+                led.digest(),
+                newest,
+                "era {now}: refused because of {:?}",
+                router.0.held
+            );
+        }
+        let mut timed = router.clone();
+        timed.0.held.latest_time_s = Some(acceptance::LATEST_TIME_S_MIN);
+        timed.receives(&endless, false);
+        assert_eq!(timed.digest(), router.digest(), "no later list could pass this one");
+
+        // Two keys mislead a router that cannot know better. So does the loss of its floor under a false list.
+        let is_known = |lie: &&Offered| lie.offer.signers.iter().skip(1).all(|key| router.1.contains(key));
+        let tried = lies.iter().filter(is_known).chain(published[..=now].iter().flatten());
+        let mut next = router.misled(tried.filter(|_| now >= lies_from));
+        next.extend([led, router.restarts(true), Router::new()]);
+        next.extend((!is_false).then(|| router.restarts(false)));
+        next
+    });
+    assert!(states > 100);
 }

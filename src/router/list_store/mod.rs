@@ -42,6 +42,7 @@ pub use trust::{FloorPolicy, TrustChange, TrustError, trust};
 use quarantine::Quarantine;
 use record::Record;
 
+use pilothouse_domain::acceptance::{Cosigned, Floor, HeldList};
 use pilothouse_domain::controller_list::ControllerList;
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_ops::files;
@@ -212,6 +213,9 @@ impl ListStore {
         let (current, previous) = (list(CURRENT), list(PREVIOUS));
         let reserve = self.read(RESERVE, &mut set_aside, |_| Ok(())).unwrap_or_default();
         let registration = self.read(REGISTRATION, &mut set_aside, |_| Ok(()));
+        let floor = trust.as_ref().and_then(|trust| trust.floor);
+        let floor = current.as_ref().map(|current| current.held.floor()).or(floor);
+        let previous = previous.filter(|previous| !floor.is_some_and(|floor| was_overruled(&previous.held, &floor)));
         let trust = trust_of(trust, current.as_ref(), previous.as_ref());
         SavedState {
             current,
@@ -278,6 +282,12 @@ impl ListStore {
     }
 }
 
+/// The newest usable list in a directory, without its lock.
+pub(crate) fn newest(dir: &Path) -> Option<Generation> {
+    let read = |file| read_record(&HostDisk, &dir.join(file)).ok().flatten();
+    read(CURRENT).or_else(|| read(PREVIOUS))
+}
+
 /// Reads a file; `None` if it does not exist.
 fn read_record<R: Record>(disk: &dyn Disk, path: &Path) -> Result<Option<R>, FileDefect> {
     match disk.read(path, frame::FILE_BYTES_MAX) {
@@ -295,6 +305,15 @@ fn same_cluster(trusted: Option<pilothouse_domain::ids::ClusterId>, generation: 
     }
 }
 
+/// Whether one controller had signed this list alone, and an earlier version has replaced it since.
+fn was_overruled(held: &HeldList, floor: &Floor) -> bool {
+    let is_alone = held.rank == Rank::Majority && !held.is_cosigned();
+    is_alone
+        && floor.rank == Rank::Majority
+        && floor.version < held.list.version()
+        && floor.sole_voter != held.list.sole_voter()
+}
+
 /// The floor is the highest version in any of the files, so that losing one file does not lower it.
 fn trust_of(saved: Option<Trust>, current: Option<&Generation>, previous: Option<&Generation>) -> Trust {
     let mut trust = saved.unwrap_or_default();
@@ -308,19 +327,24 @@ fn trust_of(saved: Option<Trust>, current: Option<&Generation>, previous: Option
 impl Trust {
     /// Raises the floor to an adopted list, unless it is higher already. Members of the newest list
     /// are no longer retired, since a restore to an earlier state brings them back. Controllers that the list itself
-    /// retires are taken over at once only if a majority signed it; otherwise see [`Trust::retire`].
+    /// retires are taken over at once only if two controllers signed it; otherwise see [`Trust::retire`].
     pub fn raise(&mut self, generation: &Generation) {
         let list = &generation.held.list;
         self.cluster = Some(list.identity().cluster);
         let floor = generation.held.floor();
+        let overrules = |(last, ours): (&Cosigned, Floor)| last.overrules(&ours, &generation.held);
+        if self.cosigned.as_ref().zip(self.floor).is_some_and(overrules) {
+            self.floor = None;
+        }
         if self.floor.is_some_and(|ours| ours.place() > floor.place()) {
             return;
         }
         if self.floor.is_none_or(|ours| ours.place() < floor.place()) {
             self.floor = Some(floor);
         }
+        self.cosigned = Cosigned::after(self.cosigned.take(), &generation.held);
         self.retired.retain(|retired| list.get(*retired).is_none());
-        if floor.rank == Rank::Majority {
+        if generation.held.is_cosigned() {
             self.retire(list);
         }
     }

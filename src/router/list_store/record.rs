@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::frame::{self, FileDefect, FileKind};
-use pilothouse_domain::acceptance::{self, Floor, Held, HeldList, Offer, Offerer, Verdict};
+use pilothouse_domain::acceptance::{self, Cosigned, Floor, Held, HeldList, Offer, Offerer, Verdict};
 use pilothouse_domain::controller_list::{Backend, Catalog};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, RecoveryId};
@@ -47,6 +47,8 @@ pub struct Trust {
     /// Controllers that were removed from the cluster, according to the adopted lists. Never a member of the newest
     /// list.
     pub retired: BTreeSet<ControllerId>,
+    /// The last list that two controllers signed.
+    pub cosigned: Option<Cosigned>,
 }
 
 /// A former controller that may still be alive, as a fallback.
@@ -145,6 +147,11 @@ struct TrustRecord {
     /// The only voter of the list at the floor; 0 if it had several.
     #[prost(uint64, tag = "5")]
     sole_voter: u64,
+    /// The last list that two controllers signed, and the ids that were retired up to it.
+    #[prost(message, optional, tag = "6")]
+    cosigned: Option<wire::ListVersion>,
+    #[prost(uint64, repeated, tag = "7")]
+    cosigned_retired: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -253,8 +260,14 @@ impl Record for Trust {
         let cluster_id = self
             .cluster
             .map_or_else(Vec::new, |cluster| cluster.to_bytes().to_vec());
-        let floor = self.floor.as_ref();
+        let (floor, cosigned) = (self.floor.as_ref(), self.cosigned.as_ref());
         TrustRecord {
+            cosigned: cosigned.map(|last| list_codec::list_version_to_wire(last.version)),
+            cosigned_retired: cosigned
+                .iter()
+                .flat_map(|last| &last.retired)
+                .map(|id| id.get())
+                .collect(),
             floor: floor.map(|floor| wire::HeldVersion {
                 cluster_id: cluster_id.clone(),
                 version: Some(list_codec::list_version_to_wire(floor.version)),
@@ -294,11 +307,13 @@ impl Record for Trust {
                 })
             }
         };
-        let retired = record.retired.into_iter().filter_map(ControllerId::new).collect();
+        let ids = |ids: Vec<u64>| ids.into_iter().filter_map(ControllerId::new).collect();
+        let cosigned = record.cosigned.as_ref().and_then(list_codec::list_version_from_wire);
         Ok(Self {
             cluster: Some(cluster),
             floor,
-            retired,
+            retired: ids(record.retired),
+            cosigned: cosigned.map(|version| Cosigned::new(version, ids(record.cosigned_retired))),
         })
     }
 }

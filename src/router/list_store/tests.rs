@@ -38,6 +38,22 @@ fn loads_saved_lists() {
 }
 
 #[test]
+fn list_that_two_signed_stays_in_place_of_a_later_one_of_a_sole_voter() {
+    let dir = tempfile::tempdir().unwrap();
+    let history: [(u64, &[u64], &[u64]); 3] = [(5, &[1], &[1, 2]), (90, &[1], &[1]), (9, &[1, 4], &[1, 4])];
+    for (index, voters, signers) in history {
+        let (store, mut loaded) = ListStore::open(dir.path(), Arc::new(HostDisk)).unwrap();
+        let mut list = generation(index, voters);
+        (list.held.rank, list.held.signers) = (Rank::Majority, signers.iter().copied().map(id).collect());
+        loaded.trust.raise(&list);
+        store.save(&list, &loaded.trust, &[]).unwrap();
+        drop(store);
+        assert_eq!(open(dir.path()).trust, loaded.trust);
+        assert_eq!(loaded.trust.floor, Some(list.held.floor()));
+    }
+}
+
+#[test]
 fn a_usable_list_remains_after_any_failed_step_of_a_save() {
     let next = generation(12, &[3, 4, 5]);
     let reserve = [ReserveController {

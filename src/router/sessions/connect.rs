@@ -12,6 +12,7 @@ use super::Context;
 use super::connector::Connected;
 use crate::keeper::SessionPeer;
 use crate::session_registry::{ControllerIdentity, Reservation};
+use pilothouse_domain::access::Denial;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::negotiation::{ProtocolRange, ProtocolVersion};
 use pilothouse_domain::principal::{Principal, Role};
@@ -22,6 +23,7 @@ use pilothouse_proto::router::{ControllerMessage, Hello, Refused, RouterMessage,
 use pilothouse_rpc::convert::events::CAPABILITY;
 use pilothouse_rpc::convert::session::PACED;
 use pilothouse_rpc::list_codec::held_to_wire;
+use pilothouse_rpc::status::reason_of;
 
 /// Largest message in either direction, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 256 * 1024;
@@ -116,6 +118,9 @@ async fn handshake(
     let mut incoming = client
         .session(ReceiverStream::new(messages))
         .await
+        .inspect_err(|status| {
+            context.telemetry.upkeep.lock().hints.has_lapsed |= reason_of(status) == Some(Denial::Lapsed.code());
+        })
         .map_err(ended)?
         .into_inner();
     let welcome = match incoming

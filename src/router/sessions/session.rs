@@ -258,6 +258,10 @@ impl Session {
         let foreign = self.context.known().is_foreign(self.live.peer.cluster);
         self.live.sees_leader = !foreign && age <= self.context.timing.leader_contact_age_max;
         self.live.reservation.leader_contact(age);
+        if let Some(upkeep) = heartbeat.upkeep.as_ref().filter(|_| !foreign) {
+            let mailbox = &self.context.telemetry.upkeep;
+            mailbox.lock().hints.hear(upkeep, self.live.reconnect_spread);
+        }
         if Requirement::Member.accepts(PeerStatus::of(&self.live, &self.context.known())) {
             self.last_good = Instant::now();
         } else if self.live.reservation.tier() == Tier::Seeds
@@ -398,6 +402,7 @@ impl Session {
             signers,
             diagnosis,
             outputs: self.context.telemetry.outputs.borrow().clone(),
+            anchors: self.context.telemetry.upkeep.lock().anchors,
         };
         self.send(FromRouter::Heartbeat(heartbeat)).await
     }

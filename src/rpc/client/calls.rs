@@ -47,5 +47,6 @@ calls! {
     list_tokens(admin::ListTokensRequest) -> admin::ListTokensResponse;
     revoke_token(admin::RevokeTokenRequest) -> admin::RevokeTokenResponse;
     inspect(admin::InspectRequest) -> admin::Inspection;
+    install_certificates(admin::InstallCertificatesRequest) -> admin::InstalledCertificates;
     set_log_filter(admin::SetLogFilterRequest) -> admin::SetLogFilterResponse;
 }

@@ -3,9 +3,10 @@
 use super::{AdminClient, ClientError, calls};
 use pilothouse_proto::admin::{
     ChangePlan, ChangeRequest, DiagnoseRouterRequest, DrainRequest, FindRoutersRequest, ForgetRoutersRequest,
-    ForgetRoutersResponse, InspectRequest, Inspection, ListRoutersResponse, ListTokensRequest, ListTokensResponse,
-    MoveSessionsRequest, MoveSessionsResponse, RetireServiceRequest, RetireServiceResponse, RevokeTokenRequest,
-    RevokeTokenResponse, RouterFilter, RouterSummary, SetLogFilterRequest, SetLogFilterResponse,
+    ForgetRoutersResponse, InspectRequest, Inspection, InstallCertificatesRequest, InstalledCertificates,
+    ListRoutersResponse, ListTokensRequest, ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse,
+    RetireServiceRequest, RetireServiceResponse, RevokeTokenRequest, RevokeTokenResponse, RouterFilter, RouterSummary,
+    SetLogFilterRequest, SetLogFilterResponse,
 };
 use pilothouse_proto::router::Diagnosis;
 
@@ -61,6 +62,13 @@ impl AdminClient {
 
     pub async fn inspect(&mut self, request: InspectRequest) -> Result<Inspection, ClientError> {
         self.ask(request, calls::inspect).await
+    }
+
+    pub async fn install_certificates(
+        &mut self,
+        request: InstallCertificatesRequest,
+    ) -> Result<InstalledCertificates, ClientError> {
+        self.ask(request, calls::install_certificates).await
     }
 
     pub async fn set_log_filter(&mut self, request: SetLogFilterRequest) -> Result<SetLogFilterResponse, ClientError> {

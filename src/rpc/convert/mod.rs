@@ -1,5 +1,6 @@
 //! Conversion between wire and domain types. All received values are validated here.
 
+pub mod certificates;
 pub mod change;
 pub mod events;
 pub mod registration;

@@ -223,6 +223,7 @@ pub fn heartbeat(
 ) -> Kind {
     Kind::Heartbeat(wire::ControllerHeartbeat {
         diagnose,
+        upkeep: None,
         digest: digest.map(digest_to_wire),
         leader_contact_age_ms: leader.contact_age.map_or(u64::MAX, timing::millis),
         leader_hint: leader.leader.map_or(0, pilothouse_domain::ids::ControllerId::get),

@@ -171,6 +171,7 @@ pub fn router(
         last_refusal: refusal.cloned().unwrap_or_default(),
         registered: record.is_some(),
         banned,
+        certificate: None,
         rank: held
             .and_then(|held| held.rank)
             .map(|rank| rank.to_string())

@@ -4,7 +4,6 @@
 use std::net::IpAddr;
 
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use x509_parser::certificate::X509Certificate;
@@ -48,12 +47,11 @@ pub enum CertificateError {
 
 /// All certificates of a PEM text, in order. Other sections are skipped.
 pub(super) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
-    let found = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
-    found.map_err(|_| CertificateError::NotPem)
+    crate::pem::certificates(pem.as_bytes()).map_err(|_| CertificateError::NotPem)
 }
 
 /// Parses a certificate; `None` if it is invalid or has trailing bytes.
-pub(super) fn parsed(der: &[u8]) -> Option<X509Certificate<'_>> {
+pub(crate) fn parsed(der: &[u8]) -> Option<X509Certificate<'_>> {
     let (rest, certificate) = parse_x509_certificate(der).ok()?;
     rest.is_empty().then_some(certificate)
 }
@@ -136,6 +134,11 @@ pub fn leaf_issued_by(chain_pem: &str, anchors_pem: &str) -> Result<CertificateI
     } else {
         Err(CertificateError::UntrustedIssuer)
     }
+}
+
+/// Each certificate of a PEM text as a text of its own.
+pub fn split_bundle(pem: &str) -> Result<Vec<String>, CertificateError> {
+    Ok(certificates(pem)?.iter().map(|one| certificate_text(one)).collect())
 }
 
 /// Joins PEM bundles into one. Keeps the order and drops duplicates.

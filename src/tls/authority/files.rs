@@ -69,6 +69,16 @@ pub fn write_key(path: &Path, key: &PrivateKey) -> Result<(), FileError> {
     switch(stage(path, KEY_MODE, key.pem())?)
 }
 
+/// Replaces an issuer. For a moment the key file has both keys, so that the pair can be opened after any crash.
+pub fn replace_issuer(key_path: &Path, certificate_path: &Path, issuer: &super::Issuer) -> Result<(), FileError> {
+    let key = issuer.key_pem();
+    if let Ok(old) = read_key(key_path) {
+        write_key(key_path, &PrivateKey::from_pem([key.pem(), old.pem()].concat()))?;
+    }
+    write_certificates(certificate_path, &issuer.certificate_pem())?;
+    write_key(key_path, &key)
+}
+
 /// Writes or replaces a certificate file, which everyone can read.
 pub fn write_certificates(path: &Path, pem: &str) -> Result<(), FileError> {
     switch(stage(path, CERTIFICATES_MODE, pem)?)

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use rcgen::string::Ia5String;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
+    KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, SigningKey as _,
 };
 use rustls::pki_types::CertificateDer;
 use strum::VariantArray as _;
@@ -19,6 +19,7 @@ use x509_parser::certificate::X509Certificate;
 use super::certificate_info::{certificates, parsed, uris};
 use super::request::generate_key;
 use super::{PrivateKey, Request, ValidityPeriod, certificate_text, plural};
+use crate::verify::INTERMEDIATES_MAX;
 use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
 
 /// Longest common name in X.509 (RFC 5280, ub-common-name), in characters.
@@ -33,7 +34,9 @@ pub struct Issuer {
     certificate: CertificateDer<'static>,
     domain: TrustDomain,
     kind: RoleKind,
-    until: OffsetDateTime,
+    valid: ValidityPeriod,
+    /// This issuer as its predecessor signed it, then that one as its predecessor signed it, and so on.
+    crosses: Vec<CertificateDer<'static>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -94,14 +97,7 @@ impl Issuer {
     pub fn create(domain: &TrustDomain, kind: RoleKind, valid: ValidityPeriod) -> Result<Self, IssuerError> {
         let create = || {
             let key = generate_key()?;
-            let mut params = CertificateParams::default();
-            let name = format!("Pilothouse {} of {domain}", plural(kind));
-            params.distinguished_name = subject(name.chars().take(COMMON_NAME_MAX).collect(), plural(kind));
-            params.subject_alt_names = vec![SanType::URI(Ia5String::try_from(format!("spiffe://{domain}"))?)];
-            params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-            params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-            params.serial_number = Some(serial());
-            (params.not_before, params.not_after) = (valid.from, valid.until);
+            let params = issuer_params(domain, kind, valid)?;
             Ok((
                 certificate_text(params.self_signed(&key)?.der()),
                 PrivateKey::from_pem(key.serialize_pem()),
@@ -117,20 +113,65 @@ impl Issuer {
         let certificate = single_certificate(certificate_pem)?;
         let read = parsed(&certificate).ok_or(IssuerError::Unreadable)?;
         let (domain, kind) = scope(&read).map_err(|why| IssuerError::NotAnIssuer { why })?;
-        let until = read.validity().not_after.to_datetime();
+        let (from, until) = (read.validity().not_before, read.validity().not_after);
+        let (from, until) = (from.to_datetime(), until.to_datetime());
         // The library's error may quote a part of the key, so it is dropped.
-        let key = KeyPair::from_pem(key.pem()).map_err(|_| IssuerError::Key)?;
-        if key.subject_public_key_info() != read.public_key().raw {
-            return Err(IssuerError::Mismatch);
-        }
+        let text = crate::pem::tidy(key.pem().as_bytes());
+        let sections = text.split_inclusive("END PRIVATE KEY-----\n");
+        let mut keys = sections.filter_map(|one| KeyPair::from_pem(one).ok()).peekable();
+        keys.peek().ok_or(IssuerError::Key)?;
+        let key = keys.find(|key| key.subject_public_key_info() == read.public_key().raw);
+        let key = key.ok_or(IssuerError::Mismatch)?;
         let signing = rcgen::Issuer::from_ca_cert_der(&certificate, key).map_err(|_| IssuerError::Unreadable)?;
         Ok(Self {
             signing,
             certificate,
             domain,
             kind,
-            until,
+            valid: ValidityPeriod { from, until },
+            crosses: Vec::new(),
         })
+    }
+
+    /// Adds the certificates that [`Issuer::cross_sign`] has returned for this issuer. Those of a successor are skipped.
+    pub fn with_cross_certificates(self, pem: &str) -> Result<Self, IssuerError> {
+        let own = self.signing.key().subject_public_key_info();
+        let is_other = |one: &CertificateDer<'_>| parsed(one).is_none_or(|one| one.public_key().raw != own);
+        let all = certificates(pem).map_err(|_| IssuerError::Unreadable)?;
+        let crosses = all.into_iter().skip_while(is_other).take(INTERMEDIATES_MAX).collect();
+        Ok(Self { crosses, ..self })
+    }
+
+    /// Signs a successor, so that hosts which trust this issuer or a predecessor verify what the successor signs.
+    /// Returns that certificate and those of this issuer, as PEM.
+    pub fn cross_sign(&self, successor: &Self) -> Result<String, IssuerError> {
+        let create = || {
+            let mut params = issuer_params(&successor.domain, successor.kind, successor.valid)?;
+            params.use_authority_key_identifier_extension = true;
+            params.signed_by(successor.signing.key(), &self.signing)
+        };
+        let cross = create().map_err(|error| IssuerError::Creation { why: error.to_string() })?;
+        let all = std::iter::once(cross.der()).chain(&self.crosses);
+        Ok(all.map(|one| certificate_text(one)).collect())
+    }
+
+    /// To how many predecessors its certificates lead; at most [`INTERMEDIATES_MAX`].
+    #[must_use]
+    pub fn predecessors_reached(&self) -> usize {
+        self.crosses.len()
+    }
+
+    /// The certificates that follow a leaf in its chain, as PEM.
+    pub(crate) fn chain_pem(&self) -> String {
+        match self.crosses.as_slice() {
+            [] => self.certificate_pem(),
+            crosses => crosses.iter().map(|one| certificate_text(one)).collect(),
+        }
+    }
+
+    pub(crate) fn sign_message(&self, message: &[u8]) -> Result<Vec<u8>, IssuerError> {
+        let signed = self.signing.key().sign(message);
+        signed.map_err(|error| IssuerError::Creation { why: error.to_string() })
     }
 
     /// The certificate, which verifiers install as a trust anchor.
@@ -151,10 +192,11 @@ impl Issuer {
     }
 
     pub fn not_after(&self) -> OffsetDateTime {
-        self.until
+        self.valid.until
     }
 
-    /// Signs a certificate for the key of a request. Returns a PEM chain: the leaf, then the issuer.
+    /// Signs a certificate for the key of a request. Returns a PEM chain: the leaf, then the issuer or its
+    /// cross-certificates.
     pub fn sign(&self, request: &Request, leaf: &LeafSpec) -> Result<String, SignError> {
         self.check(leaf)?;
         let create = || {
@@ -180,11 +222,11 @@ impl Issuer {
             // After a rollover two issuers have the same name. This extension tells verifiers which of them signed.
             params.use_authority_key_identifier_extension = true;
             params.serial_number = Some(serial());
-            (params.not_before, params.not_after) = (leaf.valid.from, leaf.valid.until.min(self.until));
+            (params.not_before, params.not_after) = (leaf.valid.from, leaf.valid.until.min(self.valid.until));
             Ok(certificate_text(params.signed_by(&request.key, &self.signing)?.der()))
         };
         let leaf = create().map_err(|error: rcgen::Error| SignError::Creation { why: error.to_string() })?;
-        Ok(leaf + &self.certificate_pem())
+        Ok(leaf + &self.chain_pem())
     }
 
     fn check(&self, leaf: &LeafSpec) -> Result<(), SignError> {
@@ -208,10 +250,10 @@ impl Issuer {
             return Err(SignError::HostName { name: name.clone() });
         }
         // `from` is back-dated, so the present is CLOCK_SKEW later.
-        if leaf.valid.from + super::CLOCK_SKEW >= self.until {
+        if leaf.valid.from + super::CLOCK_SKEW >= self.valid.until {
             return Err(SignError::Ended {
                 issuer: self.kind,
-                until: self.until,
+                until: self.valid.until,
             });
         }
         Ok(())
@@ -241,6 +283,28 @@ fn single_certificate(certificate_pem: &str) -> Result<CertificateDer<'static>, 
         (1, Some(certificate)) => Ok(certificate),
         (found, _) => Err(IssuerError::NotOne { found }),
     }
+}
+
+fn issuer_params(
+    domain: &TrustDomain,
+    kind: RoleKind,
+    valid: ValidityPeriod,
+) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = CertificateParams::default();
+    let name = format!("Pilothouse {} of {domain}", plural(kind));
+    params.distinguished_name = subject(name.chars().take(COMMON_NAME_MAX).collect(), plural(kind));
+    params.subject_alt_names = vec![SanType::URI(Ia5String::try_from(format!("spiffe://{domain}"))?)];
+    // Only the issuer of controllers signs its successors.
+    let below = if kind == RoleKind::Controller {
+        INTERMEDIATES_MAX
+    } else {
+        0
+    };
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(below as u8));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.serial_number = Some(serial());
+    (params.not_before, params.not_after) = (valid.from, valid.until);
+    Ok(params)
 }
 
 /// Controllers are servers and clients, routers and admins only clients.

@@ -29,10 +29,11 @@ use time::OffsetDateTime;
 
 use pilothouse_domain::principal::RoleKind;
 
-pub use certificate_info::{CertificateError, CertificateInfo, describe, leaf_issued_by, merge_bundles};
+pub(crate) use certificate_info::parsed;
+pub use certificate_info::{CertificateError, CertificateInfo, describe, leaf_issued_by, merge_bundles, split_bundle};
 pub use files::{
-    FileError, StagedCertificateFile, read_certificates, read_key, stage_certificates, write_certificates, write_key,
-    write_pair,
+    FileError, StagedCertificateFile, read_certificates, read_key, replace_issuer, stage_certificates,
+    write_certificates, write_key, write_pair,
 };
 pub use issued::{UnexpectedCertificate, check_issued};
 pub use issuer::{Issuer, IssuerError, LeafSpec, SignError, issuer_scope};
@@ -73,9 +74,14 @@ pub const fn plural(kind: RoleKind) -> &'static str {
 
 /// Encodes a certificate as PEM. Re-encoding drops all other text of the file that it came from.
 pub(super) fn certificate_text(der: &[u8]) -> String {
+    section("CERTIFICATE", der)
+}
+
+/// Encodes bytes as a section of a PEM file.
+pub(super) fn section(label: &str, bytes: &[u8]) -> String {
     const LINE: usize = 64;
-    let encoded = STANDARD.encode(der);
-    let mut text = String::from("-----BEGIN CERTIFICATE-----\n");
+    let encoded = STANDARD.encode(bytes);
+    let mut text = format!("-----BEGIN {label}-----\n");
     let mut rest = encoded.as_str();
     while !rest.is_empty() {
         let (line, after) = rest.split_at(rest.len().min(LINE));
@@ -83,5 +89,5 @@ pub(super) fn certificate_text(der: &[u8]) -> String {
         text.push('\n');
         rest = after;
     }
-    text + "-----END CERTIFICATE-----\n"
+    format!("{text}-----END {label}-----\n")
 }

@@ -11,6 +11,7 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 
 use super::PrivateKey;
+use crate::pem;
 use pilothouse_domain::principal::Principal;
 
 /// Largest request, in bytes. One with an ECDSA key and a few names has less than 1 KiB.
@@ -52,8 +53,10 @@ impl Request {
             return Err(RequestError::TooLarge { bytes: text.len() });
         }
         let der =
-            CertificateSigningRequestDer::from_pem_slice(text.as_bytes()).map_err(|_| RequestError::Unreadable {
-                why: "it has no such section",
+            CertificateSigningRequestDer::from_pem_slice(pem::tidy(text.as_bytes()).as_bytes()).map_err(|_| {
+                RequestError::Unreadable {
+                    why: "it has no such section",
+                }
             })?;
         Self::from_der(&der)
     }
@@ -105,6 +108,14 @@ impl Request {
         self.uris.iter().map(String::as_str).find(|uri| *uri != own)
     }
 
+    /// Whether it was made with the key of this certificate (PEM).
+    #[must_use]
+    pub fn has_key_of(&self, certificate_pem: &str) -> bool {
+        let certificates = pem::certificates(certificate_pem.as_bytes()).unwrap_or_default();
+        let first = certificates.first().and_then(|first| super::parsed(first));
+        first.is_some_and(|first| first.public_key().raw == self.key.subject_public_key_info())
+    }
+
     /// SHA-256 of the public key in the form that certificates have (SubjectPublicKeyInfo).
     #[must_use]
     pub fn public_key_sha256(&self) -> [u8; 32] {
@@ -128,7 +139,7 @@ pub fn make_request(principal: &Principal) -> Result<KeyAndRequest, RequestError
 pub fn make_request_with_key(principal: &Principal, key: &PrivateKey) -> Result<KeyAndRequest, RequestError> {
     request_with(
         principal,
-        KeyPair::from_pem(key.pem()).map_err(|_| RequestError::OwnKey)?,
+        KeyPair::from_pem(&pem::tidy(key.pem().as_bytes())).map_err(|_| RequestError::OwnKey)?,
     )
 }
 

@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::certificate::InvalidLeaf;
+use crate::pem;
 use pilothouse_domain::principal::{Principal, RoleKind};
 use pilothouse_ops::files::open_regular;
 
@@ -45,7 +46,7 @@ pub enum CredentialsError {
     Mismatch { key: PathBuf, certificate: PathBuf },
 }
 
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, CredentialsError> {
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     let failed = |source| CredentialsError::Read {
         path: path.to_path_buf(),
         source,
@@ -93,9 +94,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
         path: path.to_path_buf(),
         reason,
     };
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(&bytes)
-        .collect::<Result<_, _>>()
-        .map_err(|why| content(format!("is not readable PEM ({why})")))?;
+    let certificates = pem::certificates(&bytes).map_err(|why| content(format!("is not readable PEM ({why})")))?;
     if certificates.is_empty() {
         return Err(content(
             "has no certificate in it: PEM is needed, BEGIN CERTIFICATE".into(),
@@ -106,7 +105,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 
 pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {
     let bytes = read_key(path)?;
-    PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| CredentialsError::Content {
+    PrivateKeyDer::from_pem_slice(pem::tidy(&bytes).as_bytes()).map_err(|_| CredentialsError::Content {
         path: path.to_path_buf(),
         reason: "has no private key in it: PEM is needed, BEGIN PRIVATE KEY, not encrypted".into(),
     })

@@ -21,7 +21,7 @@ pub(super) fn intermediate(name: &str, by: &Authority) -> Authority {
     CertifiedIssuer::signed_by(ca_params(name), KeyPair::generate().unwrap(), by).unwrap()
 }
 
-fn ca_params(name: &str) -> CertificateParams {
+pub(super) fn ca_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.distinguished_name.push(DnType::CommonName, name);

@@ -1,6 +1,7 @@
 //! Tests with real sockets and handshakes. Each rejected certificate is wrong in exactly one way.
 
 mod authority;
+mod chains;
 mod endorsements;
 mod handshakes;
 mod host_names;

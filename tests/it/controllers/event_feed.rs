@@ -154,6 +154,37 @@ async fn flood_of_events_from_one_router_evicts_no_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn one_viewer_cannot_take_all_places_for_events() {
+    let cluster = Cluster::secure(1).await;
+    let follow = async |role| {
+        let (at, security) = (
+            cluster.at(cluster.controllers[0].admin),
+            cluster.pki.as_ref().unwrap().security(role),
+        );
+        let client = pilothouse::rpc::client::AdminClient::connect(&[at], None, security).await;
+        client.unwrap().events(true).await
+    };
+    let mut following = Vec::new();
+    for role in [
+        "viewer/bob",
+        "viewer/bob",
+        "viewer/bob",
+        "viewer/bob",
+        "viewer/eve",
+        "admin/alice",
+    ] {
+        following.push(follow(role).await.unwrap());
+    }
+    let refused = follow("viewer/bob").await.map(drop).unwrap_err();
+    assert!(
+        refused.to_string().contains("already follows events 4 times"),
+        "{refused}"
+    );
+    following.remove(0);
+    eventually("a place is free again", async || follow("viewer/bob").await.ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rejects_event_followers_above_the_limit() {
     const FOLLOWERS_MAX: usize = 16;
     let cluster = Cluster::of(1).await;

@@ -10,12 +10,13 @@ use pilothouse::proto::admin::{
     AllowRouterRequest, AllowRouterResponse, BanAdminRequest, BanAdminResponse, Blocker, ChangePlan, ChangeProgress,
     ChangeRequest, CreateTokenRequest, CreateTokenResponse, DiagnoseRouterRequest, DrainRequest, Event, EventsRequest,
     EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse,
-    ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, ListRoutersRequest, ListRoutersResponse,
-    ListTokensRequest, ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, NotAsked, ResetTimeRequest,
-    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RetireServiceRequest, RetireServiceResponse,
-    RevokeTokenRequest, RevokeTokenResponse, RouterFilter, RouterStatus, RouterSummary, SaveSnapshotRequest,
-    SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece, StatusRequest, StatusResponse, TransferRequest,
-    TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
+    ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, InstallCertificatesRequest,
+    InstalledCertificates, ListRoutersRequest, ListRoutersResponse, ListTokensRequest, ListTokensResponse,
+    MoveSessionsRequest, MoveSessionsResponse, NotAsked, ResetTimeRequest, ResetTimeResponse, ResetTrustRequest,
+    ResetTrustResponse, RetireServiceRequest, RetireServiceResponse, RevokeTokenRequest, RevokeTokenResponse,
+    RouterFilter, RouterStatus, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse,
+    SnapshotPiece, StatusRequest, StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest,
+    UpgradeResponse,
 };
 use pilothouse::proto::router::{Diagnosis, ReportedEvent};
 use pilothouse::rpc::status::refusal;
@@ -172,6 +173,13 @@ impl Admin for Scripted {
         _: Request<RetireServiceRequest>,
     ) -> Result<Response<RetireServiceResponse>, Status> {
         Err(Status::unimplemented(""))
+    }
+
+    async fn install_certificates(
+        &self,
+        _: Request<InstallCertificatesRequest>,
+    ) -> Result<Response<InstalledCertificates>, Status> {
+        Err(Status::unimplemented("not in the script"))
     }
 
     async fn drain(&self, _: Request<DrainRequest>) -> Result<Response<ChangePlan>, Status> {

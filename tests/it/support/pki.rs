@@ -6,7 +6,8 @@ use std::time::{Duration, SystemTime};
 
 use pilothouse::domain::principal::{Principal, Role, RoleKind, TrustDomain};
 use pilothouse::tls::authority::{
-    Issuer, LeafSpec, Request, ValidityPeriod, make_request, plural, write_certificates, write_key,
+    Issuer, LeafSpec, PrivateKey, Request, ValidityPeriod, make_request, make_request_with_key, plural,
+    write_certificates, write_key,
 };
 use pilothouse::tls::config::file_names;
 use pilothouse::tls::{CredentialFiles, CredentialStore, Security};
@@ -73,11 +74,20 @@ impl Pki {
         self.issue_valid(role, ValidityPeriod::starting(SystemTime::now() - age, lasting));
     }
 
-    fn issue_valid(&self, role: &str, valid: ValidityPeriod) {
-        let principal = principal(role);
-        let directory = self.folder.path().join(role.replace('/', "-"));
-        let made = make_request(&principal).unwrap();
-        let request = Request::from_der(&made.request_der).unwrap();
+    /// The same for the key that a directory has.
+    pub(crate) fn age(&self, directory: &Path, role: &str, age: Duration, lasting: Duration) {
+        let key = PrivateKey::from_pem(std::fs::read_to_string(directory.join(file_names::KEY)).unwrap());
+        let made = make_request_with_key(&principal(role), &key).unwrap();
+        let chain = self.sign(
+            role,
+            &made.request_der,
+            ValidityPeriod::starting(SystemTime::now() - age, lasting),
+        );
+        write_certificates(&directory.join(file_names::CERTIFICATE), &chain).unwrap();
+    }
+
+    fn sign(&self, role: &str, request: &[u8], valid: ValidityPeriod) -> String {
+        let (principal, request) = (principal(role), Request::from_der(request).unwrap());
         let dns = if matches!(principal.role, Role::Controller(_)) {
             vec!["localhost".to_owned()]
         } else {
@@ -90,16 +100,17 @@ impl Pki {
             ips: Vec::new(),
             valid,
         };
-        let issuers = self.issuers.lock().unwrap();
-        let issuer = issuers.iter().find(|issuer| issuer.kind() == kind).unwrap();
+        self.issuer(kind).sign(&request, &leaf).unwrap()
+    }
+
+    fn issue_valid(&self, role: &str, valid: ValidityPeriod) {
+        let directory = self.folder.path().join(role.replace('/', "-"));
+        let made = make_request(&principal(role)).unwrap();
+        let chain = self.sign(role, &made.request_der, valid);
         write_key(&directory.join(file_names::KEY), &made.key).unwrap();
-        write_certificates(
-            &directory.join(file_names::CERTIFICATE),
-            &issuer.sign(&request, &leaf).unwrap(),
-        )
-        .unwrap();
-        if kind == RoleKind::Controller {
-            let routers = issuers.iter().find(|issuer| issuer.kind() == RoleKind::Router).unwrap();
+        write_certificates(&directory.join(file_names::CERTIFICATE), &chain).unwrap();
+        if principal(role).role.kind() == RoleKind::Controller {
+            let routers = self.issuer(RoleKind::Router);
             write_key(&directory.join(file_names::ROUTER_ISSUER_KEY), &routers.key_pem()).unwrap();
             write_certificates(&directory.join(file_names::ROUTER_ISSUER), &routers.certificate_pem()).unwrap();
         }
@@ -181,19 +192,8 @@ impl Pki {
     /// The certificate chain and the key of a new identity, as PEM and without files.
     #[allow(dead_code, reason = "for the tests of time alone")]
     pub(crate) fn chain_and_key(&self, role: &str) -> (String, String) {
-        let principal = principal(role);
-        let made = make_request(&principal).unwrap();
-        let request = Request::from_der(&made.request_der).unwrap();
-        let kind = principal.role.kind();
-        let leaf = LeafSpec {
-            principal,
-            dns: Vec::new(),
-            ips: Vec::new(),
-            valid: validity(DAY),
-        };
-        let issuers = self.issuers.lock().unwrap();
-        let issuer = issuers.iter().find(|issuer| issuer.kind() == kind).unwrap();
-        let chain = issuer.sign(&request, &leaf).unwrap();
+        let made = make_request(&principal(role)).unwrap();
+        let chain = self.sign(role, &made.request_der, validity(DAY));
         (chain, made.key.pem().to_owned())
     }
 

@@ -9,11 +9,13 @@ use crate::render::daemon::InspectionResult;
 use crate::render::fleet::spread;
 use crate::render::listed;
 use crate::render::view::View;
+use pilothouse_domain::certificates::Standing;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::text::counted;
 use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{MemberStatus, RouterGroup, RouterSummary, StatusResponse, UpgradeResponse};
+use pilothouse_tls::{Expiry, Validity};
 
 const DAY_S: i64 = 24 * 60 * 60;
 
@@ -21,12 +23,13 @@ pub(super) fn controllers(
     status: &StatusResponse,
     upgrade: &UpgradeResponse,
     members: &[InspectionResult],
+    operator: Option<Validity>,
     now_s: i64,
 ) -> Findings {
     let mut findings = Findings::default();
     replication(status, &mut findings);
     builds(upgrade, &mut findings);
-    hosts(members, now_s, &mut findings);
+    hosts(members, operator, now_s, &mut findings);
     for member in &status.members {
         for one in member.conditions.iter().filter(|one| one.severity != "info") {
             findings.push(
@@ -143,18 +146,20 @@ fn builds(upgrade: &UpgradeResponse, findings: &mut Findings) {
     );
 }
 
-fn hosts(members: &[InspectionResult], now_s: i64, findings: &mut Findings) {
+fn hosts(members: &[InspectionResult], operator: Option<Validity>, now_s: i64, findings: &mut Findings) {
     let responded = || members.iter().flat_map(|(_, own)| own);
     let certificates = responded().flat_map(|own| {
         own.certificates
             .iter()
-            .map(|one| (one.not_after_s, &one.name, &own.name))
+            .map(|one| (one.not_after_s, one.name.as_str(), own.name.as_str()))
     });
+    let certificates = certificates.chain(operator.map(|own| (own.not_after, "certificate", "this operator")));
     if let Some((end_s, file, owner)) = certificates.min() {
         // Each controller judges "soon" by the whole lifetime.
         let soon = responded()
             .flat_map(|own| &own.conditions)
-            .any(|one| one.code == Kind::CertificateExpires.as_str());
+            .any(|one| one.code == Kind::CertificateExpires.as_str())
+            || operator.is_some_and(|own| own.expiry(now_s) != Expiry::Far);
         let finding = format!(
             "the first to expire ({file} of {owner}) has {} days left",
             end_s.saturating_sub(now_s).max(0) / DAY_S
@@ -163,7 +168,7 @@ fn hosts(members: &[InspectionResult], now_s: i64, findings: &mut Findings) {
             grade(end_s <= now_s, soon),
             "certificates",
             &finding,
-            "renew it: `pilothouse pki renew`",
+            "renew it: `pilothouse pki rotate`",
         );
     }
     let silent = members.iter().filter_map(|(_, own)| own.clone().err());
@@ -231,6 +236,7 @@ pub(super) fn routers(summary: &RouterSummary) -> Findings {
             "see `pilothouse routers show ID`",
         );
     }
+    certificates(summary, &mut findings);
     let fallbacks = describe_groups("on the fallback ", &summary.by_source, |source| {
         !["newest", "unknown"].contains(&source)
     });
@@ -250,6 +256,20 @@ pub(super) fn routers(summary: &RouterSummary) -> Findings {
         "upgrade them: they cannot verify lists",
     );
     findings
+}
+
+fn certificates(summary: &RouterSummary, findings: &mut Findings) {
+    let grades = [
+        (Standing::Untrusted, Grade::Fail),
+        (Standing::Expired, Grade::Warn),
+        (Standing::Expiring, Grade::Warn),
+    ];
+    for (standing, grade) in grades {
+        let is_it = |state: &str| state.parse() == Ok(standing);
+        for those in describe_groups("whose certificate is ", &summary.by_certificate, is_it) {
+            findings.push(grade, "certificates", &those, "see `pilothouse routers show ID`");
+        }
+    }
 }
 
 /// One line for each group whose name matches.
@@ -320,6 +340,7 @@ mod tests {
                 ..Default::default()
             },
             &[(String::new(), Ok(own))],
+            None,
             100,
         );
         golden("check.txt", &findings.text(Style::PLAIN));
@@ -344,6 +365,7 @@ mod tests {
             by_refusal: groups(&["stale"]),
             by_source: groups(&["newest", "seeds"]),
             by_protocol: groups(&["2", "1"]),
+            by_certificate: groups(&["valid", "renewable", "expiring", "untrusted"]),
             unreachable: vec![3],
             ..RouterSummary::default()
         };

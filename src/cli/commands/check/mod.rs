@@ -87,7 +87,9 @@ pub(super) async fn of_cluster(reach: &Reach) -> Findings {
             },
         );
         let (upgrade, members) = tokio::join!(other.upgrade(UpgradeRequest::default()), members);
-        Ok(cluster::controllers(&status, &upgrade?, &members, unix_now()))
+        let own = client.security().store().map(|store| store.current());
+        let own = own.and_then(|own| Some(own.validities().first()?.1));
+        Ok(cluster::controllers(&status, &upgrade?, &members, own, unix_now()))
     });
     or_failed("connection", findings.await)
 }

@@ -3,6 +3,7 @@
 mod cluster;
 mod identities;
 mod rollover;
+mod rotate;
 mod show;
 
 use std::time::SystemTime;
@@ -29,6 +30,7 @@ pub(super) fn dispatch(command: PkiCommand, console: Console) -> Result<ExitStat
             (None, None) => Err(Failure::usage("nothing to renew is given").hint("give --in OUT or --issuer ROLES")),
         },
         PkiCommand::Show(asked) => show::show(&asked, console),
+        PkiCommand::Rotate(asked) => super::wait_for(rotate::rotate(&asked, console)),
     }
 }
 

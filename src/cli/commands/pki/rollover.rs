@@ -4,8 +4,6 @@
 //! 1. Create the new issuer and trust both. 2. Renew all certificates of the role. 3. Trust only the new issuer.
 //!    After each step, the changed files must be copied to all hosts.
 
-use std::time::SystemTime;
-
 use crate::arguments::PkiRenew;
 use crate::authority_dir::AuthorityDir;
 use crate::console::Console;
@@ -14,35 +12,18 @@ use crate::failure::Failure;
 use crate::lifetimes::issuer_lifetime;
 use crate::render::pki::instant;
 use pilothouse_domain::principal::RoleKind;
-use pilothouse_tls::authority::{
-    Issuer, ValidityPeriod, describe, issuer_scope, merge_bundles, plural, read_certificates, write_certificates,
-};
+use pilothouse_tls::authority::plural;
 
 pub(super) fn begin(asked: &PkiRenew, kind: RoleKind, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
     let (dir, roles) = (asked.dir.display(), plural(kind));
-    // This does not need the old key, because an issuer may be replaced because its key was lost.
-    let old = read_certificates(&authority.certificate(kind)).map_err(Failure::of)?;
-    let (domain, held) = issuer_scope(&old).map_err(Failure::of)?;
-    if held != kind {
-        return Err(
-            Failure::new(format!("issuer-{roles}.pem is the issuer of {}", plural(held)))
-                .hint("restore the files of this directory as `pilothouse pki init` created them"),
-        );
-    }
-    let anchors = authority.anchors(kind)?;
-    if describe(&anchors).map_err(Failure::of)?.len() > 1 {
+    if !authority.predecessors(kind)?.is_empty() {
         return Err(Failure::new(format!("the issuer of {roles} is already being replaced")).hint(format!(
             "renew all certificates of {roles}, then run `pilothouse pki renew --dir {dir} --issuer {roles} --drop-old`"
         )));
     }
-    let valid = ValidityPeriod::starting(SystemTime::now(), issuer_lifetime(asked.days));
-    let new = Issuer::create(&domain, kind, valid).map_err(Failure::of)?;
-    let both = merge_bundles(&[&anchors, &old, &new.certificate_pem()]).map_err(Failure::of)?;
-    // Write the bundle first: after a crash in between, it has an unused anchor, which --drop-old removes, and never
-    // lacks one.
-    write_certificates(&authority.bundle(kind), &both).map_err(Failure::of)?;
-    authority.put_issuer(&new)?;
+    let new = authority.begin_replacement(kind, issuer_lifetime(asked.days))?;
+    tell_routers(&authority, kind)?;
     console.data(&format!(
         "{}  valid until {}; {} still contains the old one\n",
         authority.certificate(kind).display(),
@@ -64,7 +45,7 @@ pub(super) fn begin(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resul
     ));
     if kind == RoleKind::Controller {
         console
-            .note("existing join tokens stop working at step 2: create new ones once controllers trust both issuers");
+            .note("existing join tokens stop working at step 3: create new ones once controllers trust both issuers");
     }
     Ok(ExitStatus::Done)
 }
@@ -73,7 +54,8 @@ pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resu
     let authority = AuthorityDir(&asked.dir);
     let dir = asked.dir.display();
     let current = authority.issuer(kind)?;
-    write_certificates(&authority.bundle(kind), &current.certificate_pem()).map_err(Failure::of)?;
+    authority.write_anchors(kind, &current.certificate_pem())?;
+    tell_routers(&authority, kind)?;
     console.data(&format!(
         "{}  now contains only the current issuer\n",
         authority.bundle(kind).display()
@@ -84,6 +66,14 @@ pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resu
         who_trusts(kind)
     ));
     Ok(ExitStatus::Done)
+}
+
+/// Routers that renew their certificates take the anchors of controllers from a controller that has their statement.
+fn tell_routers(authority: &AuthorityDir<'_>, kind: RoleKind) -> Result<(), Failure> {
+    match kind {
+        RoleKind::Controller => authority.state_anchors().map(drop),
+        RoleKind::Router | RoleKind::Admin => Ok(()),
+    }
 }
 
 /// The hosts that need the CA file of a role's issuer.

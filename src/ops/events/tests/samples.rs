@@ -223,6 +223,11 @@ fn other_findings() -> Vec<Event> {
             message: "no address would be left for api".into(),
             hint: "add it to [services] again",
         },
+        Event::ClockWrong { by_s: -86_400 },
+        Event::RouterCertificatesEnd {
+            routers: 2,
+            examples: "edge-1, edge-2".into(),
+        },
         Event::ServicesKept { services: "api".into() },
         Event::BackupOld {
             age_s: 200,

@@ -261,3 +261,27 @@ async fn router_follows_from_one_voter_to_three_in_one_change() {
     router.is_current(&cluster, 0).await;
     router.agent.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sole_voter_sends_lists_when_the_second_signature_is_void() {
+    let (mut cluster, data) = (Cluster::secure(2).await, TempDir::new().unwrap());
+    let router = Watched::start(&cluster, &data, "edge-1", &[0]).await;
+    change(&cluster, 0, Change::Remove(2)).await;
+    router.is_current(&cluster, 0).await;
+    router.agent.stop().await;
+    cluster.stop(1).await;
+    cluster.stop(0).await;
+    let pki = cluster.pki.as_ref().unwrap();
+    pki.replace_issuer(RoleKind::Controller);
+    pki.drop_earlier();
+    pki.directories().iter().for_each(|directory| pki.trust(directory));
+    pki.issue("controller/1");
+    cluster.restart_with(0, |_| {}).await;
+
+    let router = Watched::start(&cluster, &data, "edge-1", &[0]).await;
+    let newcomer = cluster.newcomer("controller-3").await;
+    let peer = cluster.at(cluster.controllers[newcomer].peer).to_string();
+    change(&cluster, 0, Change::Add(AddMember { peer })).await;
+    assert_eq!(router.is_current(&cluster, 0).await.controllers.len(), 2);
+    router.agent.stop().await;
+}

@@ -335,7 +335,7 @@ async fn rejects_a_first_list_of_another_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn enrolment_during_a_rollover_trusts_both_issuers() {
+async fn enrolment_saves_only_the_issuers_that_the_token_pins() {
     let cluster = Cluster::secure(1).await;
     let pki = cluster.pki.as_ref().unwrap();
     let before = token(&cluster, 0, "edge-7").await;
@@ -345,16 +345,12 @@ async fn enrolment_during_a_rollover_trusts_both_issuers() {
         Some(token(&cluster, 0, "edge-8").await).filter(|token| token.ca_sha256.len() == 2)
     })
     .await;
-    for token in [before, during] {
+    for (token, pinned) in [(before, 1), (during, 2)] {
         let host = Host::new();
         let answer = host.enroll(&token, &[]).await;
         assert_eq!(answer.code, 0, "{}", answer.err);
         let trusted = describe(&fs::read_to_string(host.at("tls/ca-controllers.pem")).unwrap()).unwrap();
-        assert_eq!(
-            trusted.len(),
-            2,
-            "the client trusts the issuers that a verified controller names"
-        );
+        assert_eq!(trusted.len(), pinned);
     }
 }
 

@@ -36,6 +36,7 @@ impl Enrolment for Impostor {
         Ok(Response::new(TrustResponse {
             ca_controllers: self.issuers.clone(),
             trust_domain: "test.example".into(),
+            ..TrustResponse::default()
         }))
     }
 

@@ -2,9 +2,11 @@
 
 mod endorsements;
 mod enrolment;
+mod grace;
 mod impostors;
 mod joins;
 mod lying_members;
+mod pki_rotate;
 mod recovery;
 mod renewal;
 mod revocation;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pilothouse::controller::rate_limits::RENEWALS_PER_ROUTER;
 use pilothouse::domain::ids::RouterId;
+use pilothouse::domain::principal::RoleKind;
 use pilothouse::ops::events::{Kind, Severity};
 use pilothouse::proto::admin::{Readdress, change_request::Change};
 use pilothouse::proto::enrolment::RenewRequest;
@@ -15,7 +16,7 @@ use pilothouse::router::config::RouterFile;
 use pilothouse::router::{Agent, AgentParts};
 use pilothouse::rpc::status::{hint_of, reason_of, retry_after_of};
 use pilothouse::tls::TlsFile;
-use pilothouse::tls::authority::{check_issued, describe, make_request};
+use pilothouse::tls::authority::{check_issued, describe, leaf_issued_by, make_request};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tonic::{Code, Status};
@@ -118,7 +119,7 @@ async fn renews_a_certificate_after_half_of_its_lifetime() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keeps_the_old_certificate_if_a_controller_rejects_the_new_one() {
+async fn turns_to_the_next_controller_if_the_others_reject_a_certificate() {
     let cluster = Cluster::secure(3).await;
     let data = TempDir::new().unwrap();
     let (file, dir) = aged(&cluster, "edge-1", &data);
@@ -140,30 +141,9 @@ async fn keeps_the_old_certificate_if_a_controller_rejects_the_new_one() {
         ..file.clone()
     })
     .await;
-    eventually("one attempt has failed", async || {
-        (renewals(&agent, "failed") == 1).then_some(())
-    })
-    .await;
-    assert_eq!(read(), before);
-    assert_eq!(
-        fs::read_dir(&dir)
-            .unwrap()
-            .filter(|entry| entry.as_ref().unwrap().file_name() == ".certificate.pem.0.pilothouse-part")
-            .count(),
-        0
-    );
-    agent.stop().await;
-
-    // Once the issuer is corrected, the next attempt succeeds.
-    pki(&cluster).trust(&pki(&cluster).directory("controller/1"));
-    pki(&cluster).issue("controller/1");
-    eventually("controller 1 signs with the common issuer", async || {
-        let replaced = |kept: &&pilothouse::ops::events::NumberedEvent| kept.event.code() == "certificate_replaced";
-        (events.kept().iter().filter(replaced).count() >= 2).then_some(())
-    })
-    .await;
-    let agent = start(&file).await;
     eventually("it is replaced", async || (read() != before).then_some(())).await;
+    assert!(leaf_issued_by(&read(), &pki(&cluster).issuer(RoleKind::Router).certificate_pem()).is_ok());
+    assert_eq!(renewals(&agent, "failed"), 0);
     agent.stop().await;
 }
 

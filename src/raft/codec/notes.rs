@@ -1,0 +1,42 @@
+//! Notes on routers: domain <-> disk. Controllers also send them to the leader in this form.
+
+use pilothouse_domain::certificates::{RouterCertificate, RouterNotes, Upkeep};
+use pilothouse_proto::store;
+
+/// The message of `proto/store.proto`.
+#[must_use]
+pub fn encode_notes(notes: &RouterNotes) -> store::RouterNotes {
+    let known = notes.certificate;
+    store::RouterNotes {
+        key_sha256: known.map_or_else(Vec::new, |known| known.key_sha256.into()),
+        made_s: known.map_or(0, |known| known.made_s),
+        not_after_s: known.map_or(0, |known| known.not_after_s),
+        issuer_s: known.map_or(0, |known| known.issuer_s),
+        upkeep: notes.upkeep.to_wire(),
+        newest_controller: notes.newest_controller,
+    }
+}
+
+/// Without a key of 32 bytes, the certificate is unknown.
+#[must_use]
+pub fn decode_notes(wire: &store::RouterNotes) -> RouterNotes {
+    let key = wire.key_sha256.as_slice().try_into().ok();
+    let certificate = key.map(|key| RouterCertificate::new(key, wire.made_s, wire.not_after_s, wire.issuer_s));
+    RouterNotes::new(certificate, Upkeep::from_wire(wire.upkeep), wire.newest_controller)
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn bytes_of_notes_are_stable() {
+        let certificate = RouterCertificate::new([7; 32], 1, 2, 3);
+        let notes = RouterNotes::new(Some(certificate), Upkeep::Follows(2), 5);
+        let bytes = [&[10, 32][..], &[7; 32], &[16, 1, 24, 2, 32, 3, 40, 4, 48, 5]].concat();
+        assert_eq!(encode_notes(&notes).encode_to_vec(), bytes);
+        assert_eq!(decode_notes(&store::RouterNotes::decode(&*bytes).unwrap()), notes);
+    }
+}

@@ -1,0 +1,45 @@
+//! Carries out `InstallCertificates` on the files of one process: a controller, or the operator's own.
+
+use crate::errors::AdminError;
+use pilothouse_proto::admin::{InstallCertificatesRequest, InstalledCertificates};
+use pilothouse_tls::CredentialStore;
+use pilothouse_tls::authority::{Issuer, PrivateKey};
+use pilothouse_tls::rotation::{Statement, Update};
+
+/// Replaces the files that the request has, and describes those in use afterwards. It blocks.
+pub fn install(
+    store: &CredentialStore,
+    request: InstallCertificatesRequest,
+) -> Result<InstalledCertificates, AdminError> {
+    let mut updates = Vec::new();
+    if !request.anchors.is_empty() {
+        let statement = Statement::from_bytes(&request.anchors);
+        updates.push(Update::Anchors(
+            statement.ok_or_else(|| refused("the anchors are malformed"))?,
+        ));
+    }
+    if !request.certificate.is_empty() {
+        updates.push(Update::Certificate(request.certificate));
+    }
+    if !request.router_issuer.is_empty() {
+        let issuer = Issuer::open(&request.router_issuer, &PrivateKey::from_pem(request.router_issuer_key));
+        updates.push(Update::RouterIssuer(issuer.map_err(refused)?.into()));
+    }
+    updates
+        .iter()
+        .try_for_each(|update| store.install(update))
+        .map_err(refused)?;
+    let own = store.current();
+    Ok(InstalledCertificates {
+        anchors: own.anchors_number(),
+        certificate: own.chain_pem(),
+        request: store.request().unwrap_or_default(),
+        router_issuer_request: own.router_issuer_request().unwrap_or_default(),
+    })
+}
+
+fn refused(why: impl ToString) -> AdminError {
+    AdminError::NotInstalled {
+        reason: why.to_string(),
+    }
+}

@@ -1,0 +1,66 @@
+//! Reads PEM as editors and `cat` leave it. The library skips every section that does not begin a line.
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use zeroize::Zeroizing;
+
+/// The text with each section at the start of a line, and without indentation or comments. It may be a key.
+pub(crate) fn tidy(bytes: &[u8]) -> Zeroizing<String> {
+    let text = String::from_utf8_lossy(bytes);
+    let mut tidy = Zeroizing::new(String::with_capacity(text.len() * 2));
+    let lines = text.split(['\n', '\r', '\u{feff}']).map(str::trim);
+    for mut line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        while let Some(at) = line.find("----------BEGIN ") {
+            let (end, rest) = line.split_at(at + "-----".len());
+            tidy.extend([end, "\n"]);
+            line = rest;
+        }
+        tidy.extend([line, "\n"]);
+    }
+    tidy
+}
+
+/// All certificates, in order. Other sections are skipped, but a certificate never is.
+pub(crate) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    let text = tidy(bytes);
+    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let read = read.map_err(|why| why.to_string())?;
+    let marks = |word| {
+        let is_mark = |line: &&str| line.contains(word) && line.contains("CERTIFICATE-");
+        text.lines().filter(is_mark).count()
+    };
+    match marks("BEGIN ").max(marks("END ")) {
+        marked if marked > read.len() => Err(format!(
+            "{} of {marked} certificates can be read: each needs the lines BEGIN CERTIFICATE and END CERTIFICATE",
+            read.len()
+        )),
+        _ => Ok(read),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ONE: &str = "-----BEGIN CERTIFICATE-----\nAQ==\n-----END CERTIFICATE-----";
+
+    #[test]
+    fn a_certificate_is_read_or_reported() {
+        let count = |text: String| certificates(text.as_bytes()).map(|all| all.len());
+        let (indented, commented) = (ONE.replace('\n', " \r\n  "), ONE.replace('\n', "\n# "));
+        for text in [
+            format!("{ONE}{ONE}"),
+            format!("\u{feff}{ONE}\n\u{feff}{ONE}\n"),
+            format!("subject=x\n  {indented}\n{ONE}\n# {commented}"),
+        ] {
+            assert_eq!(count(text), Ok(2));
+        }
+        for lost in [
+            &ONE.replace("N C", "N TRUSTED C").replace("D C", "D TRUSTED C"),
+            &ONE[1..],
+            &ONE[..30],
+        ] {
+            assert!(count(format!("{ONE}\n{lost}\n{ONE}")).is_err(), "{lost}");
+        }
+    }
+}

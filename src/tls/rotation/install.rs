@@ -1,0 +1,182 @@
+//! Replaces trust anchors, a certificate or the issuer of routers in the files of a running process.
+//!
+//! The sender needs no trust: everything is checked against the files in use, and loaded once before it replaces them.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use super::statement::{Statement, is_ours};
+use crate::authority::{
+    FileError, Issuer, PrivateKey, StagedCertificateFile, certificate_text, make_request_with_key, merge_bundles,
+    replace_issuer, stage_certificates,
+};
+use crate::credentials::{CredentialFiles, Credentials, CredentialsError, certificates};
+use crate::store::CredentialStore;
+use pilothouse_domain::principal::RoleKind;
+
+/// Held from the checks of an update until its files are in use.
+static INSTALLING: Mutex<()> = Mutex::new(());
+
+/// What to replace.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Update {
+    /// The trust anchors of each role that this process verifies.
+    Anchors(Statement),
+    /// The own chain as PEM, for the same key.
+    Certificate(String),
+    /// The issuer that signs routers.
+    RouterIssuer(Box<Issuer>),
+}
+
+/// Why files were not replaced.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum InstallError {
+    #[error("{} {why}, so another tool or a person manages it: replace it there", path.display())]
+    Managed { path: PathBuf, why: &'static str },
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0} ({cause})", cause = std::error::Error::source(.0).map(ToString::to_string).unwrap_or_default())]
+    File(#[from] FileError),
+    #[error("the new files do not fit together: {0}")]
+    Unusable(#[from] CredentialsError),
+}
+
+fn refused(why: impl ToString) -> InstallError {
+    InstallError::Refused(why.to_string())
+}
+
+impl Credentials {
+    /// The statement in the file of the controllers' anchors.
+    #[must_use]
+    pub fn statement(&self) -> Option<&Statement> {
+        self.statement.as_deref()
+    }
+
+    /// Its number; 0 if there is none.
+    #[must_use]
+    pub fn anchors_number(&self) -> u64 {
+        self.statement().map_or(0, Statement::number)
+    }
+
+    /// The own chain as PEM.
+    #[must_use]
+    pub fn chain_pem(&self) -> String {
+        self.chain().map(certificate_text).collect()
+    }
+
+    /// A certificate request (DER) that proves that this controller has the key of its issuer of routers.
+    #[must_use]
+    pub fn router_issuer_request(&self) -> Option<Vec<u8>> {
+        let (certificate, key) = self.router_issuer()?;
+        let issuer = Issuer::open(certificate, &PrivateKey::from_pem(key.to_owned())).ok()?;
+        let made = make_request_with_key(&self.leaf().principal, &issuer.key_pem());
+        Some(made.ok()?.request_der)
+    }
+}
+
+impl CredentialStore {
+    /// Replaces files and puts them to use. It blocks. A statement with a number that is not higher changes nothing.
+    pub fn install(&self, update: &Update) -> Result<(), InstallError> {
+        let _turn = INSTALLING.lock().unwrap_or_else(PoisonError::into_inner);
+        // Not those in use: an operator may just have replaced the files after a theft.
+        let present = Credentials::load(self.files())?;
+        let mut next = self.files().clone();
+        let staged = match update {
+            Update::Anchors(statement) if statement.number() <= present.anchors_number() => Vec::new(),
+            Update::Anchors(statement) => self.stage_anchors(statement, &mut next)?,
+            Update::Certificate(chain) => vec![self.stage(&mut next.certificate, chain)?],
+            Update::RouterIssuer(issuer) => {
+                self.replace_router_issuer(issuer, &present)?;
+                Vec::new()
+            }
+        };
+        let loaded = self.check_successor(Credentials::load(&next)?).map_err(refused)?;
+        // Every certificate is public, so anyone could send an earlier one, or this one with a shorter chain.
+        let is_same = loaded.chain().next() == present.chain().next();
+        if matches!(update, Update::Certificate(_)) && (is_same || loaded.leaf().not_before < present.leaf().not_before)
+        {
+            return Err(refused(
+                "the certificate is not newer than the one in use: check the clocks",
+            ));
+        }
+        staged.into_iter().try_for_each(StagedCertificateFile::switch)?;
+        self.current.send_replace(loaded.into());
+        Ok(())
+    }
+
+    /// The file with the statement comes last, so that an interrupted installation is repeated.
+    fn stage_anchors(
+        &self,
+        statement: &Statement,
+        next: &mut CredentialFiles,
+    ) -> Result<Vec<StagedCertificateFile>, InstallError> {
+        let trusted = certificates(&next.ca_controllers)?;
+        if !statement.is_signed_by(&trusted) {
+            return Err(refused(
+                "no trusted issuer of controllers has signed the anchors: copy the files by hand",
+            ));
+        }
+        if statement.goes_back_from(&trusted) {
+            return Err(refused("the anchors are older than those in use"));
+        }
+        let stated = statement.anchors();
+        let roles = [
+            (next.ca_routers.as_mut(), &stated.routers, String::new()),
+            (next.ca_admins.as_mut(), &stated.admins, String::new()),
+            (Some(&mut next.ca_controllers), &stated.controllers, statement.to_pem()),
+        ];
+        let mut staged = Vec::new();
+        for (path, anchors, appendix) in roles {
+            let Some(path) = path else { continue };
+            let anchors = merge_bundles(&[anchors]).map_err(refused)?;
+            let is_lost = |one| !is_ours(one) && !anchors.contains(&certificate_text(one));
+            if certificates(path)?.iter().any(is_lost) {
+                return Err(managed(path, "has an anchor of another authority"));
+            }
+            staged.push(self.stage(path, &(anchors + &appendix))?);
+        }
+        Ok(staged)
+    }
+
+    fn replace_router_issuer(&self, issuer: &Issuer, present: &Credentials) -> Result<(), InstallError> {
+        let files = self.files();
+        let Some(((certificate, key), anchors)) = files.router_issuer.as_ref().zip(files.ca_routers.as_ref()) else {
+            return Err(refused("this controller has no issuer of routers to replace"));
+        };
+        let pem = issuer.certificate_pem();
+        let is_trusted = certificates(anchors)?.iter().any(|one| certificate_text(one) == pem);
+        let is_ours = issuer.kind() == RoleKind::Router && issuer.trust_domain() == present.domain();
+        if !is_trusted || !is_ours || super::newest_s(&pem) < present.router_issuer_s() {
+            return Err(refused(
+                "the issuer of routers is not trusted here, or older than the one in use",
+            ));
+        }
+        [certificate, key]
+            .into_iter()
+            .try_for_each(|path| self.check_own(path))?;
+        Ok(replace_issuer(key, certificate, issuer)?)
+    }
+
+    /// Writes the next content of a file beside it, and points `path` there.
+    fn stage(&self, path: &mut PathBuf, content: &str) -> Result<StagedCertificateFile, InstallError> {
+        self.check_own(path)?;
+        let staged = stage_certificates(path, content)?;
+        *path = staged.temporary().to_owned();
+        Ok(staged)
+    }
+
+    fn check_own(&self, path: &Path) -> Result<(), InstallError> {
+        match path.symlink_metadata() {
+            Ok(found) if found.is_symlink() => Err(managed(path, "is a link")),
+            Ok(found) if found.permissions().readonly() => Err(managed(path, "is read-only")),
+            _ if self.files().paths().filter(|one| *one == path).count() > 1 => Err(managed(path, "has several uses")),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn managed(path: &Path, why: &'static str) -> InstallError {
+    InstallError::Managed { path: path.into(), why }
+}

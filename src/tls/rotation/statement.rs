@@ -1,0 +1,150 @@
+//! A statement of trust anchors. Controllers and operators only carry it: its signature decides.
+//!
+//! It is kept as a section of `ca-controllers.pem`, which other programs skip. So it changes in one step with those
+//! anchors, goes wherever the file is copied, and ends when the file is replaced after a theft.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost::Message;
+use rustls::pki_types::CertificateDer;
+
+use crate::authority::{Issuer, IssuerError, certificate_text, issuer_scope, section};
+use crate::certificate::{has_signed, since_s};
+use crate::pem;
+use crate::verify::INTERMEDIATES_MAX;
+
+/// Prefix of the signed message. It separates statements from every other use of the key.
+const CONTEXT: &[u8] = b"pilothouse trust anchors 1\0";
+const LABEL: &str = "PILOTHOUSE ANCHORS";
+
+/// The issuers of each role, as PEM. These bytes live on disks: never change a field number.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[non_exhaustive]
+pub struct Anchors {
+    /// It increases with each statement of an authority.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(string, tag = "2")]
+    pub controllers: String,
+    #[prost(string, tag = "3")]
+    pub routers: String,
+    #[prost(string, tag = "4")]
+    pub admins: String,
+    /// Replaced issuers of routers, whose certificates are good for their renewal alone.
+    #[prost(string, tag = "5")]
+    pub former_routers: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+struct Signed {
+    #[prost(bytes = "vec", tag = "1")]
+    anchors: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    signature: Vec<u8>,
+    /// The signer's cross-certificates, newest first, as PEM.
+    #[prost(string, tag = "3")]
+    chain: String,
+}
+
+/// [`Anchors`] with a signature that is not verified yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Statement {
+    anchors: Anchors,
+    signed: Signed,
+}
+
+impl Statement {
+    /// Signs with the issuer of controllers.
+    pub fn sign(anchors: Anchors, issuer: &Issuer) -> Result<Self, IssuerError> {
+        let bytes = anchors.encode_to_vec();
+        let signed = Signed {
+            signature: issuer.sign_message(&[CONTEXT, &bytes].concat())?,
+            anchors: bytes,
+            chain: issuer.chain_pem(),
+        };
+        Ok(Self { anchors, signed })
+    }
+
+    /// The inverse of [`Self::to_bytes`]; `None` if the bytes are empty or malformed.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let signed = Signed::decode(bytes).ok()?;
+        let anchors = Anchors::decode(signed.anchors.as_slice()).ok()?;
+        (anchors.number > 0).then_some(Self { anchors, signed })
+    }
+
+    /// The form on the wire.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.signed.encode_to_vec()
+    }
+
+    /// The statement in the content of a PEM file, if there is one.
+    #[must_use]
+    pub fn in_file(content: &[u8]) -> Option<Self> {
+        let text = pem::tidy(content);
+        let (_, rest) = text.split_once(&format!("-----BEGIN {LABEL}-----"))?;
+        let (encoded, _) = rest.split_once("-----END")?;
+        Self::from_bytes(&STANDARD.decode(encoded.replace('\n', "")).ok()?)
+    }
+
+    /// Its section of a PEM file.
+    #[must_use]
+    pub fn to_pem(&self) -> String {
+        section(LABEL, &self.to_bytes())
+    }
+
+    #[must_use]
+    pub const fn anchors(&self) -> &Anchors {
+        &self.anchors
+    }
+
+    #[must_use]
+    pub const fn number(&self) -> u64 {
+        self.anchors.number
+    }
+
+    /// Whether it names exactly these issuers of controllers.
+    pub(crate) fn names(&self, controllers: &[CertificateDer<'_>]) -> bool {
+        pem::certificates(self.anchors.controllers.as_bytes()).is_ok_and(|stated| stated == controllers)
+    }
+
+    /// Whether one of the `trusted` issuers of controllers, or a successor that they have signed, has signed it.
+    pub(super) fn is_signed_by(&self, trusted: &[CertificateDer<'static>]) -> bool {
+        let mut signers = trusted.to_vec();
+        let chain = pem::certificates(self.signed.chain.as_bytes()).unwrap_or_default();
+        for cross in chain.into_iter().take(INTERMEDIATES_MAX).rev() {
+            let is_issuer = crate::authority::parsed(&cross).is_some_and(|cross| cross.is_ca());
+            if is_issuer && signers.iter().any(|signer| has_signed(signer, &cross)) {
+                signers.push(cross);
+            }
+        }
+        let message = [CONTEXT, &self.signed.anchors].concat();
+        let algorithms = crate::provider::ring().signature_verification_algorithms.all;
+        let mut keys = signers
+            .iter()
+            .filter_map(|one| webpki::EndEntityCert::try_from(one).ok());
+        keys.any(|key| {
+            let verifies = |algorithm: &&_| {
+                key.verify_signature(*algorithm, &message, &self.signed.signature)
+                    .is_ok()
+            };
+            algorithms.iter().any(verifies)
+        })
+    }
+
+    /// Whether it would bring an older issuer of controllers back, or drop the newest. A router that has just enrolled
+    /// has no number to tell that by.
+    pub(super) fn goes_back_from(&self, trusted: &[CertificateDer<'static>]) -> bool {
+        let newest_s = trusted.iter().filter(|one| is_ours(one)).map(|one| since_s(one)).max();
+        let stated = pem::certificates(self.anchors.controllers.as_bytes()).unwrap_or_default();
+        let is_older = |one: &CertificateDer<'_>| Some(since_s(one)) < newest_s;
+        let mut ours = stated.iter().filter(|one| is_ours(one));
+        ours.clone().all(is_older) || ours.any(|one| is_older(one) && !trusted.contains(one))
+    }
+}
+
+/// Whether `pilothouse pki` has created this anchor.
+pub(super) fn is_ours(anchor: &CertificateDer<'_>) -> bool {
+    issuer_scope(&certificate_text(anchor)).is_ok()
+}
