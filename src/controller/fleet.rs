@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 
 use super::sessions::{ClusterSessions, RouterPresence, Sessions};
 use pilothouse_domain::acceptance::HeldVersion;
-use pilothouse_domain::certificates::Policy;
+use pilothouse_domain::certificates::grace::Policy;
 use pilothouse_domain::controller_list::{Digest, ListVersion};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::negotiation::ProtocolVersion;

@@ -100,7 +100,7 @@ pub enum EnrolmentError {
     #[error("the certificate could not be issued: {reason}")]
     NotSigned { reason: String },
     #[error(transparent)]
-    NoGrace(#[from] pilothouse_domain::certificates::GraceRefusal),
+    NoGrace(#[from] pilothouse_domain::certificates::grace::GraceRefusal),
 }
 
 impl EnrolmentError {

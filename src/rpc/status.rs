@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use super::convert::InvalidRequest;
 use super::errors::{AdminError, EnrolmentError, ForwardedError, NotServing, RegisterError};
-use pilothouse_domain::certificates::GraceRefusal;
+use pilothouse_domain::certificates::grace::GraceRefusal;
 use pilothouse_domain::command::RegistrationRefusal;
 use pilothouse_domain::negotiation::Incompatible;
 use pilothouse_domain::upgrade::Blocker;
@@ -28,6 +28,7 @@ const SUPPORTED: &str = "pilothouse-supported";
 /// Router protocols that the router supports.
 const OFFERED: &str = "pilothouse-offered";
 /// Hint for controllers without certificates.
+const COPIES: &str = "wait for one of them, or ask another controller";
 const NO_TRUST: &str =
     "give the controllers certificates (`pilothouse pki init`): a token contains the certificates to trust";
 /// Hint for banned routers.
@@ -316,11 +317,7 @@ impl From<AdminError> for Status {
             AdminError::ReachUnknown { .. } => (FailedPrecondition, "reach_unknown", REACH_UNKNOWN),
             AdminError::NotAsked { .. } => (Unavailable, "not_asked", "`pilothouse check` shows why"),
             AdminError::CopyGone => (NotFound, "copy_gone", "save it again from the beginning"),
-            AdminError::TooManyCopies { .. } => (
-                ResourceExhausted,
-                "too_many_copies",
-                "wait for one of them, or ask another controller",
-            ),
+            AdminError::TooManyCopies { .. } => (ResourceExhausted, "too_many_copies", COPIES),
             AdminError::UpgradeBlocked { blockers, .. } => {
                 let hint = blockers
                     .first()

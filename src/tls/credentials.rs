@@ -22,7 +22,8 @@ use self::pem_files::{anchors, key, read_key, store};
 use super::authority::{Issuer, PrivateKey};
 use super::certificate::{Leaf, read_leaf};
 use super::handshake::{HandshakeConfigs, ListenerKind};
-use super::rotation::{RouterIssuers, Statement};
+use super::rotation::router_issuers::RouterIssuers;
+use super::rotation::statement::{Statement, newest_s};
 use super::validity::Validity;
 use super::verify::TrustAnchors;
 use pilothouse_domain::principal::{RoleKind, TrustDomain};
@@ -127,7 +128,7 @@ impl Credentials {
         let validities = own.validities(files)?;
         let issuer = router_issuer.as_ref().map_or("", |(certificate, _)| certificate);
         let current = statement.as_ref().filter(|statement| statement.names(&controllers));
-        let offered = (current.map_or(0, |one| one.number()), crate::rotation::newest_s(issuer));
+        let offered = (current.map_or(0, |one| one.number()), newest_s(issuer));
         let key = Arc::new(key);
         let configs = HandshakeConfigs::new(&provider, &anchors, &key).map_err(|why| CredentialsError::Content {
             path: at(),

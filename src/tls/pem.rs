@@ -4,6 +4,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use zeroize::Zeroizing;
 
+/// Most certificates between a leaf and its trust anchor. Two are enough in practice.
+pub const INTERMEDIATES_MAX: usize = 4;
+
 /// The text with each section at the start of a line, and without indentation or comments. It may be a key.
 pub(crate) fn tidy(bytes: &[u8]) -> Zeroizing<String> {
     let text = String::from_utf8_lossy(bytes);

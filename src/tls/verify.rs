@@ -19,11 +19,10 @@ use rustls::{
 use x509_parser::prelude::{FromDer, X509Name};
 
 use super::certificate::{InvalidLeaf, common_name, issuer_name, read_leaf, unix_time};
-use super::rotation::RouterIssuers;
+use super::rotation::router_issuers::RouterIssuers;
 use pilothouse_domain::principal::{Principal, RoleKind, TrustDomain};
 
-/// Most certificates between a leaf and its trust anchor. Two are enough in practice.
-pub const INTERMEDIATES_MAX: usize = 4;
+pub use super::pem::INTERMEDIATES_MAX;
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum VerifyError {

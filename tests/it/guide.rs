@@ -219,7 +219,15 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
     let listens = "4.log &\nuntil (: < /dev/tcp/127.0.0.1/7044); do sleep 0.1; done";
     run_after_the_readme(&operations.replace("4.log &", listens)).await;
 
-    let others = own_commands(&["alerts", "monitoring", "upgrades", "fleet", "security", "configuration"]);
+    let others = own_commands(&[
+        "alerts",
+        "monitoring",
+        "upgrades",
+        "fleet",
+        "certificates",
+        "security",
+        "configuration",
+    ]);
     let bench = script_of(
         include_str!("../../src/guide/operations.md"),
         "## Measure a cluster",

@@ -75,7 +75,7 @@ pub struct PkiRotate {
     pub reach: Reach,
 }
 
-/// What `pki rotate` avoids unless it is told otherwise.
+/// What `pki rotate` avoids by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 #[non_exhaustive]
 pub enum RotationRisk {
@@ -83,7 +83,7 @@ pub enum RotationRisk {
     StrandRouters,
     /// Other operators lose their access
     LockOutAdmins,
-    /// A controller is believed although its certificate has expired
+    /// A controller is trusted although its certificate has expired
     ExpiredControllers,
 }
 
@@ -201,6 +201,6 @@ fn role_of_plural(text: &str) -> Result<RoleKind, &'static str> {
     RoleKind::VARIANTS
         .iter()
         .copied()
-        .find(|kind| plural(*kind) == text || kind.to_string() == text)
+        .find(|kind| plural(*kind) == text)
         .ok_or("give controllers, routers or admins")
 }

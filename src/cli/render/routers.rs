@@ -8,7 +8,7 @@ use super::table::{Table, facts};
 use super::view::View;
 use super::{ago, known, listed, or_hyphen};
 use crate::console::{Style, Tone};
-use pilothouse_domain::certificates::Standing;
+use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::{ListRoutersResponse, RouterCertificate, RouterStatus};
 use pilothouse_proto::router::Diagnosis;

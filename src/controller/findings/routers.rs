@@ -8,7 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::sessions::{RouterPresence, Sessions, those};
-use pilothouse_domain::certificates::{RouterNotes, Standing, Upkeep};
+use pilothouse_domain::certificates::grace::Standing;
+use pilothouse_domain::certificates::{RouterNotes, Upkeep};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::placement::lacking_capacity;
 use pilothouse_domain::state::{ClusterState, RouterRecord};

@@ -278,7 +278,7 @@ fn looks_for_routers_ahead_only_after_a_report_or_a_new_list() {
     let (live, mut held) = (session("edge-1", 1), publisher.newest().unwrap().held().held_version());
     let _subscription = publisher.subscribe(live.clone()).unwrap();
     let mut count_at = |index, reported| {
-        held.version.index = index;
+        (held.version.index, held.digest) = (index, None);
         live.hear(|facts| facts.held = Some(held));
         if reported {
             publisher.reported(&live);

@@ -1,31 +1,21 @@
 //! The grace: a registered router may renew a certificate that has expired, or whose issuer was replaced.
 
-use super::RouterCertificate;
-use crate::ids::RouterId;
+use super::Lapsed;
 use crate::principal::Role;
 use crate::state::{ClusterState, RouterRecord};
 
 /// Operators are warned this long before a disconnected router cannot return, but for at most a sixth of its time.
 const WARNED_BEFORE_S: u64 = 14 * 24 * 60 * 60;
 
-/// A router whose certificate is good for nothing but its renewal. The transport has verified its chain and its key.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Lapsed {
-    /// The identity in the certificate.
-    pub router: RouterId,
-    /// The certificate that it has shown.
-    pub certificate: RouterCertificate,
-    /// Whether its issuer was replaced. Discarded disks of controllers have the key of that issuer.
-    pub is_of_former_issuer: bool,
-}
-
 /// Why a lapsed certificate is not renewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 #[non_exhaustive]
 pub enum GraceRefusal {
-    /// It was forgotten or banned.
+    /// An operator has banned it.
+    #[error("the certificate has lapsed, and the router is banned")]
+    Banned,
+    /// It was forgotten, or has never connected.
     #[error("the certificate has lapsed, and the router is not registered")]
     NotRegistered,
     /// It was away for too long.
@@ -64,22 +54,10 @@ pub struct Policy {
     pub now_s: u64,
     /// How long after its end a certificate is renewed; 0 switches the grace off.
     pub grace_s: u64,
-    /// The trusted issuers of routers, each as [`RouterCertificate::issuer_s`].
+    /// The trusted issuers of routers, each as [`super::RouterCertificate::issuer_s`].
     pub issuers: Vec<u64>,
     /// Those that are good for renewals alone.
     pub former_issuers: Vec<u64>,
-}
-
-impl Lapsed {
-    /// The arguments are the fields, in their order.
-    #[must_use]
-    pub const fn new(router: RouterId, certificate: RouterCertificate, is_of_former_issuer: bool) -> Self {
-        Self {
-            router,
-            certificate,
-            is_of_former_issuer,
-        }
-    }
 }
 
 impl GraceRefusal {
@@ -97,6 +75,10 @@ impl Policy {
     /// Decides whether a lapsed certificate is renewed for the key of a request.
     pub fn renews(&self, state: &ClusterState, lapsed: &Lapsed, key_sha256: [u8; 32]) -> Result<(), GraceRefusal> {
         let shown = &lapsed.certificate;
+        let status = state.identity_status(&Role::Router(lapsed.router.clone()), Some(shown.made_s));
+        if status.banned {
+            return Err(GraceRefusal::Banned);
+        }
         let record = state.routers.get(&lapsed.router).ok_or(GraceRefusal::NotRegistered)?;
         if self.grace_s == 0 || self.now_s > shown.not_after_s.saturating_add(self.grace_s) {
             return Err(GraceRefusal::GraceOver);
@@ -109,8 +91,7 @@ impl Policy {
             // The router has been away since before the cluster took notes, unless another host has registered since.
             None => !lapsed.is_of_former_issuer && record.history.updated_ms / 1_000 <= shown.not_after_s,
         };
-        let role = Role::Router(lapsed.router.clone());
-        if !is_last || state.identity_status(&role, Some(shown.made_s)).replaced {
+        if !is_last || status.replaced {
             return Err(GraceRefusal::CertificateSuperseded);
         }
         Ok(())

@@ -1,10 +1,10 @@
 //! What the cluster remembers of a router's certificate, and whether the router can still return with it.
 
-mod grace;
+pub mod grace;
 #[cfg(test)]
 mod tests;
 
-pub use self::grace::{GraceRefusal, Lapsed, Policy, Standing};
+use crate::ids::RouterId;
 
 /// The facts of a router's certificate. Times are in seconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,6 +18,18 @@ pub struct RouterCertificate {
     pub not_after_s: u64,
     /// When its issuer became valid, which tells the issuers of one authority apart; 0 if that is no trust anchor.
     pub issuer_s: u64,
+}
+
+/// A router whose certificate is good for nothing but its renewal. The transport has verified its chain and its key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Lapsed {
+    /// The identity in the certificate.
+    pub router: RouterId,
+    /// The certificate that it has shown.
+    pub certificate: RouterCertificate,
+    /// Whether its issuer was replaced. Discarded disks of controllers have the key of that issuer.
+    pub is_of_former_issuer: bool,
 }
 
 /// Whether a router looks after its certificate.
@@ -62,6 +74,18 @@ impl RouterCertificate {
             return self.made_s > known.made_s;
         }
         known.not_after_s == 0 || (self.made_s, self.issuer_s) > (known.made_s, known.issuer_s)
+    }
+}
+
+impl Lapsed {
+    /// The arguments are the fields, in their order.
+    #[must_use]
+    pub const fn new(router: RouterId, certificate: RouterCertificate, is_of_former_issuer: bool) -> Self {
+        Self {
+            router,
+            certificate,
+            is_of_former_issuer,
+        }
     }
 }
 

@@ -1,5 +1,6 @@
-//! Who may return with a lapsed certificate, and what operators are told.
+//! Who may return with a lapsed certificate, and what operators see.
 
+use super::grace::{GraceRefusal, Policy, Standing};
 use super::*;
 use crate::command::{Change, Command, Registration};
 use crate::feature::FeatureLevel;
@@ -99,10 +100,13 @@ fn grace_is_for_the_last_key_of_a_registered_router() {
     assert_eq!(renews(&state, 99, 2, true), Err(GraceRefusal::CertificateSuperseded));
     let lapsed = Lapsed::new(router(), certificate(1, 1), false);
     assert_eq!(policy(99).renews(&state, &lapsed, [2; 32]), Err(GraceRefusal::OtherKey));
-    for change in [Change::Forget(router()), Change::Ban(router())] {
+    for (change, refusal) in [
+        (Change::Forget(router()), GraceRefusal::NotRegistered),
+        (Change::Ban(router()), GraceRefusal::Banned),
+    ] {
         let mut state = state.clone();
         apply(&mut state, 3, change);
-        assert_eq!(renews(&state, 99, 1, false), Err(GraceRefusal::NotRegistered));
+        assert_eq!(renews(&state, 99, 1, false), Err(refusal));
     }
 }
 

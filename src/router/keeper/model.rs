@@ -90,11 +90,11 @@ pub(crate) fn history() -> Vec<Era> {
         era(1, 8, &[1], &[2, 3, 4], &[1], true),
         era(1, 9, &[1], &[2, 3, 4, 6], &[1], true),
         era(1, 10, &[1, 5], &[2, 3, 4, 6], &[1, 5], true),
-        // Restored from an early backup.
-        era(2, 6, &[1, 2], &[3], &[1, 2], true),
-        // Recovered from the data of the second controller alone.
-        era(3, 2, &[2], &[1, 3], &[2], false),
-        era(3, 3, &[2, 7], &[1, 3], &[2, 7], true),
+        // Restored from an early backup, and joined by an id after the gap.
+        era(2, 6, &[1, 8], &[3], &[1, 8], true),
+        // Recovered from the data of the first controller alone.
+        era(3, 2, &[1], &[3, 8], &[1], false),
+        era(3, 3, &[1, 9], &[3, 8], &[1, 9], true),
     ]
 }
 

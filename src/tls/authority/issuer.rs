@@ -19,7 +19,7 @@ use x509_parser::certificate::X509Certificate;
 use super::certificate_info::{certificates, parsed, uris};
 use super::request::generate_key;
 use super::{PrivateKey, Request, ValidityPeriod, certificate_text, plural};
-use crate::verify::INTERMEDIATES_MAX;
+use crate::pem::INTERMEDIATES_MAX;
 use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
 
 /// Longest common name in X.509 (RFC 5280, ub-common-name), in characters.

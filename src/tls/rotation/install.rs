@@ -5,13 +5,14 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use super::statement::{Statement, is_ours};
+use super::statement::{Statement, is_ours, newest_s};
 use crate::authority::{
     FileError, Issuer, PrivateKey, StagedCertificateFile, certificate_text, make_request_with_key, merge_bundles,
     replace_issuer, stage_certificates,
 };
 use crate::credentials::{CredentialFiles, Credentials, CredentialsError, certificates};
 use crate::store::CredentialStore;
+use pilothouse_domain::certificates::grace::Policy;
 use pilothouse_domain::principal::RoleKind;
 
 /// Held from the checks of an update until its files are in use.
@@ -58,6 +59,11 @@ impl Credentials {
     #[must_use]
     pub fn anchors_number(&self) -> u64 {
         self.statement().map_or(0, Statement::number)
+    }
+
+    /// Enters the issuers of routers that a controller trusts, and the former ones.
+    pub fn name_router_issuers(&self, policy: &mut Policy) {
+        self.anchors().router_issuers.name_in(policy);
     }
 
     /// The own chain as PEM.
@@ -148,7 +154,7 @@ impl CredentialStore {
         let pem = issuer.certificate_pem();
         let is_trusted = certificates(anchors)?.iter().any(|one| certificate_text(one) == pem);
         let is_ours = issuer.kind() == RoleKind::Router && issuer.trust_domain() == present.domain();
-        if !is_trusted || !is_ours || super::newest_s(&pem) < present.router_issuer_s() {
+        if !is_trusted || !is_ours || newest_s(&pem) < present.router_issuer_s() {
             return Err(refused(
                 "the issuer of routers is not trusted here, or older than the one in use",
             ));

@@ -7,22 +7,10 @@
 //! | `router_issuers` | tells a router's valid certificate from a lapsed one |
 
 mod install;
-mod router_issuers;
-mod statement;
+pub(crate) mod router_issuers;
+pub(crate) mod statement;
 #[cfg(test)]
 mod tests;
 
 pub use self::install::{InstallError, Update};
-pub(crate) use self::router_issuers::RouterIssuers;
-pub use self::statement::{Anchors, Statement};
-
-/// When the newest certificate of a PEM text became valid, in Unix seconds; 0 if there is none. Each issuer of an
-/// authority begins later than its predecessor, so this identifies it.
-#[must_use]
-pub fn newest_s(pem: &str) -> u64 {
-    let all = crate::pem::certificates(pem.as_bytes()).unwrap_or_default();
-    all.iter()
-        .map(|one| crate::certificate::since_s(one))
-        .max()
-        .unwrap_or(0)
-}
+pub use self::statement::{Anchors, Statement, newest_s};

@@ -14,9 +14,9 @@ use x509_parser::extensions::ParsedExtension;
 
 use crate::authority::parsed;
 use crate::certificate::{read_leaf, since_s};
-use crate::credentials::Credentials;
 use pilothouse_domain::access::Caller;
-use pilothouse_domain::certificates::{Lapsed, Policy, RouterCertificate};
+use pilothouse_domain::certificates::grace::Policy;
+use pilothouse_domain::certificates::{Lapsed, RouterCertificate};
 use pilothouse_domain::principal::Role;
 
 /// The identifier of an issuer's key, and when the issuer became valid.
@@ -66,6 +66,11 @@ impl RouterIssuers {
         })
     }
 
+    pub(super) fn name_in(&self, policy: &mut Policy) {
+        let times = |known: &[Known]| known.iter().map(|(_, since_s)| *since_s).collect();
+        (policy.issuers, policy.former_issuers) = (times(&self.trusted), times(&self.former));
+    }
+
     pub(crate) fn lapsed(&self, der: &[u8], now_s: u64) -> Option<Box<Lapsed>> {
         match self.identify(der, now_s)? {
             (Caller::Lapsed(lapsed), _) => Some(lapsed),
@@ -84,13 +89,4 @@ fn key_identifier(certificate: &X509Certificate<'_>, of_issuer: bool) -> Option<
         }
         _ => None,
     })
-}
-
-impl Credentials {
-    /// Enters the issuers of routers that a controller trusts, and the former ones.
-    pub fn name_router_issuers(&self, policy: &mut Policy) {
-        let issuers = &self.anchors().router_issuers;
-        let times = |known: &[Known]| known.iter().map(|(_, since_s)| *since_s).collect();
-        (policy.issuers, policy.former_issuers) = (times(&issuers.trusted), times(&issuers.former));
-    }
 }

@@ -10,8 +10,7 @@ use rustls::pki_types::CertificateDer;
 
 use crate::authority::{Issuer, IssuerError, certificate_text, issuer_scope, section};
 use crate::certificate::{has_signed, since_s};
-use crate::pem;
-use crate::verify::INTERMEDIATES_MAX;
+use crate::pem::{self, INTERMEDIATES_MAX};
 
 /// Prefix of the signed message. It separates statements from every other use of the key.
 const CONTEXT: &[u8] = b"pilothouse trust anchors 1\0";
@@ -147,4 +146,12 @@ impl Statement {
 /// Whether `pilothouse pki` has created this anchor.
 pub(super) fn is_ours(anchor: &CertificateDer<'_>) -> bool {
     issuer_scope(&certificate_text(anchor)).is_ok()
+}
+
+/// When the newest certificate of a PEM text became valid, in Unix seconds; 0 if there is none. Each issuer of an
+/// authority begins later than its predecessor, so this identifies it.
+#[must_use]
+pub fn newest_s(pem: &str) -> u64 {
+    let all = pem::certificates(pem.as_bytes()).unwrap_or_default();
+    all.iter().map(|one| since_s(one)).max().unwrap_or(0)
 }

@@ -197,9 +197,9 @@ fn certificate_is_replaced_only_by_a_newer_one_that_peers_accept() {
     host.refuses(&issued(ours, "controller/2", &own, 0), "this process is");
     host.refuses(&issued(ours, "controller/1", &other.request_der, 0), "do not fit");
     host.refuses(&issued(stranger, "controller/1", &own, 0), "would be rejected");
-    let before = host.store.current().leaf().not_after;
+    let before = host.store.current().leaf().not_before;
     host.store.install(&issued(ours, "controller/1", &own, 0)).unwrap();
-    assert!(host.store.current().leaf().not_after > before);
+    assert!(host.store.current().leaf().not_before > before);
 }
 
 #[test]

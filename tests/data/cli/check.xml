@@ -7,6 +7,6 @@
   <testcase classname="check" name="lag"><failure message="controller-2 lags far behind">wait, or look at its disk and its network</failure></testcase>
   <testcase classname="check" name="hashes"><failure message="the state differs on controller-2">see `pilothouse cluster upgrade status`</failure></testcase>
   <testcase classname="check" name="versions"><system-err>0.4.0, 0.5.0 at feature level 0; complete the upgrade: `pilothouse help upgrades`</system-err></testcase>
-  <testcase classname="check" name="certificates"><failure message="the first to expire (ca-routers of controller-1) has 0 days left">renew it: `pilothouse pki renew`</failure></testcase>
+  <testcase classname="check" name="certificates"><failure message="the first to expire (ca-routers of controller-1) has 0 days left">renew it: `pilothouse pki rotate`</failure></testcase>
   <testcase classname="check" name="addresses"><system-err>controller-1 does not reach the peer port of controller 2: &lt;refused&gt;; check the process, the firewall and `pilothouse cluster members`</system-err></testcase>
 </testsuite>

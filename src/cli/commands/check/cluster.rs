@@ -9,7 +9,7 @@ use crate::render::daemon::InspectionResult;
 use crate::render::fleet::spread;
 use crate::render::listed;
 use crate::render::view::View;
-use pilothouse_domain::certificates::Standing;
+use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::text::counted;

@@ -150,10 +150,14 @@ async fn removal_names_disconnected_routers_that_know_no_other_controller() {
     cluster.restart_with(0, |_| {}).await;
     let newcomer = cluster.newcomer("controller-2").await;
     let peer = cluster.at(cluster.controllers[newcomer].peer);
-    cluster.run(0, &format!("cluster add {peer} --wait")).await.is(0, "");
+    cluster
+        .run(0, &format!("cluster add --peer {peer} --wait"))
+        .await
+        .is(0, "");
     cluster.run(0, "cluster promote 2 --wait").await.is(0, "");
     let named = "may know none of the remaining controllers: 1, among them away";
-    cluster.run(0, "cluster remove 1 --dry-run").await.is(0, named);
-    let other = cluster.run(0, "cluster remove 2 --dry-run").await.is(0, "");
+    let flags = "--dry-run --accept-risk strand-routers";
+    cluster.run(0, &format!("cluster remove 1 {flags}")).await.is(0, named);
+    let other = cluster.run(0, &format!("cluster remove 2 {flags}")).await.is(0, "");
     assert!(!format!("{other:?}").contains("among them"), "{other:?}");
 }

@@ -82,7 +82,7 @@ async fn replaces_every_issuer_and_cuts_no_router_off_unasked() {
     start("manual", false).await.stop().await;
     rotate("routers --accept-risk strand-routers").await.is(0, "done");
     rotate("admins").await.is(0, "done");
-    cluster.shows(0, "routers show manual", "untrusted").await;
+    cluster.shows(0, "routers show manual", "no longer trusted").await;
 
     let anchors = |directory: &Path, name| describe(&read(directory, name)).unwrap();
     for (name, old) in names.into_iter().zip(before) {

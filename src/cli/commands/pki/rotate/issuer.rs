@@ -21,7 +21,7 @@ use crate::lifetimes::issuer_lifetime;
 use crate::progress::Progress;
 use crate::render::listed;
 use crate::render::view::View;
-use pilothouse_domain::certificates::Standing;
+use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::{InstallCertificatesRequest, RouterCertificate, RouterFilter, RouterStatus};
