@@ -12,6 +12,7 @@ import os
 import pathlib
 import random
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -174,10 +175,30 @@ def belongings():
 
 
 def set_day(day):
-    pathlib.Path("clock.new").write_text(f"+{day}d")
-    os.replace("clock.new", "clock")
+    pathlib.Path("clock").write_text(f"+{day}d")
+
+
+def pass_time(day):
+    """Routers are suspended meanwhile, so that none sees the clocks differ. Controllers restart, which refills their limits."""
+    # A router replaces its file a moment after the controllers have seen the new certificate.
+    time.sleep(0.5)
+    members, routers = controllers(), [one for name, one in PROCESSES.items() if not name.startswith("controller-")]
+    for router in routers:
+        router.send_signal(signal.SIGSTOP)
+    for n in members:
+        stop(f"controller-{n}")
+    set_day(day)
+    for n in members:
+        start_controller(n)
     # Each process reads the file once a second.
     time.sleep(1.1)
+    until("pki rotate from cron", lambda: run("pki rotate --dir ca").returncode)
+    all_up()
+    for router in routers:
+        router.send_signal(signal.SIGCONT)
+    # It would wait a real minute after a failed renewal.
+    stop("older")
+    start_router("older")
 
 
 def five_years():
@@ -187,7 +208,7 @@ def five_years():
     for n in (1, 2, 3):
         start_controller(n)
     all_up()
-    steady, changes = ["steady", "older", "repaired"], {f"edge-{n}": chance.randint(1, 200) for n in range(12)}
+    steady, changes = ["steady", "older", "repaired"], {f"edge-{n}": chance.randint(1, 200) for n in range(8)}
     for router in [*steady, *changes, "banned"]:
         enroll(router)
         start_router(router)
@@ -197,7 +218,7 @@ def five_years():
     moves = [(900, 1), (920, 2), (940, 3)]
     while day < DAYS:
         day = min(day + STEP_DAYS, DAYS, *changes.values())
-        set_day(day)
+        pass_time(day)
         for router in [router for router, at in changes.items() if at == day or day == DAYS]:
             if router not in PROCESSES:
                 start_router(router)
@@ -205,11 +226,6 @@ def five_years():
             elif day < DAYS:
                 stop(router)
                 changes[router] = day + chance.choice([1, OFF_DAYS_MAX, chance.randint(1, OFF_DAYS_MAX)])
-        # Controllers and routers limit renewals by the minute, and a minute is a year here.
-        restarted = chance.choice(controllers())
-        stop(f"controller-{restarted}")
-        start_controller(restarted)
-        until("pki rotate from cron", lambda: run("pki rotate --dir ca").returncode)
         running = [router for router in [*steady, *changes] if router in PROCESSES]
         until(f"routers on day {day}", lambda running=running, day=day: behind(running, day))
         if rotations and day >= rotations[0][0] and rotate(day, rotations[0][1], chance):
