@@ -6,7 +6,7 @@ source "$(dirname "$0")/stages.sh"
 
 VERSION=0.51.0
 # Structs that programs only read, or fill with `..Default::default()`, as they do all messages of the protocols.
-MAY_GROW='AgentStatus|ControllerConfig|ControllerFile|ControllerRecover|ControllerRestore|ControllerView|Facts|ListView|Output|OutputFile|Held|Trust|RouterEnroll|TokenCreate'
+MAY_GROW='AgentStatus|ControllerConfig|ControllerFile|ControllerRecover|ControllerRestore|ControllerView|Facts|ListView|Output|OutputFile|Held|Trust|RouterEnroll|RouterFlags|ControllerFlags|ClusterState|TokenCreate'
 
 [[ $(cargo semver-checks --version 2>/dev/null) == "cargo-semver-checks $VERSION" ]] \
     || cargo install --locked --debug "cargo-semver-checks@$VERSION"

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use strum::VariantArray as _;
 
 use crate::failure::Failure;
-use pilothouse_domain::principal::{RoleKind, TrustDomain};
+use pilothouse_domain::principal::{Principal, RoleKind, TrustDomain};
 use pilothouse_tls::authority::{
     Issuer, IssuerError, LeafSpec, PrivateKey, Request, ValidityPeriod, make_request, merge_bundles, plural,
     read_certificates, read_key, write_certificates, write_pair,
@@ -19,6 +19,7 @@ use pilothouse_tls::config::file_names::{CERTIFICATE, KEY, ROUTER_ISSUER, ROUTER
 
 /// Only the owner has access.
 const DIR_MODE: u32 = 0o700;
+const OPERATORS: &str = "operators";
 
 /// The directory of an authority, with one issuer per role.
 pub(super) struct AuthorityDir<'a>(pub(super) &'a Path);
@@ -114,10 +115,14 @@ impl AuthorityDir<'_> {
             RoleKind::Router | RoleKind::Admin => &[RoleKind::Controller],
         };
         for kind in trusted {
-            let content = self.anchors(*kind)? + &self.appendix(*kind);
-            write_certificates(&out.join(bundle_name(*kind)), &content).map_err(Failure::of)?;
+            write_certificates(&out.join(bundle_name(*kind)), &self.trust(*kind)?).map_err(Failure::of)?;
         }
         Ok(())
+    }
+
+    /// The content of a role's CA file.
+    pub(super) fn trust(&self, kind: RoleKind) -> Result<String, Failure> {
+        Ok(self.anchors(kind)? + &self.appendix(kind))
     }
 
     /// Creates the directory of an identity with its CA files, the issuer of routers if wanted, and its certificate.
@@ -135,6 +140,29 @@ impl AuthorityDir<'_> {
             self.copy_router_issuer(out)?;
         }
         signed.put(out)
+    }
+
+    /// Keeps the newest certificate of an operator, so that a replacement of their issuer can name them.
+    pub(super) fn note_operator(&self, owner: &Principal, signed: &IssuedCertificate) {
+        let directory = self.0.join(OPERATORS);
+        // An authority on a read-only medium still issues certificates.
+        if owner.role.kind() == RoleKind::Admin && make_private(&directory).is_ok() {
+            let name = owner.role.to_string().replace([' ', '/'], "-");
+            _ = write_certificates(&directory.join(name + ".pem"), &signed.chain);
+        }
+    }
+
+    /// Those certificates, and the ones in `issued`, where version 0.5 kept some.
+    pub(super) fn operators(&self) -> Vec<String> {
+        let paths = |name| {
+            fs::read_dir(self.0.join(name))
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|entry| entry.path())
+        };
+        let all = paths(OPERATORS).chain(paths("issued").map(|folder| folder.join(CERTIFICATE)));
+        all.filter_map(|path| read_certificates(&path).ok()).collect()
     }
 
     /// Copies the issuer of routers. The other issuers never leave this directory.

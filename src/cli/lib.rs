@@ -15,6 +15,7 @@ pub mod console;
 pub mod demo;
 pub mod exit;
 pub mod failure;
+mod homes;
 mod lifetimes;
 pub mod logging;
 pub mod panics;

@@ -240,7 +240,8 @@ impl Admin for AdminService {
             0 => format!("{} {}", request.role, request.id),
             uses => format!("{uses} routers {}*", request.prefix),
         };
-        let action = Action::new("create_token", &subject, format!("create a join token for {subject}"));
+        let name = request.invite.as_ref().map_or("create_token", |_| "invite");
+        let action = Action::new(name, &subject, format!("create a join token for {subject}"));
         let asked = request.clone();
         let there = move |mut leader: AdminClient| async move { leader.create_token(asked).await };
         let here = move |this: Self| async move { this.enroller.create_token(request).await };

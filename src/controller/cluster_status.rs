@@ -12,7 +12,7 @@ use super::serving::Serving;
 use super::sessions::Sessions;
 use super::view::View;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::membership::{Membership, next_id};
+use pilothouse_domain::membership::Membership;
 use pilothouse_domain::state::{AppliedMembership, ClusterState, LogPosition};
 use pilothouse_ops::events::since_1970;
 use pilothouse_proto::admin;
@@ -106,7 +106,7 @@ impl ClusterStatus {
             routers_ahead: self.routers_ahead(&answers),
             next_id: me
                 .cluster
-                .map_or(0, |_| self.node().read(|state| next_id(&state.used_ids)).get()),
+                .map_or(0, |_| self.node().read(|state| state.next_id()).get()),
             view: Some(view.wire),
         }
     }

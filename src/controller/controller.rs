@@ -28,7 +28,7 @@ use super::fleet::Fleet;
 use super::inspection::Inspector;
 use super::leader::Leader;
 use super::list_publisher::ListPublisher;
-use super::membership::{MembershipChanges, Turns};
+use super::membership::{MembershipChanges, Turns, invited};
 use super::memory::{EventSaver, Files};
 use super::metrics::Metrics;
 use super::rate_limits::RateLimits;
@@ -223,6 +223,7 @@ impl Controller {
             "placement",
             placement::follow(self.membership_changes(), patience.steady, events.clone()),
         );
+        tasks.follow("invitations", invited::follow(self.membership_changes()));
         if let Some(backup) = self.config.backup.clone() {
             let name = self.config.name.clone();
             tasks.follow(

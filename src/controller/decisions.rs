@@ -150,9 +150,12 @@ pub(super) async fn revoke_token(leader: &Leader, id: TokenId) -> Result<admin::
     leader.confirm().await?;
     leader.node().read(|state| state.require_level(FeatureLevel::SIX))?;
     let users = || {
-        leader
-            .node()
-            .read(|state| Some(state.tokens.get(&id)?.users().map(ToString::to_string).collect()))
+        leader.node().read(|state| match state.invitations.get(&id) {
+            Some(one) => Some(Vec::from_iter(
+                one.used_by.map(|_| format!("controller {}", one.controller)),
+            )),
+            None => Some(state.tokens.get(&id)?.users().map(ToString::to_string).collect()),
+        })
     };
     let Some(before) = users() else {
         return Ok(admin::RevokeTokenResponse::default());

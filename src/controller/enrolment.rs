@@ -5,6 +5,7 @@
 //! after a read barrier. Repeating a request is safe, because a redeemed token stays valid for its key. `tls` defines
 //! what a certificate contains.
 
+mod invitations;
 mod tokens;
 
 use std::sync::Arc;
@@ -34,7 +35,8 @@ use pilothouse_domain::token::{Redemption, RedemptionKind, TokenRefusal};
 use pilothouse_ops::events::{Event, Events};
 use pilothouse_proto::enrolment::enrolment_server::{Enrolment, EnrolmentServer};
 use pilothouse_proto::enrolment::{
-    EnrollRequest, EnrollResponse, RenewRequest, RenewResponse, TrustRequest, TrustResponse,
+    AcceptRequest, AcceptResponse, EnrollRequest, EnrollResponse, RenewRequest, RenewResponse, TrustRequest,
+    TrustResponse,
 };
 use pilothouse_raft::Node;
 use pilothouse_rpc::errors::{EnrolmentError, NotServing};
@@ -118,6 +120,10 @@ impl Enrolment for Enroller {
             }
         }
         Ok(Response::new(answer?))
+    }
+
+    async fn accept(&self, request: Request<AcceptRequest>) -> Result<Response<AcceptResponse>, Status> {
+        Ok(Response::new(self.open_invitation(request.into_inner()).await?))
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewResponse>, Status> {

@@ -141,6 +141,8 @@ impl Checks {
         found.extend(clocks::look(node));
         found.extend(members::histories(node));
         found.extend(self.addresses.finding());
+        let twins = self.sessions.publisher().twins().into_iter().map(String::from);
+        found.extend(twins.map(|router| Finding::RouterTwice { router }));
         // The members reject a removed controller, too, and it knows why.
         if !self.serving.is_removed() {
             found.extend(self.other_epochs.findings());

@@ -7,6 +7,7 @@
 mod departures;
 mod history;
 mod subscription;
+mod twins;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,6 +69,7 @@ struct Occupancy {
     /// Watches per router, for watchers whose router is known.
     watches: BTreeMap<RouterId, usize>,
     departures: Departures,
+    twins: twins::Twins,
     /// Whether a router may hold a newer list than the published one. Every status asks, and to look at 10,000
     /// sessions takes milliseconds.
     may_be_ahead: bool,
@@ -287,10 +289,16 @@ impl ListPublisher {
             let mut occupancy = self.occupancy.lock();
             self.check_room(&occupancy)?;
             occupancy.add_leaving(&session.router)?;
+            occupancy.twins.note(&session.router, Instant::now());
             self.count(&occupancy);
         }
         self.outdated(&session);
         Ok(Subscription::of_session(self.clone(), session))
+    }
+
+    /// The ids that two hosts use.
+    pub(crate) fn twins(&self) -> Vec<RouterId> {
+        self.occupancy.lock().twins.found(Instant::now())
     }
 
     /// Subscribes a watcher. The limit per router keeps one router from taking all places with its connections.

@@ -1,6 +1,7 @@
 //! Changes of membership, on the leader: reads the state of the cluster, plans the change, runs its steps, and reports
 //! progress. `domain::membership` decides what is allowed; Raft executes the steps.
 
+pub(super) mod invited;
 mod newcomer;
 mod progress;
 pub(super) mod services;

@@ -91,8 +91,8 @@ impl Ports {
         // Responses to operators wait for it.
         tasks.follow("audit", controller.audit.clone().follow());
         let coming = admins.incoming(admin, gate(ListenerKind::Admin));
-        let routes = handler(admin_routes(controller, &service));
-        outside.push(tasks.spawn("admin port", serve(coming, routes, None, stop.clone())));
+        let (routes, pages) = (handler(admin_routes(controller, &service)), Some(dashboard.clone()));
+        outside.push(tasks.spawn("admin port", serve(coming, routes, pages, stop.clone())));
         if let Some(socket) = socket.as_mut().and_then(AdminSocket::take) {
             let coming = local.incoming(socket, LocalSocket);
             let (routes, pages) = (handler(admin_routes(controller, &service)), Some(dashboard.clone()));

@@ -144,6 +144,7 @@ pub const TABLE: &[(&str, Access)] = &[
     ("/pilothouse.router.v1.RouterControl/Watch", Access::Router),
     ("/pilothouse.enrolment.v1.Enrolment/Trust", Access::Anyone),
     ("/pilothouse.enrolment.v1.Enrolment/Enroll", Access::Anyone),
+    ("/pilothouse.enrolment.v1.Enrolment/Accept", Access::Anyone),
     (RENEW, Access::Router),
     ("/pilothouse.peer.v1.RaftPeer/Identify", Access::Controller),
     ("/pilothouse.peer.v1.RaftPeer/Enlist", Access::Controller),

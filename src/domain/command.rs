@@ -11,6 +11,7 @@ use super::certificates::RouterNotes;
 use super::controller_list::ClusterIdentity;
 use super::feature::{Announcement, FeatureLevel, SOFTWARE_VERSION_BYTES_MAX};
 use super::ids::{AdminId, BootId, ControllerId, RouterId, TokenId};
+use super::invitation::Invitation;
 use super::labels::Labels;
 use super::membership::PublicKey;
 use super::negotiation::ProtocolRange;
@@ -86,6 +87,8 @@ pub enum Change {
     RevokeToken(TokenId),
     /// Merges observations into the records of those routers that are registered.
     NoteRouters(BTreeMap<RouterId, RouterNotes>),
+    /// Invites a controller with the next free id. It is redeemed and revoked like a join token.
+    Invite(TokenId, Box<Invitation>),
 }
 
 impl Change {
@@ -102,7 +105,7 @@ impl Change {
             Self::Raise(level) => level.raised_by(),
             Self::ResetTime { .. } => FeatureLevel::FOUR,
             Self::BanAdmin { .. } => FeatureLevel::FIVE,
-            Self::NoteRouters(_) => FeatureLevel::SEVEN,
+            Self::NoteRouters(_) | Self::Invite(..) => FeatureLevel::SEVEN,
         }
     }
 }
@@ -339,6 +342,7 @@ impl fmt::Display for Change {
                 lift: false,
             } => write!(f, "drain controller {controller}"),
             Self::Drain { controller, .. } => write!(f, "undrain controller {controller}"),
+            Self::Invite(_, invitation) => write!(f, "invite controller {}", invitation.controller),
             Self::RevokeToken(id) => write!(f, "revoke token {id}"),
             Self::NoteRouters(routers) => write!(f, "note observations of {} routers", routers.len()),
         }

@@ -37,6 +37,7 @@
 //! | [`starts`] | Does a controller run on its latest data, or on an older copy of its disk? |
 //! | [`feature`] | Which formats can every member read? |
 //! | [`token`] | Which client without a certificate may request one? |
+//! | [`invitation`] | Which new controller may open its key, and when does it become a voter? |
 //! | [`certificates`] | Which certificate does a router have, and can it still return with it? |
 //! | [`command`] | What can a log entry change? |
 //! | [`state`] | Is a log entry accepted, and what is the state after it? |
@@ -81,6 +82,7 @@ pub mod feature;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
 pub mod ids;
+pub mod invitation;
 pub mod labels;
 pub mod membership;
 pub mod membership_change;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::controller_list::{ClusterIdentity, Epoch};
 use super::ids::{ControllerId, Incarnation, RecoveryId};
-use super::membership::{Member, Membership, next_id};
+use super::membership::{Member, Membership};
 use super::state::{ClusterState, LogPosition};
 
 /// The controller that continues alone.
@@ -64,7 +64,7 @@ pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<Cluste
     if state.used_ids.contains(&member.id) && !same {
         return Err(NotRecoverable::IdUsed {
             id: member.id,
-            next: next_id(&state.used_ids),
+            next: state.next_id(),
         });
     }
     let later = identity.epoch.get().checked_add(1).ok_or(NotRecoverable::NoRoom)?;
@@ -101,7 +101,8 @@ const SKIPPED_IDS_MIN: u64 = 50;
 #[must_use]
 pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
     state.tokens = Default::default();
-    let last_skipped = (next_id(&state.used_ids).get() + SKIPPED_IDS_MIN).next_multiple_of(100);
+    let last_skipped = (state.next_id().get() + SKIPPED_IDS_MIN).next_multiple_of(100);
+    state.invitations.clear();
     state.used_ids.extend(ControllerId::new(last_skipped));
     state
 }
@@ -112,6 +113,7 @@ mod tests {
     use crate::controller_list::ListState;
     use crate::fixtures;
     use crate::ids::ClusterId;
+    use crate::membership::next_id;
 
     fn member(n: u64, incarnation: u128) -> Member {
         Member {

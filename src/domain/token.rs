@@ -197,15 +197,17 @@ impl TokenRefusal {
                 "check that the whole token was copied, or ask an operator for a new one"
             }
             Self::IdTaken => {
-                "choose another id, or create a token for this router alone: `pilothouse token create --id`"
+                "choose another id, forget the old router, or create a token for this one: `pilothouse token create --id`"
             }
             Self::Expired | Self::Exhausted => "ask an operator for a new one: `pilothouse token create`",
             Self::Used => {
-                "ask an operator for a new one: `pilothouse token create`; if you did not use it, it was stolen: \
-                 ban the router that it was for"
+                "if this host was installed again, run `pilothouse routers forget ID`, or get a new token with \
+                 `pilothouse token create --id`; if you did not use it, it was stolen: ban the router"
             }
             Self::WrongSubject => "use the router id that the token was created for",
-            Self::WrongRole => "use --role router; `pilothouse pki` issues certificates for controllers and admins",
+            Self::WrongRole => {
+                "use --role router; for controllers there is `pilothouse cluster invite`, for admins `pki`"
+            }
             Self::Full => "wait until some expire, and create tokens only when they are needed",
             Self::Banned => "lift the ban first: `pilothouse routers unban`",
             Self::Lifetime => "use a --ttl between 1m and 30d",
@@ -271,7 +273,7 @@ impl TokenRecord {
 }
 
 /// Compares two hashes in constant time.
-fn same(one: &Sha256, other: &Sha256) -> bool {
+pub(crate) fn same(one: &Sha256, other: &Sha256) -> bool {
     let difference = one
         .iter()
         .zip(other)

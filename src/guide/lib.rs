@@ -1,5 +1,13 @@
 //! Pages for operators, one for each task. `pilothouse help TOPIC` prints them. Tests run their commands.
 
+/// What `cluster init`, invitations and tokens create.
+#[doc = include_str!("setup.md")]
+pub mod setup {}
+
+/// A cluster from certificates and files of your own.
+#[doc = include_str!("by-hand.md")]
+pub mod by_hand {}
+
 /// Daily commands, snapshots and demos.
 #[doc = include_str!("operations.md")]
 pub mod operations {}
@@ -69,6 +77,16 @@ pub struct Page {
 
 /// All pages, in the order in which `pilothouse help` lists them.
 pub const PAGES: &[Page] = &[
+    Page {
+        topic: "setup",
+        about: "What `cluster init`, invitations and tokens create",
+        text: include_str!("setup.md"),
+    },
+    Page {
+        topic: "by-hand",
+        about: "A cluster from certificates and files of your own",
+        text: include_str!("by-hand.md"),
+    },
     Page {
         topic: "operations",
         about: "Daily commands, snapshots and demos",

@@ -6,6 +6,7 @@ mod best;
 mod calls;
 mod error;
 mod plain_calls;
+mod rejection;
 mod streams;
 
 use std::path::PathBuf;
@@ -313,7 +314,7 @@ impl AdminClient {
                         return Err(refused(at, &status));
                     }
                 }
-                Ok(Err(status)) => return Err(refused(at, &status)),
+                Ok(Err(status)) => return Err(self.explained(refused(at, &status)).await),
                 Err(_) => {
                     *self.connection() = None;
                     return Err(ClientError::Broken {
@@ -359,7 +360,7 @@ impl AdminClient {
         });
         let (target, channel) = match stagger::first(futures::stream::iter(attempts), TARGETS).await {
             Ok((first, _)) => first,
-            Err(tried) => return Err(ClientError::Unreachable { tried }),
+            Err(tried) => return Err(self.explained(ClientError::Unreachable { tried }).await),
         };
         let wire = Wire::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
         *self.connection() = Some((target.clone(), wire.clone()));

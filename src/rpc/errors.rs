@@ -101,6 +101,8 @@ pub enum EnrolmentError {
     NotSigned { reason: String },
     #[error(transparent)]
     NoGrace(#[from] pilothouse_domain::certificates::grace::GraceRefusal),
+    #[error("this controller cannot reach the invited host at {peer}: {reason}")]
+    NotReached { peer: String, reason: String },
 }
 
 impl EnrolmentError {
@@ -118,6 +120,7 @@ impl EnrolmentError {
             Self::NoLeader { .. } => "no_leader",
             Self::NotSigned { .. } => "not_signed",
             Self::NoGrace(refusal) => refusal.code(),
+            Self::NotReached { .. } => "not_reached",
         }
     }
 }

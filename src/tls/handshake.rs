@@ -43,7 +43,8 @@ impl ListenerKind {
     fn protocols(self) -> Vec<Vec<u8>> {
         match self {
             Self::Http => vec![b"http/1.1".to_vec()],
-            Self::Peer | Self::Router | Self::Admin => vec![b"h2".to_vec()],
+            Self::Admin => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
+            Self::Peer | Self::Router => vec![b"h2".to_vec()],
         }
     }
 }

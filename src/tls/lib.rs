@@ -17,6 +17,7 @@
 //! | [`certificate_monitor`] | metrics and events about certificates that expire, change or cannot be loaded |
 //! | [`config`] | the `[tls]` table of every configuration file |
 //! | [`authority`] | issuers, requests and certificates, for `pilothouse pki` and enrolment |
+//! | [`invitation`] | the file with the certificates and sealed keys of a new controller |
 //! | [`webhook_tls`] | TLS to external servers such as an Alertmanager |
 //! | [`enrol`] | the traits through which a controller signs certificates of routers; tests replace them |
 
@@ -30,6 +31,7 @@ pub mod endorsement;
 pub mod enrol;
 mod handshake;
 pub mod identity;
+pub mod invitation;
 mod pem;
 mod provider;
 pub mod renewal;

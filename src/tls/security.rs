@@ -96,6 +96,18 @@ impl Security {
         self.connect(to, within, handshake).await
     }
 
+    /// Connects to the admin port of a controller for HTTP/1.1, over which it serves its dashboard.
+    pub async fn dial_pages(&self, to: &Endpoint) -> Result<ControllerConnection, DialError> {
+        let mut config = match self {
+            Self::Plain { .. } => return self.dial(to).await,
+            Self::Bootstrap(bootstrap) => ClientConfig::clone(&bootstrap.0),
+            Self::Tls(store) => ClientConfig::clone(&store.client()),
+        };
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        self.connect(to, ADDRESS_TIMEOUT, secured(config.into(), to, any_peer()))
+            .await
+    }
+
     /// Connects to the HTTP port of a controller, which serves probes and metrics, and verifies its certificate.
     pub async fn dial_http(&self, to: &Endpoint) -> Result<ControllerConnection, DialError> {
         match self {

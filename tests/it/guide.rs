@@ -161,8 +161,8 @@ fn edited(mut script: String, edits: &[(&str, &str)]) -> String {
     script
 }
 
-/// Runs a script beside the cluster of the README, with its ports, and with this build on the path.
-async fn run_after_the_readme(script: &str) {
+/// Runs a script beside the cluster of `by-hand.md`, with its ports, and with this build on the path.
+async fn run_beside_a_cluster(script: &str) {
     // A reader types more slowly than a cluster forms.
     let waits = [
         (
@@ -175,7 +175,11 @@ async fn run_after_the_readme(script: &str) {
         ),
     ];
     let readme = edited(
-        script_of(include_str!("../../README.md"), "## Three controllers by hand", "\n## "),
+        script_of(
+            include_str!("../../src/guide/by-hand.md"),
+            "# Three",
+            "stops all of them",
+        ),
         &waits,
     );
     let script = format!("trap 'kill $(jobs -p) || true; wait' EXIT\n{readme}{script}");
@@ -208,7 +212,7 @@ fn own_commands(topics: &[&str]) -> String {
         .collect()
 }
 
-/// One test, because the README has fixed ports.
+/// One test, because the page has fixed ports.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_of_the_readme_and_the_other_guides_work() {
     let operations = script_of(
@@ -217,7 +221,7 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
         "## Measure a cluster",
     );
     let listens = "4.log &\nuntil (: < /dev/tcp/127.0.0.1/7044); do sleep 0.1; done";
-    run_after_the_readme(&operations.replace("4.log &", listens)).await;
+    run_beside_a_cluster(&operations.replace("4.log &", listens)).await;
 
     let others = own_commands(&[
         "alerts",
@@ -240,6 +244,7 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
             "pilothouse events --follow",
             "timeout 1 pilothouse events --follow || [ $? = 124 ]",
         ),
+        ("pilothouse dashboard", "timeout 2 pilothouse dashboard || [ $? = 124 ]"),
         ("routers show edge-7", "routers show edge-1"),
         ("cluster drain 2", "cluster drain 2 --yes"),
         (
@@ -251,5 +256,5 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
         ("cluster remove ID", "cluster remove 3 --yes"),
         ("admins ban NAME", "admins ban bob"),
     ];
-    run_after_the_readme(&edited(bench + &others, &edits)).await;
+    run_beside_a_cluster(&edited(bench + &others, &edits)).await;
 }

@@ -30,6 +30,7 @@ mod pki;
 mod raft;
 mod service_manager;
 mod services;
+mod setup;
 mod storage;
 mod support;
 mod surface;

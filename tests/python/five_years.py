@@ -109,6 +109,8 @@ def replace_controller(old):
     new = old + 3
     start_controller(new)
     until("the new controller listens", lambda: socket.create_connection((f"{NETWORK}.{new}", PEER)).close())
+    # For 15 s after its start, a controller cannot tell which routers depend on it.
+    time.sleep(16)
     run(f"cluster replace {old} --peer https://{NETWORK}.{new}:{PEER} --yes")
     stop(f"controller-{old}")
 

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::{Reach, UpgradeCommand};
+use super::{ClusterInit, ClusterInvite, Reach, UpgradeCommand};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{AdminId, ControllerId};
 use pilothouse_domain::services::ServiceName;
@@ -120,6 +120,18 @@ pub enum ClusterCommand {
     /// With `-o json`: `services`, which maps each name to its `address`, `controller`, `name`, `zone` and `drained`;
     /// `retired`; and `view`.
     Services(ClusterServices),
+    /// Prepare a new cluster: an authority, your certificate and settings, and a file for each host
+    ///
+    /// It uses no network. Each host then starts with `pilothouse controller run --invitation FILE`, in any order.
+    #[command(display_order = 0)]
+    Init(ClusterInit),
+    /// Print the file with which one more controller starts and joins
+    ///
+    /// It becomes a voter when it has caught up: alone if the number of voters is even, else together with a second
+    /// one. `token list` and `token revoke` apply to invitations. With `-o json`: `invitation`, `controller`, `token_id`,
+    /// `expires_ms`.
+    #[command(display_order = 0)]
+    Invite(ClusterInvite),
 }
 
 /// `cluster services`

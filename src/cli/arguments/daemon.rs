@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
+use super::setup::{RouterPurpose, key_value, pair, services};
 use super::{ControllerJoin, ControllerRecover, ControllerRestore, OutputFlag, RouterEnroll, RouterPrepare};
-use crate::config_layers::{FlagValue, parse_value};
+use crate::config_layers::FlagValue;
+use crate::homes;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_router::config::TemplateSource;
 
@@ -114,6 +116,15 @@ pub struct ControllerFlags {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
+    /// File of `cluster init` or `cluster invite`; the first `run` turns it into certificates and a configuration
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["config", "data_dir", "name", "id", "join"])]
+    pub invitation: Option<PathBuf>,
+    /// Directory of those, and of the data [default: /var/lib/pilothouse/controller; for users in ~/.local/state]
+    #[arg(long, value_name = "DIR", conflicts_with = "config")]
+    pub home: Option<PathBuf>,
+    /// An application on this host, for the routers' list (repeatable)
+    #[arg(long = "service", value_name = "NAME=HOST:PORT", value_parser = pair)]
+    pub services: Vec<(String, String)>,
     /// Name of the controller
     #[arg(long)]
     pub name: Option<String>,
@@ -149,7 +160,16 @@ pub struct RouterFlags {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Id of the router
+    /// File with a join token; the first `run` exchanges it for a certificate and a configuration
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["config", "data_dir"])]
+    pub token_file: Option<PathBuf>,
+    /// Directory of those, and of the data [default: /var/lib/pilothouse/router; for users in ~/.local/state]
+    #[arg(long, value_name = "DIR", conflicts_with = "config")]
+    pub home: Option<PathBuf>,
+    /// What the router is for.
+    #[command(flatten)]
+    pub purpose: RouterPurpose,
+    /// Id of the router [default with --token-file: from the token and the name of this host]
     #[arg(long)]
     pub id: Option<String>,
     /// Router port of a controller (repeatable; replaces the file's seeds)
@@ -183,7 +203,26 @@ impl CommonFlags {
     }
 }
 
+/// The named file, or the one in the daemon's directory unless flags describe another daemon.
+fn config(named: Option<&PathBuf>, home: Option<PathBuf>, role: &str, flags: &CommonFlags) -> Option<PathBuf> {
+    let is_described = flags.values().iter().any(|value| value.key == "data_dir");
+    let usual = || homes::config(role).filter(|_| !is_described);
+    named
+        .cloned()
+        .or(home.map(|home| homes::config_in(&home, role)))
+        .or_else(usual)
+}
+
 impl ControllerFlags {
+    pub(crate) fn home(&self) -> PathBuf {
+        self.home.clone().unwrap_or_else(|| homes::of(homes::CONTROLLER))
+    }
+
+    pub(crate) fn file(&self) -> Option<PathBuf> {
+        let home = self.home.as_ref().or(self.invitation.as_ref()).map(|_| self.home());
+        config(self.config.as_ref(), home, homes::CONTROLLER, &self.common)
+    }
+
     /// The values for the topmost configuration layer.
     #[must_use]
     pub fn values(&self) -> Vec<FlagValue> {
@@ -196,12 +235,22 @@ impl ControllerFlags {
             text("listen.admin", "--listen-admin", self.listen_admin.as_deref()),
             text("listen.http", "--listen-http", self.listen_http.as_deref()),
             text("admin_socket", "--admin-socket", self.admin_socket.as_deref()),
+            services(&self.services),
         ];
         named.into_iter().flatten().chain(self.common.values()).collect()
     }
 }
 
 impl RouterFlags {
+    pub(crate) fn home(&self) -> PathBuf {
+        self.home.clone().unwrap_or_else(|| homes::of(homes::ROUTER))
+    }
+
+    pub(crate) fn file(&self) -> Option<PathBuf> {
+        let home = self.home.as_ref().or(self.token_file.as_ref()).map(|_| self.home());
+        config(self.config.as_ref(), home, homes::ROUTER, &self.common)
+    }
+
     /// The values for the topmost configuration layer.
     #[must_use]
     pub fn values(&self) -> Vec<FlagValue> {
@@ -213,22 +262,15 @@ impl RouterFlags {
                 .map(|sessions| FlagValue::new("sessions", "--sessions", sessions)),
             text("http", "--http", self.http.as_deref()),
         ];
-        named.into_iter().flatten().chain(self.common.values()).collect()
+        named
+            .into_iter()
+            .flatten()
+            .chain(self.purpose.values())
+            .chain(self.common.values())
+            .collect()
     }
 }
 
 fn text(key: &str, flag: &str, value: Option<&str>) -> Option<FlagValue> {
     value.map(|value| FlagValue::new(key, flag, value))
-}
-
-fn key_value(pair: &str) -> Result<(String, Value), String> {
-    let (key, value) = pair
-        .split_once('=')
-        .ok_or("write it as KEY=VALUE, as in raft.heartbeat_ms=150")?;
-    let value = match parse_value(value) {
-        // `10_20` and `0x1f` may be names. Only the key can tell.
-        Value::Number(number) if number.to_string() != value.trim() => value.trim().into(),
-        parsed => parsed,
-    };
-    Ok((key.trim().to_owned(), value))
 }

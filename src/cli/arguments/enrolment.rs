@@ -8,11 +8,12 @@ use std::str::FromStr;
 use clap::Args;
 
 use super::OutputFlag;
+use super::setup::RouterPurpose;
 use pilothouse_domain::ids::{ControllerId, ControllerName, RouterId};
 use pilothouse_domain::principal::TrustDomain;
 
 /// Default timeout in seconds of each enrolment step. It allows for several controllers that hang one after the other.
-const STEP_SECONDS: NonZeroU32 = NonZeroU32::new(60).expect("it is not 0");
+pub(crate) const STEP_SECONDS: NonZeroU32 = NonZeroU32::new(60).expect("it is not 0");
 
 /// A secret that `Debug` does not reveal.
 #[derive(Clone)]
@@ -44,7 +45,7 @@ pub struct RouterEnroll {
     /// File with the join token
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Id of this router, if the token is for several
+    /// Id of this router, if the token is for several [default: the name of this host, with the prefix of the token]
     #[arg(long)]
     pub id: Option<RouterId>,
     /// Data directory of the router, where it saves its lists
@@ -67,6 +68,15 @@ pub struct RouterEnroll {
     /// are unreachable.
     #[arg(long, conflicts_with = "output")]
     pub if_needed: bool,
+    /// What the router is for.
+    #[command(flatten)]
+    pub purpose: RouterPurpose,
+    /// Listen address of the HTTP API, with health and metrics [default: a socket in the data directory]
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub http: Option<String>,
+    /// Write any other key into the configuration, as in output.json_file=/run/list.json (repeatable)
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = super::setup::key_value)]
+    pub set: Vec<(String, serde_json::Value)>,
     /// Time limit of each of the two steps: getting the certificate, and fetching the list
     #[arg(long, value_name = "SECONDS", default_value_t = STEP_SECONDS)]
     pub timeout: NonZeroU32,

@@ -11,6 +11,7 @@ mod events;
 mod health;
 mod pki;
 mod routers;
+mod setup;
 mod snapshot;
 mod token;
 mod upgrade;
@@ -34,11 +35,13 @@ pub use config::{ConfigCommand, ConfigShow, Role};
 pub use conformance::{CaseSelection, ConformanceCommand, LiarConformance, ReportForm, RouterConformance};
 pub use daemon::{CommonFlags, ControllerCommand, ControllerFlags, RouterCommand, RouterFlags};
 pub use diagnosis::{Check, DebugCommand};
+pub(crate) use enrolment::STEP_SECONDS;
 pub use enrolment::{ControllerJoin, Owner, RouterEnroll, RouterPrepare, SecretText};
 pub use events::{EventsArguments, MinSeverity};
 pub use health::Health;
 pub use pki::{PkiCluster, PkiCommand, PkiInit, PkiIssue, PkiRenew, PkiRotate, PkiShow, RotationRisk};
 pub use routers::{Filter, RoutersCommand, Targets};
+pub use setup::{ClusterInit, ClusterInvite, Dashboard, RouterPurpose};
 pub use snapshot::{ControllerRecover, ControllerRestore, SnapshotCommand, SnapshotSave};
 pub use token::{TokenCommand, TokenCreate};
 pub use upgrade::{UpgradeCommand, UpgradeFinalize};
@@ -143,6 +146,8 @@ pub enum Command {
         #[arg(long, value_name = "SECONDS", env = "SOURCE_DATE_EPOCH", value_parser = moment)]
         epoch: Option<OffsetDateTime>,
     },
+    /// Open the dashboard in your browser, with the certificate of this command line
+    Dashboard(Dashboard),
 }
 
 /// Output formats.
@@ -212,7 +217,7 @@ impl FromArgMatches for OutputFlag {
 /// How to reach the cluster: addresses, credentials and timeout.
 #[derive(Debug, Clone, Args)]
 pub struct Reach {
-    /// Admin port of a controller (repeatable) [default: from the file of --config, then /run/pilothouse/admin.sock]
+    /// Admin port of a controller (repeatable) [default: from --config, from `cluster init`, or the controller on this host]
     #[arg(
         long = "endpoint",
         value_name = "https://HOST:PORT",

@@ -55,8 +55,8 @@ pub enum PkiCommand {
 #[derive(Debug, Args)]
 #[non_exhaustive]
 pub struct PkiRotate {
-    /// Directory of the issuers
-    #[arg(long, value_name = "DIR")]
+    /// Directory of the issuers [default: that of `cluster init`]
+    #[arg(long, value_name = "DIR", default_value_os_t = crate::homes::authority(), hide_default_value = true)]
     pub dir: PathBuf,
     /// Also replace the issuer of controllers, routers or admins, or complete its replacement
     #[arg(long, value_name = "ROLES", value_parser = role_of_plural)]

@@ -2,7 +2,7 @@
 
 use super::membership::make;
 use super::reach::{ANSWER_MAX, connect, within};
-use super::{maintenance, membership, services, status, upgrade};
+use super::{maintenance, membership, services, setup, status, upgrade};
 use crate::arguments::{ClusterCommand, ClusterSetAddress, Output, Reach, TimeCommand};
 use crate::console::Console;
 use crate::exit::ExitStatus;
@@ -26,6 +26,8 @@ pub(super) async fn dispatch(command: ClusterCommand, console: Console) -> Resul
         signals::explain_interruption(INTERRUPTED, console)?;
     }
     match command {
+        ClusterCommand::Init(asked) => setup::init(&asked, console),
+        ClusterCommand::Invite(asked) => setup::invite(&asked, console).await,
         ClusterCommand::Status(asked) => status::of_cluster(asked, console).await,
         ClusterCommand::Members(reach) => status::show_members(&reach, console).await,
         ClusterCommand::Add { peer, change } => {

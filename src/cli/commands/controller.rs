@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::configured::{Daemon, configured};
 use super::join::join;
 use super::report::report;
-use super::{daemon, recovering};
+use super::{daemon, recovering, setup};
 use crate::arguments::{ControllerCommand, ControllerFlags};
 use crate::config_layers::RawConfig;
 use crate::console::Console;
@@ -38,7 +38,7 @@ pub(super) fn dispatch(command: ControllerCommand, console: Console) -> Result<E
     match command {
         ControllerCommand::Run(flags) => return run(&flags, console),
         ControllerCommand::Check(flags) => {
-            let config = configured::<ControllerFile>(flags.config.clone(), flags.values())?;
+            let config = configured::<ControllerFile>(flags.file(), flags.values())?;
             return super::wait_for(async { report(&check(config).await?, None, console) });
         }
         ControllerCommand::Join(asked) => return join(&asked, console),
@@ -57,15 +57,14 @@ fn restrict_file_modes() {
 
 fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure> {
     restrict_file_modes();
-    let config = configured::<ControllerFile>(flags.config.clone(), flags.values())?;
+    if let Some(path) = &flags.invitation {
+        super::wait_for(async { setup::unpack(path, flags, console).await.map(|()| ExitStatus::Done) })?;
+    }
+    let config = configured::<ControllerFile>(flags.file(), flags.values())?;
     let format = config.log.format;
     let filter = config.log.level.clone();
     let again = flags.clone();
-    let reload = move || {
-        Ok(configured::<ControllerFile>(again.config.clone(), again.values())?
-            .log
-            .level)
-    };
+    let reload = move || Ok(configured::<ControllerFile>(again.file(), again.values())?.log.level);
     daemon::run(
         (format, &filter),
         reload,

@@ -2,6 +2,7 @@
 //! `router::enrolling`.
 
 mod again;
+mod settings;
 
 use std::fs::File;
 use std::io::Read;
@@ -10,7 +11,8 @@ use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
-use super::new_config::{absolute, beside, refuse_existing, write_new};
+pub(super) use self::settings::before_run;
+use super::new_config::{absolute, beside, refuse_existing, toml_lines, write_new};
 use crate::arguments::{Output, RouterEnroll, SecretText};
 use crate::config_layers::quoted;
 use crate::console::Console;
@@ -59,23 +61,43 @@ pub(super) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
     if asked.if_needed && enrolled_before(asked, console).await? {
         return Ok(ExitStatus::Done);
     }
+    let (token, places, config) = write_files(asked, console).await?;
+    let held = listed(
+        config,
+        &places,
+        Duration::from_secs(asked.timeout.get().into()),
+        console,
+    )
+    .await?;
+    report(
+        &token,
+        &principal(&token).map_err(Failure::of)?,
+        places,
+        held,
+        asked.output.output,
+        console,
+    )?;
+    Ok(ExitStatus::Done)
+}
+
+/// Gets the certificate and writes the configuration. Returns the least settings that fetch a list.
+async fn write_files(
+    asked: &RouterEnroll,
+    console: Console,
+) -> Result<(JoinToken, RouterPaths, RouterConfig), Failure> {
     let mut token = token(asked.token.clone(), asked.token_file.clone())?;
     let places = places(asked)?;
     let enrolled = identity::certificate_owner(&places.tls_dir).map_err(Failure::of)?;
     let enrolled = enrolled.flatten().filter(|_| token.is_prefix);
     match asked.id.as_ref().or(enrolled.as_ref().and_then(again::router_of)) {
         Some(id) => token.router = id.clone(),
-        None if token.is_prefix => {
-            return Err(Failure::usage("this token is for several routers").hint(format!(
-                "name this one with --id; its id must begin with {}",
-                token.router
-            )));
-        }
+        None if token.is_prefix => token.router = settings::id_of_host(&token.router)?,
         None => {}
     }
     let principal = principal(&token).map_err(Failure::of)?;
     // Find configuration errors before the token is used up.
     router_file(&token, &places, &[]).validate().map_err(Failure::of)?;
+    let more = toml_lines(&settings::values(asked, &places.data_dir)?);
     let within = Duration::from_secs(asked.timeout.get().into());
     let enrolment = identity::prepare(&places.tls_dir, &principal).map_err(Failure::of)?;
     let is_first = matches!(enrolment, Enrolment::Requested(_));
@@ -102,12 +124,9 @@ pub(super) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
             places.config.display()
         ));
     } else {
-        write_new(&places.config, &text(&file)?)?;
+        write_new(&places.config, &text(&file, &more))?;
     }
-    let config = file.validate().map_err(Failure::of)?;
-    let held = listed(config, &places, within, console).await?;
-    report(&token, &principal, places, held, asked.output.output, console)?;
-    Ok(ExitStatus::Done)
+    Ok((token, places, file.validate().map_err(Failure::of)?))
 }
 
 /// Whether the router has a certificate, even an expired one, because the router can still start from its saved list.
@@ -125,6 +144,10 @@ async fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool,
             .hint("choose another directory with --tls-dir"));
         }
     };
+    if let Some(id) = asked.id.as_ref().filter(|id| again::router_of(&owner) != Some(id)) {
+        return Err(Failure::new(format!("{} belongs to {owner}, not to {id}", path.display()))
+            .hint("if this disk is a clone, delete the router's certificate, key, configuration and data; then repeat this"));
+    }
     let until = until(&path)?;
     if until > now() {
         let until = instant(until);
@@ -263,7 +286,7 @@ fn router_file(token: &JoinToken, places: &RouterPaths, seeds: &[Endpoint]) -> R
 }
 
 /// Formats the configuration as TOML with comments.
-fn text(file: &RouterFile) -> Result<String, Failure> {
+fn text(file: &RouterFile, more: &str) -> String {
     let path = |path: &Option<PathBuf>| path.as_deref().and_then(Path::to_str).map(quoted).unwrap_or_default();
     let seeds: String = file
         .seeds
@@ -271,16 +294,16 @@ fn text(file: &RouterFile) -> Result<String, Failure> {
         .map(|seed| format!("    {},\n", quoted(seed)))
         .collect();
     let id = quoted(file.id.as_deref().unwrap_or_default());
-    Ok(format!(
+    format!(
         "# Written by `pilothouse router enroll`. `pilothouse router example-config` explains every key.\n\n\
          id = {id}\ndata_dir = {}\n# Used when no controller in the saved list responds.\nseeds = [\n{seeds}]\n\
          # Controllers renew the certificate, for the same key, before half of its lifetime is over.\n\
-         renew_certificate = {}\n\n\
+         renew_certificate = {}\n{more}\n\
          [tls]\n# Reloaded when the files change.\ndir = {}\n",
         path(&file.data_dir),
         file.renew_certificate.unwrap_or_default(),
         path(&file.tls.dir)
-    ))
+    )
 }
 
 fn until(certificate: &Path) -> Result<time::OffsetDateTime, Failure> {
@@ -386,7 +409,7 @@ mod tests {
             (file.seeds.len(), file.seeds[0].as_str()),
             (SEEDS_MAX, "https://c1.example:7002")
         );
-        write_new(&places.config, &text(&file).unwrap()).unwrap();
+        write_new(&places.config, &text(&file, "")).unwrap();
         let layers = Layers {
             file: Some(places.config.clone()),
             ..Layers::default()

@@ -9,6 +9,7 @@ mod configured;
 mod conformance;
 mod controller;
 mod daemon;
+mod dashboard;
 mod debug;
 mod enroll;
 mod events;
@@ -28,6 +29,7 @@ mod report;
 mod router;
 mod routers;
 mod services;
+mod setup;
 mod snapshot;
 mod staleness;
 mod status;
@@ -43,6 +45,7 @@ use super::console::Console;
 use super::demo;
 use super::exit::ExitStatus;
 use super::failure::Failure;
+use super::homes;
 
 pub fn dispatch(command: Command, console: Console) -> Result<ExitStatus, Failure> {
     match command {
@@ -60,7 +63,13 @@ pub fn dispatch(command: Command, console: Console) -> Result<ExitStatus, Failur
         Command::Snapshot(command) => wait_for(snapshot::dispatch(command, console)),
         Command::Config(command) => config::dispatch(command, console),
         Command::Pki(command) => pki::dispatch(command, console),
-        Command::Health(asked) => wait_for(health::ask(&asked, console)),
+        Command::Health(mut asked) => {
+            asked.config = asked
+                .config
+                .or_else(|| homes::any_config().filter(|_| asked.url.is_none()));
+            wait_for(health::ask(&asked, console))
+        }
+        Command::Dashboard(asked) => wait_for(dashboard::serve(&asked, console)),
         Command::Conformance(command) => wait_for(conformance::dispatch(command, console)),
         Command::Bench(command) => bench::dispatch(command, console),
         Command::Demo(arguments) => wait_for(demo::run(&arguments)),

@@ -4,6 +4,9 @@ use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use serde_json::Value;
+
+use crate::config_layers::{FlagValue, quoted};
 use crate::failure::Failure;
 
 /// Makes a path absolute, because a daemon may be started in any directory.
@@ -32,6 +35,22 @@ pub(super) fn refuse_existing(path: &Path) -> Result<(), Failure> {
         );
     }
     Ok(())
+}
+
+/// A line of TOML for each value.
+pub(super) fn toml_lines(values: &[FlagValue]) -> String {
+    fn toml(value: &Value) -> String {
+        let joined = |parts: Vec<String>| parts.join(", ");
+        let field = |(key, value)| format!("{} = {}", quoted(key), toml(value));
+        let is_set = |(_, value): &(&String, &Value)| !value.is_null();
+        match value {
+            Value::Array(all) => format!("[{}]", joined(all.iter().map(toml).collect())),
+            Value::Object(fields) => format!("{{ {} }}", joined(fields.iter().filter(is_set).map(field).collect())),
+            other => other.to_string(),
+        }
+    }
+    let line = |one: &FlagValue| format!("{} = {}\n", one.key, toml(&one.value));
+    values.iter().map(line).collect()
 }
 
 /// Writes a new file; fails if it exists.

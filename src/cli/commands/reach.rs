@@ -4,7 +4,8 @@ use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
@@ -13,11 +14,13 @@ use crate::config_layers::{Layers, LoadError, RawConfig, load};
 use crate::console::Console;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
+use crate::homes;
 use crate::progress::Progress;
 use pilothouse_controller::config::ControllerFile;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_ops::config::Problems;
+use pilothouse_proto::admin::InspectRequest;
 use pilothouse_rpc::client::{AdminClient, ClientError};
 use pilothouse_tls::{Expiry, Security, TlsConfig, TlsFile};
 
@@ -28,6 +31,11 @@ pub(super) const CHANGE_MAX: Duration = Duration::from_secs(60);
 /// Default timeout of a change with `--wait`. A learner may need long to catch up; controllers end the wait if there is
 /// no progress.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+/// A command right after the start of a cluster waits this long for its first election, and a second for its ports.
+const FORMS_WITHIN: Duration = Duration::from_secs(7);
+const LISTENS_WITHIN: Duration = Duration::from_secs(1);
+const FORMING_CHECKED_EVERY: Duration = Duration::from_millis(100);
 
 const RENEW_OWN: &str = "`pilothouse pki rotate` or `pki renew` renews it, on the host of the authority";
 /// A terminal shows that a command waits once it takes longer than this.
@@ -59,14 +67,47 @@ struct Destination {
     tls: Option<TlsConfig>,
 }
 
-/// Connects to the first controller that responds.
+/// Connects to the first controller that responds. The first call waits a moment for a cluster that is starting.
 pub(super) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
     static WARNED: Once = Once::new();
+    static HAS_WAITED: AtomicBool = AtomicBool::new(false);
     let (endpoints, socket, security) = open(reach)?;
     if let Some(warning) = own_expiry(&security) {
         WARNED.call_once(|| Console::detect().note(&format!("warning: {warning}\nhint: {RENEW_OWN}")));
     }
-    Ok(AdminClient::connect(&endpoints, socket, security).await?)
+    let dial = || AdminClient::connect(&endpoints, socket.clone(), security.clone());
+    if HAS_WAITED.swap(true, Relaxed) {
+        return Ok(dial().await?);
+    }
+    // Controllers that `cluster init` has prepared first unpack their files.
+    let is_prepared = reach.endpoints.is_empty() && with_usual_file(reach).config != reach.config;
+    let (began, patience) = (Instant::now(), FORMS_WITHIN.min(reach.deadline_or(ANSWER_MAX) / 2));
+    let listens_within = if is_prepared {
+        patience
+    } else {
+        patience.min(LISTENS_WITHIN)
+    };
+    loop {
+        let dialed = dial().await;
+        let waits = match &dialed {
+            Ok(client) => began.elapsed() < patience && is_forming(client.clone()).await,
+            Err(why) => began.elapsed() < listens_within && matches!(why, ClientError::Unreachable { .. }),
+        };
+        if !waits {
+            return Ok(dialed?);
+        }
+        tokio::time::sleep(FORMING_CHECKED_EVERY).await;
+    }
+}
+
+/// Whether the controllers wait for their first election.
+async fn is_forming(mut client: AdminClient) -> bool {
+    let asking = async {
+        let own = client.inspect(InspectRequest::default()).await.ok()?;
+        let is_new = own.list.is_empty() && own.applied_index == 0;
+        Some(is_new && client.status().await.ok()?.list_index == 0)
+    };
+    tokio::time::timeout(LISTENS_WITHIN, asking).await == Ok(Some(true))
 }
 
 /// A warning if the certificate that the command shows ends soon.
@@ -83,7 +124,7 @@ fn own_expiry(security: &Security) -> Option<String> {
 
 /// The endpoints, the socket and the credentials that the operator has named.
 pub(super) fn open(reach: &Reach) -> Result<(Vec<Endpoint>, Option<PathBuf>, Security), Failure> {
-    let Destination { endpoints, socket, tls } = find(reach, Path::new(ADMIN_SOCKET))?;
+    let Destination { endpoints, socket, tls } = find(&with_usual_file(reach), Path::new(ADMIN_SOCKET))?;
     let security = match (tls, endpoints.is_empty()) {
         (Some(tls), _) => tls.open().map_err(|why| Failure::new(why.to_string()))?,
         // Only the socket is left, which needs no certificate.
@@ -130,7 +171,7 @@ pub(super) async fn repeat(
 
 /// The admin endpoints that the operator has named, with flags or in a file.
 pub(super) fn endpoints(reach: &Reach) -> Result<Vec<Endpoint>, Failure> {
-    Ok(find(reach, Path::new(ADMIN_SOCKET))?.endpoints)
+    Ok(find(&with_usual_file(reach), Path::new(ADMIN_SOCKET))?.endpoints)
 }
 
 /// Fails after the deadline.
@@ -150,6 +191,16 @@ pub(super) async fn within<T>(
         Err(Failure::new(format!("no result within {} s", deadline.as_secs()))
             .hint("extend the time with --timeout; check `pilothouse cluster status` before you repeat a change"))
     })
+}
+
+/// Without --config, the settings of `cluster init` apply, or else those of the controller on this host.
+fn with_usual_file(reach: &Reach) -> Reach {
+    let of_controller = || homes::config(homes::CONTROLLER).filter(|_| !Path::new(ADMIN_SOCKET).exists());
+    let usual = || homes::client().or_else(of_controller).filter(|_| !reach.insecure);
+    Reach {
+        config: reach.config.clone().or_else(usual),
+        ..reach.clone()
+    }
 }
 
 fn find(reach: &Reach, socket: &Path) -> Result<Destination, Failure> {

@@ -30,7 +30,7 @@ pub(super) async fn recover(asked: ControllerRecover, console: Console) -> Resul
         console.note("recover the first one, which has the most complete state");
         return Ok(ExitStatus::Done);
     }
-    let config = configured::<ControllerFile>(asked.flags.config.clone(), asked.flags.values())?;
+    let config = configured::<ControllerFile>(asked.flags.file(), asked.flags.values())?;
     let plan = plan_recovery_with(&config, accepted).await.map_err(refused)?;
     if let Some(damage) = plan.damage() {
         let what = damage.split("; do not start").next().unwrap_or(damage);
@@ -72,7 +72,7 @@ fn to_repeat(plan: &Plan, source: &str) -> String {
 }
 
 pub(super) async fn restore(asked: ControllerRestore, console: Console) -> Result<ExitStatus, Failure> {
-    let config = configured::<ControllerFile>(asked.flags.config.clone(), asked.flags.values())?;
+    let config = configured::<ControllerFile>(asked.flags.file(), asked.flags.values())?;
     let plan = plan_restore(&config, super::snapshot::source(&asked.from), asked.despite_answers).await;
     let plan = plan.map_err(refused)?;
     console.note(&to_repeat(&plan, "the snapshot"));

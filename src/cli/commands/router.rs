@@ -2,7 +2,7 @@
 
 use super::configured::{Daemon, configured};
 use super::daemon;
-use super::enroll::enroll;
+use super::enroll::{before_run, enroll};
 use super::health::router_failures;
 use super::prepare::prepare;
 use super::report::report;
@@ -84,6 +84,9 @@ pub(super) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitS
 }
 
 fn run(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
+    if flags.token_file.is_some() {
+        wait_for(before_run(flags, console))?;
+    }
     let config = configured_router(flags)?;
     let format = config.log.format;
     let filter = config.log.level.clone();
@@ -134,7 +137,7 @@ async fn check_host(config: &RouterConfig) -> Findings {
 }
 
 fn configured_router(flags: &RouterFlags) -> Result<RouterConfig, Failure> {
-    configured::<RouterFile>(flags.config.clone(), flags.values())
+    configured::<RouterFile>(flags.file(), flags.values())
 }
 
 /// Checks everything that a start needs. It locks and changes nothing.

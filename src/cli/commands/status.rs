@@ -30,7 +30,11 @@ const EACH_WITHIN: Duration = Duration::from_secs(6);
 /// Runs `status`: shows the router or controller on this host, or the cluster if the arguments ask for it.
 pub(super) async fn of_host(asked: Status, console: Console) -> Result<ExitStatus, Failure> {
     let packaged = Some(Path::new(ROUTER_CONFIG)).filter(|file| file.exists() && !Path::new(ADMIN_SOCKET).exists());
-    let (reach, file) = (&asked.reach, asked.reach.config.as_deref().or(packaged));
+    let own = crate::homes::any_config();
+    let (reach, file) = (
+        &asked.reach,
+        asked.reach.config.as_deref().or(packaged).or(own.as_deref()),
+    );
     let of_many = asked.all || !reach.endpoints.is_empty();
     match (file, detect_role(file)) {
         // A named file of a router goes before PILOTHOUSE_ENDPOINT: it cannot say how to reach a controller.
@@ -39,7 +43,11 @@ pub(super) async fn of_host(asked: Status, console: Console) -> Result<ExitStatu
         }
         _ if of_many => of_cluster(asked, console).await,
         (Some(_), Err(_)) => of_cluster(asked, console).await,
-        _ => repeat(asked.watch, console, async || show_controller(reach, console).await).await,
+        _ => {
+            let mut reach = reach.clone();
+            reach.config = file.map(Path::to_owned);
+            repeat(asked.watch, console, async || show_controller(&reach, console).await).await
+        }
     }
 }
 

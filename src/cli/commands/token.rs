@@ -40,9 +40,9 @@ pub(super) async fn dispatch(command: TokenCommand, console: Console) -> Result<
             }
             console.data(&match reach.output.output {
                 Output::Json => json(&serde_json::json!({ "revoked": id, "users": revoked.users })),
-                Output::Table if revoked.users.is_empty() => format!("token {id} was revoked; no router has used it\n"),
+                Output::Table if revoked.users.is_empty() => format!("token {id} was revoked; it was not used\n"),
                 Output::Table => format!(
-                    "token {id} was revoked; these routers keep their certificates unless you ban them:\n{}\n",
+                    "token {id} was revoked; these keep their certificates unless you ban or remove them:\n{}\n",
                     revoked.users.join("\n")
                 ),
             })?;
@@ -65,9 +65,9 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
         return Err(Failure::usage(format!("a token has at most {SEEDS_IN_TOKEN_MAX} seeds")).hint("give one name"));
     }
     let [id, prefix] = [id, prefix].map(|name| name.map(String::from).unwrap_or_default());
-    let (shown, certificates, flag) = match uses {
-        Some(uses) => (format!("{prefix}*"), format!("{uses} certificates"), " --id ID"),
-        None => (id.clone(), "one certificate".to_owned(), ""),
+    let (shown, certificates) = match uses {
+        Some(uses) => (format!("{prefix}*"), format!("{uses} certificates")),
+        None => (id.clone(), "one certificate".to_owned()),
     };
     let asked = CreateTokenRequest {
         role: role.to_string(),
@@ -75,6 +75,7 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
         ttl_ms: millis(ttl),
         prefix,
         uses: uses.map_or(0, u32::from),
+        invite: None,
     };
     let mut made = request(&reach, async |mut client| client.create_token(asked).await).await?;
     if !seeds.is_empty() {
@@ -98,7 +99,7 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
     })?;
     console.note(&format!(
         "this secret token is valid for {certificates} for {role} {shown} within {} s, and is not shown again\n\
-         on the host of the {role}, run: pilothouse router enroll --data-dir DIR --token -{flag}",
+         on the host of the {role}, run: pilothouse router run --token-file FILE",
         ttl.as_secs()
     ));
     Ok(ExitStatus::Done)

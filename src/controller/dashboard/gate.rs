@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::{Html, IntoResponse, Response};
 use http::header::{self, HeaderMap, HeaderValue};
 use http::uri::Authority;
 use http::{Extensions, StatusCode};
@@ -21,6 +21,9 @@ const TOKEN_HEADER: &str = "x-pilothouse-token";
 /// No inline script or style, nothing from other hosts, and no frame around the page.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+const NO_CERTIFICATE: &str = "<!doctype html><html lang=en><title>Pilothouse</title>\
+    <h1>This dashboard needs a certificate</h1><p>Run <code>pilothouse dashboard</code> where you run the other \
+    commands. It opens this page with their certificate, and your browser needs none.";
 
 pub(super) struct Gate {
     node: Node,
@@ -111,9 +114,15 @@ fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
+fn is_lost_browser(request: &Request) -> bool {
+    let wants_page = text(request.headers(), "accept").is_some_and(|kinds| kinds.starts_with("text/html"));
+    wants_page && caller(request.extensions()).is_stranger()
+}
+
 pub(super) async fn admit(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
     let mut response = match gate.check(&request) {
         Ok(()) => next.run(request).await,
+        Err(_) if is_lost_browser(&request) => (StatusCode::FORBIDDEN, Html(NO_CERTIFICATE)).into_response(),
         Err(problem) => problem.into_response(),
     };
     let headers = [

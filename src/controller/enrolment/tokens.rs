@@ -51,7 +51,13 @@ impl Enroller {
             ttl_ms: request.ttl_ms,
             uses,
         };
-        let expires_ms = decisions::write_token(&self.leader, token).await?;
+        let (subject, expires_ms) = match request.invite.filter(|_| role == RoleKind::Controller) {
+            Some(asked) => {
+                let (controller, expires_ms) = self.invite((id, secret_sha256), &asked, request.ttl_ms).await?;
+                (RouterId::new(controller.to_string()).unwrap_or(subject), expires_ms)
+            }
+            None => (subject, decisions::write_token(&self.leader, token).await?),
+        };
         let secret = Secret::new(secret);
         let ca_sha256 = trust.ca_sha256();
         let token = JoinToken {
@@ -71,7 +77,7 @@ impl Enroller {
         })
     }
 
-    /// The tokens that have not expired.
+    /// The tokens and invitations that have not expired.
     pub(crate) fn tokens(&self) -> Vec<admin::TokenStatus> {
         let now_ms = self.node().clock_ms();
         self.node().read(|state| {
@@ -87,6 +93,17 @@ impl Enroller {
                     used: token.users().count() as u32,
                     expires_ms: token.expires_ms,
                 })
+                .chain(
+                    state
+                        .open_invitations(state.time_ms.max(now_ms))
+                        .map(|(id, one)| admin::TokenStatus {
+                            id: id.to_string(),
+                            routers: format!("controller {} at {}", one.controller, one.peer.authority()),
+                            uses: 1,
+                            used: one.used_by.is_some().into(),
+                            expires_ms: one.expires_ms,
+                        }),
+                )
                 .collect()
         })
     }

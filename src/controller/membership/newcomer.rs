@@ -2,8 +2,9 @@
 
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::membership::{Member, next_id};
+use pilothouse_domain::membership::Member;
 use pilothouse_domain::membership_change::Refusal;
+use pilothouse_domain::state::ClusterState;
 use pilothouse_raft::{Node, PeerError, PeerRecord};
 use pilothouse_rpc::errors::AdminError;
 
@@ -46,7 +47,7 @@ pub(super) async fn new_member(node: &Node, peer: &Endpoint) -> Result<Member, A
             "set join = true in its configuration",
         ));
     }
-    let build = record.announcement(record.id.unwrap_or_else(|| node.read(|state| next_id(&state.used_ids))));
+    let build = record.announcement(record.id.unwrap_or_else(|| node.read(ClusterState::next_id)));
     let fits = node.read(|state| state.judge_build(&build));
     fits.map_err(|why| refuse(why.to_string(), &why.hint()))?;
     same_timing(node, &record).map_err(|reason| refuse(reason, "give every controller the same [raft] settings"))?;
@@ -62,9 +63,7 @@ pub(super) async fn new_member(node: &Node, peer: &Endpoint) -> Result<Member, A
     }
     // A certificate is valid for one id, so a controller that has one keeps that id. The plan rejects an id that
     // was ever used.
-    let id = taken
-        .or(record.id)
-        .unwrap_or_else(|| node.read(|state| next_id(&state.used_ids)));
+    let id = taken.or(record.id).unwrap_or_else(|| node.read(ClusterState::next_id));
     Ok(record.member(id))
 }
 

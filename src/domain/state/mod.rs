@@ -4,6 +4,7 @@
 //! from the entries, limits are constants of the feature level, and the result does not depend on the order of a map.
 
 mod builds;
+mod invitations;
 mod registrations;
 mod router_record;
 mod router_table;
@@ -19,7 +20,8 @@ use super::access::IdentityStatus;
 use super::command::{BANNED_ADMINS_MAX, BANNED_ROUTERS_MAX, Change, Command, CommandRefusal, Outcome};
 use super::controller_list::{AppliedFacts, ClusterIdentity, ControllerList, Defect, ListState};
 use super::feature::{Announcement, FeatureLevel};
-use super::ids::{AdminId, ControllerId, RouterId};
+use super::ids::{AdminId, ControllerId, RouterId, TokenId};
+use super::invitation::Invitation;
 use super::membership::Membership;
 use super::principal::Role;
 use super::services::Services;
@@ -80,6 +82,8 @@ pub struct ClusterState {
     pub tokens: Tokens,
     /// Members in maintenance. They still vote, but avoid leadership and sessions. The leader copies this to the list.
     pub drained: BTreeSet<ControllerId>,
+    /// Invitations of controllers. Those that have ended are removed when the next one is created.
+    pub invitations: BTreeMap<TokenId, Invitation>,
 }
 
 impl ClusterState {
@@ -93,9 +97,12 @@ impl ClusterState {
         match &command.change {
             Change::Found { identity, level } => self.found(*identity, *level),
             Change::Register(routers) => Outcome::Registered(routers.iter().map(|r| self.register(r)).collect()),
-            Change::Forget(router) => Outcome::Forgotten {
-                existed: self.routers.remove(router),
-            },
+            Change::Forget(router) => {
+                self.release_id(router);
+                Outcome::Forgotten {
+                    existed: self.routers.remove(router),
+                }
+            }
             Change::Announce(announcement) => self.announce(announcement),
             Change::Ban(router) => self.ban(router),
             Change::Allow(router) => Outcome::Allowed {
@@ -110,8 +117,10 @@ impl ClusterState {
             Change::RevokeToken(id) => {
                 // The record stays like any expired one, because it shows which routers have used the token.
                 self.tokens.entry(*id).and_modify(|token| token.expires_ms = 0);
+                self.invitations.entry(*id).and_modify(Invitation::revoke);
                 Outcome::Done
             }
+            Change::Invite(id, invitation) => Outcome::TokenCreated(self.invite(*id, invitation)),
             Change::NoteRouters(routers) => {
                 for (router, news) in routers {
                     self.routers.note(router, |known| known.merged(*news));
@@ -132,6 +141,9 @@ impl ClusterState {
         self.used_ids.extend(membership.members().map(|member| member.id));
         self.announcements.retain(|id, _| membership.member(*id).is_some());
         self.drained.retain(|id| membership.member(*id).is_some());
+        for invitation in self.invitations.values_mut() {
+            invitation.is_promoted &= !membership.voters().contains(&invitation.controller);
+        }
         let previous_log_index = self.membership.as_ref().map(|applied| applied.position.index);
         self.membership = Some(AppliedMembership {
             position,

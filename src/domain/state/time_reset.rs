@@ -30,9 +30,15 @@ impl ClusterState {
         }
         self.time_ms = time_ms;
         self.tokens.retain(|_, token| token.expires_ms > before_ms);
-        for token in self.tokens.values_mut() {
-            let left_ms = (token.expires_ms - before_ms).min(TOKEN_TTL_MS_MAX);
-            token.expires_ms = time_ms.saturating_add(left_ms);
+        let invitations = self.invitations.values_mut().map(|one| &mut one.expires_ms);
+        for expires_ms in self
+            .tokens
+            .values_mut()
+            .map(|one| &mut one.expires_ms)
+            .chain(invitations)
+        {
+            let left_ms = expires_ms.saturating_sub(before_ms).min(TOKEN_TTL_MS_MAX);
+            *expires_ms = time_ms.saturating_add(left_ms);
         }
         for since_s in self.certified_since_s.values_mut() {
             *since_s = (*since_s).min(time_ms / 1_000);

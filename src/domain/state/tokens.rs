@@ -38,6 +38,9 @@ impl ClusterState {
     /// Checks whether [`Change::RedeemToken`](crate::command::Change::RedeemToken) would be accepted at this time. The
     /// leader checks this before it proposes an entry, so that invalid and repeated requests do not need one.
     pub fn judge_redemption(&self, redemption: &Redemption, now_ms: u64) -> Result<RedemptionKind, TokenRefusal> {
+        if let Some(invitation) = self.invitations.get(&redemption.id) {
+            return invitation.judge(redemption, now_ms);
+        }
         let token = self.tokens.get(&redemption.id).ok_or(TokenRefusal::Unknown)?;
         let (redeemed, router) = (token.judge(redemption, now_ms)?, &redemption.subject);
         if token.shared.is_none() {
@@ -78,6 +81,19 @@ impl ClusterState {
         now_ms.max(since_s.saturating_mul(1_000))
     }
 
+    /// Lets a shared token enroll the id of a forgotten router again. Older builds do not, so it needs level 7.
+    pub(super) fn release_id(&mut self, router: &RouterId) {
+        if self.level >= Some(FeatureLevel::SEVEN) {
+            self.tokens.retain(|_, token| {
+                token
+                    .shared
+                    .iter_mut()
+                    .for_each(|shared| _ = shared.users.remove(router));
+                token.used_by.is_none() || token.subject != *router
+            });
+        }
+    }
+
     pub(super) fn create_token(&mut self, token: &Token) -> Result<u64, TokenRefusal> {
         let now_ms = self.time_ms;
         self.judge_token(token, now_ms)?;
@@ -110,6 +126,12 @@ impl ClusterState {
 
     pub(super) fn redeem_token(&mut self, redemption: &Redemption) -> Result<RedemptionKind, TokenRefusal> {
         let redeemed = self.judge_redemption(redemption, self.time_ms)?;
+        if let Some(invitation) = self.invitations.get_mut(&redemption.id) {
+            if redeemed == RedemptionKind::First {
+                invitation.redeem(redemption.key_sha256, self.time_ms);
+            }
+            return Ok(redeemed);
+        }
         if let Some(token) = self.tokens.get_mut(&redemption.id) {
             match &mut token.shared {
                 Some(shared) => _ = shared.users.insert(redemption.subject.clone(), redemption.key_sha256),

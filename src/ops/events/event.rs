@@ -494,4 +494,6 @@ pub enum Event {
     ClockWrong { by_s: i64 },
     #[error("routers that cannot connect with their certificates, or soon cannot: {routers}, among them {examples}")]
     RouterCertificatesEnd { routers: usize, examples: String },
+    #[error("two hosts run as router {router}, so the one that started first gets no session")]
+    RouterTwice { router: String },
 }

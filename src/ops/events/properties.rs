@@ -206,6 +206,7 @@ impl Event {
             Self::ServicesKept { .. } => {
                 "add them to [services] of a controller, or end them with `pilothouse cluster services retire NAME`"
             }
+            Self::RouterTwice { .. } => "a disk was cloned: delete the router's files on one host, and enroll it anew",
             Self::ClockWrong { .. } => "set the clock, and turn on NTP: other programs on this host may depend on it",
             Self::RouterCertificatesEnd { .. } => {
                 "`pilothouse routers show ID` says why: start them in time, or enroll them again; delete those that are \
@@ -242,7 +243,7 @@ impl Event {
             TrustReset { before, version, from },
             TaskPanicked { task },
             CertificateReplaced { principal },
-            SessionSuperseded { router },
+            SessionSuperseded { router }, RouterTwice { router },
             EnrolmentRefused { router, reason },
             ControllerAdded { controller, name, index },
             ControllerPromoted { controller, name, index },

@@ -5,6 +5,7 @@
 //! does not know where the bytes are stored or sent.
 
 mod command;
+mod invitation;
 mod membership;
 pub(crate) mod notes;
 mod router_record;

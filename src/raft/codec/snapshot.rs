@@ -12,7 +12,7 @@ use super::command::{
 };
 use super::membership::decode_id;
 use super::notes::decode_notes;
-use super::{CodecError, check_level, decode_router_id, membership, router_record, token};
+use super::{CodecError, check_level, decode_router_id, invitation, membership, router_record, token};
 use pilothouse_domain::command::Registration;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::RouterId;
@@ -195,6 +195,7 @@ fn encode_header(state: &ClusterState) -> store::SnapshotHeader {
         banned: banned(state) as u64,
         tokens: state.tokens.len() as u64,
         drained: state.drained.iter().map(|id| id.get()).collect(),
+        invitations: state.invitations.iter().map(invitation::encode).collect(),
         banned_admins: state.banned_admins.iter().map(ToString::to_string).collect(),
     }
 }
@@ -228,6 +229,11 @@ fn decode_header(header: store::SnapshotHeader) -> Result<ClusterState, CodecErr
             .map(decode_admin_id)
             .collect::<Result<_, _>>()?,
         drained: header.drained.into_iter().map(decode_id).collect::<Result<_, _>>()?,
+        invitations: header
+            .invitations
+            .into_iter()
+            .map(invitation::decode)
+            .collect::<Result<_, _>>()?,
         ..ClusterState::default()
     })
 }

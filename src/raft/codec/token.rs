@@ -87,7 +87,7 @@ pub(super) fn decode_id(bytes: &[u8]) -> Result<TokenId, CodecError> {
     TokenId::from_slice(bytes).ok_or(CodecError::Absent { what: "a token's id" })
 }
 
-fn decode_hash(bytes: &[u8]) -> Result<Sha256, CodecError> {
+pub(super) fn decode_hash(bytes: &[u8]) -> Result<Sha256, CodecError> {
     bytes.try_into().map_err(|_| CodecError::Absent {
         what: "a hash of 32 bytes",
     })

@@ -49,7 +49,7 @@ use pilothouse_domain::retry;
 use pilothouse_domain::session_pacing::RECONNECT_SPREAD_MS_MAX;
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::KeyedLogThrottle;
-use pilothouse_ops::events::Event;
+use pilothouse_ops::events::{Event, Kind, Subject};
 use pilothouse_rpc::errors::{BadHello, NotServing};
 
 /// What all sessions of a router share.
@@ -148,6 +148,13 @@ pub async fn second_opinions(context: Arc<Context>, single_session: bool) {
     let _ = stop.run_until_cancelled(forever).await;
 }
 
+async fn end_twins_when_stable(context: &Context) -> std::convert::Infallible {
+    tokio::time::sleep(context.timing.stable).await;
+    let subject = Subject::Router(context.router.to_string());
+    context.telemetry.events.resolve(Kind::RouterTwice, &subject);
+    std::future::pending().await
+}
+
 async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
     let mut known = context.known.clone();
     let (mut attempt, mut superseded, mut searches) = (0_u32, 0_u32, 0_u32);
@@ -165,7 +172,10 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
             }
             Ok(live) => {
                 let began = Instant::now();
-                let end = run_session(&context, live, &mut searches).await;
+                let end = tokio::select! {
+                    end = run_session(&context, live, &mut searches) => end,
+                    never = end_twins_when_stable(&context) => match never {},
+                };
                 if began.elapsed() >= context.timing.stable {
                     (attempt, superseded) = (0, 0);
                 }
@@ -178,6 +188,10 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
                     }
                     End::Superseded => {
                         superseded = superseded.saturating_add(1);
+                        if superseded > 1 {
+                            let router = context.router.to_string();
+                            context.telemetry.events.raise(Event::RouterTwice { router });
+                        }
                         retry::delay(context.timing.superseded, superseded - 1, (context.random)())
                     }
                     End::Over { retry_after } => {

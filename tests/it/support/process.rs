@@ -20,6 +20,8 @@ pub(crate) fn command(program: &Path) -> Command {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PILOTHOUSE_")) {
         command.env_remove(name);
     }
+    // Not the cluster of the user who runs the tests.
+    command.envs(["XDG_CONFIG_HOME", "XDG_STATE_HOME"].map(|name| (name, "/nonexistent")));
     command.stdin(Stdio::null());
     command
 }
@@ -56,15 +58,16 @@ impl Process {
         log: &Path,
         variables: &[(&'static str, String)],
     ) -> Self {
+        let mut command = command(program);
+        command.args([kind, "run", "--config"]).arg(config);
+        Self::of(command.envs(variables.iter().map(|(name, value)| (name, value))), log)
+    }
+
+    /// Starts any command.
+    pub(crate) fn of(command: &mut Command, log: &Path) -> Self {
         let stderr: File = OpenOptions::new().create(true).append(true).open(log).unwrap();
-        let child = command(program)
-            .args([kind, "run", "--config"])
-            .arg(config)
-            .envs(variables.iter().map(|(name, value)| (name, value)))
-            .stdout(Stdio::null())
-            .stderr(stderr)
-            .spawn()
-            .unwrap_or_else(|error| panic!("start {kind} with {}: {error}", config.display()));
+        let child = command.stdout(Stdio::null()).stderr(stderr).spawn();
+        let child = child.unwrap_or_else(|error| panic!("start {command:?}: {error}"));
         Self {
             name: log.display().to_string(),
             child,

@@ -3,6 +3,7 @@
 mod cluster;
 mod host;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -20,6 +21,7 @@ use crate::failure::Failure;
 use crate::progress::Progress;
 use crate::render::checks::{Findings, Grade};
 use pilothouse_controller::config::ControllerFile;
+use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{InspectRequest, RouterFilter, UpgradeRequest};
 use pilothouse_router::config::RouterFile;
 use pilothouse_tls::store::unix_now;
@@ -59,7 +61,7 @@ fn or_failed(check: &str, findings: Result<Findings, Failure>) -> Findings {
 }
 
 async fn of_host(reach: &Reach) -> Result<Findings, Failure> {
-    let file = reach.config.clone();
+    let file = reach.config.clone().or_else(crate::homes::any_config);
     // If the role is unclear, the errors of a controller's configuration say why.
     match detect_role(file.as_deref()).unwrap_or(Role::Controller) {
         Role::Controller => controller::check(configured::<ControllerFile>(file, Vec::new())?).await,
@@ -68,11 +70,22 @@ async fn of_host(reach: &Reach) -> Result<Findings, Failure> {
 }
 
 pub(super) async fn of_routers(reach: &Reach) -> Findings {
-    let summary = request(reach, async |mut client| {
-        client.summarize_routers(RouterFilter::default()).await
-    })
-    .await;
-    or_failed("connection", summary.map(|summary| cluster::routers(&summary)))
+    let findings = request(reach, async |mut client| {
+        let mut findings = cluster::routers(&client.summarize_routers(RouterFilter::default()).await?);
+        // Only controllers know of a router that has the id of another, because it gets no session.
+        let status = client.status().await.unwrap_or_default();
+        let members = inspect_members(&client, &status, InspectRequest::default()).await;
+        let all = members
+            .into_iter()
+            .filter_map(|(_, own)| own.ok())
+            .flat_map(|own| own.conditions);
+        let twins = all.filter(|one| one.code == Kind::RouterTwice.as_str());
+        for (message, hint) in BTreeSet::from_iter(twins.map(|one| (one.message, one.hint))) {
+            findings.push(Grade::Fail, "ids", &message, &hint);
+        }
+        Ok(findings)
+    });
+    or_failed("connection", findings.await)
 }
 
 pub(super) async fn of_cluster(reach: &Reach) -> Findings {

@@ -46,6 +46,7 @@ pub(super) fn issue(asked: &PkiIssue, console: Console) -> Result<ExitStatus, Fa
     };
     let signed = signed_by(&issuer, &leaf, asked.csr.as_deref())?;
     authority.fill(&out, kind, asked.with_router_issuer, &signed)?;
+    authority.note_operator(&leaf.principal, &signed);
     report(&signed, &leaf.principal, &out, console)?;
     let secret = if signed.key.is_some() {
         "; key.pem is secret: only the user of the daemon may read it"
@@ -97,6 +98,7 @@ pub(super) fn renew(asked: &PkiRenew, out: &Path, console: Console) -> Result<Ex
         authority.copy_router_issuer(out)?;
     }
     signed.put(out)?;
+    authority.note_operator(&leaf.principal, &signed);
     report(&signed, &leaf.principal, out, console)?;
     console.note(&format!(
         "copy the files in {} to the host that uses them; they are reloaded without a restart",

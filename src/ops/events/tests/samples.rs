@@ -223,6 +223,9 @@ fn other_findings() -> Vec<Event> {
             message: "no address would be left for api".into(),
             hint: "add it to [services] again",
         },
+        Event::RouterTwice {
+            router: "edge-1".into(),
+        },
         Event::ClockWrong { by_s: -86_400 },
         Event::RouterCertificatesEnd {
             routers: 2,

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use pilothouse::domain::endpoint::Endpoint;
 use pilothouse::proto::enrolment::enrolment_server::{Enrolment, EnrolmentServer};
 use pilothouse::proto::enrolment::{
-    EnrollRequest, EnrollResponse, RenewRequest, RenewResponse, TrustRequest, TrustResponse,
+    AcceptRequest, AcceptResponse, EnrollRequest, EnrollResponse, RenewRequest, RenewResponse, TrustRequest,
+    TrustResponse,
 };
 use pilothouse::rpc::join_token::JoinToken;
 use pilothouse::tls::ListenerKind;
@@ -16,7 +17,7 @@ use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
 
 use super::super::cluster::Cluster;
-use super::enrolment::{Host, token};
+use super::enrolment::{AcceptRequest, AcceptResponse, Host, token};
 use super::fingerprint;
 use crate::support::pki::Pki;
 
@@ -31,6 +32,10 @@ struct Impostor {
 
 #[tonic::async_trait]
 impl Enrolment for Impostor {
+    async fn accept(&self, _: Request<AcceptRequest>) -> Result<Response<AcceptResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn trust(&self, _: Request<TrustRequest>) -> Result<Response<TrustResponse>, Status> {
         self.asked.fetch_add(1, Ordering::SeqCst);
         Ok(Response::new(TrustResponse {

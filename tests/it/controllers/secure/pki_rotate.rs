@@ -9,6 +9,7 @@ use tempfile::TempDir;
 
 use super::super::cluster::{Cluster, eventually};
 use super::grace::connected;
+use crate::support::fleet::run;
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -35,6 +36,16 @@ async fn renews_what_is_due_and_nothing_else() {
         .await;
     let (keys, before) = (all("key.pem"), all("certificate.pem"));
     let changed = || [0, 1, 2, 3].map(|at| all("certificate.pem")[at] != before[at]);
+    cluster
+        .run(0, "cluster status")
+        .await
+        .is(0, "warning: your certificate");
+    let other = crate::support::pki::Pki::new();
+    let foreign = format!("pki rotate --dir {} --issuer routers", other.authority().display());
+    cluster
+        .run(0, &foreign)
+        .await
+        .is(1, "has signed none of the controllers");
     let dry = cluster.run(0, &format!("{rotate} --dry-run")).await;
     dry.is(0, "renewing controller 2");
     assert_eq!(changed(), [false; 4]);
@@ -81,7 +92,25 @@ async fn replaces_every_issuer_and_cuts_no_router_off_unasked() {
     manual.stop().await;
     start("manual", false).await.stop().await;
     rotate("routers --accept-risk strand-routers").await.is(0, "done");
-    rotate("admins").await.is(0, "done");
+    let bob = data.path().join("bob").display().to_string();
+    let issue = [
+        "pki",
+        "issue",
+        "--dir",
+        authority.to_str().unwrap(),
+        "viewer",
+        "bob",
+        "--out",
+        &bob,
+    ];
+    run(&issue, &[]).await.is(0, "");
+    rotate("admins").await.is(1, "these still need it: viewer");
+    rotate("admins --accept-risk lock-out-admins").await.is(0, "done");
+    let at = cluster.at(cluster.controllers[0].admin).to_string();
+    for endpoints in [at.clone(), format!("{at},{at}")] {
+        let status = ["cluster", "status", "--tls-dir", &bob, "--endpoint", &endpoints];
+        run(&status, &[]).await.is(1, "rejects your certificate");
+    }
     cluster.shows(0, "routers show manual", "no longer trusted").await;
 
     let anchors = |directory: &Path, name| describe(&read(directory, name)).unwrap();

@@ -23,6 +23,8 @@ pub(super) struct Host {
     way: Way,
     /// What it uses.
     pub(super) files: InstalledCertificates,
+    /// Whether this authority has signed its certificate, as far as a renewal has found.
+    pub(super) is_ours: bool,
 }
 
 enum Way {
@@ -39,6 +41,7 @@ impl Host {
             role,
             files: certificates::install(store, Default::default()).map_err(Failure::of)?,
             way: Way::Local(store.clone()),
+            is_ours: false,
         })
     }
 
@@ -54,6 +57,7 @@ impl Host {
             role: Role::Controller(id),
             way: Way::Direct(client.into()),
             files: InstalledCertificates::default(),
+            is_ours: false,
         };
         host.install(Default::default()).await?;
         Ok(host)
@@ -69,7 +73,7 @@ impl Host {
     }
 }
 
-fn explained(error: ClientError) -> Failure {
+pub(super) fn explained(error: ClientError) -> Failure {
     match error {
         ClientError::Refused {
             code: tonic::Code::Unimplemented,
@@ -99,6 +103,7 @@ impl Rotation<'_> {
             ));
             return Ok(());
         };
+        host.is_ours = true;
         let (from_s, until_s) = (held.not_before.unix_timestamp(), held.not_after.unix_timestamp());
         let is_due = due(from_s, until_s, 0) <= unix_now() && held.not_after < issuer.not_after();
         if !(is_due || must_move && leaf_issued_by(chain, &issuer.certificate_pem()).is_err()) {

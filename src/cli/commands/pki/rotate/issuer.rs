@@ -25,8 +25,7 @@ use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::{InstallCertificatesRequest, RouterCertificate, RouterFilter, RouterStatus};
-use pilothouse_tls::authority::{Request, leaf_issued_by, plural, read_certificates, split_bundle};
-use pilothouse_tls::config::file_names::CERTIFICATE;
+use pilothouse_tls::authority::{Request, leaf_issued_by, plural, split_bundle};
 use pilothouse_tls::rotation::{Statement, newest_s};
 use pilothouse_tls::verify::INTERMEDIATES_MAX;
 
@@ -105,10 +104,15 @@ impl Rotation<'_> {
                 .hint("complete this replacement by hand: `pilothouse help certificates`")),
             INTERMEDIATES_MAX if !is_begun => {
                 let number = self.authority.statement().map_or(0, |last| last.number());
-                let behind = self.routers(|_| false, |router| anchors(router) < Some(number)).await?;
+                // A replacement takes two statements.
+                let reached = number.saturating_sub(2 * (INTERMEDIATES_MAX as u64 - 1));
+                let behind = self
+                    .routers(|_| false, |router| anchors(router) < Some(reached))
+                    .await?;
                 self.refuse_to_strand(
                     &behind,
                     "may trust only an issuer that the next chain no longer reaches",
+                    "start those that are off; copy ca-controllers.pem to the others, which the cluster cannot see",
                 )
             }
             _ => Ok(()),
@@ -188,23 +192,21 @@ impl Rotation<'_> {
                 let left = self
                     .routers(|router| moves(router) && !self.asked.dry_run, is_left)
                     .await?;
-                self.refuse_to_strand(&left, "may still need the old issuer")
+                let remedy =
+                    "wait until they renew, or give them new files and restart them; forget those that are gone";
+                self.refuse_to_strand(&left, "may still need the old issuer", remedy)
             }
         }
     }
 
-    /// The authority knows only those operators whose files it has in `issued`.
     fn check_admins(&self, old: &str, own: &Host) -> Result<(), Failure> {
-        let folders = std::fs::read_dir(self.asked.dir.join("issued"))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let chains = folders.filter_map(|folder| read_certificates(&folder.path().join(CERTIFICATE)).ok());
+        let chains = self.authority.operators().into_iter();
         let held = chains.filter_map(|chain| leaf_issued_by(&chain, old).ok());
         let valid = held.filter(|one| one.not_after > time::OffsetDateTime::now_utc());
         let mut others: Vec<_> = valid.filter_map(|one| Some(one.principal?.role.to_string())).collect();
         others.retain(|other| *other != own.name);
         others.sort();
+        others.dedup();
         if others.is_empty() || self.accepts(RotationRisk::LockOutAdmins) {
             return Ok(());
         }
@@ -218,7 +220,7 @@ impl Rotation<'_> {
         ))
     }
 
-    fn refuse_to_strand(&self, routers: &[RouterStatus], why: &str) -> Result<(), Failure> {
+    fn refuse_to_strand(&self, routers: &[RouterStatus], why: &str, remedy: &str) -> Result<(), Failure> {
         if routers.is_empty() {
             return Ok(());
         }
@@ -227,11 +229,10 @@ impl Rotation<'_> {
             self.console.note(&format!("warning: {problem}"));
             return Ok(());
         }
-        Err(Failure::new(problem).hint(
-            "nothing is cut off yet: give them new files or let them renew, forget those that are gone, and repeat this \
-             command; the cluster knows certificates from feature level 7 on; to continue anyway, add --accept-risk \
-             strand-routers",
-        ))
+        Err(Failure::new(problem).hint(format!(
+            "nothing is cut off yet: {remedy}; then repeat this command, with --accept-risk strand-routers for those that \
+             it still names"
+        )))
     }
 
     async fn report_anchors(&self, number: u64) -> Result<(), Failure> {

@@ -83,16 +83,17 @@ impl Rotation<'_> {
         }
         let security = self.security(store);
         let asking = async {
-            Ok(AdminClient::connect(&endpoints, socket, security.clone())
-                .await?
-                .status()
-                .await?)
+            let client = AdminClient::connect(&endpoints, socket, security.clone()).await;
+            Ok(client.map_err(host::explained)?.status().await?)
         };
         let members = within(self.asked.reach.deadline_or(ANSWER_MAX), asking).await?.members;
         let mut controllers = Vec::new();
         for member in &members {
             let advertised = member.admin.iter().filter_map(|at| at.parse::<Endpoint>().ok());
-            let addresses: Vec<_> = advertised.chain(endpoints.iter().cloned()).collect();
+            let is_unclaimed = |at: &&Endpoint| members.iter().all(|one| !one.admin.contains(&at.to_string()));
+            let addresses: Vec<_> = advertised
+                .chain(endpoints.iter().filter(is_unclaimed).cloned())
+                .collect();
             match Host::controller(member, &addresses, &security).await {
                 Ok(mut host) => {
                     problems.extend(self.renew(&mut host, false).await.err());
@@ -106,6 +107,13 @@ impl Rotation<'_> {
                 .iter()
                 .for_each(|one| self.console.note(one.rendered(str::to_owned).trim_end()));
             return Err(last);
+        }
+        if !controllers.iter().any(|host| host.is_ours) {
+            let dir = self.asked.dir.display();
+            return Err(
+                Failure::new(format!("the authority in {dir} has signed none of the controllers"))
+                    .hint("name the cluster's authority with --dir, and not an older copy of it"),
+            );
         }
         match self.asked.issuer {
             Some(kind) => self.replace_issuer(kind, &mut controllers, &mut own).await,

@@ -24,12 +24,13 @@ pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
         RoleKind::Controller => (
             "each controller",
             "ca-controllers.pem, key.pem and certificate.pem",
-            "5. Replace ca-controllers.pem on every router and for every operator by that of the authority.\n\
+            "5. Replace ca-controllers.pem on every router and for every operator by that of the authority. A host\n   \
+             that you miss keeps working, and still trusts the thief.\n\
              6. Restart the routers. Reset one that holds a false list with `pilothouse router trust`.",
         ),
         RoleKind::Router => (
             "each controller, and each router without a token",
-            "ca-routers.pem, and router-issuer.pem with router-issuer-key.pem where they are",
+            "ca-routers.pem, router-issuer.pem and router-issuer-key.pem",
             "5. Copy the renewed files to their routers. For each enrolled router, create a token with --id, and run\n   \
              `pilothouse router enroll --again` on its host. No router moves by itself: the thief's would too.",
         ),
@@ -45,7 +46,7 @@ pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
          2. {renew} --in OUT    # for {renewed}\n\
          3. {renew} --issuer {roles} --drop-old\n   \
          {renew} --in OUT --trust-only    # for each controller\n\
-         Only then copy files, so that no host trusts both issuers:\n\
+         Ignore what those commands say about copying: no host may trust both issuers. Only now:\n\
          4. Install {files} on each controller, and restart it to end the thief's connections.\n\
          {hosts}{rest}\n"
     )

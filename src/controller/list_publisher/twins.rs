@@ -1,0 +1,46 @@
+//! Finds router ids that two hosts use: a process that a later one has superseded keeps opening sessions.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use pilothouse_domain::ids::RouterId;
+
+/// Twice the longest pause of a superseded router.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(20 * 60);
+/// Most ids that are tracked.
+const TWINS_MAX: usize = 64;
+
+/// For each id, whether that has happened repeatedly, and when last.
+#[derive(Debug, Default)]
+pub(super) struct Twins(BTreeMap<RouterId, (bool, Instant)>);
+
+impl Twins {
+    pub(super) fn note(&mut self, router: &RouterId, now: Instant) {
+        let is_known = self.0.contains_key(router);
+        if is_known || self.0.len() < TWINS_MAX {
+            self.0.insert(router.clone(), (is_known, now));
+        }
+    }
+
+    /// One such session can be the last of a process that is being replaced.
+    pub(super) fn found(&mut self, now: Instant) -> Vec<RouterId> {
+        self.0.retain(|_, (_, last)| now < *last + FORGOTTEN_AFTER);
+        let repeated = self.0.iter().filter(|(_, (is_repeated, _))| *is_repeated);
+        repeated.map(|(router, _)| router.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn second_return_counts_until_the_router_stays_away() {
+        let (mut twins, router, now) = (Twins::default(), RouterId::new("edge-1").unwrap(), Instant::now());
+        twins.note(&router, now);
+        assert_eq!(twins.found(now), []);
+        twins.note(&router, now);
+        assert_eq!(twins.found(now), [router]);
+        assert_eq!(twins.found(now + FORGOTTEN_AFTER), []);
+    }
+}

@@ -1,0 +1,195 @@
+//! The file that a new controller starts with: one line with its place in the cluster, its certificates and its keys.
+//!
+//! A founder's file has the keys as they are. In any other they are sealed, and only the cluster can open them.
+
+use std::fmt;
+use std::str::FromStr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use prost::Message;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use sha2::{Digest as _, Sha256};
+
+const PREFIX: &str = "phi1_";
+/// Most characters of an invitation. One with 64 founders and several issuers of each role has a quarter of that.
+pub const INVITATION_CHARS_MAX: usize = 128 * 1024;
+const CHECK_BYTES: usize = 8;
+
+/// These bytes live in files: never change a field number.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[prost(skip_debug)]
+#[non_exhaustive]
+pub struct InvitationFile {
+    /// The controller's peer address. Its other ports are the next three.
+    #[prost(string, tag = "1")]
+    pub peer: String,
+    /// The peer addresses of the founders, whose ids count from 1; empty if the cluster exists.
+    #[prost(string, repeated, tag = "2")]
+    pub founders: Vec<String>,
+    /// The join token for which the cluster opens the keys; empty for a founder.
+    #[prost(string, tag = "3")]
+    pub token: String,
+    /// The end of its first use, in seconds since 1970.
+    #[prost(uint64, tag = "4")]
+    pub expires_s: u64,
+    /// PEM, like the next four.
+    #[prost(string, tag = "5")]
+    pub certificate: String,
+    #[prost(string, tag = "6")]
+    pub ca_controllers: String,
+    #[prost(string, tag = "7")]
+    pub ca_routers: String,
+    #[prost(string, tag = "8")]
+    pub ca_admins: String,
+    #[prost(string, tag = "9")]
+    pub router_issuer: String,
+    #[prost(bytes = "vec", tag = "10")]
+    keys: Vec<u8>,
+}
+
+/// The keys of a controller, as PEM.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[prost(skip_debug)]
+#[non_exhaustive]
+pub struct Keys {
+    #[prost(string, tag = "1")]
+    pub own: String,
+    #[prost(string, tag = "2")]
+    pub router_issuer: String,
+}
+
+/// Why a text is no invitation. The messages never quote it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidInvitation {
+    #[error("is not an invitation: `pilothouse cluster init` and `cluster invite` create one")]
+    Other,
+    #[error("is cut off or damaged: copy the whole file again")]
+    Damaged,
+}
+
+/// What a host sends on its peer port to show that it is the one with this random number.
+#[must_use]
+pub fn host_sha256(host: &[u8]) -> [u8; 32] {
+    Sha256::digest(host).into()
+}
+
+/// Each opener is random and seals one message, so the nonce can be constant.
+fn cipher(opener: &[u8]) -> Option<(LessSafeKey, Nonce)> {
+    let key = UnboundKey::new(&CHACHA20_POLY1305, opener).ok()?;
+    Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12])))
+}
+
+impl InvitationFile {
+    /// Stores the keys as they are.
+    pub fn put_keys(&mut self, keys: &Keys) {
+        self.keys = keys.encode_to_vec();
+    }
+
+    /// Seals the keys. The opener must be random.
+    pub fn seal(&mut self, opener: &[u8; 32]) {
+        let sealed =
+            cipher(opener).map(|(key, nonce)| key.seal_in_place_append_tag(nonce, Aad::empty(), &mut self.keys));
+        if sealed != Some(Ok(())) {
+            self.keys.clear();
+        }
+    }
+
+    /// The keys; `None` if they are sealed and this is not their opener.
+    #[must_use]
+    pub fn keys(&self, opener: Option<&[u8]>) -> Option<Keys> {
+        let mut bytes = zeroize::Zeroizing::new(self.keys.clone());
+        let plain = match opener.map(cipher) {
+            Some(cipher) => cipher.and_then(|(key, nonce)| key.open_in_place(nonce, Aad::empty(), &mut bytes).ok())?,
+            None if self.token.is_empty() => &mut bytes,
+            None => return None,
+        };
+        Keys::decode(&*plain).ok()
+    }
+}
+
+impl fmt::Display for InvitationFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut bytes = self.encode_to_vec();
+        bytes.extend(&Sha256::digest(&bytes)[..CHECK_BYTES]);
+        write!(f, "{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+    }
+}
+
+impl fmt::Debug for InvitationFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the invitation for {}", self.peer)
+    }
+}
+
+impl fmt::Debug for Keys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(not shown)")
+    }
+}
+
+impl FromStr for InvitationFile {
+    type Err = InvalidInvitation;
+
+    /// Ignores white space, because mail and terminals break long lines.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let text: String = text
+            .chars()
+            .filter(|c| !c.is_whitespace() && *c != '\u{feff}')
+            .collect();
+        let encoded = text.strip_prefix(PREFIX).ok_or(InvalidInvitation::Other)?;
+        let read = || {
+            let bytes = URL_SAFE_NO_PAD.decode(encoded).ok()?;
+            let (body, check) = bytes.split_last_chunk::<CHECK_BYTES>()?;
+            Self::decode(body)
+                .ok()
+                .filter(|_| Sha256::digest(body).starts_with(check))
+        };
+        read().ok_or(InvalidInvitation::Damaged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys() -> Keys {
+        Keys {
+            own: "own key".into(),
+            router_issuer: "issuer key".into(),
+        }
+    }
+
+    #[test]
+    fn sealed_keys_need_their_opener() {
+        let mut file = InvitationFile::default();
+        file.put_keys(&keys());
+        assert_eq!(file.keys(None), Some(keys()));
+        file.token = "token".into();
+        file.seal(&[1; 32]);
+        assert!(!file.encode_to_vec().windows(3).any(|bytes| bytes == b"key"));
+        assert_eq!(
+            [None, Some(&[2; 32][..]), Some(&[])].map(|one| file.keys(one)),
+            [None, None, None]
+        );
+        assert_eq!(file.keys(Some(&[1; 32])), Some(keys()));
+    }
+
+    #[test]
+    fn text_keeps_its_bytes_and_shows_any_damage() {
+        let text = "phi1_CgFwEgFmIAkqAWwyAWM6AXJCAWFKAWlSAwoBa1L4iHTvRfyX";
+        let file: InvitationFile = format!("\u{feff}{}\r\n  {}\r\n", &text[..9], &text[9..])
+            .parse()
+            .unwrap();
+        let anchors = [&file.ca_controllers, &file.ca_routers, &file.ca_admins];
+        let texts = [&file.peer, &file.founders[0], &file.certificate, &file.router_issuer];
+        assert_eq!(anchors.into_iter().chain(texts).cloned().collect::<String>(), "crapfli");
+        assert_eq!((file.expires_s, file.keys(None).unwrap().own), (9, "k".into()));
+        assert_eq!(file.to_string(), text);
+        for end in PREFIX.len()..text.len() {
+            assert_eq!(text[..end].parse::<InvitationFile>(), Err(InvalidInvitation::Damaged));
+        }
+        assert_eq!("pht1_".parse::<InvitationFile>(), Err(InvalidInvitation::Other));
+    }
+}

@@ -1,0 +1,110 @@
+//! `cluster init`, invitations, `router run --token-file` and `dashboard`, with real processes.
+
+mod dashboard;
+mod invitations;
+mod readme;
+mod routers;
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::support::fleet::Answer;
+use crate::support::ports::free_port;
+use crate::support::process::{PROGRAM, Process, command};
+use crate::support::{SOON, STEADY, eventually};
+
+/// An operator's directory, and hosts on loopback addresses that no other test has.
+struct Site {
+    folder: TempDir,
+    network: [u8; 2],
+}
+
+fn steady() -> [(&'static str, String); 3] {
+    [
+        ("PILOTHOUSE_RAFT__HEARTBEAT_MS", STEADY.heartbeat_ms.to_string()),
+        ("PILOTHOUSE_RAFT__ELECTION_MIN_MS", STEADY.election_min_ms.to_string()),
+        ("PILOTHOUSE_RAFT__ELECTION_MAX_MS", STEADY.election_max_ms.to_string()),
+    ]
+}
+
+impl Site {
+    /// Runs `cluster init` for this many hosts. The file of host N is then `N`.
+    async fn prepared(founders: u8) -> Self {
+        let (folder, network) = (TempDir::new().unwrap(), free_port().to_be_bytes());
+        let site = Self { folder, network };
+        let hosts: Vec<_> = (1..=founders).map(|n| site.host(n)).collect();
+        let files = site
+            .run(&format!("cluster init {}", hosts.join(" ")))
+            .await
+            .is(0, "")
+            .out;
+        for (n, file) in (1..).zip(files.lines()) {
+            fs::rename(site.at(file), site.at(&format!("{n}"))).unwrap();
+        }
+        site
+    }
+
+    /// A cluster of one.
+    async fn running() -> (Self, Process) {
+        let site = Self::prepared(1).await;
+        let founder = site.controller(1);
+        site.has_voters(&[1]).await;
+        (site, founder)
+    }
+
+    fn host(&self, n: u8) -> String {
+        format!("{}:7601", Ipv4Addr::new(127, self.network[0], self.network[1], n))
+    }
+
+    fn at(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn command(&self, line: &str) -> std::process::Command {
+        let mut command = command(PROGRAM.as_ref());
+        command.args(line.split(' ')).current_dir(&self.folder);
+        command
+            .env("XDG_CONFIG_HOME", self.at("config"))
+            .env("XDG_STATE_HOME", self.at("state"));
+        command
+    }
+
+    async fn run(&self, line: &str) -> Answer {
+        let mut command = tokio::process::Command::from(self.command(line));
+        let ended = tokio::time::timeout(2 * SOON, command.kill_on_drop(true).output()).await;
+        ended.unwrap_or_else(|_| panic!("{line} does not end")).unwrap().into()
+    }
+
+    fn controller(&self, n: u8) -> Process {
+        let mut command = self.command(&format!("controller run --invitation {n} --home home-{n}"));
+        Process::of(command.envs(steady()), &self.at(&format!("{n}.log")))
+    }
+
+    /// Repeats a command until it prints these words.
+    async fn shows(&self, line: &str, words: &str) -> Answer {
+        eventually(words, SOON, || async {
+            let answer = self.run(line).await;
+            match answer.out.contains(words) {
+                true => Ok(answer),
+                false => Err(format!("{answer:?}")),
+            }
+        })
+        .await
+    }
+
+    async fn has_voters(&self, ids: &[u64]) -> Value {
+        eventually(&format!("the voters are {ids:?}"), SOON, || async {
+            let answer = self.run("cluster status -o json").await;
+            let status: Value = serde_json::from_str(&answer.out).unwrap_or_default();
+            match answer.code == 0 && status["voter_sets"] == serde_json::json!([ids]) {
+                true => Ok(status),
+                false => Err(format!("{answer:?}")),
+            }
+        })
+        .await
+    }
+}

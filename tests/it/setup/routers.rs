@@ -1,0 +1,76 @@
+//! Routers that enroll at their first start, are installed again, or are cloned.
+
+use std::fs;
+
+use super::Site;
+use crate::support::process::Process;
+
+impl Site {
+    async fn share_token(&self) {
+        let token = self.run("token create --role router --prefix edge- --uses 3").await;
+        fs::write(self.at("token"), token.is(0, "").out).unwrap();
+    }
+
+    fn router(&self, home: &str) -> Process {
+        let line = format!("router run --token-file token --id edge-1 --label rack=7 --home {home}");
+        Process::of(&mut self.command(&line), &self.at(&format!("{home}.log")))
+    }
+}
+
+#[tokio::test]
+async fn enrolment_writes_what_the_router_is_for() {
+    let (site, _founder) = Site::running().await;
+    site.share_token().await;
+    let enroll = "router enroll --token-file token --id edge-1 --data-dir edge/data --label rack=7 --zone north";
+    site.run(&format!("{enroll} --forward api=nowhere"))
+        .await
+        .is(1, "--forward");
+    site.run("token list").await.is(0, "0 of 3");
+    let more = format!(
+        "--forward api={} --set sessions=1 --set output.json_file=list.json",
+        site.host(9)
+    );
+    site.run(&format!("{enroll} {more}")).await.is(0, "");
+    let _router = Process::of(
+        &mut site.command("router run --config edge/router.toml"),
+        &site.at("log"),
+    );
+    site.shows("status --config edge/router.toml", "api").await;
+    site.shows("routers list -l rack=7", "edge-1").await;
+    site.shows("config show --config edge/router.toml", "north").await;
+    assert!(site.at("list.json").exists());
+}
+
+#[tokio::test]
+async fn forgotten_id_can_use_the_shared_token_again() {
+    let (site, _founder) = Site::running().await;
+    site.share_token().await;
+    let mut first = site.router("first");
+    site.shows("routers list -l rack=7", "edge-1").await;
+    first.kill().await;
+    let again = "router enroll --token-file token --id edge-1 --data-dir second/data";
+    site.run(again).await.is(1, "routers forget ID");
+    site.run("routers forget edge-1 --yes").await.is(0, "");
+    site.run(again).await.is(0, "");
+}
+
+#[tokio::test]
+async fn cloned_router_is_named_on_both_sides() {
+    let (site, _founder) = Site::running().await;
+    site.share_token().await;
+    let _original = site.router("first");
+    site.shows("routers list", "newest").await;
+    let enroll = "router enroll --if-needed --token-file token --data-dir first/data --id edge-2";
+    site.run(enroll).await.is(1, "if this disk is a clone");
+
+    let line = "router run --config first/router.toml --data-dir clone --http 127.0.0.1:0";
+    let _clone = Process::of(&mut site.command(line), &site.at("clone.log"));
+    // A new list ends the pause of a superseded router, which otherwise takes a minute.
+    site.shows("events", "session_superseded").await;
+    for change in ["drain 1 --accept-risk strand-routers --yes", "undrain 1"] {
+        _ = site.run(&format!("cluster {change}")).await;
+    }
+    site.shows("check --routers", "two hosts run as router edge-1").await;
+    site.shows("status --config first/router.toml", "two hosts run as router edge-1")
+        .await;
+}
