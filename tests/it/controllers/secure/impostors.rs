@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
 
 use super::super::cluster::Cluster;
-use super::enrolment::{AcceptRequest, AcceptResponse, Host, token};
+use super::enrolment::{Host, token};
 use super::fingerprint;
 use crate::support::pki::Pki;
 
