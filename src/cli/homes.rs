@@ -23,6 +23,14 @@ pub(crate) fn authority() -> PathBuf {
     operator().join("ca")
 }
 
+/// The usual authority is the one beside the settings in use.
+pub(crate) fn follow_settings(dir: &mut PathBuf, settings: Option<&Path>) {
+    let beside = settings.map(|file| file.with_file_name("ca")).filter(|ca| ca.is_dir());
+    if let Some(beside) = beside.filter(|_| *dir == authority()) {
+        *dir = beside;
+    }
+}
+
 /// The settings that `cluster init` has written, if any.
 pub(crate) fn client() -> Option<PathBuf> {
     Some(operator().join(CLIENT)).filter(|file| file.exists())

@@ -92,3 +92,9 @@ impl Invitation {
 pub fn promoted(voters: usize, ready: &[ControllerId]) -> &[ControllerId] {
     ready.get(..1 + voters % 2).unwrap_or_default()
 }
+
+/// Whether controllers with these peer addresses collide, if each also takes the next three ports.
+#[must_use]
+pub fn shares_ports(one: &Endpoint, other: &Endpoint) -> bool {
+    one.host() == other.host() && one.port().abs_diff(other.port()) < 4
+}

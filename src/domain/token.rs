@@ -204,9 +204,9 @@ impl TokenRefusal {
                 "if this host was installed again, run `pilothouse routers forget ID`, or get a new token with \
                  `pilothouse token create --id`; if you did not use it, it was stolen: ban the router"
             }
-            Self::WrongSubject => "use the router id that the token was created for",
+            Self::WrongSubject => "use the id that the token was created for, or one that begins with its prefix",
             Self::WrongRole => {
-                "use --role router; for controllers there is `pilothouse cluster invite`, for admins `pki`"
+                "use --role router; for controllers there is `cluster invite`, for admins `pilothouse pki`"
             }
             Self::Full => "wait until some expire, and create tokens only when they are needed",
             Self::Banned => "lift the ban first: `pilothouse routers unban`",

@@ -27,7 +27,10 @@ pub(super) async fn dispatch(command: ClusterCommand, console: Console) -> Resul
     }
     match command {
         ClusterCommand::Init(asked) => setup::init(&asked, console),
-        ClusterCommand::Invite(asked) => setup::invite(&asked, console).await,
+        ClusterCommand::Invite(mut asked) => {
+            crate::homes::follow_settings(&mut asked.dir, asked.reach.config.as_deref());
+            setup::invite(&asked, console).await
+        }
         ClusterCommand::Status(asked) => status::of_cluster(asked, console).await,
         ClusterCommand::Members(reach) => status::show_members(&reach, console).await,
         ClusterCommand::Add { peer, change } => {

@@ -60,7 +60,8 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
     if let Some(path) = &flags.invitation {
         super::wait_for(async { setup::unpack(path, flags, console).await.map(|()| ExitStatus::Done) })?;
     }
-    let config = configured::<ControllerFile>(flags.file(), flags.values())?;
+    let config = configured::<ControllerFile>(flags.file(), flags.values());
+    let config = config.map_err(|why| daemon::without_settings(why, flags.file(), "--invitation FILE"))?;
     let format = config.log.format;
     let filter = config.log.level.clone();
     let again = flags.clone();

@@ -13,6 +13,16 @@ use pilothouse_ops::config::LogFormat;
 use pilothouse_ops::service_manager::ServiceManager;
 use pilothouse_ops::{ReadySignal, descriptors, log_queue};
 
+/// Names the short way to a daemon that has no configuration file.
+pub(super) fn without_settings(failure: Failure, file: Option<std::path::PathBuf>, flag: &str) -> Failure {
+    match file {
+        Some(_) => failure,
+        None => failure.hint(format!(
+            "start it with {flag} (`pilothouse help setup`), or with --config FILE"
+        )),
+    }
+}
+
 /// Runs a daemon until it returns. A signal cancels the token that it receives. It must send the [`ReadySignal`] once
 /// it is ready. `reload` reads the log filter from the configuration again.
 pub(super) fn run<F>(

@@ -366,7 +366,7 @@ fn refused(error: EnrollError) -> Failure {
             let attempts: String = attempts.iter().map(|attempt| format!("\n  {attempt}")).collect();
             Failure::new(format!("no controller issued a certificate{attempts}")).hint(
                 "check that a controller runs and is reachable; the key is kept, so the same token can be used again, \
-                 unless the issuer of controllers was replaced since: then create a new token",
+                 unless all controllers or their issuer were replaced since: then create a new token",
             )
         }
         other => Failure::of(other),

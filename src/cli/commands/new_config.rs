@@ -41,7 +41,10 @@ pub(super) fn refuse_existing(path: &Path) -> Result<(), Failure> {
 pub(super) fn toml_lines(values: &[FlagValue]) -> String {
     fn toml(value: &Value) -> String {
         let joined = |parts: Vec<String>| parts.join(", ");
-        let field = |(key, value)| format!("{} = {}", quoted(key), toml(value));
+        let field = |(key, value): (&String, _)| match key.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+            true if !key.is_empty() => format!("{key} = {}", toml(value)),
+            _ => format!("{} = {}", quoted(key), toml(value)),
+        };
         let is_set = |(_, value): &(&String, &Value)| !value.is_null();
         match value {
             Value::Array(all) => format!("[{}]", joined(all.iter().map(toml).collect())),

@@ -87,7 +87,8 @@ fn run(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
     if flags.token_file.is_some() {
         wait_for(before_run(flags, console))?;
     }
-    let config = configured_router(flags)?;
+    let config =
+        configured_router(flags).map_err(|why| daemon::without_settings(why, flags.file(), "--token-file FILE"))?;
     let format = config.log.format;
     let filter = config.log.level.clone();
     let again = flags.clone();

@@ -26,7 +26,7 @@ pub(super) fn check(view: &View) -> Result<(), Failure> {
     Err(
         Failure::new("no member of a cluster responded").hint(match view.respondent {
             "blank" => {
-                "start all controllers of its initial_members, or, if it has join = true, run `pilothouse cluster add`"
+                "start all founders (the logs say which is missing), or, if it has join = true, run `pilothouse cluster add`"
             }
             _ => ELSEWHERE,
         }),

@@ -12,7 +12,7 @@ use pilothouse_domain::command::{Change, Outcome};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{ControllerId, RouterId, TokenId};
-use pilothouse_domain::invitation::{Invitation, Opener};
+use pilothouse_domain::invitation::{Invitation, Opener, shares_ports};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::token::{Redemption, TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN, TokenRefusal};
 use pilothouse_proto::admin;
@@ -26,10 +26,12 @@ const REACHED_WITHIN: Duration = Duration::from_secs(5);
 /// Why no controller can be invited at this address.
 fn taken(state: &ClusterState, peer: &Endpoint, now_ms: u64) -> Option<String> {
     let mut members = state.membership.iter().flat_map(|applied| applied.membership.members());
-    if let Some(member) = members.find(|member| member.peer.contains(peer)) {
+    if let Some(member) = members.find(|member| member.peer.iter().any(|at| shares_ports(at, peer))) {
         return Some(format!("controller {} has it: remove that one first", member.id));
     }
-    let (id, _) = state.open_invitations(now_ms).find(|(_, one)| one.peer == *peer)?;
+    let (id, _) = state
+        .open_invitations(now_ms)
+        .find(|(_, one)| shares_ports(&one.peer, peer))?;
     Some(format!(
         "it is invited already: first run `pilothouse token revoke {id}`"
     ))

@@ -188,10 +188,8 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
                     }
                     End::Superseded => {
                         superseded = superseded.saturating_add(1);
-                        if superseded > 1 {
-                            let router = context.router.to_string();
-                            context.telemetry.events.raise(Event::RouterTwice { router });
-                        }
+                        let router = context.router.to_string();
+                        context.telemetry.events.raise(Event::RouterTwice { router });
                         retry::delay(context.timing.superseded, superseded - 1, (context.random)())
                     }
                     End::Over { retry_after } => {

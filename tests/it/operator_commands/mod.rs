@@ -255,7 +255,7 @@ async fn prints_only_the_token_on_stdout_and_instructions_on_stderr() {
     let answer = controller.run(&[&create[..], &["--ttl", "2h"]].concat()).await;
     assert_eq!((answer.code, answer.out.as_str()), (0, "pht1_secret\n"));
     assert!(
-        answer.err.contains("not shown again") && answer.err.contains("pilothouse router enroll"),
+        answer.err.contains("not shown again") && answer.err.contains("pilothouse router run"),
         "{}",
         answer.err
     );

@@ -65,7 +65,7 @@ async fn invited_controllers_become_voters_in_pairs_and_a_demoted_one_stays_a_le
     // The operator's settings outlive the founder, whose file starts no second cluster.
     founder.kill().await;
     site.has_voters(&[1, 4, 5]).await;
-    site.refuses("1", "", "its cluster exists already").await;
+    site.refuses("1", "", "its cluster already exists").await;
 }
 
 #[tokio::test]

@@ -2,6 +2,10 @@
 
 use std::fs;
 
+use pilothouse::cli::config_layers::{Layers, load};
+use pilothouse::router::config::RouterFile;
+use pilothouse::router::{Agent, AgentParts};
+
 use super::Site;
 use crate::support::process::Process;
 
@@ -54,23 +58,33 @@ async fn forgotten_id_can_use_the_shared_token_again() {
     site.run(again).await.is(0, "");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn cloned_router_is_named_on_both_sides() {
     let (site, _founder) = Site::running().await;
     site.share_token().await;
-    let _original = site.router("first");
-    site.shows("routers list", "newest").await;
+    site.run("router enroll --token-file token --data-dir first/data --id edge-1")
+        .await
+        .is(0, "");
     let enroll = "router enroll --if-needed --token-file token --data-dir first/data --id edge-2";
     site.run(enroll).await.is(1, "if this disk is a clone");
 
+    let layers = Layers {
+        file: Some(site.at("first/router.toml")),
+        ..Layers::default()
+    };
+    let mut parts = AgentParts::default();
+    parts.timing.superseded = parts.timing.retry;
+    let config = load::<RouterFile>(&layers).unwrap().written.validate().unwrap();
+    let original = Agent::start(config, parts).await.unwrap();
+    let mut status = original.status();
+    status.wait_for(|status| status.registered).await.unwrap();
     let line = "router run --config first/router.toml --data-dir clone --http 127.0.0.1:0";
     let _clone = Process::of(&mut site.command(line), &site.at("clone.log"));
-    // A new list ends the pause of a superseded router, which otherwise takes a minute.
-    site.shows("events", "session_superseded").await;
-    for change in ["drain 1 --accept-risk strand-routers --yes", "undrain 1"] {
-        _ = site.run(&format!("cluster {change}")).await;
-    }
     site.shows("check --routers", "two hosts run as router edge-1").await;
-    site.shows("status --config first/router.toml", "two hosts run as router edge-1")
-        .await;
+    let conditions = original.events().active_conditions();
+    assert!(
+        conditions.iter().any(|one| one.event.code() == "router_twice"),
+        "{conditions:?}"
+    );
+    original.stop().await;
 }

@@ -30,7 +30,10 @@ pub(super) fn dispatch(command: PkiCommand, console: Console) -> Result<ExitStat
             (None, None) => Err(Failure::usage("nothing to renew is given").hint("give --in OUT or --issuer ROLES")),
         },
         PkiCommand::Show(asked) => show::show(&asked, console),
-        PkiCommand::Rotate(asked) => super::wait_for(rotate::rotate(&asked, console)),
+        PkiCommand::Rotate(mut asked) => {
+            crate::homes::follow_settings(&mut asked.dir, asked.reach.config.as_deref());
+            super::wait_for(rotate::rotate(&asked, console))
+        }
     }
 }
 

@@ -74,12 +74,12 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
         }
         attempts += &format!("\n  {at}: {}", excerpt(refusal.message(), MESSAGE_CHARS_MAX));
     }
-    if is_unknown && !attempts.contains(&file.peer) {
+    if is_unknown && !attempts.contains(&file.peer) || file.expires_s <= unix_now().cast_unsigned() {
         return Err(ended(file));
     }
     Err(Failure::new(format!("no controller has accepted it{attempts}")).hint(
         "it is still unused: check that this is the invited host, and that it and the controllers of its cluster reach \
-         each other",
+         each other; if all of those were replaced since, invite it again",
     ))
 }
 
@@ -121,7 +121,7 @@ pub(super) async fn check_no_member_calls(security: &Security, peer_port: TcpLis
     };
     timeout(CALLED_WITHIN, called).await.map_or(Ok(()), |caller| {
         Err(
-            Failure::new(format!("its cluster exists already: {caller} dials this host"))
+            Failure::new(format!("its cluster already exists: {caller} dials this host"))
                 .hint("remove this controller there, and invite the host again with `pilothouse cluster invite`"),
         )
     })

@@ -24,6 +24,7 @@ use crate::homes;
 use crate::lifetimes::{issuer_lifetime, leaf_lifetime};
 use pilothouse_domain::controller_list::CONTROLLERS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::invitation::shares_ports;
 use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{CreateTokenRequest, Invite};
@@ -39,16 +40,23 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
             "name each host once, and at most {CONTROLLERS_MAX}"
         )));
     }
+    let collides = |one: &Endpoint| asked.hosts.iter().filter(|other| shares_ports(one, other)).count() > 1;
+    if let Some(one) = asked.hosts.iter().find(|one| collides(one)) {
+        return Err(
+            Failure::usage(format!("{one} shares ports with another controller")).hint("each needs four in a row")
+        );
+    }
     let home = absolute(&asked.home)?;
     let own = ["ca", "tls", homes::CLIENT].map(|name| home.join(name));
     let of_host = |peer| asked.out.join(host::name(peer) + ".invitation");
     let files: Vec<_> = asked.hosts.iter().map(of_host).collect();
-    refuse_existing(
-        &own,
-        "it belongs to a cluster: for another one, choose another directory with --home",
-    )?;
+    let remedy = match own[2].exists() {
+        true => "it belongs to a cluster: for another one, choose another directory with --home",
+        false => "if an earlier `cluster init` was interrupted, delete ca, tls and its invitations; else use --home",
+    };
+    refuse_existing(&own, remedy)?;
     refuse_existing(&files, "move it away, or choose another directory with --out")?;
-    make_private(&home)?;
+    [&home, &asked.out].into_iter().try_for_each(|dir| make_private(dir))?;
     let lock = File::open(&home)?;
     lock.try_lock()
         .map_err(|_| Failure::new("another `cluster init` is running"))?;
@@ -175,8 +183,8 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
         made.token_id,
         asked.host.host()
     ));
-    let own = homes::client().filter(|_| asked.reach.endpoints.is_empty());
-    if let Some(own) = own.filter(|own| asked.reach.config.as_ref().is_none_or(|named| named == own)) {
+    let own = asked.reach.config.clone().or_else(homes::client);
+    if let Some(own) = own.filter(|own| asked.reach.endpoints.is_empty() && own.with_file_name("ca").is_dir()) {
         let endpoint = host::url(&asked.host, Port::Admin);
         if let Err(why) = remember(&own, &endpoint) {
             console.note(&format!(

@@ -75,7 +75,7 @@ fn access_table_lists_exactly_the_existing_rpcs() {
 fn allowed_roles(path: &str) -> [bool; 5] {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap();
     let [controller, router, admin, anonymous] = match (service.rsplit('.').next().unwrap(), method) {
-        ("Enrolment", "Trust" | "Enroll") | ("Health", "Check") => [true, true, true, true],
+        ("Enrolment", "Trust" | "Enroll" | "Accept") | ("Health", "Check") => [true, true, true, true],
         ("Enrolment", "Renew") | ("RouterControl", "Register" | "Session" | "Watch") => [false, true, false, false],
         (
             "RaftPeer",

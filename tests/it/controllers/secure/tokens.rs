@@ -28,7 +28,6 @@ async fn a_shared_token_enrols_new_routers_until_it_is_revoked() {
         made["token_id"].as_str().unwrap(),
     );
 
-    Host::new().enroll(&token, &[]).await.is(2, "--id");
     Host::new()
         .enroll(&token, &["--id", "edge-0"])
         .await
