@@ -16,6 +16,7 @@ pub mod demo;
 pub mod exit;
 pub mod failure;
 mod homes;
+mod input;
 mod lifetimes;
 pub mod logging;
 pub mod panics;

@@ -66,8 +66,11 @@ pub fn start(format: LogFormat, filter: &str, colour: bool) -> Result<(), Failur
 /// If the filter is invalid, or if a mistyped level would be read as a module name.
 pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
     let bad = |why: String| {
-        Failure::new(format!("log.level = {filter:?}: {why}"))
-            .hint("use error, warn, info, debug, trace or off, also by module: \"info,pilothouse::raft=debug\"")
+        Failure::new(format!(
+            "log.level = {:?}: {why}",
+            pilothouse_domain::text::excerpt(filter, 200)
+        ))
+        .hint("use error, warn, info, debug, trace or off, also by module: \"info,pilothouse::raft=debug\"")
     };
     if filter.len() > FILTER_BYTES_MAX {
         return Err(bad(format!("it is longer than {FILTER_BYTES_MAX} bytes")));

@@ -41,12 +41,14 @@ pub(super) struct CertificateCalls {
     since: Instant,
     begun: Mutex<KeyedLimiter<Bearer>>,
     cancelled: Mutex<KeyedLimiter<Bearer>>,
+    throttle: pilothouse_ops::LogThrottle,
 }
 
 impl Default for CertificateCalls {
     fn default() -> Self {
         Self {
             since: Instant::now(),
+            throttle: pilothouse_ops::LogThrottle::new(),
             begun: Mutex::new(KeyedLimiter::new(CALLS_PER_CONNECTION, PACED_ROUTERS_MAX)),
             cancelled: Mutex::new(KeyedLimiter::new(CANCELLED_CALLS, PACED_ROUTERS_MAX)),
         }
@@ -99,7 +101,14 @@ impl CallLimits {
             Some(bearer) => shared.lock().take(bearer, now_ms),
             None => own.lock().take(rate, now_ms),
         };
-        if allowed.is_err() {
+        if allowed.is_err() && !self.close.is_cancelled() {
+            if self.shared.throttle.allow() {
+                let role = self.bearer.as_ref().map(|bearer| bearer.role.to_string());
+                tracing::warn!(
+                    role,
+                    "closed a connection for too many calls: see `pilothouse help limits`"
+                );
+            }
             self.close.cancel();
         }
     }

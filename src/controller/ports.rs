@@ -243,7 +243,13 @@ fn other_router_routes(controller: &Arc<Controller>) -> Routes {
     );
     let routes = Routes::new(controller.enroller.clone().server()).add_service(health);
     guarded(
-        with_reflection(routes, "pilothouse.router.v1.RouterControl"),
+        with_reflection(
+            routes,
+            &[
+                "pilothouse.router.v1.RouterControl",
+                "pilothouse.enrolment.v1.Enrolment",
+            ],
+        ),
         judge(controller),
     )
 }
@@ -263,17 +269,22 @@ fn judge(controller: &Controller) -> Judge {
 fn admin_routes(controller: &Arc<Controller>, service: &AdminService) -> Routes {
     let health = health(controller, &[("pilothouse.admin.v1.Admin", has_leader)]);
     let routes = Routes::new(service.clone().server()).add_service(health);
-    guarded(with_reflection(routes, "pilothouse.admin.v1.Admin"), judge(controller))
+    guarded(
+        with_reflection(routes, &["pilothouse.admin.v1.Admin"]),
+        judge(controller),
+    )
 }
 
 /// Adds gRPC reflection for one port, in both versions that clients use. Everything else works without it, so a failure
 /// is only logged.
-fn with_reflection(routes: Routes, service: &str) -> Routes {
+fn with_reflection(routes: Routes, services: &[&str]) -> Routes {
     let builder = || {
         let builder = tonic_reflection::server::Builder::configure();
-        builder
+        let builder = builder
             .register_encoded_file_descriptor_set(DESCRIPTORS)
-            .with_service_name(service)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
+        let all = services.iter().chain(&["grpc.health.v1.Health"]);
+        all.fold(builder, |builder, service| builder.with_service_name(*service))
     };
     match (builder().build_v1(), builder().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => routes.add_service(v1).add_service(v1alpha),
@@ -296,6 +307,8 @@ fn health(controller: &Arc<Controller>, services: &'static [ServiceHealth]) -> H
     let (reporter, server) = tonic_health::server::health_reporter();
     let watched = controller.clone();
     controller.tasks.follow("health", async move {
+        // The empty name stands for the whole port.
+        let services: Vec<ServiceHealth> = services.iter().copied().chain([("", services[0].1)]).collect();
         let mut reported = vec![None; services.len()];
         loop {
             for ((name, serves), reported) in services.iter().zip(&mut reported) {

@@ -12,6 +12,7 @@ use super::config::{ControllerConfig, TracesConfig};
 use super::tasks::Tasks;
 use pilothouse_domain::command::Registration;
 use pilothouse_domain::ids::{BootId, ControllerId, RouterId};
+use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_ops::LogThrottle;
 use pilothouse_ops::events::since_1970;
 use pilothouse_ops::http::client::post_json;
@@ -124,6 +125,9 @@ fn attribute(key: &str, value: &str) -> Value {
     json!({ "key": key, "value": { "stringValue": value } })
 }
 
+/// How often spans are posted again after a status that asks for that.
+const RETRIES_MAX: u32 = 2;
+
 /// Posts spans in the JSON encoding of OTLP. Those that the collector does not take are dropped.
 async fn export(config: TracesConfig, controller: String, mut waiting: mpsc::Receiver<Value>) {
     let attributes = [
@@ -134,23 +138,27 @@ async fn export(config: TracesConfig, controller: String, mut waiting: mpsc::Rec
     while waiting.recv_many(&mut spans, SPANS_WAITING_MAX).await > 0 {
         let own = json!({ "resource": { "attributes": attributes }, "scopeSpans": [{ "spans": spans }] });
         spans.clear();
-        let post = async {
-            let stream = webhook_tls::dial(&config.to, config.ca.clone()).await?;
-            post_json(
-                stream,
-                &config.to.authority(),
-                "/v1/traces",
-                json!({ "resourceSpans": [own] }).to_string(),
-            )
-            .await
-        };
-        let failure = match tokio::time::timeout(EXPORT_WITHIN, post)
-            .await
-            .unwrap_or_else(|late| Err(late.into()))
-        {
-            Ok(status) => (!status.is_success()).then(|| status.to_string()),
-            Err(error) => Some(error.to_string()),
-        };
+        let (body, mut failure) = (json!({ "resourceSpans": [own] }).to_string(), None);
+        for attempt in 0..=RETRIES_MAX {
+            let post = async {
+                let stream = webhook_tls::dial(&config.to, config.ca.clone()).await?;
+                post_json(stream, &config.to.authority(), "/v1/traces", body.clone()).await
+            };
+            let posted = tokio::time::timeout(EXPORT_WITHIN, post)
+                .await
+                .unwrap_or_else(|late| Err(late.into()));
+            let is_busy = posted
+                .as_ref()
+                .is_ok_and(|status| matches!(status.as_u16(), 429 | 502..=504));
+            failure = match posted {
+                Ok(status) => (!status.is_success()).then(|| status.to_string()),
+                Err(error) => Some(error.to_string()),
+            };
+            if !is_busy || attempt == RETRIES_MAX {
+                break;
+            }
+            tokio::time::sleep(EXPORT_EVERY + delay(Backoff::DIAL, attempt + 2, rand::random())).await;
+        }
         if let Some(failure) = failure.filter(|_| throttle.allow()) {
             tracing::warn!(url = %config.to, "dropped spans, check traces.url: {failure}");
         }

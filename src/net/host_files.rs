@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// Most nameservers that are used, as in glibc.
 const NAMESERVERS_MAX: usize = 3;
-/// Most search domains that are used, because each costs a query. Kubernetes writes three to six.
-const SEARCH_MAX: usize = 8;
+/// Most search domains that are used, because each costs a query. Kubernetes allows as many.
+const SEARCH_MAX: usize = 32;
 /// Largest `ndots`, as in glibc.
 const NDOTS_MAX: usize = 15;
 
@@ -16,6 +16,7 @@ pub(super) struct ResolvConf {
     search: Vec<String>,
     /// A name with fewer dots than this is tried with the search domains first.
     ndots: usize,
+    pub(super) only_tcp: bool,
 }
 
 impl ResolvConf {
@@ -27,6 +28,7 @@ impl ResolvConf {
             nameservers: Vec::new(),
             search: Vec::new(),
             ndots: 1,
+            only_tcp: false,
         };
         for line in text.lines() {
             let mut words = line.split_whitespace();
@@ -41,6 +43,7 @@ impl ResolvConf {
                     parsed.search = domains.take(SEARCH_MAX).map(str::to_owned).collect();
                 }
                 Some("options") => {
+                    parsed.only_tcp |= words.clone().any(|option| option == "use-vc");
                     let ndots = words
                         .filter_map(|option| option.strip_prefix("ndots:")?.parse().ok())
                         .next_back();
@@ -54,6 +57,13 @@ impl ResolvConf {
             parsed.nameservers.push(Ipv4Addr::LOCALHOST.into());
         }
         parsed
+    }
+
+    /// Without search domains, glibc uses the domain in the name of the host.
+    pub(super) fn on_host(mut self, host_name: &str) -> Self {
+        let domain = host_name.trim().split_once('.').filter(|_| self.search.is_empty());
+        self.search.extend(domain.map(|(_, domain)| domain.to_owned()));
+        self
     }
 
     /// The fully qualified names that `name` may stand for, in the order in which they are queried.
@@ -123,6 +133,17 @@ mod tests {
         let parsed = ResolvConf::parse("domain example.org");
         assert_eq!(parsed.absolute("ctl.test"), ["ctl.test.", "ctl.test.example.org."]);
         assert_eq!(parsed.absolute("ctl"), ["ctl.example.org.", "ctl."]);
+    }
+
+    #[test]
+    fn reads_use_vc_and_falls_back_to_the_domain_of_the_host() {
+        let parsed = ResolvConf::parse("options rotate use-vc").on_host("edge.example.org\n");
+        assert!(parsed.only_tcp && !ResolvConf::parse(KUBERNETES).only_tcp);
+        assert_eq!(parsed.absolute("ctl"), ["ctl.example.org.", "ctl."]);
+        assert_eq!(
+            ResolvConf::parse("search a").on_host("h.b").absolute("c"),
+            ["c.a.", "c."]
+        );
     }
 
     #[test]

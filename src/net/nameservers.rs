@@ -33,6 +33,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// After an answer for one address family, how long to wait for the other. Some nameservers ignore queries for IPv6,
 /// and each search domain costs this time.
 const OTHER_FAMILY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Least time for each name that a short one may stand for.
+const NAME_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+const HOST_NAME: &str = "/proc/sys/kernel/hostname";
 /// Most bytes read of a file. Hosts files that block advertisements have a few MiB.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
@@ -58,19 +61,31 @@ impl Lookup for HostLookup {
     fn resolve(&self, name: String, found: AddressSink) -> BoxFuture<'static, Result<(), String>> {
         let host = self.clone();
         Box::pin(async move {
-            // One blocking task for both files: each such task may start another thread.
-            let files = tokio::task::spawn_blocking(|| [host.hosts, host.resolv_conf].map(read)).await;
-            let [hosts, resolv_conf] = files.map_err(|why| why.to_string())?;
+            // One blocking task for all files: each such task may start another thread.
+            let files =
+                tokio::task::spawn_blocking(|| [host.hosts, host.resolv_conf, HOST_NAME.into()].map(read)).await;
+            let [hosts, resolv_conf, host_name] = files.map_err(|why| why.to_string())?;
             let listed = in_hosts_file(&hosts, &name);
             if !listed.is_empty() {
                 found.add(&listed);
                 return Ok(());
             }
-            let conf = ResolvConf::parse(&resolv_conf);
-            let servers: Vec<_> = conf.nameservers.iter().map(|ip| server(*ip, host.port)).collect();
-            let mut refused = None;
-            for absolute in conf.absolute(&name) {
-                match ask_both(&servers, &absolute, &found).await {
+            let conf = ResolvConf::parse(&resolv_conf).on_host(&host_name);
+            let servers: Vec<_> = conf
+                .nameservers
+                .iter()
+                .map(|ip| server(*ip, host.port, conf.only_tcp))
+                .collect();
+            let (names, mut refused) = (conf.absolute(&name), None);
+            // A domain without answers must leave time for the names after it.
+            let share = Duration::from_millis(RESOLVE_MS_MAX / names.len() as u64).max(NAME_TIMEOUT_MIN);
+            for (at, absolute) in names.iter().enumerate() {
+                let within = if at + 1 == names.len() { Duration::MAX } else { share };
+                let late = |_| Err(format!("no nameserver answered for {absolute} within {share:?}"));
+                match timeout(within, ask_both(&servers, absolute, &found))
+                    .await
+                    .unwrap_or_else(late)
+                {
                     Ok(true) => return Ok(()),
                     Ok(false) => {}
                     Err(why) => refused = Some(why),
@@ -100,8 +115,12 @@ fn read(path: PathBuf) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-fn server(ip: IpAddr, port: u16) -> NameServerConfig {
-    let mut server = NameServerConfig::udp_and_tcp(ip);
+fn server(ip: IpAddr, port: u16, only_tcp: bool) -> NameServerConfig {
+    let mut server = if only_tcp {
+        NameServerConfig::tcp(ip)
+    } else {
+        NameServerConfig::udp_and_tcp(ip)
+    };
     server
         .connections
         .iter_mut()
@@ -118,12 +137,15 @@ async fn ask_both(servers: &[NameServerConfig], name: &str, found: &AddressSink)
         found.add(&addresses);
         Ok::<_, String>(!addresses.is_empty())
     };
-    let mut answers: FuturesUnordered<_> = [RecordType::AAAA, RecordType::A].into_iter().map(one).collect();
-    let first = answers.next().await.expect("two questions were asked");
-    let second = match &first {
-        Ok(_) => timeout(OTHER_FAMILY_TIMEOUT, answers.next()).await.ok().flatten(),
-        Err(_) => answers.next().await,
+    let named = async |kind| (kind, one(kind).await);
+    let mut answers: FuturesUnordered<_> = [RecordType::AAAA, RecordType::A].into_iter().map(named).collect();
+    let (kind, first) = answers.next().await.expect("two questions were asked");
+    let second = match (kind, &first) {
+        // That a name has no IPv6 address says nothing about IPv4.
+        (RecordType::AAAA, Ok(false)) | (_, Err(_)) => answers.next().await,
+        _ => timeout(OTHER_FAMILY_TIMEOUT, answers.next()).await.ok().flatten(),
     };
+    let second = second.map(|(_, answer)| answer);
     match (first, second) {
         (Ok(one), Some(Ok(other))) => Ok(one || other),
         (Ok(one), None) => Ok(one),

@@ -429,7 +429,12 @@ fn lost(status: &Status) -> bool {
 
 fn refused(at: Target, status: &Status) -> ClientError {
     let message = status.message().to_owned();
-    if reason_of(status).is_none() && matches!(status.code(), Code::Unavailable | Code::Cancelled | Code::Unknown) {
+    if reason_of(status).is_none()
+        && matches!(
+            status.code(),
+            Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::Unknown
+        )
+    {
         return ClientError::Broken { at, message };
     }
     let reason = reason_of(status).unwrap_or_default().to_owned();

@@ -14,6 +14,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{ClientConfig, ServerConfig};
 
+#[cfg(feature = "alerts")]
+pub(super) use self::pem_files::certificates_up_to;
 pub use self::pem_files::{ANCHORS_MAX, CredentialsError, FILE_BYTES_MAX};
 pub(super) use self::pem_files::{certificates, read};
 

@@ -10,12 +10,15 @@ use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, ClientConfig, Error, RootCertStore};
 use tokio_rustls::{TlsConnector, TlsStream};
 
-use super::credentials::{CredentialsError, certificates};
+use super::credentials::{CredentialsError, certificates_up_to};
 use super::security::Stream;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_net::{ADDRESS_TIMEOUT, Handshake, Resolver, Stage};
 use pilothouse_ops::alerts::Dial;
 use pilothouse_ops::config::AlertsConfig;
+
+/// Largest file of public CAs. Mozilla's has 280 kB.
+const BUNDLE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 #[must_use]
 pub fn alert_dialer(config: &AlertsConfig) -> Dial {
@@ -65,6 +68,11 @@ fn describe(error: &io::Error) -> String {
         Some(Error::AlertReceived(HandshakeFailure | ProtocolVersion) | Error::PeerIncompatible(_)) => {
             format!("{error}: check that the server supports TLS 1.3")
         }
+        Some(Error::InvalidCertificate(rustls::CertificateError::Other(other)))
+            if matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
+        {
+            "the server shows a CA certificate: create its own with -addext basicConstraints=CA:FALSE".to_owned()
+        }
         _ => error.to_string(),
     }
 }
@@ -86,7 +94,7 @@ fn config(ca: &Path) -> io::Result<Arc<ClientConfig>> {
 /// does not apply. Certificates that cannot serve as trust anchors are skipped, because such bundles contain old ones.
 fn public_roots(path: &Path) -> Result<RootCertStore, CredentialsError> {
     let mut store = RootCertStore::empty();
-    let (added, _) = store.add_parsable_certificates(certificates(path)?);
+    let (added, _) = store.add_parsable_certificates(certificates_up_to(path, BUNDLE_BYTES_MAX)?);
     if added == 0 {
         let reason = "has no certificate that can be a trust anchor".to_owned();
         return Err(CredentialsError::Content {

@@ -35,6 +35,17 @@ const behind = (one) => {
 return Math.min(...[...document.querySelectorAll("body *")].filter((one) => one.innerText && one.checkVisibility())
   .map((one) => light(getComputedStyle(one).color) / light(behind(one))).map((ratio) => Math.max(ratio, 1 / ratio)));
 """
+# Words that a line ends in, although a line has room for them.
+BROKEN_WORDS = """
+const [texts, broken] = [document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT), []];
+while (texts.nextNode()) for (const word of texts.currentNode.data.matchAll(/[\\w.]{2,20}/g)) {
+  const range = new Range();
+  range.setStart(texts.currentNode, word.index);
+  range.setEnd(texts.currentNode, word.index + word[0].length);
+  if (new Set([...range.getClientRects()].map((box) => box.top)).size > 1) broken.push(word[0]);
+}
+return broken;
+"""
 CONTROLS = "return [...document.querySelectorAll('main :is(button, input, select, [tabindex]):not(:disabled)')]"
 
 
@@ -78,11 +89,12 @@ class Browser:
 
     def looks(self, scheme, width, name):
         self.devtools("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
-        self.devtools("Emulation.setDeviceMetricsOverride", width=width, height=1000, deviceScaleFactor=1, mobile=False)
+        self.devtools("Emulation.setDeviceMetricsOverride", width=width, height=1250, deviceScaleFactor=1, mobile=False)
         contrast = self.run(CONTRAST)
         print(f"{scheme}, {width} px: the lowest contrast is {contrast:.1f}")
         assert contrast >= 4.5
         assert self.run("const page = document.documentElement; return page.scrollWidth <= page.clientWidth")
+        assert not (broken := self.run(BROKEN_WORDS)), broken
         if name and sys.argv[2:]:
             picture = base64.b64decode(self.devtools("Page.captureScreenshot")["data"])
             pathlib.Path(sys.argv[2], f"{name}.png").write_bytes(picture)
@@ -100,6 +112,8 @@ def check_keyboard(browser):
 
 
 def act(browser, label, command, plan):
+    browser.press(ENTER, on=f"[aria-label='Actions for {label.split()[-1]}']")
+    browser.shows(f"[aria-label='{label}']", label.split()[0])
     browser.press(ENTER, on=f"[aria-label='{label}']")
     browser.shows("#command", command)
     browser.shows("#confirm:enabled", "Confirm")
@@ -125,8 +139,8 @@ def use(cluster, browser):
     converges(browser)
     browser.shows("#next:enabled", "Next")
     # The controllers arrive independently of the routers.
-    for follower in (2, 3):
-        browser.shows(f"[aria-label='Transfer leadership to controller-{follower}']", "Transfer")
+    browser.shows("#figures", "3 of 3")
+    browser.shows("#services", cluster.address(2, "router"))
     check_keyboard(browser)
     first = browser.text("#routers td")
     browser.press(ENTER, on="#next")
@@ -136,12 +150,19 @@ def use(cluster, browser):
     browser.press(later, on="#search")
     browser.shows("#page", "Page 1")
     browser.shows("#routers td", later)
+    browser.press(ENTER, on="#routers button")
+    browser.press("leads", on="#words")
+    browser.post("/refresh")
+    browser.shows("#routers", "last contact")
+    browser.shows("#events li", "leads since")
+    browser.run("location.hash = `open=${arguments[0]}`", first)
 
     act(browser, "Demote controller-3", "pilothouse cluster demote 3", "1 now, 0 afterwards")
-    browser.shows("#controllers", "Promote")
+    browser.shows("#controllers", "learner")
     act(browser, "Promote controller-3", "pilothouse cluster promote 3", "0 now, 1 afterwards")
     browser.shows("#events", "asked to promote controller 3: done")
     browser.shows("#timeline li", "last acknowledged after")
+    browser.shows("#spread", "that acknowledged")
     converges(browser)
     browser.run("scrollTo(0, 0); document.activeElement.blur()")
     browser.looks("light", 1200, "dashboard")
@@ -153,7 +174,7 @@ def use(cluster, browser):
     took = time.monotonic() - began
     print(f"the killed leader is shown after {took:.2f} s")
     assert took < 2
-    browser.shows("#verdict", "leads. Writes stop if")
+    browser.shows("#verdict", "attention. Writes stop if")
     browser.looks("light", 375, None)
     browser.looks("dark", 375, "dashboard-phone")
     assert not (errors := browser.errors()), errors
@@ -162,7 +183,7 @@ def use(cluster, browser):
     browser.shows("#verdict", "This page is outdated")
     for place in (0, 1):
         cluster.start(place, cluster.founders[place])
-    browser.shows("#verdict", "1 voter may fail")
+    browser.shows("#verdict", "survives the failure of 1 voter")
     act(browser, "Demote controller-1", "pilothouse cluster demote 1", "")
     # The browser itself logs the connections that failed meanwhile.
     assert not (errors := [line for line in browser.errors() if line["source"] != "network"]), errors

@@ -28,7 +28,7 @@ pub enum ClusterCommand {
     /// Add a waiting controller (one with join = true) as a learner
     Add {
         /// Peer address of the controller
-        #[arg(long, value_name = "https://HOST:PORT")]
+        #[arg(long, value_name = "https://HOST:PORT", value_parser = super::endpoint)]
         peer: Endpoint,
         /// How to carry out the change.
         #[command(flatten)]
@@ -67,7 +67,7 @@ pub enum ClusterCommand {
         /// Id of the old controller
         id: ControllerId,
         /// Peer address of the new controller
-        #[arg(long, value_name = "https://HOST:PORT")]
+        #[arg(long, value_name = "https://HOST:PORT", value_parser = super::endpoint)]
         peer: Endpoint,
         /// What routers need.
         #[command(flatten)]
@@ -231,13 +231,13 @@ pub struct ClusterSetAddress {
     /// Id of the controller
     pub id: ControllerId,
     /// Address for other controllers (repeatable)
-    #[arg(long, value_name = "https://HOST:PORT")]
+    #[arg(long, value_name = "https://HOST:PORT", value_parser = super::endpoint)]
     pub peer: Vec<Endpoint>,
     /// Address for routers (repeatable)
-    #[arg(long, value_name = "https://HOST:PORT")]
+    #[arg(long, value_name = "https://HOST:PORT", value_parser = super::endpoint)]
     pub router: Vec<Endpoint>,
     /// Address for operators (repeatable)
-    #[arg(long, value_name = "https://HOST:PORT")]
+    #[arg(long, value_name = "https://HOST:PORT", value_parser = super::endpoint)]
     pub admin: Vec<Endpoint>,
     /// How to carry out the change.
     #[command(flatten)]

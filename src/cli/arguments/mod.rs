@@ -253,8 +253,8 @@ impl Reach {
 }
 
 fn endpoint(text: &str) -> Result<Endpoint, String> {
-    text.parse()
-        .map_err(|why| format!("{why}; write it as in https://127.0.0.1:7003"))
+    let clean = crate::input::url(text).unwrap_or_else(|| text.trim().to_owned());
+    clean.parse().map_err(|why| format!("it {why}"))
 }
 
 fn percent(text: &str) -> Result<f64, &'static str> {

@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 
 use super::Reach;
 use super::token::duration;
+use crate::input::selector::Selector;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_rpc::fleet::RouterState;
 
@@ -76,7 +77,7 @@ pub enum RoutersCommand {
         /// Ids of the routers
         #[arg(required_unless_present = "selector")]
         ids: Vec<RouterId>,
-        /// All routers with this label (repeatable; a router must have all given labels)
+        /// All routers whose labels match, as in site=north,rack!=a7 (repeatable)
         #[arg(long, value_name = "LABEL=VALUE", conflicts_with = "ids", value_parser = label)]
         selector: Vec<(String, String)>,
         /// How to reach the cluster.
@@ -106,7 +107,7 @@ pub enum RoutersCommand {
 #[derive(Debug, Args)]
 #[group(id = "filter")]
 pub struct Filter {
-    /// Only routers with this label (repeatable)
+    /// Only routers whose labels match, as in site=north,rack!=a7 (repeatable)
     #[arg(long, short = 'l', alias = "label", value_name = "LABEL=VALUE", value_parser = label)]
     pub selector: Vec<(String, String)>,
     /// Only routers in this state
@@ -145,7 +146,8 @@ pub struct Targets {
     pub yes: bool,
 }
 
-fn label(text: &str) -> Result<(String, String), String> {
-    let (label, value) = text.split_once('=').ok_or("write it as LABEL=VALUE")?;
-    Ok((label.to_owned(), value.to_owned()))
+/// A label with its value, or else no key and the whole selector.
+fn label(text: &str) -> Result<(String, String), &'static str> {
+    let selector = Selector::parse(text).ok_or("write it as in site=north,rack!=a7 or 'tier in (1,2),!spare'")?;
+    Ok(selector.plain().unwrap_or_else(|| (String::new(), text.to_owned())))
 }

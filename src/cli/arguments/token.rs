@@ -57,51 +57,14 @@ pub struct TokenCreate {
 }
 
 fn seed(text: &str) -> Result<Endpoint, &'static str> {
-    let seed = text.parse().ok().filter(|seed: &Endpoint| seed.scheme() == Scheme::Tls);
+    let seed = super::endpoint(text)
+        .ok()
+        .filter(|seed: &Endpoint| seed.scheme() == Scheme::Tls);
     seed.ok_or("write it as in https://controllers.example.org:7002")
 }
 
 /// Parses a number with a unit, as in `15m`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || "write a number and its unit, as in 90s, 15m, 12h or 7d".to_owned();
-    let unit = text.chars().last().ok_or_else(wrong)?;
-    let digits = &text[..text.len() - unit.len_utf8()];
-    let seconds: u64 = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 60 * 60,
-        'd' => 24 * 60 * 60,
-        _ => return Err(wrong()),
-    };
-    if digits.is_empty() || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
-        return Err(wrong());
-    }
-    let number: u64 = digits.parse().map_err(|_| wrong())?;
-    number.checked_mul(seconds).map(Duration::from_secs).ok_or_else(wrong)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_a_duration_with_its_unit() {
-        for (text, seconds) in [("90s", 90), ("15m", 900), ("12h", 43_200), ("7d", 604_800)] {
-            assert_eq!(duration(text), Ok(Duration::from_secs(seconds)));
-        }
-        for text in [
-            "",
-            "s",
-            "1",
-            "1w",
-            "-1h",
-            "1.5h",
-            "1 h",
-            "99999999999999999999h",
-            "99999999999999999d",
-            "1µ",
-        ] {
-            assert!(duration(text).unwrap_err().contains("15m"), "{text}");
-        }
-    }
+    crate::input::duration(text)
+        .ok_or_else(|| "write each number with its unit, as in 90s, 15m, 1h30m or 7d".to_owned())
 }

@@ -53,10 +53,11 @@ fn with_timeouts(mut config: MergedConfig<ControllerFile>) -> Vec<Setting> {
 
 /// Detects the role of a configuration file: the one that knows more of its keys.
 pub(super) fn detect_role(file: Option<&Path>) -> Result<Role, Failure> {
-    let text = file
-        .and_then(|path| std::fs::read_to_string(path).ok())
-        .unwrap_or_default();
-    let written: Map<String, Value> = toml_edit::de::from_str(&text).unwrap_or_default();
+    let text = file.and_then(|path| crate::input::decoded(&std::fs::read(path).ok()?));
+    let Ok(written) = toml_edit::de::from_str::<Map<String, Value>>(&text.unwrap_or_default()) else {
+        // Loading it as either role names the line.
+        return Ok(Role::Controller);
+    };
     let known = |defaults: Value| written.keys().filter(|key| defaults.get(key).is_some()).count();
     match known(serde_json::json!(ControllerFile::defaults())).cmp(&known(serde_json::json!(RouterFile::defaults()))) {
         std::cmp::Ordering::Greater => Ok(Role::Controller),

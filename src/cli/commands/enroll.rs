@@ -221,7 +221,7 @@ async fn listed(
 
 fn token(text: Option<SecretText>, file: Option<PathBuf>) -> Result<JoinToken, Failure> {
     let text = match (&text, &file) {
-        (Some(token), _) if token.0 != "-" => token.0.clone(),
+        (Some(token), _) if token.0 != "-" => crate::input::word(token.0.as_bytes()),
         (_, Some(path)) => {
             let file = File::open(path).and_then(read);
             file.map_err(|why| Failure::from(why).doing(format!("cannot read the token in {}", path.display())))?
@@ -232,11 +232,11 @@ fn token(text: Option<SecretText>, file: Option<PathBuf>) -> Result<JoinToken, F
     text.parse().map_err(|why| Failure::usage(format!("the token {why}")))
 }
 
-/// Reads the longest token, a line break, and one more character, which shows that a token is too long.
+/// Reads enough to show that a token is too long, also in UTF-16 and with line breaks.
 fn read(from: impl Read) -> std::io::Result<String> {
-    let mut text = String::new();
-    from.take(JOIN_TOKEN_CHARS_MAX as u64 + 2).read_to_string(&mut text)?;
-    Ok(text)
+    let mut bytes = Vec::new();
+    from.take(4 * JOIN_TOKEN_CHARS_MAX as u64).read_to_end(&mut bytes)?;
+    Ok(crate::input::word(&bytes))
 }
 
 fn places(asked: &RouterEnroll) -> Result<RouterPaths, Failure> {

@@ -9,6 +9,7 @@ use crate::arguments::{Filter, Output, Reach, Targets};
 use crate::console::{Console, Style};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
+use crate::input::selector::Selector;
 use crate::progress::Progress;
 use crate::render::fleet::spread;
 use crate::render::json;
@@ -21,14 +22,70 @@ use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{
     FindRoutersRequest, ForgetRoutersRequest, ListRoutersRequest, ListRoutersResponse, RouterFilter, RouterSummary,
 };
-use pilothouse_rpc::fleet::EXAMPLES;
+use pilothouse_rpc::fleet::{EXAMPLES, matches, summarize};
 
 pub(super) const ENDS_GRACE: &str =
     "note: a forgotten router cannot renew a certificate that has expired, and a shared token can take its id";
 /// Routers in one request of a bulk change.
 const CHANGED_AT_ONCE: usize = 250;
 
-pub(super) fn wire(filter: Filter) -> Result<RouterFilter, Failure> {
+/// What controllers select by, and the selectors, which the command checks itself.
+pub(super) struct Selection {
+    filter: RouterFilter,
+    selectors: Vec<Selector>,
+}
+
+impl Selection {
+    pub(super) fn of_labels(flags: &[(String, String)], filter: RouterFilter) -> Self {
+        let selectors: Vec<_> = flags.iter().map(Selector::of).collect();
+        let labels = selectors.iter().filter_map(Selector::plain).collect();
+        let filter = RouterFilter { labels, ..filter };
+        Self { filter, selectors }
+    }
+
+    fn is_left_to_controllers(&self) -> bool {
+        self.filter.labels.len() == self.selectors.len()
+    }
+
+    pub(super) async fn find(
+        &self,
+        reach: &Reach,
+        after: &str,
+        limit: Option<u32>,
+    ) -> Result<ListRoutersResponse, Failure> {
+        let mut found = find(
+            reach,
+            &self.filter,
+            after,
+            limit.filter(|_| self.is_left_to_controllers()),
+        )
+        .await?;
+        // An older controller ignores conditions that it does not know. Only the silence is not in its response.
+        found.routers.retain(|router| {
+            matches(&self.filter, router, u64::MAX) && self.selectors.iter().all(|one| one.matches(&router.labels))
+        });
+        let limit = limit.map_or(usize::MAX, |limit| limit as usize);
+        found.more |= found.routers.len() > limit;
+        found.routers.truncate(limit);
+        Ok(found)
+    }
+
+    pub(super) async fn count(&self, reach: &Reach) -> Result<RouterSummary, Failure> {
+        let all = count(&self.filter, reach).await?;
+        if self.is_left_to_controllers() {
+            return Ok(all);
+        }
+        let found = self.find(reach, "", None).await?;
+        Ok(RouterSummary {
+            list: all.list,
+            unreachable: found.unreachable,
+            view: found.view,
+            ..summarize(found.routers.into_iter())
+        })
+    }
+}
+
+pub(super) fn selection(filter: Filter) -> Result<Selection, Failure> {
     let Filter {
         selector,
         state,
@@ -40,19 +97,19 @@ pub(super) fn wire(filter: Filter) -> Result<RouterFilter, Failure> {
     } = filter;
     let [state, held, source, software_version] = [state, held, source, software].map(Option::unwrap_or_default);
     let filter = RouterFilter {
-        labels: selector.iter().cloned().collect(),
         state,
         held,
         source,
         software_version,
         controller: controller.map_or(0, ControllerId::get),
         silent_ms: silent_for.map_or(0, millis),
-        id_contains: String::new(),
+        ..RouterFilter::default()
     };
-    if filter.labels.len() < selector.len() {
+    let selection = Selection::of_labels(&selector, filter);
+    if selection.filter.labels.len() < selection.selectors.iter().filter_map(Selector::plain).count() {
         return Err(Failure::usage("a label is given twice").hint("a router must have all given labels"));
     }
-    Ok(filter)
+    Ok(selection)
 }
 
 /// Fetches pages until `limit` routers are found, or all.
@@ -176,11 +233,16 @@ pub(super) async fn forget(
     reach: &Reach,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
-    let filter = wire(targets.filter)?;
-    if filter == RouterFilter::default() {
+    let selection = selection(targets.filter)?;
+    let filter = &selection.filter;
+    if *filter == RouterFilter::default() && selection.selectors.is_empty() {
         return Err(Failure::usage("this filter matches every router").hint("give a condition"));
     }
-    let mut found = find(reach, &filter, "", None).await?;
+    let mut found = selection.find(reach, "", None).await?;
+    if ban && !targets.dry_run && found.routers.is_empty() {
+        return Err(Failure::new("no router matches, so none was banned")
+            .hint("`pilothouse routers list -o wide` shows the labels"));
+    }
     found.routers.retain(|router| !router.banned);
     if targets.dry_run || found.routers.is_empty() {
         return print(&found, reach, console);

@@ -9,6 +9,7 @@ use crate::arguments::{Output, Reach, RoutersCommand};
 use crate::console::{Console, Tone};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
+use crate::input::selector::Selector;
 use crate::render;
 use crate::render::json;
 use crate::render::routers::{list, router_json, show, show_json};
@@ -31,16 +32,11 @@ pub(super) async fn dispatch(command: RoutersCommand, console: Console) -> Resul
             watch,
             reach,
         } => {
-            let (filter, after) = (fleet::wire(filter)?, after.map(String::from).unwrap_or_default());
+            let (filter, after) = (fleet::selection(filter)?, after.map(String::from).unwrap_or_default());
             let show = async || match summary {
-                true => fleet::print_counts(
-                    &fleet::count(&filter, &reach).await?,
-                    render::fleet::summary,
-                    &reach,
-                    console,
-                ),
+                true => fleet::print_counts(&filter.count(&reach).await?, render::fleet::summary, &reach, console),
                 false => fleet::print(
-                    &fleet::find(&reach, &filter, &after, limit.map(u32::from)).await?,
+                    &filter.find(&reach, &after, limit.map(u32::from)).await?,
                     &reach,
                     console,
                 ),
@@ -127,15 +123,16 @@ async fn trust_reset(
         let mut client = connect(reach).await?;
         let mut ids: Vec<_> = ids.iter().map(RouterId::to_string).collect();
         if !selector.is_empty() {
-            ids = fleet::find(reach, &RouterFilter::default(), "", None)
+            // Without a filter, because older controllers cannot search.
+            let (all, selectors) = (
+                RouterFilter::default(),
+                Vec::from_iter(selector.iter().map(Selector::of)),
+            );
+            ids = fleet::find(reach, &all, "", None)
                 .await?
                 .routers
                 .into_iter()
-                .filter(|router| {
-                    selector
-                        .iter()
-                        .all(|(label, value)| router.labels.get(label) == Some(value))
-                })
+                .filter(|router| selectors.iter().all(|one| one.matches(&router.labels)))
                 .map(|router| router.id)
                 .collect();
         }

@@ -98,9 +98,9 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
         Output::Table => format!("{}\n", made.token),
     })?;
     console.note(&format!(
-        "this secret token is valid for {certificates} for {role} {shown} within {} s, and is not shown again\n\
+        "this secret token is valid for {certificates} for {role} {shown} within {}, and is not shown again\n\
          on the host of the {role}, run: pilothouse router run --token-file FILE",
-        ttl.as_secs()
+        crate::render::lasting(ttl)
     ));
     Ok(ExitStatus::Done)
 }

@@ -10,6 +10,7 @@ mod keyed;
 mod lenient;
 mod nearest;
 mod origins;
+mod tidy;
 
 use std::fs::File;
 use std::io::Read as _;
@@ -95,10 +96,11 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
             .add_file(path, &document)
             .ok_or_else(|| LoadError::TooManyKeys { path: path.clone() })?;
         // serde_json reserves some keys for itself.
-        let values = from_document(document).map_err(|why| LoadError::NotToml {
+        let mut values = from_document(document).map_err(|why| LoadError::NotToml {
             path: path.clone(),
             why: why.to_string(),
         })?;
+        tidy::paths(&mut values, path);
         overlay(&mut merged, values);
     }
     let mut overrides = overrides(layers);
@@ -112,6 +114,7 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
             origins.add(&values, origin);
             overlay(&mut merged, values);
         }
+        tidy::urls(&mut merged);
         let (key, value, why) = match keyed::deserialize(&merged) {
             Ok(written) => return Ok(with_settings(written, &merged, origins)),
             Err(misfit) => misfit,
@@ -175,13 +178,14 @@ fn read(path: &Path) -> Result<ImDocument<String>, LoadError> {
     };
     // Pipes and devices do not state their size.
     let mut file = File::open(path).map_err(unreadable)?.take(FILE_BYTES_MAX + 1);
-    let mut text = String::new();
-    let read = file.read_to_string(&mut text);
+    let mut bytes = Vec::new();
+    let read = file.read_to_end(&mut bytes);
     if file.limit() == 0 {
         return Err(LoadError::TooLarge { path: path.into() });
     }
     read.map_err(unreadable)?;
-    ImDocument::parse(text).map_err(|why| LoadError::NotToml {
+    let other_encoding = || unreadable(std::io::Error::new(std::io::ErrorKind::InvalidData, "save it as UTF-8"));
+    ImDocument::parse(crate::input::decoded(&bytes).ok_or_else(other_encoding)?).map_err(|why| LoadError::NotToml {
         path: path.into(),
         why: why.to_string(),
     })

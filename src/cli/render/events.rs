@@ -113,6 +113,15 @@ impl Event {
         }
     }
 
+    /// Only what needs the operator has one, so that rows stay short.
+    fn hint(&self) -> &str {
+        if self.tone() == Tone::Plain {
+            ""
+        } else {
+            &self.record.hint
+        }
+    }
+
     fn what(&self) -> String {
         if self.is_over() {
             format!("resolved: {}", self.record.message)
@@ -156,7 +165,7 @@ pub fn table(events: &[Event], style: Style) -> String {
             record.severity.clone(),
             event.who(),
             event.what(),
-            record.hint.clone(),
+            event.hint().to_owned(),
         ];
         table.row(event.tone(), cells.into());
     }
@@ -166,11 +175,9 @@ pub fn table(events: &[Event], style: Style) -> String {
 /// Formats one event of `--follow`. Its columns are not aligned, because later events are not known yet.
 #[must_use]
 pub fn line(event: &Event, style: Style) -> String {
-    let ReportedEvent {
-        at_ms, severity, hint, ..
-    } = &event.record;
+    let (ReportedEvent { at_ms, severity, .. }, hint) = (&event.record, event.hint());
     let text = format!("{}  {severity:7}  {}  {}", rfc3339(*at_ms), event.who(), event.what());
-    let hint = if event.is_over() || hint.is_empty() {
+    let hint = if hint.is_empty() {
         String::new()
     } else {
         format!("  (hint: {hint})")

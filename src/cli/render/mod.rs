@@ -63,6 +63,16 @@ pub fn ago(milliseconds: Option<u64>) -> String {
     }
 }
 
+/// A time in the largest unit that divides it.
+pub(crate) fn lasting(time: std::time::Duration) -> String {
+    let units = [(86_400, "day"), (3_600, "hour"), (60, "minute")];
+    let fitting = units
+        .into_iter()
+        .find(|(seconds, _)| time.as_secs().is_multiple_of(*seconds));
+    let (seconds, unit) = fitting.unwrap_or((1, "second"));
+    pilothouse_domain::text::counted(time.as_secs() / seconds, unit)
+}
+
 /// Returns `None` for 0 and empty texts, which are the unknown and absent values of `proto/admin.proto`.
 pub(crate) fn known<T: Default + PartialEq>(value: &T) -> Option<&T> {
     Some(value).filter(|value| **value != T::default())

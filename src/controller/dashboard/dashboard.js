@@ -1,7 +1,11 @@
 // The dashboard. Routers choose some of its texts, so data only ever becomes text nodes, never markup.
 
-const EVENTS_SHOWN = 100;
-const ROUTERS_PER_PAGE = 20;
+const EVENTS_KEPT = 1000;
+const EVENTS_SHOWN = 25;
+const ROUTERS_PER_PAGE = 12;
+const SEVERITIES = ["info", "warning", "error"];
+/** The fields whose values are in the URL. */
+const FILTERS = ["search", "state", "words", "severity"];
 /** A connection that is silent for this long is broken, even if the browser has not noticed. */
 const SILENT_MS = 8000;
 const REQUEST_MS = 15000;
@@ -12,16 +16,29 @@ const TONES = {
 };
 
 let session = {};
+let cluster = null;
 let fleet = null;
+/** The controller whose menu is open. */
+let menu = null;
+/** The routers whose rows are open. */
+let opened = new Set();
 let events = new Map();
 /** The router id after which each visited page begins. */
 let pages = [""];
 
 const $ = (id) => document.getElementById(id);
 const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
-const time = (ms) => new Date(ms).toLocaleString("sv");
+const time = (ms) => new Date(ms).toLocaleString("sv", { timeZoneName: "short" });
 const versionOf = (list) => `${list.version.epoch}.${list.version.index}`;
 const tag = (text, tone = TONES[text]) => h("span", `tag ${tone ?? ""}`, text);
+
+function ago(ms) {
+  const [size, unit] = [[864e5, "day"], [36e5, "hour"], [6e4, "minute"]].find(([size]) => ms >= 2 * size) ?? [1e3, "second"];
+  return `${count(Math.max(0, Math.floor(ms / size)), unit)} ago`;
+}
+
+const facts = (pairs) => pairs.flatMap(([name, value]) => [h("dt", "", name), h("dd", "", value)]);
+const button = (text, properties, classes = "") => Object.assign(h("button", classes, text), properties);
 
 function h(name, classes, ...children) {
   const element = document.createElement(name);
@@ -36,8 +53,18 @@ function show(parent, ...children) {
   wanted.forEach((node, place) => {
     const old = parent.childNodes[place];
     if (!old) parent.append(node);
-    else if (!old.cloneNode().isEqualNode(node.cloneNode())) old.replaceWith(node);
-    else if (!old.isEqualNode(node)) show(old, ...node.childNodes);
+    else if (old.nodeName !== node.nodeName || !node.attributes) old.isEqualNode(node) || old.replaceWith(node);
+    else {
+      for (const name of new Set([...old.getAttributeNames(), ...node.getAttributeNames()])) {
+        if (old.getAttribute(name) === node.getAttribute(name)) continue;
+        // The content policy forbids setting a style as an attribute.
+        if (name === "style") old.style.cssText = node.style.cssText;
+        else if (node.hasAttribute(name)) old.setAttribute(name, node.getAttribute(name));
+        else old.removeAttribute(name);
+      }
+      old.onclick = node.onclick;
+      show(old, ...node.childNodes);
+    }
   });
   while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
 }
@@ -62,37 +89,84 @@ function verdict(status, problems) {
   if (!status.leader) return ["fail", "This controller knows no leader. Routers keep their lists."];
   if (respondent !== "leader") return ["warn", "The leader does not respond. This may be outdated."];
   const spare = status.failure_tolerance;
-  const risk = spare ? `${count(spare, "voter")} may fail.` : "Writes stop if one more voter fails.";
-  return [spare && !problems.length ? "ok" : "warn", `Controller ${status.leader} leads. ${risk}`];
+  const risk = spare ? `The cluster survives the failure of ${count(spare, "voter")}.` : "Writes stop if one more voter fails.";
+  if (!problems.length) return [spare ? "ok" : "warn", `No problems. ${risk}`];
+  const needs = `${count(problems.length, "problem")} need${problems.length === 1 ? "s" : ""} attention.`;
+  return [problems[0][0] === "error" ? "fail" : "warn", `${needs} ${risk}`];
 }
 
-/** Each as severity, message and hint. */
+function figures({ members }, problems) {
+  const of = (state) => fleet?.by_state.find((group) => group.name === state)?.count ?? 0;
+  const up = members.filter((member) => member.state === "up").length;
+  const figure = (name, number, tone, text = number.toLocaleString("en")) =>
+    h("div", "", h("dt", "", name), h("dd", number ? tone : "", text));
+  return [
+    figure("controllers up", 1, up < members.length ? "fail" : "ok", `${up} of ${members.length}`),
+    figure("routers applied", of("current"), "ok"),
+    figure("behind", of("behind"), "warn"),
+    figure("failing", Math.max(of("refusing"), failing().reduce((most, group) => Math.max(most, group.count), 0)), "fail"),
+    figure("disconnected", of("disconnected"), "warn"),
+    figure("problems", problems.length, "fail"),
+  ];
+}
+
+const failing = () => fleet?.by_condition.filter(({ name }) => name === "output_stale") ?? [];
+
+/** Each as severity, message and hint; the errors first. */
 function problemsOf({ members }) {
   const reported = members.flatMap((member) => member.conditions.map((one) => ({ ...one, by: member.name })));
   const isReported = ({ id }) => reported.some((one) => one.code === "member_down" && one.subject === `controller ${id}`);
   const silent = members.filter((member) => TONES[member.state] === "fail" && !isReported(member));
   const some = (group, what) => `${count(group.count, "router")} ${what}, among them ${group.examples.join(", ")}`;
+  const groups = (by, ...names) => fleet?.[by].filter(({ name }) => !names.length || names.includes(name)) ?? [];
   const fallbacks = fleet?.by_source.filter(({ name }) => !["newest", "unknown"].includes(name)) ?? [];
   return [
     ...silent.map(({ name }) => ["error", `${name} does not respond`, "start it, or repair the network to it"]),
     ...reported.filter((one) => one.severity !== "info").map((one) => [one.severity, `${one.by}: ${one.message}`, one.hint]),
     ...(fleet?.by_refusal ?? []).map((group) => ["error", some(group, `refusing the list (${group.name})`), "pilothouse events --router ID"]),
     ...fallbacks.map((group) => ["warning", some(group, `on a fallback (${group.name})`), "pilothouse routers show ID --live"]),
-  ];
+    ...groups("by_condition").map((group) => [failing().includes(group) ? "error" : "warning", some(group, `with ${group.name}`), "pilothouse routers show ID"]),
+    ...groups("by_state", "behind", "disconnected").map((group) => ["warning", some(group, group.name), "pilothouse check --routers"]),
+    ...groups("by_certificate", "expired", "untrusted").map((group) => ["error", some(group, `whose certificate is ${group.name}`), "pilothouse routers show ID"]),
+    ...(fleet?.unreachable ?? []).filter((id) => members.some((one) => one.id === id && one.state === "up"))
+      .map((id) => ["warning", `controller ${id} did not report its routers`, "pilothouse check"]),
+  ].sort(([one], [other]) => SEVERITIES.indexOf(other) - SEVERITIES.indexOf(one));
 }
 
-function showCluster({ id, status, lists, problem }) {
+function showCluster(next = cluster) {
+  const { id, status, lists, problem } = (cluster = next);
   if (problem) return showVerdict("fail", problem.message);
   const problems = problemsOf(status);
   showVerdict(...verdict(status, problems));
+  show($("figures"), figures(status, problems));
   show($("problems"), problems.map(([severity, message, hint]) => h("li", "", tag(severity), message, h("p", "quiet", hint))));
   show($("session"), `cluster ${id?.slice(0, 8) ?? "unknown"} · through ${session.controller} · as ${session.caller}`);
-  show($("controllers"), status.members.map((member) => controller(member, status)));
-  const inForce = `${status.epoch}.${status.list_index}`;
-  const term = lists.find((list) => versionOf(list) === inForce)?.term;
-  const origin = ` is in force, from the committed log entry ${status.list_index - 1}${term ? ` of term ${term}` : ""}.`;
-  show($("list"), status.list_index ? [h("strong", "", `List ${inForce}`), origin] : "No list is known yet.");
-  show($("timeline"), lists.slice(0, 5).map(listEntry));
+  const zones = [...new Set(status.members.map((member) => member.zone))].sort();
+  show($("controllers"), zones.map((zone) => h("fieldset", "zone", zone && h("legend", "", `zone ${zone}`),
+    h("ul", "", status.members.filter((member) => member.zone === zone).map((member) => controller(member, status))))));
+  show($("list"), status.list_index ? h("strong", "", `List ${status.epoch}.${status.list_index}`) : "No list is known yet.");
+  show($("services"), facts(services(status.members)));
+  show($("spread"), chart(lists[0]));
+  show($("timeline"), lists.slice(0, 3).map(listEntry));
+}
+
+/** Each name with its addresses. */
+function services(members) {
+  const all = members.flatMap((member) => [{ name: "(controllers)", addresses: member.router }, ...member.services]
+    .flatMap(({ name, addresses }) => addresses.map((at) => [name, h("div", "", at, " ", member.drained && tag("drained"))])));
+  return [...new Set(all.map(([name]) => name))].sort().map((name) => [name, all.filter(([of]) => of === name).map(([, at]) => at)]);
+}
+
+function chart(list) {
+  const most = Math.max(0, ...(list?.spread ?? []).map(([, sessions]) => sessions));
+  const column = ([end_ms, sessions], place) => {
+    const bar = h("span", "");
+    bar.style.height = `${(3 * sessions) / most}rem`;
+    const end = place === list.spread.length - 1 ? "later" : end_ms < 1000 ? `${end_ms} ms` : `${end_ms / 1000} s`;
+    return h("div", "", sessions && sessions.toLocaleString("en"), bar, end);
+  };
+  if (!most) return [];
+  return [h("figcaption", "", `Sessions of this controller that acknowledged ${versionOf(list)} within`), h("div", "chart", list.spread.map(column))];
 }
 
 function listEntry(list) {
@@ -112,19 +186,25 @@ function controller(member, status) {
     part.style.flexGrow = group.count;
     return part;
   };
+  const isOpen = menu === member.id;
+  const toggle = () => {
+    menu = isOpen ? null : member.id;
+    showCluster();
+  };
   return h("li", leads ? "leader" : TONES[member.state] === "fail" ? "down" : "",
-    h("h3", "", member.name),
+    h("h3", "", member.name, session.token && button("Actions", { ariaLabel: `Actions for ${member.name}`, ariaExpanded: isOpen, onclick: toggle })),
+    isOpen && h("div", "menu", actions(member, leads)),
     h("p", "", tag(member.state), tag(leads ? "leader" : member.role), member.drained && tag("drained")),
-    h("p", "quiet", `id ${member.id} · version ${member.software_version || "unknown"}`, member.zone && ` · zone ${member.zone}`),
+    h("p", "quiet", `id ${member.id} · version ${member.software_version || "unknown"}`),
     h("p", "", replication(member, status)),
     h("div", "bar", groups.map(share)),
-    h("p", "", groups.length ? groups.map((group) => tag(`${count(group.count, "router")} with ${group.name}`, tone(group))) : "No routers"),
-    session.token && h("div", "controls", actions(member, leads)));
+    h("p", "", groups.length ? groups.map((group) => tag(`${count(group.count, "router")} with ${group.name}`, tone(group))) : "No routers"));
 }
 
 function replication(member, { leader, members, term }) {
   const others = members.filter((other) => other.id !== leader && other.state === "up").map((other) => other.id);
   if (member.id === leader) return `→ replicates to ${others.join(", ") || "no member"} in term ${term}`;
+  if (member.state !== "up" && member.last_contact_ms) return `Last contact ${ago(member.last_contact_ms)}`;
   if (member.state !== "up" || !leader) return "No known contact with a leader";
   const { received_bytes, total_bytes } = member.transfer ?? {};
   if (total_bytes) return `← snapshot from ${leader}: ${Math.floor((100 * received_bytes) / total_bytes)} %`;
@@ -136,18 +216,18 @@ function actions(member, leads) {
   const mayLead = votes && !leads && !member.drained && member.state === "up";
   const labels = [mayLead && "Transfer", member.drained ? "Undrain" : "Drain", votes ? "Demote" : "Promote", "Remove"];
   return labels.filter(Boolean).map((label) => {
-    const [button, action] = [h("button", "", label), label.toLowerCase()];
-    button.title = `pilothouse cluster ${action} ${action === "transfer" ? "--to " : ""}${member.id}`;
-    button.ariaLabel = `${label} ${action === "transfer" ? "leadership to " : ""}${member.name}`;
-    button.onclick = () => propose(button, { action, controller: member.id });
-    return button;
+    const action = label.toLowerCase();
+    const title = `pilothouse cluster ${action} ${action === "transfer" ? "--to " : ""}${member.id}`;
+    const ariaLabel = `${label} ${action === "transfer" ? "leadership to " : ""}${member.name}`;
+    const onclick = ({ target }) => propose(target, { action, controller: member.id });
+    return button(label, { title, ariaLabel, onclick }, ["demote", "remove"].includes(action) ? "danger" : "");
   });
 }
 
 /** The action that the dialog shows. A late response about another one must not change the dialog. */
 let proposed = null;
 
-function propose(button, action) {
+function propose({ ariaLabel, title, className }, action) {
   const send = (dry_run, done) => {
     $("confirm").disabled = true;
     show($("plan"), dry_run ? "Checking…" : "Working…");
@@ -157,8 +237,12 @@ function propose(button, action) {
       (problem) => proposed === action && show($("plan"), h("p", "fail", problem.message), h("p", "quiet", problem.hint)));
   };
   proposed = action;
-  show($("action-title"), button.ariaLabel);
-  show($("command"), button.title);
+  show($("action-title"), ariaLabel);
+  show($("command"), title);
+  $("confirm").className = className;
+  // The dialog returns the focus to the button of the menu.
+  document.querySelector("h3 [aria-expanded=true]")?.focus();
+  closeMenu();
   $("dialog").showModal();
   send(true, (plan) => {
     const [before, after] = [plan?.failure_tolerance_before, plan?.failure_tolerance_after];
@@ -171,15 +255,15 @@ function propose(button, action) {
 
 function showFleet({ routers, upgrade, problem }) {
   fleet = routers;
-  if (problem) return show($("states"), problem.message);
-  const gaps = routers.unreachable.length ? ` Controllers that did not report: ${routers.unreachable.join(", ")}.` : "";
+  if (problem) return show($("convergence-text"), problem.message);
+  if (cluster) showCluster();
+  const gaps = routers.unreachable.map((id) => ` Controller ${id} did not report.`).join("");
   show($("convergence-text"), `${routers.current.toLocaleString("en")} of ${count(routers.connected, "connected router")} hold ${routers.list}.${gaps}`);
   $("convergence").value = routers.current / (routers.connected || 1);
-  show($("states"), routers.by_state.map((group) => tag(`${group.count.toLocaleString("en")} ${group.name}`, TONES[group.name])));
   const next = upgrade.blockers.length ? `is blocked: ${upgrade.blockers.join("; ")}` : "is ready: pilothouse cluster upgrade finalize";
   show($("upgrade"), `Feature level ${upgrade.feature_level}. `, upgrade.target > upgrade.feature_level ? `Level ${upgrade.target} ${next}` : "Nothing to finalize.");
   // A page costs the cluster as much as a count, so it is only fetched again after a change.
-  const counted = JSON.stringify([routers.by_state, routers.by_controller, routers.by_software]);
+  const counted = JSON.stringify([routers.by_state, routers.by_controller, routers.by_software, routers.by_condition]);
   if (counted !== lastCounted) showRouters();
   lastCounted = counted;
 }
@@ -192,14 +276,39 @@ async function showRouters() {
   const { routers = [], more, message } = await api(query).catch((problem) => problem);
   if (query !== lastQuery) return;
   if (message) lastCounted = "";
-  const cells = (router) => [router.id, tag(stateOf(router)), router.held, router.controllers.join(", "), router.software_version];
-  show($("routers"), routers.map((router) => h("tr", "", cells(router).map((cell) => h("td", "", cell || "-")))));
+  const draw = () => show($("routers"), routers.flatMap((router) => rows(router, draw)));
+  draw();
   show($("page"), message ?? (routers.length ? `Page ${pages.length}` : "No router matches."));
   $("previous").disabled = pages.length === 1;
   $("next").disabled = !more;
   const shown = pages;
   $("previous").onclick = () => turnTo(shown.slice(0, -1));
   $("next").onclick = () => turnTo([...shown, routers.at(-1).id]);
+}
+
+function rows(router, draw) {
+  const isOpen = opened.has(router.id);
+  const onclick = () => {
+    opened[isOpen ? "delete" : "add"](router.id);
+    writeUrl();
+    // An open row shows the last contact, which must be fresh.
+    draw();
+    showRouters();
+  };
+  const id = button(router.id, { ariaExpanded: isOpen, onclick });
+  const cells = [id, tag(stateOf(router)), router.held, router.controllers.join(", "), router.software_version];
+  const row = h("tr", "", cells.map((cell) => h("td", "", cell || "-")));
+  if (!isOpen) return [row];
+  const { labels, conditions, certificate, applied, last_heard_ms } = router;
+  const all = (texts) => (texts.length ? texts.map((text) => h("div", "", text)) : "none");
+  const details = h("dl", "facts", facts([
+    ["labels", all(Object.entries(labels).sort().map((label) => label.join("=")))],
+    ["outputs", applied === null ? "use the held list" : `use ${applied ? `list ${applied}` : "no list yet"}`],
+    ["conditions", all(conditions.map(({ code, severity }) => [tag(severity), code]))],
+    ["certificate", certificate ? `${certificate.state}, ends ${time(certificate.not_after_s * 1000)}` : "unknown"],
+    ["last contact", last_heard_ms === null ? "no session" : time(Date.now() - last_heard_ms)],
+  ]));
+  return [row, h("tr", "", Object.assign(h("td", "", details), { colSpan: 5 }))];
 }
 
 function stateOf(router) {
@@ -214,13 +323,15 @@ function turnTo(visited) {
   showRouters();
 }
 
-function showEvents(page) {
+function showEvents(page = { events: [] }) {
   // Several controllers report the same event, and all of them repeat theirs after a reconnect.
   for (const { source, instance, told } of page.events) {
     if (told) events.set(`${source} ${instance} ${told.number}`, { ...told, source });
   }
-  events = new Map([...events].sort(([, a], [, b]) => b.at_ms - a.at_ms).slice(0, EVENTS_SHOWN));
-  show($("events"), [...events.values()].map(({ phase, severity, message, hint, source, at_ms }) => h("li", "",
+  events = new Map([...events].sort(([, a], [, b]) => b.at_ms - a.at_ms).slice(0, EVENTS_KEPT));
+  const [words, least] = [$("words").value.trim().toLowerCase(), SEVERITIES.indexOf($("severity").value)];
+  const matches = (one) => SEVERITIES.indexOf(one.severity) >= least && `${one.source} ${one.code} ${one.message}`.toLowerCase().includes(words);
+  show($("events"), [...events.values()].filter(matches).slice(0, EVENTS_SHOWN).map(({ phase, severity, message, hint, source, at_ms }) => h("li", "",
     phase === "over" ? tag("resolved", "ok") : tag(severity), message,
     h("p", "quiet", `${time(at_ms)} · ${source}`, phase !== "over" && severity !== "info" && ` · ${hint}`))));
 }
@@ -242,11 +353,39 @@ function follow() {
   }).finally(() => live.close());
 }
 
+function closeMenu() {
+  if (menu === null) return;
+  menu = null;
+  showCluster();
+}
+
+function writeUrl() {
+  const filled = FILTERS.map((id) => [id, $(id).value]).filter(([, value]) => value);
+  history.replaceState(null, "", `#${new URLSearchParams([...filled, ...[...opened].map((id) => ["open", id])])}`);
+}
+
+function readUrl() {
+  const given = new URLSearchParams(location.hash.slice(1));
+  for (const id of FILTERS) $(id).value = given.get(id) ?? "";
+  opened = new Set(given.getAll("open"));
+}
+
 let typing = null;
-$("search").oninput = $("state").onchange = () => {
+function filter() {
+  writeUrl();
+  showEvents();
   clearTimeout(typing);
   typing = setTimeout(turnTo, 200, [""]);
+}
+
+readUrl();
+for (const id of FILTERS) $(id).oninput = filter;
+onhashchange = () => {
+  readUrl();
+  filter();
 };
+onkeydown = ({ key }) => key === "Escape" && closeMenu();
+onclick = ({ target }) => target.closest("h3 button, .menu") || closeMenu();
 $("cancel").onclick = () => $("dialog").close();
 
 for (;;) {

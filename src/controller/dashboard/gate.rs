@@ -85,8 +85,8 @@ impl Gate {
         {
             return Err(forbidden(
                 "wrong_origin",
-                "a page of another site sent this request",
-                "use the dashboard itself",
+                &format!("a page of another site sent this request: its Origin is not {host}"),
+                "use the dashboard itself; a reverse proxy must pass the Host header unchanged, with its port",
             ));
         }
         let acts = !request.method().is_safe();

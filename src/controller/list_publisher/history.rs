@@ -11,6 +11,8 @@ use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::since_1970;
 
 const LISTS_KEPT_MAX: usize = 12;
+/// The upper ends of the steps in which acknowledgements are counted.
+const SPREAD_STEPS_MS: [u64; 7] = [10, 30, 100, 300, 1_000, 3_000, u64::MAX];
 
 /// A list, as the HTTP API shows it.
 #[derive(Debug, Clone, Serialize)]
@@ -24,6 +26,8 @@ pub(crate) struct CommittedList {
     at_ms: u64,
     /// Time from then to the last acknowledgement so far.
     pub(crate) converged_ms: Option<u64>,
+    /// For each step, its end and the acknowledgements within it.
+    spread: [(u64, u32); SPREAD_STEPS_MS.len()],
     #[serde(skip)]
     pub(crate) at: Instant,
 }
@@ -44,6 +48,7 @@ impl History {
             voters: list.voters(),
             at_ms: millis(since_1970()),
             converged_ms: None,
+            spread: SPREAD_STEPS_MS.map(|end_ms| (end_ms, 0)),
             at: Instant::now(),
         });
         self.0.truncate(LISTS_KEPT_MAX);
@@ -57,6 +62,8 @@ impl History {
             .find(|list| list.version == version && opened < list.at)?;
         let took = list.at.elapsed();
         list.converged_ms = Some(millis(took));
+        let (_, count) = list.spread.iter_mut().find(|(end_ms, _)| millis(took) <= *end_ms)?;
+        *count = count.saturating_add(1);
         Some(took)
     }
 }

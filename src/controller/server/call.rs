@@ -8,16 +8,17 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use prost::Message;
+use tokio::time::Instant;
 use tonic::codec::Codec as _;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataValue};
 use tonic::service::Routes;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 use tower::Service as _;
 
-use super::streams::{Replies, RequestBody, copy};
+use super::streams::{Replies, RequestBody, copy, too_late};
 use super::{ANSWER_WITHIN, ConnectionContext};
 use crate::call_limits::PendingCall;
 use pilothouse_domain::access::Caller;
@@ -36,7 +37,8 @@ struct Responder {
     response: SendResponse<Bytes>,
     /// `None` once the call has been counted as cancelled.
     counted: Option<PendingCall>,
-    within: Duration,
+    /// When the client stops waiting.
+    deadline: Option<Instant>,
 }
 
 impl Call {
@@ -49,11 +51,25 @@ impl Call {
             responder: Responder {
                 response,
                 counted: Some(context.limits.begin()),
-                within: client_timeout(request.headers()).map_or(ANSWER_WITHIN, |asked| asked.min(ANSWER_WITHIN)),
+                deadline: client_timeout(request.headers()).and_then(|asked| Instant::now().checked_add(asked)),
             },
             request: request.map(RequestBody),
             caller: context.caller.clone(),
         }
+    }
+
+    /// Answers anything but gRPC with an HTTP error, because gRPC's own errors have the status 200.
+    pub(super) fn only_grpc(self) -> Option<Self> {
+        let kind = self.request.headers().get(CONTENT_TYPE);
+        if self.request.method() == Method::POST
+            && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+        {
+            return Some(self);
+        }
+        let mut head = Response::new(());
+        *head.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+        self.responder.begin(head, true);
+        None
     }
 
     pub(crate) fn path(&self) -> &str {
@@ -115,12 +131,17 @@ impl Call {
         });
         match self.responder.wait_for(answer).await {
             Some(Ok(response)) => {
-                let (head, body) = response.into_parts();
-                let end_of_stream = body.is_end_stream();
+                let (mut head, body) = response.into_parts();
+                if let Some(error) =
+                    Status::from_header_map(&head.headers).filter(|error| error.code() == Code::OutOfRange)
+                {
+                    _ = as_specified(error).add_header(&mut head.headers);
+                }
+                let (end_of_stream, deadline) = (body.is_end_stream(), self.responder.deadline);
                 let stream = self.responder.begin(Response::from_parts(head, ()), end_of_stream);
                 if let Some(stream) = stream.filter(|_| !end_of_stream) {
                     // If it fails, dropping the stream resets it.
-                    let _ = copy(body, stream).await;
+                    let _ = copy(body, stream, deadline).await;
                 }
             }
             Some(Err(late)) => self.responder.refuse(late),
@@ -135,15 +156,17 @@ impl Responder {
         &mut self,
         answer: Pin<&mut impl Future<Output = Result<T, Status>>>,
     ) -> Option<Result<T, Status>> {
+        let latest = Instant::now() + ANSWER_WITHIN;
+        let deadline = self.deadline.map_or(latest, |asked| asked.min(latest));
         let late = |_| {
             // Otherwise a tiny timeout would abandon work as a reset does, but without its limit.
             self.counted = None;
-            Err(Status::cancelled(tonic::TimeoutExpired(()).to_string()))
+            Err(too_late())
         };
         tokio::select! {
             biased;
             _ = poll_fn(|cx| self.response.poll_reset(cx)) => None,
-            answer = tokio::time::timeout(self.within, answer) => Some(answer.unwrap_or_else(late)),
+            answer = tokio::time::timeout_at(deadline, answer) => Some(answer.unwrap_or_else(late)),
         }
     }
 
@@ -151,7 +174,8 @@ impl Responder {
         let mut head = Response::new(());
         head.headers_mut().reserve(1);
         head.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
-        self.begin(head, false).map(Replies::new)
+        let deadline = self.deadline;
+        self.begin(head, false).map(|stream| Replies::new(stream, deadline))
     }
 
     fn refuse(self, error: Status) {
@@ -191,12 +215,23 @@ fn messages<M: RequestMessage>(request: Request<RequestBody>, bytes_max: usize) 
     ))
 }
 
+/// tonic has another code than gRPC for a message that is too large.
+fn as_specified(error: Status) -> Status {
+    match error.code() {
+        Code::OutOfRange => Status::resource_exhausted(error.message()),
+        _ => error,
+    }
+}
+
 /// Waits for the end of the request too, so that the response need not reset the stream.
 async fn only_message<M: RequestMessage>(request: Request<RequestBody>, bytes_max: usize) -> Result<M, Status> {
     let mut messages = messages(request, bytes_max)?;
-    match (messages.message().await?, messages.message().await?) {
+    match (
+        messages.message().await.map_err(as_specified)?,
+        messages.message().await?,
+    ) {
         (Some(message), None) => Ok(message),
-        _ => Err(Status::internal("this call takes exactly one message")),
+        _ => Err(Status::unimplemented("this call takes exactly one message")),
     }
 }
 

@@ -48,7 +48,9 @@ pub(super) async fn serve(io: Box<dyn ByteStream>, context: ConnectionContext, h
         }
         loop {
             match connection.poll_accept(cx)? {
-                Poll::Ready(Some((request, response))) => handler(Call::new(request, response, &context)),
+                Poll::Ready(Some((request, response))) => {
+                    _ = Call::new(request, response, &context).only_grpc().map(&*handler)
+                }
                 Poll::Ready(None) => return Poll::Ready(Ok::<_, h2::Error>(())),
                 Poll::Pending if keepalive.has_expired(cx) => connection.abrupt_shutdown(Reason::NO_ERROR),
                 Poll::Pending => return Poll::Pending,

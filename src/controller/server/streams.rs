@@ -10,6 +10,7 @@ use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue};
 use hyper::body::{Body, Frame};
 use prost::Message;
+use tokio::time::Instant;
 use tonic::Status;
 
 /// A flag for compression and a length precede each message ("gRPC over HTTP2").
@@ -49,11 +50,16 @@ impl Body for RequestBody {
 pub(crate) struct Replies {
     stream: SendStream<Bytes>,
     error: Option<Status>,
+    deadline: Option<Instant>,
 }
 
 impl Replies {
-    pub(super) const fn new(stream: SendStream<Bytes>) -> Self {
-        Self { stream, error: None }
+    pub(super) const fn new(stream: SendStream<Bytes>, deadline: Option<Instant>) -> Self {
+        Self {
+            stream,
+            error: None,
+            deadline,
+        }
     }
 
     /// Sends a message as soon as the client's window has room. So at most one waits in this process beyond that window.
@@ -86,9 +92,12 @@ impl Replies {
         self.error = Some(error);
     }
 
-    /// Returns when the client has cancelled the call, or its connection has ended.
+    /// Returns when the client has cancelled the call, its deadline has passed, or its connection has ended.
     pub(crate) async fn cancelled(&mut self) {
-        let _ = poll_fn(|cx| self.stream.poll_reset(cx)).await;
+        tokio::select! {
+            _ = poll_fn(|cx| self.stream.poll_reset(cx)) => {}
+            () = passes(self.deadline) => self.error = Some(too_late()),
+        }
     }
 }
 
@@ -102,6 +111,18 @@ impl Drop for Replies {
         }
         // It fails if the client is gone.
         let _ = self.stream.send_trailers(trailers);
+    }
+}
+
+pub(super) fn too_late() -> Status {
+    Status::deadline_exceeded("the deadline of the call has passed")
+}
+
+async fn passes(deadline: Option<Instant>) {
+    match deadline {
+        // Boxed, so that a session does not reserve the memory of this timer.
+        Some(deadline) => Box::pin(tokio::time::sleep_until(deadline)).await,
+        None => std::future::pending().await,
     }
 }
 
@@ -124,13 +145,25 @@ async fn until_room(stream: &mut SendStream<Bytes>) -> Result<(), StreamEnded> {
 }
 
 /// Sends the response of a generated service, as fast as the client reads it.
-pub(super) async fn copy(mut body: tonic::body::Body, mut stream: SendStream<Bytes>) -> Result<(), StreamEnded> {
+pub(super) async fn copy(
+    mut body: tonic::body::Body,
+    mut stream: SendStream<Bytes>,
+    deadline: Option<Instant>,
+) -> Result<(), StreamEnded> {
     loop {
         let next = poll_fn(|cx| match stream.poll_reset(cx) {
             Poll::Ready(_) => Poll::Ready(Some(Err(StreamEnded))),
             Poll::Pending => Pin::new(&mut body).poll_frame(cx).map_err(|_| StreamEnded),
         });
-        match next.await.transpose()?.map(Frame::into_data) {
+        let next = tokio::select! {
+            next = next => next,
+            () = passes(deadline) => {
+                let mut trailers = HeaderMap::new();
+                _ = too_late().add_header(&mut trailers);
+                Some(Ok(Frame::trailers(trailers)))
+            }
+        };
+        match next.transpose()?.map(Frame::into_data) {
             Some(Ok(data)) => {
                 until_room(&mut stream).await?;
                 stream.send_data(data, false)?;

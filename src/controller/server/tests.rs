@@ -97,7 +97,9 @@ async fn client(io: DuplexStream) -> SendRequest<Bytes> {
 }
 
 async fn call(client: &mut SendRequest<Bytes>, encoding: &str, body: &[u8]) -> Response<h2::RecvStream> {
-    let request = Request::post("http://test/call").header("grpc-encoding", encoding);
+    let request = Request::post("http://test/call")
+        .header("grpc-encoding", encoding)
+        .header("content-type", "application/grpc");
     let (response, mut stream) = client.send_request(request.body(()).unwrap(), false).unwrap();
     stream.send_data(Bytes::copy_from_slice(body), true).unwrap();
     response.await.unwrap()
@@ -151,10 +153,10 @@ async fn rejects_compressed_missing_extra_or_oversized_messages() {
     let mut client = client(connect(echo).0).await;
     let cases = [
         ("gzip", EMPTY_MESSAGE, Code::Unimplemented),
-        ("identity", &[], Code::Internal),
-        ("identity", &[0; 10], Code::Internal),
+        ("identity", &[], Code::Unimplemented),
+        ("identity", &[0; 10], Code::Unimplemented),
         ("identity", &[0, 0, 0, 0, 2, 8], Code::Internal),
-        ("identity", &[0, 255, 0, 0, 0], Code::OutOfRange),
+        ("identity", &[0, 255, 0, 0, 0], Code::ResourceExhausted),
     ];
     for (encoding, body, expected) in cases {
         assert_eq!(
@@ -166,13 +168,41 @@ async fn rejects_compressed_missing_extra_or_oversized_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn answers_other_protocols_with_an_http_error() {
+    let mut client = client(connect(echo).0).await;
+    for (method, kind) in [("GET", "application/grpc"), ("POST", "text/plain")] {
+        let request = Request::builder()
+            .method(method)
+            .uri("http://test/readyz")
+            .header("content-type", kind);
+        let (response, _) = client.send_request(request.body(()).unwrap(), true).unwrap();
+        assert_eq!(response.await.unwrap().status(), 415);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_ends_at_the_deadline_of_its_client() {
+    let watch = async |call: Call| {
+        let admit = async |_, _: WatchRequest| Ok(());
+        call.server_streaming(0, admit).await.unwrap().1.cancelled().await;
+    };
+    let mut client = client(connect(watch).0).await;
+    let request = Request::post("http://test/call").header("content-type", "application/grpc");
+    let (response, mut stream) = client
+        .send_request(request.header("grpc-timeout", "5S").body(()).unwrap(), false)
+        .unwrap();
+    stream.send_data(Bytes::from_static(EMPTY_MESSAGE), true).unwrap();
+    assert_eq!(code(response.await.unwrap()).await, Code::DeadlineExceeded);
+}
+
+#[tokio::test(start_paused = true)]
 async fn call_without_an_answer_ends_at_its_deadline_and_counts_as_cancelled() {
     let never = |_, _: WatchRequest| std::future::pending::<Result<(), _>>();
     let (io, served) = connect(move |call| call.unary(0, never));
     let mut client = client(io).await;
     for _ in 0..2 * CANCELLED_CALLS.burst {
         let (began, response) = (Instant::now(), call(&mut client, "identity", EMPTY_MESSAGE).await);
-        assert_eq!(code(response).await, Code::Cancelled);
+        assert_eq!(code(response).await, Code::DeadlineExceeded);
         assert_eq!(began.elapsed().as_secs(), ANSWER_WITHIN.as_secs());
     }
     assert!(served.exceeded_limits.is_cancelled());

@@ -46,10 +46,12 @@ use super::LogThrottle;
 // Also their paths in version 0.2.
 #[doc(hidden)]
 pub use super::config::{AlertsConfig, AlertsFile};
-use super::events::{EventRecord, Events, NumberedEvent, Phase, since_1970};
+use super::events::{Event, EventRecord, Events, Kind, NumberedEvent, Phase, Subject, since_1970};
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_domain::timing::millis;
 
+/// Failed posts in a row that are no condition yet: a webhook may restart.
+const FAILURES_TOLERATED: u32 = 3;
 /// Delay between attempts while the webhook fails. It may be down for hours.
 const RETRY: Backoff = Backoff {
     base: Duration::from_secs(1),
@@ -100,11 +102,13 @@ impl AlertSender {
                     match webhook.send(&batch).await {
                         Ok(()) => {
                             attempt = 0;
+                            let to = Subject::Address(self.config.to.to_string());
+                            self.events.resolve(Kind::AlertsUndelivered, &to);
                             self.metrics.posted(batch.len());
                             outbox.acked(&batch, elapsed_ms());
                         }
                         Err(failure) => {
-                            self.failed(&failure, &throttle);
+                            self.failed(&failure, attempt, &throttle);
                             outbox.failed(&batch, elapsed_ms(), matches!(failure, PostError::Rejected { .. }));
                             not_before = Instant::now() + retry::delay(RETRY, attempt, (self.random)());
                             attempt = attempt.saturating_add(1);
@@ -147,8 +151,11 @@ impl AlertSender {
         }
         // The conditions of this process come first, so that those of routers cannot displace them.
         let lasting = self.events.active_conditions();
+        // Once this webhook responds, its own failure is over.
+        let to = Subject::Address(self.config.to.to_string());
         let lasting = lasting
             .iter()
+            .filter(|one| one.event.kind() != Kind::AlertsUndelivered || one.event.subject() != to)
             .map(own)
             .chain(theirs)
             .filter_map(|record| self.alert(&record));
@@ -167,7 +174,11 @@ impl AlertSender {
         alert(record, &self.reporter, &self.config)
     }
 
-    fn failed(&self, failure: &PostError, throttle: &LogThrottle) {
+    fn failed(&self, failure: &PostError, attempt: u32, throttle: &LogThrottle) {
+        if attempt >= FAILURES_TOLERATED {
+            let (to, message) = (self.config.to.to_string(), failure.to_string());
+            self.events.raise(Event::AlertsUndelivered { to, message });
+        }
         self.metrics.failed(failure.code());
         if throttle.allow() {
             tracing::warn!(url = %self.config.to, reason = failure.code(), "cannot post alerts, will retry: {failure}");

@@ -227,6 +227,33 @@ async fn a_webhook_that_hangs_blocks_no_events_and_gets_them_later() {
 }
 
 #[tokio::test]
+async fn undelivered_alerts_are_a_condition_until_one_arrives() {
+    tokio::time::pause();
+    let webhook = Webhook::with(Behaviour::Down);
+    let sender = RunningSender::at(&webhook, |_| {});
+    sender.events.raise(set_aside("a"));
+    let mut changes = sender.events.newest();
+    let is_raised = || {
+        sender
+            .events
+            .active_conditions()
+            .iter()
+            .any(|one| one.event.code() == "alerts_undelivered")
+    };
+    let mut becomes = async |wanted| {
+        let changed = changes.wait_for(|_| is_raised() == wanted);
+        tokio::time::timeout(Duration::from_secs(600), changed)
+            .await
+            .unwrap()
+            .map(drop)
+            .unwrap();
+    };
+    becomes(true).await;
+    webhook.becomes(Behaviour::Answers("200 OK"));
+    becomes(false).await;
+}
+
+#[tokio::test]
 async fn retries_unless_the_webhook_rejects_the_alert() {
     let webhook = Webhook::with(Behaviour::Down);
     let sender = RunningSender::at(&webhook, |_| ());

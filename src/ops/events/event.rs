@@ -166,9 +166,8 @@ pub enum Event {
     #[strum(message = "see which routers hold another list: `pilothouse routers list`")]
     ListPublished {
         version: ListVersion,
-        /// Number of connected routers.
+        /// Number of sessions, of which a router has several, and below of those without an acknowledgement.
         routers: u64,
-        /// Number of connected routers that have not acknowledged the list.
         behind: u64,
     },
 
@@ -487,7 +486,6 @@ pub enum Event {
     /// The list does not follow the controllers' `[services]`.
     #[error("the configured services are not published: {message}")]
     ServicesHeldBack { message: String, hint: &'static str },
-    /// The list of a router lacks services without retiring them.
     #[error("the list lacks services, whose last addresses stay in use: {services}")]
     ServicesKept { services: String },
     #[error("the clock of this host differs from the controllers' by {by_s:+} s; certificates are judged by theirs")]
@@ -496,4 +494,6 @@ pub enum Event {
     RouterCertificatesEnd { routers: usize, examples: String },
     #[error("two hosts run as router {router}, so the one that started first gets no session")]
     RouterTwice { router: String },
+    #[error("alerts do not reach {to}: {message}")]
+    AlertsUndelivered { to: String, message: String },
 }

@@ -21,11 +21,11 @@ pub(super) fn led_before(controller: Option<ControllerId>) -> String {
 pub(super) fn acknowledged(routers: u64, behind: u64) -> String {
     match (routers, behind) {
         (0, _) => "; no router is connected".to_owned(),
-        (1, 0) => ", and acknowledged by the one connected router".to_owned(),
-        (_, 0) => format!(", and acknowledged by all {routers} connected routers"),
+        (1, 0) => ", and acknowledged on the one router session".to_owned(),
+        (_, 0) => format!(", and acknowledged on all {routers} router sessions"),
         _ => format!(
-            "; it is not acknowledged by {behind} of {}",
-            counted(routers, "connected router")
+            "; it is not acknowledged on {behind} of {}",
+            counted(routers, "router session")
         ),
     }
 }

@@ -54,7 +54,8 @@ impl Kind {
 
     /// Whether its values change with every check, so that only another severity is news.
     pub(super) fn is_measured(self) -> bool {
-        (Self::DiskSlow..=Self::LeaderUnsteady).contains(&self) || self == Self::ClockWrong
+        (Self::DiskSlow..=Self::LeaderUnsteady).contains(&self)
+            || matches!(self, Self::ClockWrong | Self::AlertsUndelivered)
     }
 }
 
@@ -138,7 +139,7 @@ impl Event {
             Self::LimitNear { what, .. } => Subject::Limit(what),
             Self::FileSetAside { path, .. } => Subject::File(path.clone()),
             Self::CertificateExpires { certificate, .. } => Subject::Certificate((*certificate).to_owned()),
-            Self::NotListening { at, .. } => Subject::Address(at.clone()),
+            Self::NotListening { at, .. } | Self::AlertsUndelivered { to: at, .. } => Subject::Address(at.clone()),
             // The router name of a request with an unknown token is worth nothing.
             Self::EnrolmentRefused {
                 reason: UNKNOWN_TOKEN, ..
@@ -206,6 +207,7 @@ impl Event {
             Self::ServicesKept { .. } => {
                 "add them to [services] of a controller, or end them with `pilothouse cluster services retire NAME`"
             }
+            Self::AlertsUndelivered { .. } => "check alerts.url, and the way there: alerts use no HTTP proxy",
             Self::RouterTwice { .. } => "a disk was cloned: delete the router's files on one host, and enroll it again",
             Self::ClockWrong { .. } => "set the clock, and turn on NTP: other programs on this host may depend on it",
             Self::RouterCertificatesEnd { .. } => {
@@ -257,7 +259,7 @@ impl Event {
             StateDiffers { controller, index },
             UpgradeBlocked { level },
             CertificateExpires { certificate, within, over },
-            NotListening { at },
+            NotListening { at }, AlertsUndelivered { to },
             NotRenewed { urgent },
             OutputStale { output },
             ClusterWentBack { leader },

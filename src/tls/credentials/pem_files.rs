@@ -47,14 +47,18 @@ pub enum CredentialsError {
 }
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, CredentialsError> {
+    read_up_to(path, FILE_BYTES_MAX)
+}
+
+fn read_up_to(path: &Path, bytes_max: u64) -> Result<Vec<u8>, CredentialsError> {
     let failed = |source| CredentialsError::Read {
         path: path.to_path_buf(),
         source,
     };
     let mut file = open_regular(path).map_err(failed)?;
     let length = file.metadata().map_err(failed)?.len();
-    if length > FILE_BYTES_MAX {
-        let reason = format!("has {length} bytes, the limit is {FILE_BYTES_MAX}: is it the right file?");
+    if length > bytes_max {
+        let reason = format!("has {length} bytes, the limit is {bytes_max}: is it the right file?");
         return Err(CredentialsError::Content {
             path: path.to_path_buf(),
             reason,
@@ -89,7 +93,14 @@ const fn is_open(mode: u32, owner: u32, own: u32) -> bool {
 }
 
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    let bytes = read(path)?;
+    certificates_up_to(path, FILE_BYTES_MAX)
+}
+
+pub(crate) fn certificates_up_to(
+    path: &Path,
+    bytes_max: u64,
+) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
+    let bytes = read_up_to(path, bytes_max)?;
     let content = |reason: String| CredentialsError::Content {
         path: path.to_path_buf(),
         reason,

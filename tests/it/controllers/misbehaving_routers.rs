@@ -163,7 +163,7 @@ async fn oversized_message_ends_only_its_stream() {
     other.adopt().await;
     let mut heavy = registration("edge-3", 1, 1);
     heavy.software_version = "x".repeat(300 * 1024);
-    assert_eq!(register(port, heavy).await.unwrap_err().code(), Code::OutOfRange);
+    assert_eq!(register(port, heavy).await.unwrap_err().code(), Code::ResourceExhausted);
     register(port, registration("edge-3", 1, 1)).await.unwrap();
 }
 

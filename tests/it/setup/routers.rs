@@ -40,9 +40,15 @@ async fn enrolment_writes_what_the_router_is_for() {
         &site.at("log"),
     );
     site.shows("status --config edge/router.toml", "api").await;
-    site.shows("routers list -l rack=7", "edge-1").await;
+    site.shows("routers list -l rack==7,site!=south", "edge-1").await;
+    site.run("routers ban -l rack=7,site=south --yes")
+        .await
+        .is(1, "none was banned");
     site.shows("config show --config edge/router.toml", "north").await;
     assert!(site.at("list.json").exists());
+    site.run("routers ban -l rack=7,!site --yes")
+        .await
+        .is(0, "1 router banned");
 }
 
 #[tokio::test]

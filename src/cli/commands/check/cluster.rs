@@ -15,6 +15,7 @@ use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::text::counted;
 use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{MemberStatus, RouterGroup, RouterSummary, StatusResponse, UpgradeResponse};
+use pilothouse_proto::router::ReportedEvent;
 use pilothouse_tls::{Expiry, Validity};
 
 const DAY_S: i64 = 24 * 60 * 60;
@@ -28,10 +29,20 @@ pub(super) fn controllers(
 ) -> Findings {
     let mut findings = Findings::default();
     replication(status, &mut findings);
-    builds(upgrade, &mut findings);
-    hosts(members, operator, now_s, &mut findings);
+    // A member that is down is one finding, whatever else follows from it.
+    let down: Vec<_> = status.members.iter().filter(|member| is_down(member)).collect();
+    builds(upgrade, &down, &mut findings);
+    hosts(members, &down, operator, now_s, &mut findings);
     for member in &status.members {
-        for one in member.conditions.iter().filter(|one| one.severity != "info") {
+        let is_known = |one: &ReportedEvent| {
+            one.code == Kind::MemberDown.as_str()
+                && down.iter().any(|down| one.subject == format!("controller {}", down.id))
+        };
+        for one in member
+            .conditions
+            .iter()
+            .filter(|one| one.severity != "info" && !is_known(one))
+        {
             findings.push(
                 grade(one.severity == "error", true),
                 &one.code,
@@ -41,6 +52,10 @@ pub(super) fn controllers(
         }
     }
     findings
+}
+
+fn is_down(member: &MemberStatus) -> bool {
+    ["down", "unreachable"].contains(&member.state.as_str())
 }
 
 fn replication(status: &StatusResponse, findings: &mut Findings) {
@@ -65,9 +80,7 @@ fn replication(status: &StatusResponse, findings: &mut Findings) {
             .map(|member| format!("{} {what}", member.name))
             .collect::<Vec<_>>()
     };
-    let down = those("does not respond", |member| {
-        ["down", "unreachable"].contains(&member.state.as_str())
-    });
+    let down = those("does not respond", is_down);
     findings.expect_none(
         "members",
         "all members respond",
@@ -105,12 +118,14 @@ fn replication(status: &StatusResponse, findings: &mut Findings) {
     }
 }
 
-fn builds(upgrade: &UpgradeResponse, findings: &mut Findings) {
+fn builds(upgrade: &UpgradeResponse, down: &[&MemberStatus], findings: &mut Findings) {
     let with = |state: &str| {
         upgrade
             .builds
             .iter()
-            .filter(|build| build.state == state)
+            .filter(|build| {
+                build.state == state && (state == "differs" || down.iter().all(|one| one.name != build.name))
+            })
             .map(|build| &build.name)
             .collect::<Vec<_>>()
     };
@@ -118,7 +133,7 @@ fn builds(upgrade: &UpgradeResponse, findings: &mut Findings) {
     let finding = match (differ.is_empty(), unknown.is_empty()) {
         (false, _) => format!("the state differs on {}", listed(&differ)),
         (true, false) => format!("the state was not compared with {}", listed(&unknown)),
-        (true, true) => "all members have the same state".to_owned(),
+        (true, true) => "the members that are up have the same state".to_owned(),
     };
     findings.push(
         grade(!differ.is_empty(), !unknown.is_empty()),
@@ -146,7 +161,13 @@ fn builds(upgrade: &UpgradeResponse, findings: &mut Findings) {
     );
 }
 
-fn hosts(members: &[InspectionResult], operator: Option<Validity>, now_s: i64, findings: &mut Findings) {
+fn hosts(
+    members: &[InspectionResult],
+    down: &[&MemberStatus],
+    operator: Option<Validity>,
+    now_s: i64,
+    findings: &mut Findings,
+) {
     let responded = || members.iter().flat_map(|(_, own)| own);
     let certificates = responded().flat_map(|own| {
         own.certificates
@@ -171,11 +192,19 @@ fn hosts(members: &[InspectionResult], operator: Option<Validity>, now_s: i64, f
             "renew it: `pilothouse pki rotate`",
         );
     }
-    let silent = members.iter().filter_map(|(_, own)| own.clone().err());
+    let is_up = |whom: &String| down.iter().all(|one| *whom != format!("controller-{}", one.id));
+    let silent = members
+        .iter()
+        .filter(|(whom, _)| is_up(whom))
+        .filter_map(|(_, own)| own.clone().err());
+    let addresses = down
+        .iter()
+        .flat_map(|one| one.peer.iter().chain(&one.router).chain(&one.admin));
+    let is_of_down = |name: &str| addresses.clone().any(|at| name.split(' ').any(|word| word == at));
     let blocked = responded().flat_map(|own| {
         own.addresses
             .iter()
-            .filter(|at| !at.failure.is_empty())
+            .filter(|at| !at.failure.is_empty() && !is_of_down(&at.name))
             .map(|at| format!("{} does not reach the {}: {}", own.name, at.name, at.failure))
     });
     let hint = "check the process, the firewall and `pilothouse cluster members`";

@@ -51,7 +51,7 @@ fn read(path: &Path) -> Result<InvitationFile, Failure> {
     File::open(path)?
         .take(INVITATION_CHARS_MAX as u64)
         .read_to_end(&mut bytes)?;
-    String::from_utf8_lossy(&bytes)
+    crate::input::word(&bytes)
         .parse()
         .map_err(|why| Failure::new(format!("it {why}")))
 }

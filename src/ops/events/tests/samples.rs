@@ -226,6 +226,10 @@ fn other_findings() -> Vec<Event> {
         Event::RouterTwice {
             router: "edge-1".into(),
         },
+        Event::AlertsUndelivered {
+            to: "http://am:9093".into(),
+            message: "connection refused".into(),
+        },
         Event::ClockWrong { by_s: -86_400 },
         Event::RouterCertificatesEnd {
             routers: 2,

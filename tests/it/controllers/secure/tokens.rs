@@ -44,7 +44,7 @@ async fn a_shared_token_enrols_new_routers_until_it_is_revoked() {
     cluster
         .run(0, &format!("token revoke {id}"))
         .await
-        .is(0, "ban them:\nedge-1\nedge-2\n");
+        .is(0, "remove them:\nedge-1\nedge-2\n");
     Host::new()
         .enroll(&token, &["--id", "edge-3"])
         .await

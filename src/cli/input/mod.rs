@@ -1,0 +1,94 @@
+//! Input as people type and save it. Pure.
+
+pub(crate) mod selector;
+
+use std::time::Duration;
+
+use pilothouse_domain::endpoint::Endpoint;
+
+/// The text of a file in UTF-8, or in the UTF-16 that PowerShell writes; `None` if it is neither.
+pub(crate) fn decoded(bytes: &[u8]) -> Option<String> {
+    let wide = |unit: fn([u8; 2]) -> u16, rest: &[u8]| {
+        let units: Vec<_> = rest.as_chunks().0.iter().copied().map(unit).collect();
+        String::from_utf16(&units).ok()
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => wide(u16::from_le_bytes, rest),
+        [0xfe, 0xff, rest @ ..] => wide(u16::from_be_bytes, rest),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+    }
+}
+
+/// A token or an invitation, without the quotes of `echo` and `jq`, and the line breaks of mail.
+pub(crate) fn word(bytes: &[u8]) -> String {
+    let text = decoded(bytes).unwrap_or_default();
+    text.trim().trim_matches(['"', '\'']).split_whitespace().collect()
+}
+
+/// The same endpoint without white space, capitals in its scheme, or a final slash; `None` if the text is no endpoint.
+pub(crate) fn url(text: &str) -> Option<String> {
+    let (scheme, rest) = text.trim().trim_matches(['"', '\'']).split_once("://")?;
+    let clean = format!("{}://{}", scheme.to_ascii_lowercase(), rest.trim_end_matches('/'));
+    clean.parse::<Endpoint>().ok().map(|_| clean)
+}
+
+/// Numbers with their units, as in `1h30m` or `1.5 days`. A number alone could mean any unit.
+pub(crate) fn duration(text: &str) -> Option<Duration> {
+    let text: String = text.split_whitespace().collect();
+    let (mut rest, mut sum) = (text.as_str(), None::<Duration>);
+    while !rest.is_empty() {
+        let (number, after) = rest.split_at(rest.find(|c: char| c.is_ascii_alphabetic())?);
+        let (unit, after) = after.split_at(after.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(after.len()));
+        let seconds = match unit {
+            "s" | "sec" | "second" | "seconds" => 1.0,
+            "m" | "min" | "minute" | "minutes" => 60.0,
+            "h" | "hour" | "hours" => 3_600.0,
+            "d" | "day" | "days" => 86_400.0,
+            "w" | "week" | "weeks" => 604_800.0,
+            _ => return None,
+        };
+        let number: f64 = number.parse().ok().filter(|_| !number.starts_with(['-', '+']))?;
+        let part = Duration::try_from_secs_f64(number * seconds).ok()?;
+        (rest, sum) = (after, Some(sum.unwrap_or_default().checked_add(part)?));
+    }
+    sum
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn word_is_the_same_however_it_was_saved() {
+        let text = "\u{feff}\"pht1_a\r\n  b\"\r\n";
+        let wide = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+        for saved in [
+            text.into(),
+            wide(u16::to_le_bytes),
+            wide(u16::to_be_bytes),
+            b" 'pht1_ab'".to_vec(),
+        ] {
+            assert_eq!(word(&saved), "pht1_ab");
+        }
+    }
+
+    #[test]
+    fn url_loses_only_what_means_nothing() {
+        for text in ["https://c.:1/", " HTTPS://c.:1\r", "'https://c.:1'"] {
+            assert_eq!(url(text).as_deref(), Some("https://c.:1"));
+        }
+        assert_eq!(["https://c:1/path", "c:1", "https://c/"].map(url), [None, None, None]);
+    }
+
+    #[test]
+    fn duration_has_any_number_of_parts() {
+        let seconds = |text| duration(text).map(|time| time.as_secs());
+        let valid = ["90s", "1h30m", "1.5h", "1 h 30 min", "1w", "7 days"];
+        assert_eq!(
+            valid.map(seconds),
+            [90, 5_400, 5_400, 5_400, 604_800, 604_800].map(Some)
+        );
+        let invalid = ["", "s", "3600", "1h30", "-1h", "1M", "1,5h", "1µ", "99999999999999999d"];
+        assert_eq!(invalid.map(seconds), [None; 9]);
+    }
+}
