@@ -104,7 +104,7 @@ def check_keyboard(browser):
     controls = browser.run(CONTROLS)
     for control in controls:
         browser.press(TAB)
-        assert browser.run("return document.activeElement") == control, "the tab key follows the page"
+        assert browser.run("return document.activeElement") == control, browser.run("return [document.activeElement.outerHTML.slice(0, 200), arguments[0].outerHTML]", control)
     roles = ("button", "searchbox", "combobox", "progressbar", "table", "region")
     nodes = browser.devtools("Accessibility.getFullAXTree")["nodes"]
     names = [(node["role"]["value"], node["name"]["value"]) for node in nodes if node.get("role", {}).get("value") in roles]

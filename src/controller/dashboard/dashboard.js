@@ -384,7 +384,7 @@ onhashchange = () => {
   readUrl();
   filter();
 };
-onkeydown = ({ key }) => key === "Escape" && closeMenu();
+onkeydown = ({ key }) => key !== "Escape" || closeMenu();
 onclick = ({ target }) => target.closest("h3 button, .menu") || closeMenu();
 $("cancel").onclick = () => $("dialog").close();
 
