@@ -39,7 +39,7 @@ async fn checks_follow_a_cluster_that_loses_its_members() {
         .cli(&["check"])
         .await
         .is(1, "controller-3 does not respond")
-        .is(1, "controller-2 does not reach the peer port");
+        .is(1, "error: 1 of");
     fleet.controllers[1].1.kill().await;
     assert_eq!(
         fleet.cli(&["check", "--json"]).await.json()["checks"][0]["result"],

@@ -210,7 +210,7 @@ fn hosts(
     let hint = "check the process, the firewall and `pilothouse cluster members`";
     findings.expect_none(
         "addresses",
-        "the members reach each other at all addresses",
+        "the members that are up reach each other",
         silent.chain(blocked).collect(),
         Grade::Warn,
         hint,
