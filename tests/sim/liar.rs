@@ -166,6 +166,7 @@ impl Liar {
         let bytes = list.encode_to_vec();
         if rng.random_bool(0.2) {
             return Kind::Heartbeat(ControllerHeartbeat {
+                upkeep: None,
                 digest: Some(digest_to_wire(digest(&bytes))),
                 leader_contact_age_ms: around(rng, 0),
                 leader_hint: around(rng, self.me.id),
