@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::failure::Failure;
 use pilothouse_domain::endpoint::Endpoint;
@@ -109,20 +109,25 @@ async fn ask(security: Security, at: &Endpoint, request: AcceptRequest) -> Resul
 
 /// Fails if a controller of the same authority dials this host. Its cluster lives, and a sole founder would not notice.
 pub(super) async fn check_no_member_calls(security: &Security, peer_port: TcpListener) -> Result<(), Failure> {
+    let deadline = Instant::now() + CALLED_WITHIN;
     let called = async {
-        loop {
-            let Ok((stream, _)) = peer_port.accept().await else {
-                continue;
-            };
-            if let Ok(Ok((_, caller))) = timeout(CALLED_WITHIN / 4, security.accept(ListenerKind::Peer, stream)).await {
-                return caller;
+        // On a slow host, a handshake that began in time ends after the deadline.
+        while let Ok(accepted) = timeout_at(deadline, peer_port.accept()).await {
+            let Ok((stream, _)) = accepted else { continue };
+            if let Ok(Ok((_, caller))) = timeout(CONNECT_WITHIN, security.accept(ListenerKind::Peer, stream)).await {
+                return Some(caller);
             }
         }
+        None
     };
-    timeout(CALLED_WITHIN, called).await.map_or(Ok(()), |caller| {
-        Err(
-            Failure::new(format!("its cluster already exists: {caller} dials this host"))
-                .hint("remove this controller there, and invite the host again with `pilothouse cluster invite`"),
-        )
-    })
+    timeout(ANSWER_WITHIN, called)
+        .await
+        .ok()
+        .flatten()
+        .map_or(Ok(()), |caller| {
+            Err(
+                Failure::new(format!("its cluster already exists: {caller} dials this host"))
+                    .hint("remove this controller there, and invite the host again with `pilothouse cluster invite`"),
+            )
+        })
 }
