@@ -129,6 +129,12 @@ impl From<NotServing> for Status {
     }
 }
 
+/// Whether a controller has refused because it is still catching up, which usually ends in a moment.
+#[must_use]
+pub fn is_not_ready(status: &Status) -> bool {
+    reason_of(status) == Some(not_serving_reason(NotServing::NotReady))
+}
+
 #[must_use]
 pub fn not_serving_reason(why: NotServing) -> &'static str {
     why.into()

@@ -14,19 +14,20 @@ pub mod first_list;
 use std::fmt;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::sessions::{Connector, MESSAGE_BYTES_MAX, TEXT_CHARS_MAX, TcpConnector};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::{Principal, Role, RoleKind};
+use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_domain::text::excerpt;
 use pilothouse_domain::token::TokenRefusal;
 use pilothouse_proto::enrolment::enrolment_client::EnrolmentClient;
 use pilothouse_proto::enrolment::{EnrollRequest, TrustRequest};
 use pilothouse_rpc::join_token::JoinToken;
-use pilothouse_rpc::status::{hint_of, message_and_hint, reason_of};
+use pilothouse_rpc::status::{hint_of, is_not_ready, message_and_hint, reason_of};
 use pilothouse_tls::authority::check_issued;
 use pilothouse_tls::store::unix_now;
 use pilothouse_tls::{BootstrapClient, Security};
@@ -105,6 +106,8 @@ fn list_attempts(attempts: &[Attempt]) -> String {
 enum AttemptError {
     /// Another controller may succeed.
     Retryable(String),
+    /// This controller has just started, and may succeed in a moment.
+    Early(String),
     /// All controllers would respond in the same way.
     Final {
         reason: String,
@@ -128,7 +131,7 @@ pub fn principal(token: &JoinToken) -> Result<Principal, EnrollError> {
 }
 
 /// Requests a certificate for a certificate signing request (DER), within this time. Controllers are asked in random
-/// order; `random` must be uniform over `u32`.
+/// order, and again while one of them is still catching up; `random` must be uniform over `u32`.
 ///
 /// # Errors
 /// [`EnrollError`] if no controller issued a certificate.
@@ -152,25 +155,48 @@ pub async fn enroll(
         .map(|controller| (random(), controller))
         .collect();
     controllers.sort_by_key(|(drawn, _)| *drawn);
+    let controllers: Vec<_> = controllers.into_iter().map(|(_, at)| at).collect();
+    ask_in_turn(&controllers, within, random, |at| enroller.request_from(at)).await
+}
+
+async fn ask_in_turn<'a, T, F: Future<Output = Result<T, AttemptError>>>(
+    controllers: &[&'a Endpoint],
+    within: Duration,
+    random: impl Fn() -> u32,
+    ask: impl Fn(&'a Endpoint) -> F,
+) -> Result<T, EnrollError> {
     let deadline = Instant::now() + within;
-    let mut attempts = Vec::new();
-    for (_, at) in controllers {
-        let asked = tokio::time::timeout_at(deadline, enroller.request_from(at)).await;
-        let over = || AttemptError::Retryable(format!("the total time of {} s ran out", within.as_secs()));
-        match asked.unwrap_or_else(|_| Err(over())) {
-            Ok(granted) => return Ok(granted),
-            Err(AttemptError::Final { reason, message, hint }) => {
-                return Err(EnrollError::Refused {
-                    at: at.clone(),
-                    reason,
-                    message,
-                    hint,
-                });
-            }
-            Err(AttemptError::Retryable(why)) => attempts.push(Attempt { at: at.clone(), why }),
+    let mut round = 0;
+    loop {
+        let mut attempts = Vec::new();
+        let mut is_early = false;
+        for &at in controllers {
+            let over = || AttemptError::Retryable(format!("the total time of {} s ran out", within.as_secs()));
+            let why = match timeout_at(deadline, ask(at)).await.unwrap_or_else(|_| Err(over())) {
+                Ok(granted) => return Ok(granted),
+                Err(AttemptError::Final { reason, message, hint }) => {
+                    return Err(EnrollError::Refused {
+                        at: at.clone(),
+                        reason,
+                        message,
+                        hint,
+                    });
+                }
+                Err(AttemptError::Retryable(why)) => why,
+                Err(AttemptError::Early(why)) => {
+                    is_early = true;
+                    why
+                }
+            };
+            attempts.push(Attempt { at: at.clone(), why });
         }
+        let next = Instant::now() + delay(Backoff::DIAL, round, random());
+        if !is_early || next >= deadline {
+            return Err(EnrollError::NotIssued(attempts));
+        }
+        sleep_until(next).await;
+        round += 1;
     }
-    Err(EnrollError::NotIssued(attempts))
 }
 
 struct Enroller<'a> {
@@ -282,6 +308,7 @@ fn classify(status: &Status) -> AttemptError {
         (Code::Unimplemented, _) => {
             AttemptError::Retryable("it does not support enrolment: use the router port of a controller".into())
         }
+        (_, Some(reason)) if is_not_ready(status) => AttemptError::Early(format!("{message} ({reason})")),
         (_, Some(reason)) => AttemptError::Retryable(format!("{message} ({reason})")),
         (code, None) => AttemptError::Retryable(format!("{code:?}: {message}")),
     }
@@ -301,7 +328,7 @@ mod tests {
     fn only_errors_about_the_token_or_request_stop_enrolment() {
         let is_final = |error: EnrolmentError| match classify(&error.into()) {
             AttemptError::Final { reason, hint, .. } => Some((reason, hint)),
-            AttemptError::Retryable(_) => None,
+            AttemptError::Retryable(_) | AttemptError::Early(_) => None,
         };
         for refusal in [
             TokenRefusal::Unknown,
@@ -339,6 +366,23 @@ mod tests {
         ] {
             assert!(matches!(classify(&passing), AttemptError::Retryable(_)), "{passing}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn asks_again_only_while_a_controller_catches_up() {
+        let at: Endpoint = "https://c:1".parse().unwrap();
+        let calls = async |why: NotServing, refusals: u32| {
+            let made = std::cell::Cell::new(0);
+            let ask = async |_| match made.replace(made.get() + 1) < refusals {
+                true => Err(classify(&why.into())),
+                false => Ok(()),
+            };
+            let issued = ask_in_turn(&[&at], Duration::from_secs(30), || u32::MAX, ask).await;
+            (issued.is_ok(), made.get())
+        };
+        assert_eq!(calls(NotServing::NotReady, 3).await, (true, 4));
+        assert_eq!(calls(NotServing::NotReady, u32::MAX).await, (false, 10));
+        assert_eq!(calls(NotServing::NotMember, 3).await, (false, 1));
     }
 
     #[test]

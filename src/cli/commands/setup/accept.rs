@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::failure::Failure;
 use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_domain::text::excerpt;
 use pilothouse_domain::token::TokenRefusal;
 use pilothouse_proto::enrolment::AcceptRequest;
 use pilothouse_proto::enrolment::enrolment_client::EnrolmentClient;
 use pilothouse_router::{Connector as _, TcpConnector};
 use pilothouse_rpc::join_token::JoinToken;
-use pilothouse_rpc::status::reason_of;
+use pilothouse_rpc::status::{is_not_ready, reason_of};
 use pilothouse_tls::invitation::{InvitationFile, host_sha256};
 use pilothouse_tls::store::unix_now;
 use pilothouse_tls::{BootstrapClient, ListenerKind, Security};
@@ -24,6 +25,8 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 const ANSWER_WITHIN: Duration = Duration::from_secs(18);
 /// Members dial a controller that they miss more often than this.
 const CALLED_WITHIN: Duration = Duration::from_secs(4);
+/// A controller that has just started gets about 6 s to catch up.
+const NOT_READY_RETRIES_MAX: u32 = 6;
 const MESSAGE_CHARS_MAX: usize = 300;
 pub(super) const INVITE_AGAIN: &str = "create another one with `pilothouse cluster invite`";
 
@@ -57,7 +60,7 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
     };
     let (mut attempts, mut is_unknown) = (String::new(), false);
     for at in &token.controllers {
-        let refusal = match ask(Security::Bootstrap(client.clone()), at, request.clone()).await {
+        let refusal = match ask_when_ready(&Security::Bootstrap(client.clone()), at, &request).await {
             Ok(opener) => return Ok(opener),
             Err(refusal) => refusal,
         };
@@ -91,6 +94,17 @@ fn ended(file: &InvitationFile) -> Failure {
         "it was revoked, or the cluster was restored"
     })
     .hint(INVITE_AGAIN)
+}
+
+async fn ask_when_ready(security: &Security, at: &Endpoint, request: &AcceptRequest) -> Result<Vec<u8>, tonic::Status> {
+    let mut answer = ask(security.clone(), at, request.clone()).await;
+    for retry in 0..NOT_READY_RETRIES_MAX {
+        if answer.as_ref().is_err_and(is_not_ready) {
+            sleep(delay(Backoff::DIAL, retry, rand::random())).await;
+            answer = ask(security.clone(), at, request.clone()).await;
+        }
+    }
+    answer
 }
 
 async fn ask(security: Security, at: &Endpoint, request: AcceptRequest) -> Result<Vec<u8>, tonic::Status> {
