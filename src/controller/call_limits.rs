@@ -1,4 +1,4 @@
-//! Limits the calls of each connection, and closes connections that exceed the limits.
+//! Limits the calls of each connection, and notes when it exceeds the limits, so that the server closes it.
 //!
 //! Calls that the client cancels early have a separate limit, because a client that resets streams right after opening
 //! them (CVE-2023-44487) causes far more work than it has itself.
@@ -7,10 +7,10 @@
 //! bring a new burst.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use tokio_util::sync::CancellationToken;
 
 use super::rate_limits::PACED_ROUTERS_MAX;
 use pilothouse_domain::access::Bearer;
@@ -63,25 +63,24 @@ pub(super) struct CallLimits {
     calls: Rate,
     begun: Mutex<Bucket>,
     cancelled: Mutex<Bucket>,
-    close: CancellationToken,
+    is_exceeded: AtomicBool,
 }
 
 impl CallLimits {
-    /// `calls` limits the number of calls of a client that is no router, and `close` closes the connection.
-    pub(super) fn new(
-        shared: Arc<CertificateCalls>,
-        bearer: Option<Bearer>,
-        calls: Rate,
-        close: CancellationToken,
-    ) -> Arc<Self> {
+    /// `calls` limits the number of calls of a client that is no router.
+    pub(super) fn new(shared: Arc<CertificateCalls>, bearer: Option<Bearer>, calls: Rate) -> Arc<Self> {
         Arc::new(Self {
             shared,
             bearer,
             calls,
             begun: Mutex::default(),
             cancelled: Mutex::default(),
-            close,
+            is_exceeded: AtomicBool::new(false),
         })
+    }
+
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.is_exceeded.load(Ordering::Relaxed)
     }
 
     pub(super) fn begin(self: &Arc<Self>) -> PendingCall {
@@ -101,15 +100,12 @@ impl CallLimits {
             Some(bearer) => shared.lock().take(bearer, now_ms),
             None => own.lock().take(rate, now_ms),
         };
-        if allowed.is_err() && !self.close.is_cancelled() {
-            if self.shared.throttle.allow() {
-                let role = self.bearer.as_ref().map(|bearer| bearer.role.to_string());
-                tracing::warn!(
-                    role,
-                    "closed a connection for too many calls: see `pilothouse help limits`"
-                );
-            }
-            self.close.cancel();
+        if allowed.is_err() && !self.is_exceeded.swap(true, Ordering::Relaxed) && self.shared.throttle.allow() {
+            let role = self.bearer.as_ref().map(|bearer| bearer.role.to_string());
+            tracing::warn!(
+                role,
+                "closed a connection for too many calls: see `pilothouse help limits`"
+            );
         }
     }
 }
@@ -146,9 +142,9 @@ mod tests {
             role: Role::Router(id.parse().unwrap()),
             made_s: 0,
         });
-        let limits = CallLimits::new(port.clone(), bearer, CALLS_PER_CONNECTION, CancellationToken::new());
+        let limits = CallLimits::new(port.clone(), bearer, CALLS_PER_CONNECTION);
         (0..calls).for_each(|_| end(limits.begin()));
-        limits.close.is_cancelled()
+        limits.is_exceeded()
     }
 
     #[test]

@@ -67,14 +67,13 @@ impl<Io> Connection<Io> {
         &self.caller
     }
 
-    /// Limits that close this connection when its calls exceed them.
     pub(crate) fn call_limits(&self, shared: Arc<CertificateCalls>) -> Arc<CallLimits> {
         let calls = if self.allowance.is_some() {
             ANONYMOUS_CALLS
         } else {
             CALLS_PER_CONNECTION
         };
-        CallLimits::new(shared, self.caller.bearer(), calls, self.entry.closed())
+        CallLimits::new(shared, self.caller.bearer(), calls)
     }
 
     /// Why the connection has to end, if it has to. Reads and writes both check it, because an HTTP/2 server that

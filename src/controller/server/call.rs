@@ -18,7 +18,7 @@ use tonic::service::Routes;
 use tonic::{Code, Status, Streaming};
 use tower::Service as _;
 
-use super::streams::{Replies, RequestBody, copy, too_late};
+use super::streams::{Replies, RequestBody, copy, not_one_message, too_late};
 use super::{ANSWER_WITHIN, ConnectionContext};
 use crate::call_limits::PendingCall;
 use pilothouse_domain::access::Caller;
@@ -53,7 +53,7 @@ impl Call {
                 counted: Some(context.limits.begin()),
                 deadline: client_timeout(request.headers()).and_then(|asked| Instant::now().checked_add(asked)),
             },
-            request: request.map(RequestBody),
+            request: request.map(RequestBody::new),
             caller: context.caller.clone(),
         }
     }
@@ -124,6 +124,10 @@ impl Call {
 
     /// Lets a generated service answer.
     pub(super) async fn pass_to(mut self, mut routes: Routes) {
+        // Of the generated services, only reflection takes a stream.
+        if !self.path().starts_with("/grpc.reflection.") {
+            self.request.body_mut().expect_one_message();
+        }
         self.request.extensions_mut().insert(self.caller);
         let answer = pin!(async {
             let Ok(response) = routes.call(self.request).await;
@@ -231,7 +235,7 @@ async fn only_message<M: RequestMessage>(request: Request<RequestBody>, bytes_ma
         messages.message().await?,
     ) {
         (Some(message), None) => Ok(message),
-        _ => Err(Status::unimplemented("this call takes exactly one message")),
+        _ => Err(not_one_message()),
     }
 }
 

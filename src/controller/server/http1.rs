@@ -2,6 +2,8 @@
 
 use std::io::Cursor;
 
+use axum::response::IntoResponse as _;
+use http::header::CONNECTION;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper::server::conn::http1::Builder;
@@ -42,13 +44,12 @@ async fn serve(io: Box<dyn ByteStream>, context: ConnectionContext, pages: axum:
     let service = service_fn(|mut request: Request<Incoming>| {
         context.limits.begin().answered();
         request.extensions_mut().insert(context.caller.clone());
-        let answer = timeout(ANSWER_WITHIN, pages.clone().call(request));
+        let answer = (!context.limits.is_exceeded()).then(|| timeout(ANSWER_WITHIN, pages.clone().call(request)));
         async {
-            let late = |_| {
-                Ok(axum::response::IntoResponse::into_response(
-                    StatusCode::SERVICE_UNAVAILABLE,
-                ))
+            let Some(answer) = answer else {
+                return Ok((StatusCode::TOO_MANY_REQUESTS, [(CONNECTION, "close")]).into_response());
             };
+            let late = |_| Ok(StatusCode::SERVICE_UNAVAILABLE.into_response());
             answer.await.unwrap_or_else(late)
         }
     });

@@ -47,7 +47,12 @@ pub(super) async fn serve(io: Box<dyn ByteStream>, context: ConnectionContext, h
             connection.graceful_shutdown();
         }
         loop {
+            let is_exceeded = context.limits.is_exceeded();
+            if is_exceeded {
+                connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
+            }
             match connection.poll_accept(cx)? {
+                Poll::Ready(Some(_)) if is_exceeded => {}
                 Poll::Ready(Some((request, response))) => {
                     _ = Call::new(request, response, &context).only_grpc().map(&*handler)
                 }

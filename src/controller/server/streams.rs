@@ -27,22 +27,57 @@ impl From<h2::Error> for StreamEnded {
 }
 
 /// The body of a request. Reading it lets the client send more.
-pub(super) struct RequestBody(pub(super) RecvStream);
+pub(super) struct RequestBody {
+    stream: RecvStream,
+    only: Option<OnlyMessage>,
+}
+
+/// Follows the bytes of a request that must be exactly one message. tonic would ignore a second one.
+#[derive(Default)]
+struct OnlyMessage {
+    prefix: [u8; PREFIX_BYTES],
+    received: usize,
+}
+
+impl OnlyMessage {
+    /// Takes the next bytes, or `None` at the end. Returns whether they may be one message. A partial one is left to
+    /// the decoder.
+    fn fits(&mut self, data: Option<&Bytes>) -> bool {
+        let Some(data) = data else { return self.received > 0 };
+        let missing = self.prefix.iter_mut().skip(self.received);
+        missing.zip(data).for_each(|(place, byte)| *place = *byte);
+        self.received += data.len();
+        let [_, length @ ..] = self.prefix;
+        self.received <= PREFIX_BYTES + u32::from_be_bytes(length) as usize
+    }
+}
+
+impl RequestBody {
+    pub(super) const fn new(stream: RecvStream) -> Self {
+        Self { stream, only: None }
+    }
+
+    pub(super) fn expect_one_message(&mut self) {
+        self.only = Some(OnlyMessage::default());
+    }
+}
 
 impl Body for RequestBody {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(data) = ready!(self.0.poll_data(cx)?) else {
-            return Poll::Ready(None);
-        };
-        self.0.flow_control().release_capacity(data.len())?;
+        let data = ready!(self.stream.poll_data(cx)?);
+        if self.only.as_mut().is_some_and(|only| !only.fits(data.as_ref())) {
+            return Poll::Ready(Some(Err(not_one_message())));
+        }
+        let Some(data) = data else { return Poll::Ready(None) };
+        self.stream.flow_control().release_capacity(data.len())?;
         Poll::Ready(Some(Ok(Frame::data(data))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.is_end_stream()
+        self.only.is_none() && self.stream.is_end_stream()
     }
 }
 
@@ -112,6 +147,10 @@ impl Drop for Replies {
         // It fails if the client is gone.
         let _ = self.stream.send_trailers(trailers);
     }
+}
+
+pub(super) fn not_one_message() -> Status {
+    Status::unimplemented("this call takes exactly one message")
 }
 
 pub(super) fn too_late() -> Status {

@@ -54,30 +54,25 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for CountedWrites<W> {
 /// What a test sees of the server's side.
 struct Served {
     writes: Arc<AtomicUsize>,
-    exceeded_limits: CancellationToken,
+    limits: Arc<CallLimits>,
 }
 
 fn connect<F: Future<Output = ()> + Send + 'static>(
     answer: impl Fn(Call) -> F + Send + Sync + 'static,
 ) -> (DuplexStream, Served) {
     let (ours, theirs) = duplex(PIPE_BYTES);
-    let (writes, exceeded_limits) = (Arc::<AtomicUsize>::default(), CancellationToken::new());
+    let writes = Arc::<AtomicUsize>::default();
+    let limits = CallLimits::new(Arc::default(), None, CALLS_PER_CONNECTION);
     let context = ConnectionContext {
         caller: Caller::Anonymous,
-        limits: CallLimits::new(Arc::default(), None, CALLS_PER_CONNECTION, exceeded_limits.clone()),
+        limits: limits.clone(),
         stop: CancellationToken::new(),
     };
     let (reader, writer) = tokio::io::split(theirs);
     let io = Box::new(tokio::io::join(reader, CountedWrites(writer, writes.clone())));
     let handler = Arc::new(move |call| connection_task::spawn(answer(call).boxed()));
     tokio::spawn(connection_task::run(http2::serve(io, context, handler).boxed()));
-    (
-        ours,
-        Served {
-            writes,
-            exceeded_limits,
-        },
-    )
+    (ours, Served { writes, limits })
 }
 
 async fn echo(call: Call) {
@@ -97,12 +92,20 @@ async fn client(io: DuplexStream) -> SendRequest<Bytes> {
 }
 
 async fn call(client: &mut SendRequest<Bytes>, encoding: &str, body: &[u8]) -> Response<h2::RecvStream> {
+    try_call(client, encoding, body).await.unwrap()
+}
+
+async fn try_call(
+    client: &mut SendRequest<Bytes>,
+    encoding: &str,
+    body: &[u8],
+) -> Result<Response<h2::RecvStream>, h2::Error> {
     let request = Request::post("http://test/call")
         .header("grpc-encoding", encoding)
         .header("content-type", "application/grpc");
-    let (response, mut stream) = client.send_request(request.body(()).unwrap(), false).unwrap();
-    stream.send_data(Bytes::copy_from_slice(body), true).unwrap();
-    response.await.unwrap()
+    let (response, mut stream) = client.send_request(request.body(()).unwrap(), false)?;
+    stream.send_data(Bytes::copy_from_slice(body), true)?;
+    response.await
 }
 
 async fn code(mut response: Response<h2::RecvStream>) -> Code {
@@ -200,12 +203,18 @@ async fn call_without_an_answer_ends_at_its_deadline_and_counts_as_cancelled() {
     let never = |_, _: WatchRequest| std::future::pending::<Result<(), _>>();
     let (io, served) = connect(move |call| call.unary(0, never));
     let mut client = client(io).await;
-    for _ in 0..2 * CANCELLED_CALLS.burst {
+    for _ in 0..CANCELLED_CALLS.burst {
         let (began, response) = (Instant::now(), call(&mut client, "identity", EMPTY_MESSAGE).await);
         assert_eq!(code(response).await, Code::DeadlineExceeded);
         assert_eq!(began.elapsed().as_secs(), ANSWER_WITHIN.as_secs());
     }
-    assert!(served.exceeded_limits.is_cancelled());
+    // The limit refills in real time.
+    for _ in 0..10 * CANCELLED_CALLS.burst {
+        if try_call(&mut client, "identity", EMPTY_MESSAGE).await.is_err() {
+            break;
+        }
+    }
+    assert!(served.limits.is_exceeded());
 }
 
 #[tokio::test(start_paused = true)]
@@ -226,10 +235,43 @@ async fn call_that_was_reset_before_its_refusal_counts_as_cancelled() {
             &id,
             &[0, 0, 0, 8],
         ];
-        io.write_all(&frames.concat()).await.unwrap();
+        _ = io.write_all(&frames.concat()).await;
         tokio::task::yield_now().await;
     }
-    assert!(served.exceeded_limits.is_cancelled());
+    assert!(served.limits.is_exceeded());
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_with_too_many_calls_learns_why_its_connection_ends() {
+    let (io, served) = connect(echo);
+    let (mut client, connection) = h2::client::handshake(io).await.unwrap();
+    let connection = tokio::spawn(connection);
+    assert_eq!(code(call(&mut client, "identity", EMPTY_MESSAGE).await).await, Code::Ok);
+    while !served.limits.is_exceeded() {
+        served.limits.begin().answered();
+    }
+    let _unanswered = client.send_request(Request::post("http://test/call").body(()).unwrap(), true);
+    let end = connection.await.unwrap().unwrap_err();
+    assert_eq!(
+        (end.is_go_away(), end.reason()),
+        (true, Some(h2::Reason::ENHANCE_YOUR_CALM))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn generated_service_takes_exactly_one_message() {
+    let routes = Routes::new(tonic_health::server::health_reporter().1).prepare();
+    let mut client = client(connect(move |call| call.pass_to(routes.clone())).0).await;
+    for (messages, expected) in [(0, Code::Unimplemented), (1, Code::Ok), (2, Code::Unimplemented)] {
+        let request =
+            Request::post("http://test/grpc.health.v1.Health/Check").header("content-type", "application/grpc");
+        let (response, mut stream) = client.send_request(request.body(()).unwrap(), false).unwrap();
+        for byte in EMPTY_MESSAGE.repeat(messages) {
+            stream.send_data(vec![byte].into(), false).unwrap();
+        }
+        stream.send_data(Bytes::new(), true).unwrap();
+        assert_eq!(code(response.await.unwrap()).await, expected, "{messages} messages");
+    }
 }
 
 #[tokio::test(start_paused = true)]
