@@ -1,6 +1,7 @@
 //! Runs a shell command that an operator configured, with a deadline and without secrets.
 
 use std::ffi::OsStr;
+use std::io::PipeWriter;
 use std::os::fd::OwnedFd;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -27,9 +28,16 @@ pub enum CommandError {
     TooSlow(Duration),
 }
 
-/// Runs a command line with additional environment variables, for at most `within`.
+/// Runs a command line with additional environment variables, for at most `within`. The end of its stderr is logged
+/// as one field, so that it cannot forge or break lines of the log.
 pub async fn run(line: &str, within: Duration, variables: &[(&str, &OsStr)]) -> Result<(), CommandError> {
-    run_with(line, within, variables, [Stdio::null(), Stdio::inherit()]).await
+    let (ended, stderr) = capture(line, within, variables, |_| Ok(Stdio::null())).await;
+    match (&ended, stderr.trim_end()) {
+        (_, "") => {}
+        (Ok(()), stderr) => tracing::info!(?stderr, "a command wrote to stderr"),
+        (Err(_), stderr) => tracing::warn!(?stderr, "a command failed"),
+    }
+    ended
 }
 
 /// Like [`run`], but an error comes with the end of what the command wrote to stdout and stderr.
@@ -38,12 +46,26 @@ pub async fn run_captured(
     within: Duration,
     variables: &[(&str, &OsStr)],
 ) -> Result<(), (CommandError, String)> {
+    let (ended, output) = capture(line, within, variables, |pipe| Ok(pipe.try_clone()?.into())).await;
+    ended.map_err(|error| (error, output))
+}
+
+/// Returns the end of what the command wrote to a pipe: its stderr, and what `stdout` directs there.
+async fn capture(
+    line: &str,
+    within: Duration,
+    variables: &[(&str, &OsStr)],
+    stdout: fn(&PipeWriter) -> std::io::Result<Stdio>,
+) -> (Result<(), CommandError>, String) {
     let open = || {
         let (reader, writer) = std::io::pipe()?;
-        let outputs = [writer.try_clone()?.into(), writer.into()];
+        let outputs = [stdout(&writer)?, writer.into()];
         Ok((pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?, outputs))
     };
-    let (mut reader, outputs) = open().map_err(|error| (CommandError::Io(error), String::new()))?;
+    let (mut reader, outputs) = match open() {
+        Ok(opened) => opened,
+        Err(error) => return (Err(CommandError::Io(error)), String::new()),
+    };
     let (keep, kept) = watch::channel(Vec::new());
     // It reads for as long as any process writes, which would otherwise get SIGPIPE.
     let reading = tokio::spawn(async move {
@@ -55,11 +77,9 @@ pub async fn run_captured(
             });
         }
     });
-    let Err(error) = run_with(line, within, variables, outputs).await else {
-        return Ok(());
-    };
+    let ended = run_with(line, within, variables, outputs).await;
     let _ = tokio::time::timeout(OUTPUT_TIMEOUT, reading).await;
-    Err((error, String::from_utf8_lossy(&kept.borrow()).into_owned()))
+    (ended, String::from_utf8_lossy(&kept.borrow()).into_owned())
 }
 
 async fn run_with(

@@ -131,3 +131,10 @@ async fn a_failing_output_counts_as_behind_and_blocks_a_removal() {
         .await
         .is(0, "1 of 1");
 }
+
+#[tokio::test]
+async fn stderr_of_a_hook_is_one_field_of_the_log() {
+    let mut fleet = serving(1, 9).await;
+    fleet.router_with("edge", r#"output.on_change = 'printf "one\nERROR \033[2J" >&2'"#);
+    fleet.routers[0].1.says(r#"stderr="one\nERROR \u{1b}[2J""#).await;
+}
