@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use pilothouse_domain::acceptance::HeldVersion;
-use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, RouterId};
+use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, RouterId, Zone};
 use pilothouse_domain::negotiation::{ProtocolSupport, ProtocolVersion};
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::router::{Diagnosis, Outputs, ReportedEvent};
@@ -102,6 +102,7 @@ pub struct Facts {
     pub outputs: Option<Outputs>,
     /// Its gravest conditions.
     pub conditions: Vec<ReportedEvent>,
+    pub zone: Option<Zone>,
 }
 
 /// Why a session ends.
@@ -140,6 +141,7 @@ impl LiveSession {
             signers: Vec::new(),
             last_refusal: String::new(),
             outputs: None,
+            zone: None,
             conditions: Vec::new(),
         };
         Self {

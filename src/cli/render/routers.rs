@@ -54,6 +54,7 @@ pub fn router_json(router: &RouterStatus) -> impl Serialize {
         source: known(&router.source),
         last_refusal: known(&router.last_refusal),
         labels: &router.labels,
+        zone: known(&router.zone),
         registered_ms: known(&router.registered_ms),
         updated_ms: known(&router.updated_ms),
         certificate: &router.certificate,
@@ -200,6 +201,7 @@ pub fn show(router: &RouterStatus, style: Style) -> String {
         ("last refusal", or_hyphen(known(&router.last_refusal))),
         ("labels", labels(router)),
     ];
+    lines.extend(known(&router.zone).map(|zone| ("zone", zone.clone())));
     lines.extend(
         router
             .certificate

@@ -299,10 +299,11 @@ function rows(router, draw) {
   const cells = [id, tag(stateOf(router)), router.held, router.controllers.join(", "), router.software_version];
   const row = h("tr", "", cells.map((cell) => h("td", "", cell || "-")));
   if (!isOpen) return [row];
-  const { labels, conditions, certificate, applied, last_heard_ms } = router;
+  const { labels, zone, conditions, certificate, applied, last_heard_ms } = router;
   const all = (texts) => (texts.length ? texts.map((text) => h("div", "", text)) : "none");
   const details = h("dl", "facts", facts([
     ["labels", all(Object.entries(labels).sort().map((label) => label.join("=")))],
+    ["zone", zone || "none"],
     ["outputs", applied === null ? "use the held list" : `use ${applied ? `list ${applied}` : "no list yet"}`],
     ["conditions", all(conditions.map(({ code, severity }) => [tag(severity), code]))],
     ["certificate", certificate ? `${certificate.state}, ends ${time(certificate.not_after_s * 1000)}` : "unknown"],

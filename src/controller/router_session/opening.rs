@@ -58,6 +58,7 @@ pub(super) async fn open(
         }
     };
     let outputs = hello.outputs.take().map(bounded);
+    let zone = hello.zone.parse().ok();
     let opening: Opening =
         convert::opening(hello).map_err(|why| Ok(convert::invalid(&why.to_string(), "correct the hello")))?;
     if !caller.may_speak_for_router(&opening.router) {
@@ -74,7 +75,7 @@ pub(super) async fn open(
         ..
     } = opening;
     let live = Arc::new(LiveSession::new(router, boot, &software_version, agreed.protocol, held));
-    live.hear(|facts| facts.outputs = outputs);
+    live.hear(|facts| (facts.outputs, facts.zone) = (outputs, zone));
     let subscription = service
         .subscribe(live.clone())
         .map_err(|why| Ok(convert::not_serving(why)))?;

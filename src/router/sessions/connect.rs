@@ -178,6 +178,7 @@ fn hello(context: &Context) -> Hello {
         trust_floor: None,
         required_capabilities: Vec::new(),
         outputs: context.telemetry.outputs.borrow().clone(),
+        zone: context.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }
 

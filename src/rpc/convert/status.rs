@@ -115,6 +115,7 @@ pub fn live_session(live: &LiveSession) -> relay::LiveSession {
         signers: facts.signers,
         outputs: facts.outputs,
         conditions: facts.conditions,
+        zone: facts.zone.map(|zone| zone.to_string()).unwrap_or_default(),
     }
 }
 
@@ -172,6 +173,7 @@ pub fn router(
         registered: record.is_some(),
         banned,
         certificate: None,
+        zone: latest.map(|session| session.zone.clone()).unwrap_or_default(),
         rank: held
             .and_then(|held| held.rank)
             .map(|rank| rank.to_string())

@@ -145,6 +145,7 @@ async fn avoids_addresses_that_refuse_or_hang_and_returns_to_its_zone() {
     })
     .await;
     assert_eq!(answering(port).await, [3]);
+    assert_eq!(cli(&fleet, "routers show edge -o json").await.json()["zone"], "north");
     router_shows(&fleet, "status", |own| {
         own["outputs"][0]["addresses"][1]["health"] == "down"
     })
