@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# compat.sh [newest|seed]: compiles the releases listed in tests/compat/builds.txt, or only the newest of them, from
+# compat.sh [newest|COMMIT|seed]: compiles the releases listed in tests/compat/builds.txt, or one of them, from
 # their own sources to target/compat/COMMIT/pilothouse. target/compat/newest links to the last one. Existing builds are
 # kept. `seed` only copies what a build reuses.
 #
@@ -81,15 +81,17 @@ mapfile -t lines < <(grep -v -e '^#' -e '^$' "$LIST")
 for line in "${lines[@]}"; do
     present "${line%% *}"
 done
-[[ ${1:-} != newest ]] || lines=("${lines[-1]}")
+newest=${lines[-1]%% *}
+wanted=${1:-}
 for line in "${lines[@]}"; do
     read -r commit version _ <<<"$line"
+    [[ $commit == "${wanted/newest/$newest}"* ]] || continue
     if [[ ! -x $ROOM/$commit/pilothouse ]]; then
         echo "==> building pilothouse $version of commit $commit"
         seed
         build "$commit" "$version"
     fi
-    ln -sfn "$commit" "$ROOM/newest"
+    [[ $commit != "$newest" ]] || ln -sfn "$commit" "$ROOM/newest"
     echo "$ROOM/$commit/pilothouse"
 done
 rm -rf "$ROOM/build"

@@ -24,12 +24,10 @@ spec:
     matchLabels:
       app.kubernetes.io/name: pilothouse
       app.kubernetes.io/component: controller
-  # Start all pods at once: the first one cannot become ready without the others. After a failed update, this also lets
-  # the next one start with the pod that is not ready.
+  # Start all pods at once: the first one cannot become ready without the others.
   podManagementPolicy: Parallel
-  # Replace one pod at a time, and wait until it has a leader, has caught up and stays ready, so that two are never
-  # missing. A stopping leader hands over its leadership. If two of three pods are not ready, an update stops at its
-  # first pod; then delete pods by hand, as described in ../README.md.
+  # Kubernetes replaces the pods from the highest ordinal down, whatever the state of the others. majority.yaml holds it
+  # back.
   updateStrategy:
     type: RollingUpdate
   minReadySeconds: 10
@@ -45,7 +43,7 @@ spec:
     spec:
       serviceAccountName: pilothouse-controller
       automountServiceAccountToken: false
-      # Otherwise Kubernetes would set variables such as PILOTHOUSE_ROUTERS_PORT, which Pilothouse rejects as unknown
+      # Otherwise Kubernetes would set variables such as PILOTHOUSE_ADMIN_PORT, which Pilothouse rejects as unknown
       # settings.
       enableServiceLinks: false
       # A stop takes at most 8 s, to hand over leadership and sessions.
@@ -54,7 +52,6 @@ spec:
         runAsNonRoot: true
         runAsUser: 65532
         runAsGroup: 65532
-        # Kubernetes mounts the keys with root as owner, this group and mode 0440, which Pilothouse accepts.
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
@@ -81,26 +78,12 @@ spec:
         - name: controller
           image: pilothouse
           imagePullPolicy: IfNotPresent
-          args: [controller, run, --config, /etc/pilothouse/$(POD_NAME).toml]
+          args: [controller, run, --invitation, /invitation]
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: POD_NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - {name: PILOTHOUSE_NAME, value: $(POD_NAME)}
             # A subdirectory, because the root of the volume contains files of the file system.
-            - {name: PILOTHOUSE_DATA_DIR, value: /data/controller}
-            - {name: PILOTHOUSE_TLS__DIR, value: /tls}
-            - {name: PILOTHOUSE_LISTEN__PEER, value: "0.0.0.0:7001"}
-            - {name: PILOTHOUSE_LISTEN__ROUTER, value: "0.0.0.0:7002"}
-            - {name: PILOTHOUSE_LISTEN__ADMIN, value: "0.0.0.0:7003"}
-            - {name: PILOTHOUSE_LISTEN__HTTP, value: "0.0.0.0:7004"}
-            - {name: PILOTHOUSE_ADVERTISE__PEER, value: '["https://$(POD_NAME).pilothouse-peers:7001"]'}
-            # The address in every router's list. If routers run outside the cluster, it must lead from there to this
-            # pod: use one LoadBalancer per controller, never one for all.
-            - name: PILOTHOUSE_ADVERTISE__ROUTER
-              value: '["https://$(POD_NAME).pilothouse-peers.$(POD_NAMESPACE).svc:7002"]'
-            - {name: PILOTHOUSE_ADVERTISE__ADMIN, value: '["https://$(POD_NAME).pilothouse-peers:7003"]'}
+            - {name: STATE_DIRECTORY, value: /data/pilothouse}
             # Every user who can `kubectl exec` into this container is an operator.
             - {name: PILOTHOUSE_ADMIN_SOCKET, value: /run/pilothouse/admin.sock}
             - {name: PILOTHOUSE_LOG__FORMAT, value: json}
@@ -139,51 +122,17 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: members, mountPath: /etc/pilothouse, readOnly: true}
-            # Only its own folder. With a subPath, running pods do not get renewed certificates: see "Certificates" in
-            # ../README.md.
-            - {name: identities, mountPath: /tls, subPathExpr: $(POD_NAME), readOnly: true}
+            # Only its own file. The first start copies the keys to the volume.
+            - name: invitations
+              mountPath: /invitation
+              subPathExpr: $(POD_NAME).pilothouse-peers.pilothouse.svc.invitation
+              readOnly: true
             - {name: run, mountPath: /run/pilothouse}
       volumes:
-        - name: members
-          configMap: {name: pilothouse-members}
+        - name: invitations
+          secret: {secretName: pilothouse-invitations, defaultMode: 0440}
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
-        # One Secret per pod with its identity. Create them as described in ../README.md.
-        - name: identities
-          projected:
-            defaultMode: 0440
-            sources:
-              - secret:
-                  name: pilothouse-0
-                  items:
-                    - {key: certificate.pem, path: pilothouse-0/certificate.pem}
-                    - {key: key.pem, path: pilothouse-0/key.pem}
-                    - {key: ca-controllers.pem, path: pilothouse-0/ca-controllers.pem}
-                    - {key: ca-routers.pem, path: pilothouse-0/ca-routers.pem}
-                    - {key: ca-admins.pem, path: pilothouse-0/ca-admins.pem}
-                    - {key: router-issuer.pem, path: pilothouse-0/router-issuer.pem}
-                    - {key: router-issuer-key.pem, path: pilothouse-0/router-issuer-key.pem}
-              - secret:
-                  name: pilothouse-1
-                  items:
-                    - {key: certificate.pem, path: pilothouse-1/certificate.pem}
-                    - {key: key.pem, path: pilothouse-1/key.pem}
-                    - {key: ca-controllers.pem, path: pilothouse-1/ca-controllers.pem}
-                    - {key: ca-routers.pem, path: pilothouse-1/ca-routers.pem}
-                    - {key: ca-admins.pem, path: pilothouse-1/ca-admins.pem}
-                    - {key: router-issuer.pem, path: pilothouse-1/router-issuer.pem}
-                    - {key: router-issuer-key.pem, path: pilothouse-1/router-issuer-key.pem}
-              - secret:
-                  name: pilothouse-2
-                  items:
-                    - {key: certificate.pem, path: pilothouse-2/certificate.pem}
-                    - {key: key.pem, path: pilothouse-2/key.pem}
-                    - {key: ca-controllers.pem, path: pilothouse-2/ca-controllers.pem}
-                    - {key: ca-routers.pem, path: pilothouse-2/ca-routers.pem}
-                    - {key: ca-admins.pem, path: pilothouse-2/ca-admins.pem}
-                    - {key: router-issuer.pem, path: pilothouse-2/router-issuer.pem}
-                    - {key: router-issuer-key.pem, path: pilothouse-2/router-issuer-key.pem}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -194,21 +143,3 @@ spec:
         # If the driver supports ReadWriteOncePod, use it: it prevents a second pod while the first one may still run.
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 8Gi}}
----
-# A drain evicts one pod at a time, and none while another is not ready.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: pilothouse
-  namespace: pilothouse
-  labels:
-    app.kubernetes.io/name: pilothouse
-    app.kubernetes.io/component: controller
-spec:
-  maxUnavailable: 1
-  # A pod that is not ready may be needed to restore the majority.
-  unhealthyPodEvictionPolicy: IfHealthyBudget
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: pilothouse
-      app.kubernetes.io/component: controller

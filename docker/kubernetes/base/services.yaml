@@ -23,22 +23,6 @@ spec:
     - {name: admin, port: 7003, targetPort: admin}
     - {name: http, port: 7004, targetPort: http}
 ---
-# An additional seed for routers: any controller that is ready. Their lists contain the stable names above.
-apiVersion: v1
-kind: Service
-metadata:
-  name: pilothouse-routers
-  namespace: pilothouse
-  labels:
-    app.kubernetes.io/name: pilothouse
-    app.kubernetes.io/component: controller
-spec:
-  selector:
-    app.kubernetes.io/name: pilothouse
-    app.kubernetes.io/component: controller
-  ports:
-    - {name: router, port: 7002, targetPort: router}
----
 # For operators with an admin certificate: kubectl -n pilothouse port-forward service/pilothouse-admin 7003
 apiVersion: v1
 kind: Service

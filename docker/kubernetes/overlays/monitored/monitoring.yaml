@@ -22,8 +22,8 @@ spec:
         # The issuer of controllers, created by `pilothouse pki`. It is public.
         ca:
           configMap: {name: pilothouse-ca, key: ca-controllers.pem}
-        # Prometheus connects to the pod's address; this name is in every controller's certificate (--dns).
-        serverName: pilothouse-peers.pilothouse.svc
+        # Prometheus connects to the pod's address; this name is in every controller's certificate.
+        serverName: localhost
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
