@@ -82,12 +82,13 @@ class Cluster:
 
     MEMBERS = range(3)
     LEARNER = 3
+    MEMBERS_MAX = 64
 
     def __init__(self, program, client, folder):
         self.program, self.client, self.folder = program, client, folder
         self.system = self.NAME.lower()
-        ports = iter(free_ports((self.LEARNER + 1) * len(self.PORT_NAMES)))
-        self.ports = [{name: next(ports) for name in self.PORT_NAMES} for _ in range(self.LEARNER + 1)]
+        ports = iter(free_ports(self.MEMBERS_MAX * len(self.PORT_NAMES)))
+        self.ports = [{name: next(ports) for name in self.PORT_NAMES} for _ in range(self.MEMBERS_MAX)]
         self.processes = {}
         # For the members that start next: flags of etcd, or lines of the table `raft` of Pilothouse.
         self.settings = []
@@ -95,7 +96,12 @@ class Cluster:
         os.makedirs(folder)
 
     def use_tls(self):
-        """Call it before the start. Only Pilothouse follows it: it is compared with etcd in plain text."""
+        """Requires certificates of clients and peers. Call it before the start."""
+        self.scheme, self.authority = "https", self.folder / "authority"
+        admin = self.authority / "admin"
+        self.create_authority(admin)
+        self.tls = ssl.create_default_context(cafile=self.authority / "ca-controllers.pem")
+        self.tls.load_cert_chain(admin / "certificate.pem", admin / "key.pem")
 
     def launch(self, settings=()):
         """Starts or restarts all members, and returns the leader when they are ready."""
@@ -152,7 +158,8 @@ class Cluster:
 
     def wait_for(self, operation, members, record):
         """Returns when a write or read has succeeded on one of the members. It starts with this record."""
-        output([self.client, "first", self.call(operation), self.addresses(members), record], READY_S_MAX)
+        first = [self.client, "first", self.call(operation), self.addresses(members), record, self.authority]
+        output(first, READY_S_MAX)
 
     def wait_until_ready(self):
         """Returns the leader when all members serve clients."""
@@ -164,12 +171,15 @@ class Cluster:
     def wait_for_member(self, member):
         self.wait_for("write", [member], time.time_ns())
 
+    def get(self, member, path):
+        url = f"{self.url(member, 'http')}/{path}"
+        with urllib.request.urlopen(url, timeout=METRICS_S_MAX, context=self.tls) as response:
+            return response.read().decode()
+
     def metric(self, member, name):
         """The sum over all labels; 0 if the member does not listen yet."""
-        url = f"{self.url(member, self.METRICS_PORT)}/metrics"
         try:
-            with urllib.request.urlopen(url, timeout=METRICS_S_MAX, context=self.tls) as response:
-                lines = response.read().decode().splitlines()
+            lines = self.get(member, "metrics").splitlines()
         except urllib.error.URLError as error:
             if isinstance(error.reason, ConnectionRefusedError):
                 return 0
@@ -190,8 +200,9 @@ class Cluster:
 
 class Etcd(Cluster):
     NAME = "etcd"
-    PORT_NAMES = ["client", "peer"]
-    CLIENT_PORT = ADMIN_PORT = METRICS_PORT = "client"
+    # On a port that also serves HTTP, its gRPC over TLS is much slower.
+    PORT_NAMES = ["client", "peer", "http"]
+    CLIENT_PORT = ADMIN_PORT = "client"
     LEADS = "etcd_server_is_leader"
     ELECTIONS = "etcd_server_leader_changes_seen_total"
     APPLIED = "etcd_server_proposals_applied_total"
@@ -204,25 +215,46 @@ class Etcd(Cluster):
     # Otherwise it refuses a learner in the first five seconds.
     ACCEPTS_LEARNER = ["--strict-reconfig-check=false"]
 
+    def create_authority(self, admin):
+        """The files and the type of keys of Pilothouse. The members use the certificate of the admin."""
+
+        def issue(certificate, key, *options):
+            new = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc"]
+            files = ["-subj", f"/CN={certificate.stem}", "-out", certificate, "-keyout", key]
+            output(["openssl", *new, *files, *options], READY_S_MAX, stderr=subprocess.STDOUT)
+
+        admin.mkdir(parents=True)
+        issuer, key = self.authority / "issuer-routers.pem", self.authority / "issuer-routers-key.pem"
+        issue(issuer, key)
+        (self.authority / "ca-controllers.pem").symlink_to(issuer)
+        leaf = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"]
+        issue(admin / "certificate.pem", admin / "key.pem", "-CA", issuer, "-CAkey", key, *leaf)
+
+    def tls_flags(self):
+        files = {"cert": "admin/certificate", "key": "admin/key", "trusted-ca": "ca-controllers"}
+        for prefix in ("--", "--peer-") if self.tls else ():
+            yield f"{prefix}client-cert-auth"
+            yield from (f"{prefix}{kind}-file={self.authority}/{file}.pem" for kind, file in files.items())
+
     def add_learner(self, leader):
         super().add_learner(leader)
         self.start(self.LEARNER)
 
     def command(self, member):
-        client, peer = (self.url(member, port) for port in self.PORT_NAMES)
+        client, peer, http = (self.url(member, port) for port in self.PORT_NAMES)
         peers = ",".join(f"{other}={self.url(other, 'peer')}" for other in {*self.MEMBERS, member})
         return [
             self.program, "--name", member, "--data-dir", f"{self.folder}/{member}", "--initial-cluster", peers,
             "--initial-cluster-state", "existing" if member == self.LEARNER else "new",
-            "--listen-client-urls", client, "--advertise-client-urls", client,
-            "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, *self.settings,
+            "--listen-client-urls", client, "--advertise-client-urls", client, "--listen-client-http-urls", http,
+            "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, *self.tls_flags(), *self.settings,
         ]
 
 
 class Pilothouse(Cluster):
     NAME = "Pilothouse"
     PORT_NAMES = ["peer", "router", "admin", "http"]
-    CLIENT_PORT, ADMIN_PORT, METRICS_PORT = "router", "admin", "http"
+    CLIENT_PORT, ADMIN_PORT = "router", "admin"
     LEADS = "pilothouse_raft_leads"
     ELECTIONS = "pilothouse_raft_term"
     APPLIED = "pilothouse_raft_applied_index"
@@ -231,47 +263,59 @@ class Pilothouse(Cluster):
     # With 64 clients, an entry has some tens of writes.
     FREQUENT_SNAPSHOTS = ["snapshot_every_entries = 500"]
 
-    def use_tls(self):
-        self.scheme, self.authority = "https", self.folder / "authority"
+    def pki(self, *arguments):
+        output([self.program, "pki", *arguments, "--dir", self.authority], READY_S_MAX, stderr=subprocess.STDOUT)
 
-        def pki(*arguments):
-            output([self.program, "pki", *arguments, "--dir", self.authority], READY_S_MAX, stderr=subprocess.STDOUT)
+    def create_authority(self, admin):
+        self.pki("init", "--trust-domain", "bench.test")
+        self.pki("issue", "admin", "bench", "--out", admin)
 
-        pki("init", "--trust-domain", "bench.test")
-        for member in self.MEMBERS:
-            pki("issue", "controller", member + 1, "--ip", "127.0.0.1", "--out", self.folder / f"tls-{member}")
-        viewer = self.folder / "viewer"
-        pki("issue", "viewer", "bench", "--out", viewer)
-        self.tls = ssl.create_default_context(cafile=self.authority / "ca-controllers.pem")
-        self.tls.load_cert_chain(viewer / "certificate.pem", viewer / "key.pem")
+    def identity(self):
+        """The options of a command."""
+        return ["--tls-dir", self.authority / "admin"] if self.tls else ["--insecure"]
 
-    def wait_for_member(self, member):
+    def tls_setting(self, role, name, *options):
+        """The line of a configuration. The first call issues the certificate."""
+        folder = self.folder / f"tls-{name}"
+        if self.tls and not folder.exists():
+            self.pki("issue", role, name, "--out", folder, *options)
+        return f'tls.dir = "{folder}"' if self.tls else "tls.insecure = true"
+
+    def wait_for_readiness(self, member):
         wait_until(lambda: self.metric(member, "pilothouse_list_index"), "a published list")
         wait_until(lambda: self.accepts_sessions(member), "readiness")
-        if not self.tls:
-            super().wait_for_member(member)
+
+    def wait_for_member(self, member):
+        self.wait_for_readiness(member)
+        super().wait_for_member(member)
 
     def accepts_sessions(self, member):
-        url = f"{self.url(member, self.METRICS_PORT)}/readyz"
         try:
-            with urllib.request.urlopen(url, timeout=METRICS_S_MAX, context=self.tls):
-                return True
+            self.get(member, "readyz")
         except urllib.error.HTTPError:
             return False
+        return True
+
+    def start_learner(self, member):
+        self.start(member)
+        wait_until(lambda: self.metric(member, "pilothouse_limit_max"), "the start of the learner")
 
     def add_learner(self, leader):
-        self.start(self.LEARNER)
-        wait_until(lambda: self.metric(self.LEARNER, "pilothouse_limit_max"), "the start of the learner")
+        self.start_learner(self.LEARNER)
         super().add_learner(leader)
 
-    def start_router(self, *more):
+    def start_router(self, *more, name="agent"):
         """Starts a router agent, and returns its process when it has two sessions."""
-        path = self.folder / "router.toml"
+
+        def sessions():
+            return sum(self.metric(member, "pilothouse_sessions") for member in self.processes)
+
+        path, before = self.folder / f"{name}.toml", sessions()
         seeds = [self.url(member, "router") for member in self.MEMBERS]
-        lines = ['id = "agent"', f'data_dir = "{self.folder}/router"', f"seeds = {seeds}", "sessions = 2"]
-        path.write_text("\n".join([*lines, "tls.insecure = true", *more]))
-        router = self.start_logged("router", [self.program, "router", "run", "--config", path])
-        wait_until(lambda: sum(self.metric(member, "pilothouse_sessions") for member in self.MEMBERS) == 2, "sessions")
+        lines = [f'id = "{name}"', f'data_dir = "{self.folder}/{name}"', f"seeds = {seeds}", "sessions = 2"]
+        path.write_text("\n".join([*lines, self.tls_setting("router", name), *more]))
+        router = self.start_logged(name, [self.program, "router", "run", "--config", path])
+        wait_until(lambda: sessions() == before + 2, "sessions")
         return router
 
     def command(self, member):
@@ -282,8 +326,8 @@ class Pilothouse(Cluster):
         lines = [
             f'name = "controller-{member + 1}"',
             f'data_dir = "{self.folder}/{member}"',
-            "join = true" if member == self.LEARNER else f"id = {member + 1}\ninitial_members = [{members}]",
-            f'tls.dir = "{self.folder}/tls-{member}"' if self.tls else "tls.insecure = true",
+            "join = true" if member >= self.LEARNER else f"id = {member + 1}\ninitial_members = [{members}]",
+            self.tls_setting("controller", member + 1, "--ip", "127.0.0.1"),
             *(f'listen.{port} = "{self.address(member, port)}"' for port in self.PORT_NAMES),
             "[raft]",
             *self.settings,
@@ -300,6 +344,9 @@ class Floor(Cluster):
     MEMBERS = range(1)
     PORT_NAMES = ["echo", "followers", "admin"]
     CLIENT_PORT, ADMIN_PORT = "echo", "admin"
+
+    def use_tls(self):
+        """The floor has no TLS."""
 
     def leader(self):
         return 0

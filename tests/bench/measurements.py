@@ -11,12 +11,15 @@ from meters import RESULT_S_MAX, Client, disk_mib, memory_kib, processor_percent
 WRITES_MAX = 900_000
 FEW_CLIENTS, MANY_CLIENTS, FILL_CLIENTS = 64, 256, 512
 FILL_S_MAX = 900
+# Enough for some seconds, at 20 calls for each.
+RECORDS_PER_CLIENT_MAX = 300
 SNAPSHOT_S_MAX = 180
 WARM_UP_S = 0.5
 TRACED_S = 0.5
 ENDURANCE_LOAD_S = 30
 SLOW_SYNC_MS = 20
 FAULTS = HEALTHY, DOWN, PAUSED, SLOW = "healthy", "down", "paused", f"with {SLOW_SYNC_MS} ms syncs"
+READS = {"read": "linearizable reads", "local-read": "local reads"}
 CHANGES = 7
 CHANGE = "change until the last follower has it"
 REST_S_MIN = 3
@@ -47,21 +50,26 @@ def load(cluster, operation, members, clients, records, seconds, warm_up_s=WARM_
     return start_load(cluster, operation, members, clients, records, seconds, warm_up_s).read(seconds + RESULT_S_MAX)
 
 
-def writes(cluster, to, clients, seconds):
+def own_records(cluster, operation, members, clients, records, seconds):
+    """Each record has its own connection and certificate. The same share for each client makes all end together."""
+    records = clients * min(max(records // clients, 1), RECORDS_PER_CLIENT_MAX)
+    arguments = [cluster.call(operation), cluster.addresses(members), clients, records, cluster.authority, seconds]
+    return Client(cluster, "own-records", *arguments).read(seconds + RESULT_S_MAX)
+
+
+def writes(cluster, to, clients, records, seconds):
     leader = cluster.launch()
-    measured = load(cluster, "write", [leader] if to == "the leader" else cluster.MEMBERS, clients, WRITES_MAX, seconds)
+    members = [leader] if to == "the leader" else cluster.MEMBERS
+    measured = own_records(cluster, "rewrite", members, clients, records, seconds)
     yield rate(f"durable writes to {to}", measured, clients)
     percentile = "p50" if clients == 1 else "p99"
     yield result(f"{percentile} of writes to {to}", measured[f"{percentile}_ms"], "ms", clients, "clients")
 
 
-def writes_over_tls(cluster, records, seconds):
-    cluster.use_tls()
-    call, leader = cluster.call("rewrite"), cluster.addresses([cluster.launch()])
-    # The same share for each client, so that all end together.
-    records -= records % MANY_CLIENTS
-    measured = Client(cluster, "own-records", call, leader, MANY_CLIENTS, records, cluster.authority, seconds).read()
-    yield rate("writes over mTLS (etcd: plain text), a connection for each record", measured, MANY_CLIENTS)
+def reads(cluster, operation, clients, records, seconds):
+    cluster.launch()
+    measured = own_records(cluster, operation, cluster.MEMBERS, clients, records, seconds)
+    yield rate(READS[operation], measured, clients)
 
 
 def syncs(cluster):
@@ -99,17 +107,13 @@ def degraded(cluster, fault, seconds):
 
 
 def with_records(cluster, only, records, seconds):
-    """The groups that share a filled cluster. Reads follow a restart: after many writes, etcd reads more slowly."""
+    """The groups that share a filled cluster."""
     cluster.launch()
     filled = load(cluster, "write", cluster.MEMBERS, FILL_CLIENTS, records, FILL_S_MAX, warm_up_s=0)
     if filled["calls"] != records:
         raise TimeoutError(f"only {filled['calls']} of {records} records were written")
-    if {"restart", "reads"} & set(only):
-        yield from (row for row in restart(cluster, records) if "restart" in only)
-    if "reads" in only:
-        for what, operation in (("linearizable reads", "read"), ("local reads", "local-read")):
-            for clients in (FEW_CLIENTS, MANY_CLIENTS):
-                yield rate(what, load(cluster, operation, cluster.MEMBERS, clients, records, seconds), clients)
+    if "restart" in only:
+        yield from restart(cluster, records)
     if "snapshot" in only:
         yield from snapshots(cluster, records, seconds)
 
@@ -202,11 +206,23 @@ def status(cluster, seconds):
         yield incidents("status through a follower: failed or without a leader", measured["wrong"], clients, "clients")
 
 
+def empty(cluster, leader):
+    """Processor time before the first follower. The pause leaves out the work of the start."""
+    time.sleep(REST_S_MIN)
+    before = [processor_s(process.pid) for process in cluster.processes.values()]
+    time.sleep(REST_S_MIN)
+    used = [(processor_s(cluster.processes[member].pid) - before[member]) / REST_S_MIN for member in cluster.MEMBERS]
+    yield result("empty cluster: processor time of all members, of one core", sum(used) * 100, "%")
+    yield result("empty cluster: processor time of the leader, of one core", used[leader] * 100, "%")
+
+
 def followers(cluster, only, count, kind="session", per_connection=1):
     leader = cluster.launch()
     pid = cluster.processes[leader].pid
+    if "idle" in only:
+        yield from empty(cluster, leader)
     before_kib = memory_kib(pid)
-    changes = [cluster.admin(leader), leader + 1, CHANGES]
+    changes = [cluster.authority, cluster.admin(leader), leader + 1, CHANGES]
     client = Client(cluster, "fan-out", cluster.call(kind), cluster.followed(leader), count, per_connection, *changes)
     heartbeat_s = client.read()["heartbeat_s"]
     if "idle" in only:
@@ -219,16 +235,20 @@ def followers(cluster, only, count, kind="session", per_connection=1):
     if "fanout" in only:
         measured = client.proceed()
         last, acknowledged = (statistics.median(measured[name]) for name in ("last_ms", "acknowledged_ms"))
-        how = "watches: " if kind == "watch" else f"{per_connection} a connection: " if per_connection > 1 else ""
+        shared = f"plain text, {per_connection} a connection: " if per_connection > 1 else ""
+        how = "watches: " if kind == "watch" else shared
         yield result(how + CHANGE, last, "ms", count, "followers", **measured)
         if not isinstance(cluster, Floor):
             yield result(how + "change until its acknowledgement", acknowledged, "ms", count, "followers")
 
 
-def storm(cluster, count, transport):
+def followers_sharing_connections(cluster, count):
+    """In plain text, because a certificate speaks for one router."""
+    yield from followers(cluster, ["fanout"], count, per_connection=100)
+
+
+def storm(cluster, count):
     """Kills the follower that serves all routers. They ignore its request to spread their reconnects over time."""
-    if transport == "mTLS":
-        cluster.use_tls()
     leader = cluster.launch()
     lost = cluster.others(leader)[0]
     before_kib = memory_kib(cluster.processes[lost].pid)
@@ -237,11 +257,11 @@ def storm(cluster, count, transport):
     client.read()
     time.sleep(SETTLE_S)
     memory = (memory_kib(cluster.processes[lost].pid) - before_kib) / count
-    yield result(f"{transport}: memory per idle session", memory, "KiB", count, "routers")
+    yield result("memory per idle session", memory, "KiB", count, "routers")
     entries, began = cluster.metric(leader, cluster.APPLIED), time.monotonic()
     cluster.kill(lost)
     client.proceed()
-    what = f"{transport}: all reconnect at once"
+    what = "all reconnect at once"
     yield result(f"{what}, until the last is served", time.monotonic() - began, "s", count, "routers")
     yield incidents(f"{what}, log entries", cluster.metric(leader, cluster.APPLIED) - entries, count, "routers")
 

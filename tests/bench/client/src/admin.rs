@@ -4,39 +4,41 @@ use std::io;
 use std::net::SocketAddr;
 
 use prost::Message;
+use tokio::time::Instant;
 
 use crate::call::{Call, Operation, System};
-use crate::http2::call_once;
+use crate::http2::Connection;
 use crate::messages::{AddMember, ChangeRequest, PutResponse, Readdress, TransferRequest};
+use crate::transport::Transport;
 
 const CHANGE: &str = "/pilothouse.admin.v1.Admin/Change";
 
 /// Changes what followers follow: writes record 0, or adds and removes a second address of a member by turns.
+/// Returns the time of the request, which follows the handshake.
 pub(crate) async fn change(
     system: System,
+    transport: &Transport,
     admin: SocketAddr,
     member: SocketAddr,
     id: u64,
     turn: usize,
-) -> io::Result<()> {
-    if system != System::Pilothouse {
-        let write = Call {
-            system,
-            operation: Operation::Write,
-        };
-        return call_once(admin, write.path(), &write.request(0)).await.map(drop);
-    }
-    let addresses = [
-        format!("http://{member}"),
-        format!("http://localhost:{}", member.port()),
-    ];
-    let readdress = Some(Readdress {
-        id,
-        router: addresses[..2 - turn % 2].to_vec(),
-    });
-    call_once(admin, CHANGE, &ChangeRequest { readdress, add: None }.encode_to_vec())
-        .await
-        .map(drop)
+) -> io::Result<Instant> {
+    let (path, request) = if system == System::Pilothouse {
+        let addresses =
+            ["127.0.0.1", "localhost"].map(|host| format!("{}://{host}:{}", transport.scheme(), member.port()));
+        let readdress = Some(Readdress {
+            id,
+            router: addresses[..2 - turn % 2].to_vec(),
+        });
+        (CHANGE, ChangeRequest { readdress, add: None }.encode_to_vec())
+    } else {
+        let operation = Operation::Write;
+        let write = Call { system, operation };
+        (write.path(), write.request(0))
+    };
+    let link = transport.open(admin, path).await?;
+    let began = Instant::now();
+    link.call_once(&request).await.map(|_| began)
 }
 
 /// Hands leadership to a member. etcd chooses its own ids, so there the member is asked for it.
@@ -81,4 +83,8 @@ pub(crate) async fn add_learner(system: System, admin: SocketAddr, peer: SocketA
         )
     };
     call_once(admin, path, &request).await.map(drop)
+}
+
+async fn call_once(server: SocketAddr, path: &str, request: &[u8]) -> io::Result<Vec<u8>> {
+    Connection::open(server, path).await?.call_once(request).await
 }

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::call::VALUE_BYTES;
 
@@ -21,8 +22,9 @@ pub(crate) async fn serve(followers: SocketAddr, admin: SocketAddr) -> io::Resul
     }
 }
 
-pub(crate) async fn change(admin: SocketAddr) -> io::Result<()> {
-    TcpStream::connect(admin).await.map(drop)
+pub(crate) async fn change(admin: SocketAddr) -> io::Result<Instant> {
+    let began = Instant::now();
+    TcpStream::connect(admin).await.map(|_| began)
 }
 
 /// Waits for the next value and returns its version.

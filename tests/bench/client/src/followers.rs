@@ -65,7 +65,13 @@ impl Followers {
     }
 
     /// Returns as JSON how long each change took until its acknowledgement, and until the last follower had it.
-    pub(crate) async fn change(mut self, admin: SocketAddr, id: u64, changes: usize) -> io::Result<String> {
+    pub(crate) async fn change(
+        mut self,
+        transport: Transport,
+        admin: SocketAddr,
+        id: u64,
+        changes: usize,
+    ) -> io::Result<String> {
         let (kind, member) = (self.kind, self.member);
         let (mut acknowledged_ms, mut last_ms) = (Vec::new(), Vec::new());
         for turn in 0..changes {
@@ -76,14 +82,15 @@ impl Followers {
                 self.held[follower] = version;
             }
             let newest = self.held.iter().copied().max().unwrap_or_default();
+            let transport = transport.clone();
             // On the runtime of the followers, the acknowledgement would wait behind their messages.
             let operator = tokio::task::spawn_blocking(move || {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-                let began = Instant::now();
-                match kind {
+                let change = |system| runtime.block_on(admin::change(system, &transport, admin, member, id, turn));
+                let began = match kind {
                     Kind::Watch(System::Floor) => runtime.block_on(bare::change(admin)),
-                    Kind::Watch(system) => runtime.block_on(admin::change(system, admin, member, id, turn)),
-                    Kind::Session => runtime.block_on(admin::change(System::Pilothouse, admin, member, id, turn)),
+                    Kind::Watch(system) => change(system),
+                    Kind::Session => change(System::Pilothouse),
                 }?;
                 io::Result::Ok((began, began.elapsed()))
             });
@@ -121,6 +128,7 @@ impl Followers {
                 version,
                 at,
                 heartbeat_interval,
+                ..
             } = arrival?;
             if self.held[follower] <= old && version > old {
                 missing -= 1;

@@ -107,7 +107,7 @@ impl<S: AsyncReadExt + AsyncWriteExt + Unpin> Connection<S> {
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         self.socket.write_all(&self.output).await?;
         self.output.clear();
-        Ok(())
+        self.socket.flush().await
     }
 
     /// Waits for bytes and returns what they complete, which may be nothing. May be cancelled.
@@ -128,6 +128,21 @@ impl<S: AsyncReadExt + AsyncWriteExt + Unpin> Connection<S> {
         input.drain(..used);
         self.input = input;
         Ok(events)
+    }
+
+    /// Makes one call, and returns the last message of the response.
+    pub(crate) async fn call_once(mut self, request: &[u8]) -> io::Result<Vec<u8>> {
+        self.call(request, true);
+        let mut last = None;
+        loop {
+            self.flush().await?;
+            for event in self.read().await? {
+                match event {
+                    Event::Message(_, message) => last = Some(message),
+                    Event::End(_) => return last.ok_or_else(|| io::Error::other("a call failed")),
+                }
+            }
+        }
     }
 
     fn accept(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8], events: &mut Vec<Event>) -> io::Result<()> {
@@ -160,22 +175,6 @@ impl<S: AsyncReadExt + AsyncWriteExt + Unpin> Connection<S> {
             _ => {}
         }
         Ok(())
-    }
-}
-
-/// Makes one call on a connection of its own, and returns the last message of the response.
-pub(crate) async fn call_once(server: SocketAddr, path: &str, request: &[u8]) -> io::Result<Vec<u8>> {
-    let mut connection = Connection::open(server, path).await?;
-    connection.call(request, true);
-    let mut last = None;
-    loop {
-        connection.flush().await?;
-        for event in connection.read().await? {
-            match event {
-                Event::Message(_, message) => last = Some(message),
-                Event::End(_) => return last.ok_or_else(|| io::Error::other(format!("{path} failed"))),
-            }
-        }
     }
 }
 

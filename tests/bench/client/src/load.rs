@@ -1,4 +1,5 @@
-//! Clients that each make one call after the other, as fast as the servers respond.
+//! Clients that each make one call after the other, as fast as the servers respond. They share connections, which
+//! Pilothouse allows for many records only in plain text.
 //!
 //! A call that fails ends the measurement: a number is only printed if all calls succeeded. Only wrong
 //! responses to a status are counted instead.
@@ -24,7 +25,7 @@ const CALLS_PER_CONNECTION: u32 = 1500;
 struct Load {
     call: Call,
     clients: u64,
-    /// For writes: the load ends when there are this many records. Other calls use this many.
+    /// For writes: the load ends when there are this many records. Rewrites use this many.
     records: u64,
     /// Calls that began earlier are not counted.
     begin: Instant,
@@ -110,8 +111,7 @@ impl Load {
             Operation::Write => (number < self.records).then_some(number),
             // Each client keeps to its own records, so that two changes of one record cannot overtake each other.
             Operation::Rewrite => Some(number % (self.records - self.records % self.clients)),
-            // Spreads the reads over all records.
-            _ => Some((number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16) % self.records),
+            _ => Some(0),
         }
     }
 
@@ -141,9 +141,6 @@ impl Load {
                             return Err(io::Error::other(format!("{:?} failed on {member}", self.call)));
                         }
                         self.wrong.fetch_add(1, Relaxed);
-                    }
-                    if self.call.is_endless() {
-                        connection.cancel(stream);
                     }
                     if let Some((_, since)) = client.waiting.take().filter(|(_, since)| *since >= self.begin) {
                         latencies_us.push(since.elapsed().as_micros() as u32);

@@ -8,6 +8,7 @@ mod bare;
 mod call;
 mod echo;
 mod first;
+mod fleet;
 mod followers;
 mod http2;
 mod load;
@@ -25,20 +26,24 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use followers::Followers;
-use transport::Transport;
+use transport::Authority;
 
 const USAGE: &str = "usage:
   bench-client load CALL MEMBERS CLIENTS RECORDS WARM_UP_S SECONDS
-  bench-client own-records CALL MEMBER CLIENTS RECORDS AUTHORITY SECONDS
-  bench-client first|probe CALL MEMBERS RECORD
-  bench-client fan-out KIND MEMBER COUNT PER_CONNECTION ADMIN ID CHANGES
+  bench-client own-records CALL MEMBERS CLIENTS RECORDS AUTHORITY SECONDS
+  bench-client first CALL MEMBERS RECORD AUTHORITY
+  bench-client probe CALL MEMBERS RECORD
+  bench-client fan-out KIND MEMBER COUNT PER_CONNECTION AUTHORITY ADMIN ID CHANGES
   bench-client storm KIND MEMBERS COUNT AUTHORITY
+  bench-client fleet MEMBERS RECORD COUNT AUTHORITY
+  bench-client readdress ADMIN MEMBER ID TURN AUTHORITY
   bench-client transfer SYSTEM ADMIN MEMBER ID
   bench-client add-learner SYSTEM ADMIN PEER
   bench-client floor ECHO FOLLOWERS ADMIN
 SYSTEM is etcd, pilothouse or floor. CALL is SYSTEM-write, -rewrite, -read, -local-read or -status.
 KIND is SYSTEM-watch or -session; in a system without sessions, both are watches.
-MEMBERS are addresses with commas. AUTHORITY is the folder of `pilothouse pki init`, or `plain`.";
+MEMBERS are addresses with commas.
+AUTHORITY is the folder of `pilothouse pki init` with an identity in admin/, or `plain`.";
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -57,39 +62,50 @@ async fn run(arguments: &[&str]) -> Result<(), Box<dyn Error>> {
         ["load", call, members, clients, records, warm_up_s, seconds] => {
             let (call, members) = (call.parse()?, addresses(members)?);
             let (clients, records) = (clients.parse()?, records.parse()?);
-            println!(
-                "{}",
-                load::run(call, &members, clients, records, time(warm_up_s)?, time(seconds)?).await?
-            );
+            let measured = load::run(call, &members, clients, records, time(warm_up_s)?, time(seconds)?).await?;
+            println!("{measured}");
         }
-        ["first", call, members, record] => {
-            first::success(call.parse()?, &addresses(members)?, record.parse()?).await?;
+        ["first", call, members, record, authority] => {
+            first::success(
+                call.parse()?,
+                &addresses(members)?,
+                record.parse()?,
+                &authority.parse()?,
+            )
+            .await?;
         }
-        ["own-records", call, member, clients, records, authority, seconds] => {
-            let (call, member, clients) = (call.parse()?, member.parse()?, clients.parse()?);
-            let routers = Transport::for_routers(authority, records.parse()?)?;
-            println!(
-                "{}",
-                own_records::run(call, member, clients, routers, time(seconds)?).await?
-            );
+        ["own-records", call, members, clients, records, authority, seconds] => {
+            let (call, members, clients) = (call.parse()?, addresses(members)?, clients.parse()?);
+            let routers = authority.parse::<Authority>()?.routers(0..records.parse()?)?;
+            let measured = own_records::run(call, &members, clients, routers, time(seconds)?).await?;
+            println!("{measured}");
         }
         ["probe", call, members, record] => {
-            println!(
-                "{}",
-                probe::run(call.parse()?, &addresses(members)?, record.parse()?).await?
-            );
+            let measured = probe::run(call.parse()?, &addresses(members)?, record.parse()?).await?;
+            println!("{measured}");
         }
-        ["fan-out", kind, member, count, per_connection, admin, id, changes] => {
-            let routers = Transport::for_routers("plain", count.parse()?)?;
-            let all = Followers::connect(kind.parse()?, &[member.parse()?], routers, per_connection.parse()?).await?;
-            println!("{}", all.change(admin.parse()?, id.parse()?, changes.parse()?).await?);
+        ["fan-out", kind, member, count, sharing, authority, admin, id, changes] => {
+            let (authority, admin) = (authority.parse::<Authority>()?, admin.parse()?);
+            let routers = authority.routers(0..count.parse()?)?;
+            let all = Followers::connect(kind.parse()?, &[member.parse()?], routers, sharing.parse()?).await?;
+            let measured = all.change(authority.admin(), admin, id.parse()?, changes.parse()?);
+            println!("{}", measured.await?);
         }
         ["storm", kind, members, count, authority] => {
-            let routers = Transport::for_routers(authority, count.parse()?)?;
-            Followers::connect(kind.parse()?, &addresses(members)?, routers, 1)
-                .await?
-                .reconnect()
-                .await?;
+            let routers = authority.parse::<Authority>()?.routers(0..count.parse()?)?;
+            let all = Followers::connect(kind.parse()?, &addresses(members)?, routers, 1).await?;
+            all.reconnect().await?;
+        }
+        ["fleet", seeds, record, count, authority] => {
+            let (first, count): (u64, u64) = (record.parse()?, count.parse()?);
+            let routers = authority.parse::<Authority>()?.routers(first..first + count)?;
+            fleet::run(&addresses(seeds)?, first as usize, routers).await?;
+        }
+        ["readdress", admin, member, id, turn, authority] => {
+            let (system, transport) = (call::System::Pilothouse, authority.parse::<Authority>()?.admin());
+            let (admin, member) = (admin.parse()?, member.parse()?);
+            let began = admin::change(system, &transport, admin, member, id.parse()?, turn.parse()?).await?;
+            println!("{}", script::unix_s(began));
         }
         ["transfer", system, admin, member, id] => {
             admin::transfer(system.parse()?, admin.parse()?, member.parse()?, id.parse()?).await?;

@@ -172,13 +172,26 @@ pub(crate) struct RouterMessage {
 pub(crate) struct Welcome {
     #[prost(uint32, tag = "6")]
     pub(crate) heartbeat_ms: u32,
+    #[prost(uint32, tag = "7")]
+    pub(crate) reconnect_spread_ms: u32,
 }
 
-/// A refusal or a goodbye.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Farewell {
+pub(crate) struct Refused {
     #[prost(string, tag = "1")]
     pub(crate) reason: String,
+    #[prost(uint32, tag = "6")]
+    pub(crate) retry_after_ms: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Goodbye {
+    #[prost(string, tag = "1")]
+    pub(crate) reason: String,
+    #[prost(uint32, tag = "3")]
+    pub(crate) retry_after_ms: u32,
+    #[prost(uint64, tag = "4")]
+    pub(crate) move_to: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -199,6 +212,8 @@ pub(crate) struct ListUpdate {
 pub(crate) struct ControllerHeartbeat {
     #[prost(uint32, tag = "5")]
     pub(crate) heartbeat_ms: u32,
+    #[prost(uint32, tag = "6")]
+    pub(crate) reconnect_spread_ms: u32,
 }
 
 /// At most one field is set.
@@ -207,13 +222,13 @@ pub(crate) struct ControllerMessage {
     #[prost(message, optional, tag = "1")]
     pub(crate) welcome: Option<Welcome>,
     #[prost(message, optional, tag = "2")]
-    pub(crate) refused: Option<Farewell>,
+    pub(crate) refused: Option<Refused>,
     #[prost(message, optional, tag = "3")]
     pub(crate) update: Option<ListUpdate>,
     #[prost(message, optional, tag = "4")]
     pub(crate) heartbeat: Option<ControllerHeartbeat>,
     #[prost(message, optional, tag = "5")]
-    pub(crate) goodbye: Option<Farewell>,
+    pub(crate) goodbye: Option<Goodbye>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -222,6 +237,16 @@ pub(crate) struct ControllerList {
     pub(crate) cluster_id: Vec<u8>,
     #[prost(message, optional, tag = "3")]
     pub(crate) version: Option<ListVersion>,
+    #[prost(message, repeated, tag = "6")]
+    pub(crate) controllers: Vec<ListedController>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ListedController {
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    #[prost(string, repeated, tag = "4")]
+    pub(crate) endpoints: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

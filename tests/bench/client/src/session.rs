@@ -4,13 +4,15 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::net::SocketAddr;
 
 use prost::Message;
 use tokio::time::{Duration, Instant};
 
 use crate::call::{Call, Operation, System, name};
 use crate::messages::{
-    Ack, ControllerList, ControllerMessage, HeldVersion, Hello, ListUpdate, RouterHeartbeat, RouterMessage,
+    Ack, ControllerList, ControllerMessage, HeldVersion, Hello, ListUpdate, ListedController, RouterHeartbeat,
+    RouterMessage,
 };
 use crate::transport::Link;
 
@@ -33,6 +35,18 @@ pub(crate) struct Session {
     pub(crate) next_heartbeat: Option<Instant>,
     /// Acknowledgements that are held back, and until when.
     acks: VecDeque<(Instant, Ack)>,
+    /// Those of the held list, by id.
+    pub(crate) controllers: Vec<(u64, SocketAddr)>,
+    pub(crate) advice: Advice,
+}
+
+/// What the controller has asked for the time after the session.
+#[derive(Default)]
+pub(crate) struct Advice {
+    pub(crate) spread_ms: u32,
+    pub(crate) retry_after_ms: u32,
+    /// Move at once: to this controller, or with 0 to any.
+    pub(crate) move_to: Option<u64>,
 }
 
 impl Session {
@@ -62,17 +76,26 @@ impl Session {
     /// Handles a message of the controller, and returns the version of the held list, or 0.
     pub(crate) fn receive(&mut self, message: &[u8], link: &mut Link) -> io::Result<u64> {
         let message = ControllerMessage::decode(message)?;
-        if let Some(farewell) = message.refused.or(message.goodbye) {
-            return Err(io::Error::other(format!(
-                "the controller ends the session: {}",
-                farewell.reason
-            )));
+        let ended = |reason| Err(io::Error::other(format!("the controller ends the session: {reason}")));
+        if let Some(refused) = message.refused {
+            self.advice.retry_after_ms = refused.retry_after_ms;
+            return ended(refused.reason);
+        }
+        if let Some(goodbye) = message.goodbye {
+            self.advice.retry_after_ms = goodbye.retry_after_ms;
+            self.advice.move_to = (goodbye.reason == "draining").then_some(goodbye.move_to);
+            return ended(goodbye.reason);
         }
         if let Some(welcome) = message.welcome {
+            self.advice.spread_ms = welcome.reconnect_spread_ms;
             self.heartbeat_interval = Duration::from_millis(welcome.heartbeat_ms.into());
             self.send_heartbeat(Instant::now(), link);
         }
-        let announced = Duration::from_millis(message.heartbeat.unwrap_or_default().heartbeat_ms.into());
+        let heartbeat = message.heartbeat.unwrap_or_default();
+        if heartbeat.reconnect_spread_ms > 0 {
+            self.advice.spread_ms = heartbeat.reconnect_spread_ms;
+        }
+        let announced = Duration::from_millis(heartbeat.heartbeat_ms.into());
         if !announced.is_zero() && announced != self.heartbeat_interval {
             (self.heartbeat_interval, self.next_heartbeat) = (announced, Some(Instant::now() + announced));
         }
@@ -84,7 +107,12 @@ impl Session {
             ack_after_ms,
         }) = message.update
         {
-            let ControllerList { cluster_id, version } = ControllerList::decode(&list[..])?;
+            let ControllerList {
+                cluster_id,
+                version,
+                controllers,
+            } = ControllerList::decode(&list[..])?;
+            self.controllers = controllers.iter().filter_map(address).collect();
             let rank = if endorsements.is_empty() {
                 UNSIGNED
             } else {
@@ -161,4 +189,8 @@ impl Session {
         );
         self.next_heartbeat = Some(due + self.heartbeat_interval);
     }
+}
+
+fn address(listed: &ListedController) -> Option<(u64, SocketAddr)> {
+    Some((listed.id, listed.endpoints.first()?.split_once("://")?.1.parse().ok()?))
 }

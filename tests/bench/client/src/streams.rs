@@ -1,5 +1,6 @@
 //! The followers that share one connection, each with a stream.
 
+use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::SocketAddr;
@@ -23,6 +24,13 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_BASE: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 const KEEPALIVE: Duration = Duration::from_secs(10);
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+const STABLE: Duration = Duration::from_secs(10);
+const MOVE_SPREAD: Duration = Duration::from_millis(250);
+const REGISTER_AGAIN: Duration = Duration::from_millis(500);
+/// Candidates that a router tries before the first seed.
+const SEED_PLACE_MAX: usize = 2;
 
 /// More rounds over the other members than fit into a measurement.
 const ROUNDS_MAX: u32 = 20;
@@ -40,6 +48,8 @@ pub(crate) enum Kind {
 /// A follower has received a value, or is served on a new connection.
 pub(crate) struct Arrival {
     pub(crate) follower: usize,
+    pub(crate) member: SocketAddr,
+    /// 0: a router of a fleet has lost its session.
     pub(crate) version: u64,
     pub(crate) at: Instant,
     pub(crate) heartbeat_interval: Duration,
@@ -56,6 +66,8 @@ pub(crate) struct Streams {
     registered: usize,
     /// The stream of the open registration.
     registering: Option<u32>,
+    /// After a failed registration, the next one waits for this time and for a message.
+    register_after: Instant,
 }
 
 #[derive(Default)]
@@ -94,6 +106,7 @@ impl Streams {
             followers,
             registered: 0,
             registering: None,
+            register_after: Instant::now(),
         }
     }
 
@@ -107,9 +120,7 @@ impl Streams {
                 for other in &others {
                     result = self.follow(*other).await;
                 }
-                let (least, most) = (RETRY_BASE / 4, RETRY_MAX.min(RETRY_BASE * (1 << round)));
-                let random = RandomState::new().hash_one(round) as f64 / u64::MAX as f64;
-                sleep(least + (most - least).mul_f64(random)).await;
+                sleep(backoff(round)).await;
             }
         }
         if let Err(error) = result {
@@ -118,12 +129,45 @@ impl Streams {
         }
     }
 
+    /// Keeps a session as the agent does, except that it dials one controller at a time, and that it leaves a
+    /// controller before it has a session with the next.
+    pub(crate) async fn roam(mut self, seeds: Vec<SocketAddr>) {
+        let (mut failures, mut attempt, mut move_to) = (HashMap::new(), 0, None);
+        loop {
+            let listed = &self.followers[0].session.controllers;
+            let mut pause = Duration::MAX;
+            for member in candidates(listed, &seeds, move_to.take(), &failures) {
+                let began = Instant::now();
+                let _ = self.follow(member).await;
+                let Follower { session, reported, .. } = &mut self.followers[0];
+                let advice = std::mem::take(&mut session.advice);
+                pause = pause.min(Duration::from_millis(advice.retry_after_ms.into()));
+                *failures.entry(member).or_default() += 1;
+                if session.next_heartbeat.take().is_none() {
+                    continue;
+                }
+                failures.insert(member, 1);
+                if std::mem::take(reported) > 0 {
+                    self.arrive(0, member).await;
+                }
+                if began.elapsed() >= STABLE {
+                    attempt = 0;
+                    pause = pause.max(part_of(Duration::from_millis(advice.spread_ms.into())));
+                }
+                move_to = advice.move_to;
+                break;
+            }
+            sleep(move_to.map_or(pause.max(backoff(attempt)), |_| part_of(MOVE_SPREAD))).await;
+            attempt += 1;
+        }
+    }
+
     async fn follow(&mut self, member: SocketAddr) -> io::Result<()> {
         if self.kind == Kind::Watch(System::Floor) {
             let mut socket = TcpStream::connect(member).await?;
             loop {
                 self.followers[0].held = bare::receive(&mut socket).await?;
-                self.report(0).await;
+                self.report(0, member).await;
             }
         }
         let mut link = timeout(DIAL_TIMEOUT, self.open(member)).await??;
@@ -136,13 +180,13 @@ impl Streams {
             };
             for event in events? {
                 if let Some(position) = self.receive(event, &mut link)? {
-                    self.report(position).await;
+                    self.report(position, member).await;
                 }
             }
             let welcomed = self
                 .followers
                 .get(self.registered)
-                .filter(|next| next.session.next_heartbeat.is_some());
+                .filter(|next| next.session.next_heartbeat.is_some() && self.register_after <= Instant::now());
             if let (Some(next), None) = (welcomed, self.registering) {
                 self.registering = Some(link.call(&REGISTER.request(next.number as u64), true));
             }
@@ -178,12 +222,17 @@ impl Streams {
     /// Waits for bytes, and meanwhile sends the messages and keepalive probes that are due.
     async fn read_sessions(&mut self, link: &mut Link) -> io::Result<Vec<Event>> {
         let mut next_ping = Instant::now() + KEEPALIVE;
+        let is_welcomed = self.followers[0].session.next_heartbeat.is_some();
+        let deadline = Instant::now() + if is_welcomed { SILENCE_MAX } else { WELCOME_TIMEOUT };
         loop {
             let due = self.followers.iter().filter_map(|follower| follower.session.next_due());
-            if let Ok(events) = timeout_at(due.fold(next_ping, Instant::min), link.read()).await {
+            if let Ok(events) = timeout_at(due.fold(next_ping.min(deadline), Instant::min), link.read()).await {
                 return events;
             }
             let now = Instant::now();
+            if deadline <= now {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
             self.followers
                 .iter_mut()
                 .for_each(|follower| follower.session.send_due(now, link));
@@ -217,29 +266,61 @@ impl Streams {
                 Ok(Some(self.registered - 1))
             }
             (Event::End(_), Some(_)) => Err(io::Error::other("the stream of a follower ended")),
-            (Event::End(_), None) if self.registering == Some(stream) => Err(io::Error::other("a registration failed")),
+            (Event::End(_), None) if self.registering == Some(stream) => {
+                (self.registering, self.register_after) = (None, Instant::now() + REGISTER_AGAIN);
+                Ok(None)
+            }
             (Event::End(_), None) => Ok(None),
         }
     }
 
     /// Reports a new version. A router only counts as served when it is also registered.
-    async fn report(&mut self, position: usize) {
-        let Follower {
-            number,
-            session,
-            held,
-            reported,
-        } = &mut self.followers[position];
+    async fn report(&mut self, position: usize, member: SocketAddr) {
+        let Follower { held, reported, .. } = &mut self.followers[position];
         if held > reported && (self.kind != Kind::Session || position < self.registered) {
             *reported = *held;
-            let heartbeat_interval = session.heartbeat_interval;
-            let arrival = Arrival {
-                follower: *number,
-                version: *held,
-                at: Instant::now(),
-                heartbeat_interval,
-            };
-            let _ = self.arrivals.send(Ok(arrival)).await;
+            self.arrive(position, member).await;
         }
     }
+
+    async fn arrive(&self, position: usize, member: SocketAddr) {
+        let follower = &self.followers[position];
+        let arrival = Arrival {
+            follower: follower.number,
+            member,
+            version: follower.reported,
+            at: Instant::now(),
+            heartbeat_interval: follower.session.heartbeat_interval,
+        };
+        let _ = self.arrivals.send(Ok(arrival)).await;
+    }
+}
+
+/// The order of `src/router/candidates.rs` and `src/router/sessions/search.rs`. All seeds are members.
+fn candidates(
+    listed: &[(u64, SocketAddr)],
+    seeds: &[SocketAddr],
+    suggested: Option<u64>,
+    failures: &HashMap<SocketAddr, u32>,
+) -> Vec<SocketAddr> {
+    let mut known = listed.to_vec();
+    if known.is_empty() {
+        known.extend(seeds.iter().map(|seed| (0, *seed)));
+    }
+    let random = RandomState::new();
+    known.sort_by_key(|(id, member)| (Some(*id) != suggested, failures.get(member), random.hash_one(member)));
+    let seed = known.iter().position(|(_, member)| seeds.contains(member));
+    if let Some(place) = seed.filter(|place| *place > SEED_PLACE_MAX) {
+        known[SEED_PLACE_MAX..=place].rotate_right(1);
+    }
+    known.into_iter().map(|(_, member)| member).collect()
+}
+
+fn backoff(attempt: u32) -> Duration {
+    let least = RETRY_BASE / 4;
+    least + part_of(RETRY_MAX.min(RETRY_BASE * 2_u32.saturating_pow(attempt)) - least)
+}
+
+fn part_of(time: Duration) -> Duration {
+    time.mul_f64(RandomState::new().hash_one(()) as f64 / u64::MAX as f64)
 }
