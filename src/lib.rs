@@ -30,27 +30,27 @@
 //! | [`ops`] | HTTP, metrics, events, alerts, liveness, files and notifications for systemd |
 //! | [`cli`] | commands and their rendering |
 //! | [`guide`] | pages for operators: `pilothouse help TOPIC` prints them |
-//! | [`proto`] | generated messages; nothing by hand |
+//! | [`proto`] | generated messages, and the codec that bounds what decoding them may allocate |
 //!
 //! # Where a change goes
 //!
 //! **A new reason to refuse a list**
 //!
-//! - if the list alone shows it: `src/domain/controller_list/defect.rs`, and the check in `mod.rs` beside it
-//! - if it depends on what the router holds: `src/domain/acceptance/refusal.rs`, and the check in `mod.rs` beside it
+//! - if the list alone shows it: `src/domain/list/controller_list/defect.rs`, and the check in `mod.rs` beside it
+//! - if it depends on what the router holds: `src/domain/list/acceptance/refusal.rs`, and the check in `mod.rs` beside it
 //! - examples: `src/domain/fixtures/refusals.rs`, `tests/data/transcripts/offers.txt`
 //! - its code, for other routers: `proto/README.md`
 //!
 //! **A new admin call**
 //!
 //! - messages: `proto/admin.proto`, recorded in `tests/data/wire.txt`
-//! - permission: `src/domain/access.rs`; handler: `src/controller/admin_service.rs`; client: `calls.rs` and `plain_calls.rs` in `src/rpc/client`
+//! - permission: `src/domain/replicated/access.rs`; handler: `src/controller/admin/service/mod.rs`; client: `calls.rs` and `plain_calls.rs` in `src/rpc/client`
 //! - only for a read that picks the freshest of several answers: `src/rpc/view.rs`
-//! - command: the files of its group in `src/cli/arguments` and `src/cli/commands`
+//! - command: the folder of its group in `src/cli`
 //! - tests that list all calls: `tests/it/controllers/secure/roles.rs`, `tests/it/operator_commands/scripted.rs`
 //!
 //! **A new metric**: `src/controller/metrics.rs` or `src/router/metrics.rs`, and the code that updates it. One that is
-//! read when it is scraped needs only `src/controller/gauges.rs`.
+//! read when it is scraped needs only `src/controller/health/gauges.rs`.
 //!
 //! `cargo test --test tidy` checks the rules of the code base in seconds.
 //!

@@ -1,37 +1,46 @@
 //! The command line: parses arguments, runs a command and prints its result.
 //!
-//! ```text
-//! arguments ── commands and flags         config_layers ── defaults < file < environment < flags
-//! commands ─── what each command does     render ───────── values -> tables and JSON, pure
-//! failure ──── errors with hints          console ──────── stdout for data, stderr for the rest
-//! demo ─────── a cluster on this host     authority_dir ── files of a certificate authority
-//! ```
+//! [`arguments`] has the tree of commands, and [`commands`] calls the one that was chosen. A command lives in one
+//! folder: `arguments.rs` has its flags, `render.rs` turns its result into text, and the other files run it. Each row
+//! uses only those above it.
+//!
+//! | folder | commands |
+//! |---|---|
+//! | `shell` | none: input, configuration, output and the way to a cluster, for all of them |
+//! | `events`, `routers`, `snapshot` | those of that name, and `token` |
+//! | `cluster` | `cluster` and `admins` |
+//! | `pki` | `pki` |
+//! | `daemon` | `controller`, `router`, `config`, `health` |
+//! | `diagnose` | `status`, `check`, `debug`, `dashboard` |
+//! | `lab` | `demo`, `bench`, `conformance` |
+//! | `help` | `help`, `man` |
 
 pub mod arguments;
-mod authority_dir;
+mod cluster;
 pub mod commands;
-pub mod config_layers;
-pub mod console;
-pub mod demo;
-pub mod exit;
-pub mod failure;
-mod homes;
-mod input;
-mod lifetimes;
-pub mod logging;
-pub mod panics;
-pub mod parent;
-pub mod progress;
+mod daemon;
+mod diagnose;
+mod events;
+mod help;
+mod lab;
+mod pki;
 pub mod render;
-pub mod signals;
+mod routers;
+mod shell;
+mod snapshot;
+
+pub use self::lab::demo;
+pub use self::shell::config_layers;
+pub use self::shell::output::{console, exit, failure, progress};
+pub use self::shell::process::{logging, panics, parent, signals};
 
 use std::ffi::OsString;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
 
+use self::shell::output::console::{Console, Tone};
+use self::shell::output::exit::ExitStatus;
 use arguments::Arguments;
-use console::{Console, Tone};
-use exit::ExitStatus;
 
 /// Parses the arguments, runs the command and prints its error. Returns the exit status of the process.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {

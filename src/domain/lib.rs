@@ -7,20 +7,19 @@
 //! Nothing here uses async, clocks, files, sockets, randomness, sled, openraft or protobuf. The callers pass in the
 //! time, the received bytes and the random numbers.
 //!
-//! The tables are in the order in which to read the modules.
+//! Each table is a folder, and uses only those above it.
 //!
-//! Who is who:
+//! `identity`: who is who.
 //!
 //! | module | the question that it answers |
 //! |---|---|
 //! | [`text`] | How does a text from outside appear in a message? |
 //! | [`ids`], [`endpoint`] | What identifies a controller, router or cluster, and where does a controller listen? |
 //! | [`principal`] | Which identity does a certificate name? |
-//! | [`access`] | Which callers may call an RPC? |
 //! | [`negotiation`] | Which protocol version do a router and a controller use? |
 //! | [`labels`] | How does an operator mark a router? |
 //!
-//! What a router accepts:
+//! `list`: what a router accepts.
 //!
 //! | module | the question that it answers |
 //! |---|---|
@@ -30,7 +29,7 @@
 //! | [`endorsement`] | Which voters signed the list, and are they enough? |
 //! | [`acceptance`] | May the offered list replace the held one? |
 //!
-//! What the cluster replicates:
+//! `replicated`: what the cluster replicates.
 //!
 //! | module | the question that it answers |
 //! |---|---|
@@ -39,10 +38,11 @@
 //! | [`token`] | Which client without a certificate may request one? |
 //! | [`invitation`] | Which new controller may open its key, and when does it become a voter? |
 //! | [`certificates`] | Which certificate does a router have, and can it still return with it? |
+//! | [`access`] | Which callers may call an RPC? |
 //! | [`command`] | What can a log entry change? |
 //! | [`state`] | Is a log entry accepted, and what is the state after it? |
 //!
-//! How the cluster changes:
+//! `change`: how the cluster changes.
 //!
 //! | module | the question that it answers |
 //! |---|---|
@@ -53,7 +53,7 @@
 //! | [`upgrade`] | Can the cluster enable newer formats, what prevents it, and which routers does it affect? |
 //! | [`recovery`] | How does a cluster continue after it lost its majority for good? |
 //!
-//! Rules about times, rates and sizes:
+//! `limits`: rules about times, rates and sizes.
 //!
 //! | module | the question that it answers |
 //! |---|---|
@@ -68,43 +68,21 @@
 //! | [`transfer`], [`window`] | How far is a snapshot transfer, and how many bytes may be in flight? |
 #![warn(missing_docs)]
 
-pub mod acceptance;
-pub mod access;
-pub mod certificates;
-pub mod clocks;
-pub mod command;
-pub mod controller_list;
-pub mod debounce;
-pub mod disk_space;
-pub mod endorsement;
-pub mod endpoint;
-pub mod feature;
+mod change;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
-pub mod ids;
-pub mod invitation;
-pub mod labels;
-pub mod membership;
-pub mod membership_change;
-pub mod negotiation;
-pub mod placement;
-pub mod principal;
-pub mod rate_limit;
-pub mod recovery;
-pub mod renewal;
-pub mod retry;
-pub mod services;
-pub mod session_pacing;
-pub mod starts;
-pub mod state;
-pub mod state_change;
-pub mod state_digest;
-pub mod text;
-pub mod timing;
-pub mod token;
-pub mod transfer;
-pub mod upgrade;
-pub mod window;
+mod identity;
+mod limits;
+mod list;
+mod replicated;
+
+pub use self::change::{membership_change, placement, recovery, state_change, state_digest, upgrade};
+pub use self::identity::{endpoint, ids, labels, negotiation, principal, text};
+pub use self::limits::{
+    clocks, debounce, disk_space, rate_limit, renewal, retry, session_pacing, timing, transfer, window,
+};
+pub use self::list::{acceptance, controller_list, endorsement, membership, services};
+pub use self::replicated::{access, certificates, command, feature, invitation, starts, state, token};
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::identity::PeerRejected;
 use super::settings::InvalidSettings;
+use crate::peers::identity::PeerRejected;
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId};

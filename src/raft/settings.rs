@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use openraft::{Config, SnapshotPolicy};
 
-use super::network::dial::{Dial, Tcp};
+use crate::peers::dial::{Dial, Tcp};
 use pilothouse_domain::acceptance;
 use pilothouse_domain::controller_list::ControllerList;
 use pilothouse_domain::endpoint::Endpoint;

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use nix::libc;
 use nix::unistd::{AccessFlags, access, geteuid};
 
-use super::free_space::DISK_RESERVE_BYTES;
-use super::{StoredVote, disk};
+use crate::files::disk;
+use crate::files::free_space::DISK_RESERVE_BYTES;
+use crate::files::stored_vote::StoredVote;
 use pilothouse_domain::ids::{ClusterId, ControllerId, Incarnation};
 
 /// What to do with a damaged directory.

@@ -1,4 +1,4 @@
-//! Checks that the files of a crate do not import each other in a circle, so that they can be read from the ground up.
+//! Checks that the files and the folders of a crate do not import each other in a circle, so that they can be read from the ground up.
 //!
 //! A file may use its ancestors: `state/tokens.rs` extends a type of `state/mod.rs`, which calls it.
 
@@ -60,7 +60,10 @@ impl<'ast> Visit<'ast> for Paths {
     }
 
     fn visit_item_use(&mut self, item: &'ast syn::ItemUse) {
-        self.add_use(&item.tree, Vec::new());
+        // `pub use` keeps a released path.
+        if !matches!(item.vis, syn::Visibility::Public(_)) {
+            self.add_use(&item.tree, Vec::new());
+        }
     }
 
     fn visit_path(&mut self, path: &'ast syn::Path) {
@@ -160,6 +163,28 @@ fn no_files_import_each_other_in_a_circle() {
         "move what these files share into a file that uses none of them:\n{}",
         found.join("\n")
     );
+}
+
+#[test]
+fn imports_between_folders_run_one_way() {
+    let folder = |file: &String| Vec::from_iter(file.trim_end_matches(".rs").split('/').take(3)).join("/");
+    let mut folders = Imports::new();
+    for (file, used) in imports(&source::all()) {
+        let others = used.iter().map(folder).filter(|other| *other != folder(&file));
+        folders.entry(folder(&file)).or_default().extend(others);
+    }
+    // These crates are small enough to be read as one folder.
+    let is_small = |entry: &&String| {
+        ["src/router/", "src/rpc/", "src/tls/"]
+            .iter()
+            .any(|one| entry.starts_with(one))
+    };
+    let found = Vec::from_iter(
+        circles(&folders)
+            .into_iter()
+            .filter(|circle| !circle.iter().any(is_small)),
+    );
+    assert!(found.is_empty(), "these import each other: {found:?}");
 }
 
 #[test]

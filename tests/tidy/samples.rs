@@ -6,7 +6,7 @@ use super::source::Source;
 /// Rule, path, text, and the lines with findings.
 type Sample<'a> = (&'a str, &'a str, &'a str, &'a [usize]);
 
-const DOMAIN: &str = "src/domain/ids.rs";
+const DOMAIN: &str = "src/domain/identity/ids.rs";
 
 const LITERAL_SAMPLES: &[Sample<'_>] = &[
     ("opening", "src/a.rs", "use std::fmt;\n", &[1]),
@@ -31,7 +31,7 @@ const LITERAL_SAMPLES: &[Sample<'_>] = &[
     ("domain-purity", "src/router/a.rs", "use std::time::Instant;\n", &[]),
     ("names", "src/raft/utils.rs", "", &[1]),
     ("names", "src/common/a.rs", "", &[1]),
-    ("names", "src/raft/node.rs", "", &[]),
+    ("names", "src/raft/node/mod.rs", "", &[]),
     ("unfinished", "tests/it/a.rs", "\n#[ignore]\nfn f() {}\n", &[2]),
     ("unfinished", "tests/it/a.rs", "#[ignore = \"slow\"]\nfn f() {}\n", &[1]),
     (

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use strum::VariantNames;
 
-use crate::access::Denial;
-use crate::command::{CommandRefusal, RegistrationRefusal};
-use crate::token::TokenRefusal;
-use crate::upgrade::Blocker;
-use crate::{acceptance, fixtures, membership_change};
+use crate::change::membership_change;
+use crate::change::upgrade::Blocker;
+use crate::fixtures;
+use crate::list::acceptance;
+use crate::replicated::access::Denial;
+use crate::replicated::command::{CommandRefusal, RegistrationRefusal};
+use crate::replicated::token::TokenRefusal;
 
 /// Codes of types that have no transcript. They are added, never changed.
 const CODES: &str = include_str!("../../../tests/data/codes.txt");

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::change::membership_change::{Current, Request, plan};
 use crate::fixtures::{id, identity, ids, member, membership};
-use crate::ids::ControllerId;
-use crate::membership::Membership;
-use crate::membership_change::{Current, Request, plan};
-use crate::state::LogPosition;
+use crate::identity::ids::ControllerId;
+use crate::list::membership::Membership;
+use crate::replicated::state::LogPosition;
 
 const CONTROLLERS: [u64; 4] = [1, 2, 3, 4];
 

@@ -1,20 +1,22 @@
 //! Tests each limit with the largest value that is allowed and the first that is not.
 
-use crate::acceptance::{Held, Offerer, Verdict, decide};
-use crate::access::IdentityStatus;
-use crate::command::{
+use crate::fixtures::{Draft, held, member, offer, offered};
+use crate::identity::endpoint::{Endpoint, HOST_BYTES_MAX};
+use crate::identity::ids::{AdminId, BootId, NAME_BYTES_MAX, RouterId, TokenId};
+use crate::identity::negotiation::ProtocolRange;
+use crate::identity::principal::{Role, RoleKind};
+use crate::list::acceptance::{Held, Offerer, Verdict, decide};
+use crate::list::controller_list::{
+    CONTROLLERS_MAX, Defect, ENDPOINTS_PER_CONTROLLER_MAX, LIST_BYTES_MAX, OfferedList,
+};
+use crate::list::membership::Membership;
+use crate::replicated::access::IdentityStatus;
+use crate::replicated::command::{
     BANNED_ADMINS_MAX, Change, Command, CommandRefusal, LABELS_MAX, Outcome, Registration, RegistrationRefusal,
 };
-use crate::controller_list::{CONTROLLERS_MAX, Defect, ENDPOINTS_PER_CONTROLLER_MAX, LIST_BYTES_MAX, OfferedList};
-use crate::endpoint::{Endpoint, HOST_BYTES_MAX};
-use crate::feature::FeatureLevel;
-use crate::fixtures::{Draft, held, member, offer, offered};
-use crate::ids::{AdminId, BootId, NAME_BYTES_MAX, RouterId, TokenId};
-use crate::membership::Membership;
-use crate::negotiation::ProtocolRange;
-use crate::principal::{Role, RoleKind};
-use crate::state::{ClusterState, LogPosition};
-use crate::token::{Redemption, TOKEN_TTL_MS_MIN, Token};
+use crate::replicated::feature::FeatureLevel;
+use crate::replicated::state::{ClusterState, LogPosition};
+use crate::replicated::token::{Redemption, TOKEN_TTL_MS_MIN, Token};
 
 fn code(list: OfferedList) -> String {
     match decide(&Held::default(), &offer(list, Offerer::Unidentified)) {
@@ -54,7 +56,7 @@ fn a_controller_has_at_most_8_endpoints() {
 fn an_encoded_list_has_at_most_192_kib() {
     let list = Draft::new(&[&[1]], &[]).list();
     let of = |encoded_bytes| {
-        let offer = crate::acceptance::Offer {
+        let offer = crate::list::acceptance::Offer {
             encoded_bytes,
             ..offer(offered(&list), Offerer::Unidentified)
         };
@@ -244,5 +246,5 @@ fn a_router_has_at_most_64_labels_from_level_4_on() {
 
 #[test]
 fn router_counts_as_recent_for_15_minutes() {
-    assert_eq!(crate::placement::RECENTLY_SEEN.as_secs(), 900);
+    assert_eq!(crate::change::placement::RECENTLY_SEEN.as_secs(), 900);
 }

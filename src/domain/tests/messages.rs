@@ -2,14 +2,14 @@
 
 use std::fmt::Display;
 
-use crate::acceptance::{Refusal, RefusalKind};
-use crate::access::{Access, Caller, Denial};
-use crate::command::{Change, Command, CommandRefusal};
-use crate::controller_list::{Digest, DigestScheme};
+use crate::change::upgrade::Blocker;
 use crate::fixtures::{id, offer_refusals};
-use crate::membership::Role;
-use crate::token::TokenRefusal;
-use crate::upgrade::Blocker;
+use crate::list::acceptance::{Refusal, RefusalKind};
+use crate::list::controller_list::{Digest, DigestScheme};
+use crate::list::membership::Role;
+use crate::replicated::access::{Access, Caller, Denial};
+use crate::replicated::command::{Change, Command, CommandRefusal};
+use crate::replicated::token::TokenRefusal;
 
 #[test]
 fn values_are_readable_in_a_log() {

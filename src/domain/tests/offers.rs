@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 
 use super::transcript::{self, Question};
-use crate::acceptance::{Content, Held, HeldList, Offer, Offerer, Verdict, decide};
-use crate::controller_list::{Digest, DigestScheme, Epoch, ListVersion, OfferedController, OfferedList};
 use crate::fixtures::{Draft, digest, ids, key, offered};
-use crate::ids::{ClusterId, ControllerId};
+use crate::identity::ids::{ClusterId, ControllerId};
+use crate::list::acceptance::{Content, Held, HeldList, Offer, Offerer, Verdict, decide};
+use crate::list::controller_list::{Digest, DigestScheme, Epoch, ListVersion, OfferedController, OfferedList};
 
 #[test]
 fn transcript_of_offers() {
@@ -219,7 +219,7 @@ fn spoil_controller(controller: &mut OfferedController, words: &[&str]) {
     match *words {
         ["has", "id", id] => controller.id = id.parse().unwrap(),
         ["has", "no", "role"] => controller.role = None,
-        ["has", "role", "learner"] => controller.role = Some(crate::membership::Role::Learner),
+        ["has", "role", "learner"] => controller.role = Some(crate::list::membership::Role::Learner),
         ["has", "no", "incarnation"] => controller.incarnation = None,
         ["has", "no", "name"] => controller.name.clear(),
         ["is", "named", name] => name.clone_into(&mut controller.name),

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use super::transcript::{self, Question};
-use crate::acceptance;
-use crate::controller_list::{AppliedFacts, ControllerList, ListState};
-use crate::endpoint::Endpoint;
+use crate::change::membership_change::{Current, Plan, Refusal, Request, Step, found, plan};
 use crate::fixtures::{Draft, endpoint, id, identity, ids, member, membership};
-use crate::ids::{ControllerId, ControllerName, Incarnation};
-use crate::membership::{Member, Membership};
-use crate::membership_change::{Current, Plan, Refusal, Request, Step, found, plan};
-use crate::services::{ServiceAddresses, Services};
-use crate::state::LogPosition;
+use crate::identity::endpoint::Endpoint;
+use crate::identity::ids::{ControllerId, ControllerName, Incarnation};
+use crate::list::acceptance;
+use crate::list::controller_list::{AppliedFacts, ControllerList, ListState};
+use crate::list::membership::{Member, Membership};
+use crate::list::services::{ServiceAddresses, Services};
+use crate::replicated::state::LogPosition;
 
 #[test]
 fn transcript_of_plans() {

@@ -7,14 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
-use crate::acceptance::{Content, Held, HeldList, Offer, Offerer, Verdict, decide};
-use crate::controller_list::{AppliedFacts, ControllerList, Digest, DigestScheme, ListState, OfferedList};
+use crate::change::membership_change::{Current, Plan, Refusal, Request, Step, plan};
 use crate::fixtures::{Draft, flat_offer, id, identity, ids, member, membership, offer, offered};
-use crate::ids::ControllerId;
-use crate::membership::{Member, Membership, Role};
-use crate::membership_change::{Current, Plan, Refusal, Request, Step, plan};
-use crate::retry::{self, Backoff};
-use crate::state::LogPosition;
+use crate::identity::ids::ControllerId;
+use crate::limits::retry;
+use crate::limits::retry::Backoff;
+use crate::list::acceptance::{Content, Held, HeldList, Offer, Offerer, Verdict, decide};
+use crate::list::controller_list::{AppliedFacts, ControllerList, Digest, DigestScheme, ListState, OfferedList};
+use crate::list::membership::{Member, Membership, Role};
+use crate::replicated::state::LogPosition;
 
 /// Valid and damaged lists of two clusters, joint and uniform, with correct and wrong digests.
 fn any_offer() -> impl Strategy<Value = Offer> {
@@ -185,7 +186,7 @@ struct Scene {
     membership: Membership,
     used: BTreeSet<ControllerId>,
     live: BTreeSet<ControllerId>,
-    lag: BTreeMap<crate::ids::ControllerId, u64>,
+    lag: BTreeMap<crate::identity::ids::ControllerId, u64>,
     leader: ControllerId,
     request: Request,
 }

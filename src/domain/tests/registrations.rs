@@ -1,13 +1,13 @@
 //! `registrations.txt`: how each log entry changes the replicated state.
 
 use super::transcript::{self, Question};
-use crate::command::{Change, Command, Outcome, Registration};
-use crate::controller_list::ListState;
-use crate::feature::{Announcement, FeatureLevel};
 use crate::fixtures::{id, identity, key, membership};
-use crate::ids::{BootId, Incarnation, RouterId};
-use crate::negotiation::ProtocolRange;
-use crate::state::{ClusterState, LogPosition, ROUTERS_MAX};
+use crate::identity::ids::{BootId, Incarnation, RouterId};
+use crate::identity::negotiation::ProtocolRange;
+use crate::list::controller_list::ListState;
+use crate::replicated::command::{Change, Command, Outcome, Registration};
+use crate::replicated::feature::{Announcement, FeatureLevel};
+use crate::replicated::state::{ClusterState, LogPosition, ROUTERS_MAX};
 
 #[test]
 fn transcript_of_registrations() {

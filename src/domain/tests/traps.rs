@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::acceptance::{Held, Offerer, Verdict, decide};
-use crate::controller_list::{ListState, ListVersion};
+use crate::change::membership_change::{Current, Request, plan};
 use crate::fixtures::{Draft, flat_offer, held, id, identity, ids, member, membership, offer, offered};
-use crate::membership_change::{Current, Request, plan};
-use crate::state::{ClusterState, LogPosition};
+use crate::list::acceptance::{Held, Offerer, Verdict, decide};
+use crate::list::controller_list::{ListState, ListVersion};
+use crate::replicated::state::{ClusterState, LogPosition};
 
-fn refused_as(held: &Held, offer: &crate::acceptance::Offer) -> &'static str {
+fn refused_as(held: &Held, offer: &crate::list::acceptance::Offer) -> &'static str {
     match decide(held, offer) {
         Verdict::Refuse(refusal) => refusal.code(),
         other => panic!("{other}"),

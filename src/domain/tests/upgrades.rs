@@ -3,16 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::command::{Change, Command, CommandRefusal, Outcome, Registration, RegistrationEffect};
-use crate::feature::{Announcement, FeatureLevel};
+use crate::change::state_digest::Agreement;
+use crate::change::upgrade::{Blocker, MemberObservation, RouterEffect, blockers, newest, router_effect};
 use crate::fixtures::{id, identity, member, membership};
-use crate::ids::{BootId, ControllerId};
-use crate::membership::Membership;
-use crate::negotiation::{ProtocolRange, ProtocolVersion};
-use crate::starts::Start;
-use crate::state::{ClusterState, IncompatibleBuild, LogPosition};
-use crate::state_digest::Agreement;
-use crate::upgrade::{Blocker, MemberObservation, RouterEffect, blockers, newest, router_effect};
+use crate::identity::ids::{BootId, ControllerId};
+use crate::identity::negotiation::{ProtocolRange, ProtocolVersion};
+use crate::list::membership::Membership;
+use crate::replicated::command::{Change, Command, CommandRefusal, Outcome, Registration, RegistrationEffect};
+use crate::replicated::feature::{Announcement, FeatureLevel};
+use crate::replicated::starts::Start;
+use crate::replicated::state::{ClusterState, IncompatibleBuild, LogPosition};
 
 fn build(n: u64, level_max: FeatureLevel) -> Announcement {
     Announcement {

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::access::{Bearer, Caller};
-use crate::controller_list::{ControllerList, Defect, ListVersion, OfferedList};
 use crate::fixtures::{Draft, endpoint, id, ids, key, membership, offered};
-use crate::labels::Labels;
-use crate::negotiation::ProtocolRange;
-use crate::principal::Principal;
-use crate::timing::millis;
+use crate::identity::labels::Labels;
+use crate::identity::negotiation::ProtocolRange;
+use crate::identity::principal::Principal;
+use crate::limits::timing::millis;
+use crate::list::controller_list::{ControllerList, Defect, ListVersion, OfferedList};
+use crate::replicated::access::{Bearer, Caller};
 
 #[test]
 fn verified_caller_has_the_role_and_date_of_its_certificate() {
@@ -101,7 +101,7 @@ fn counts_the_members_that_a_change_removes() {
 
 #[test]
 fn draining_must_leave_a_quorum() {
-    let left = |present| crate::placement::without(&membership(&[&[1, 2, 3]], &[]), &ids(present), id(1));
+    let left = |present| crate::change::placement::without(&membership(&[&[1, 2, 3]], &[]), &ids(present), id(1));
     assert_eq!(left(&[1, 2, 3]), Ok(ids(&[2, 3])));
     assert_eq!(left(&[1, 2]).unwrap_err().code(), "loses_quorum");
 }
@@ -116,6 +116,6 @@ fn milliseconds_round_down_and_saturate() {
 
 #[test]
 fn random_number_spreads_over_the_whole_interval() {
-    let spread = |random| crate::retry::spread(Duration::from_secs(8), random).as_secs();
+    let spread = |random| crate::limits::retry::spread(Duration::from_secs(8), random).as_secs();
     assert_eq!([0, 1 << 31, u32::MAX].map(spread), [0, 4, 8]);
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::transcript::{self, Question};
-use crate::endpoint::Endpoint;
-use crate::ids::{ClusterId, ControllerId, ControllerName, RouterId};
-use crate::negotiation::{ProtocolRange, ProtocolSupport, negotiate};
-use crate::retry::{Backoff, delay};
+use crate::identity::endpoint::Endpoint;
+use crate::identity::ids::{ClusterId, ControllerId, ControllerName, RouterId};
+use crate::identity::negotiation::{ProtocolRange, ProtocolSupport, negotiate};
+use crate::limits::retry::{Backoff, delay};
 
 #[test]
 fn transcript_of_words() {

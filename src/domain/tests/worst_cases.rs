@@ -1,11 +1,11 @@
 //! Limits that only a large state reaches. These tests are slow and run last, so that most mutants never get here.
 
-use crate::command::{BANNED_ROUTERS_MAX, Change, Command, CommandRefusal, Outcome};
-use crate::feature::FeatureLevel;
-use crate::ids::{RouterId, TokenId};
-use crate::principal::RoleKind;
-use crate::state::{ClusterState, LogPosition};
-use crate::token::{TOKEN_TTL_MS_MIN, Token, TokenRefusal};
+use crate::identity::ids::{RouterId, TokenId};
+use crate::identity::principal::RoleKind;
+use crate::replicated::command::{BANNED_ROUTERS_MAX, Change, Command, CommandRefusal, Outcome};
+use crate::replicated::feature::FeatureLevel;
+use crate::replicated::state::{ClusterState, LogPosition};
+use crate::replicated::token::{TOKEN_TTL_MS_MIN, Token, TokenRefusal};
 
 #[test]
 fn a_cluster_bans_at_most_100_000_routers() {

@@ -6,7 +6,7 @@ use prost::Message as _;
 use super::membership::{decode_id, decode_incarnation, decode_keys, encode_keys};
 use super::notes::{decode_notes, encode_notes};
 use super::{CodecError, check_level, decode_router_id, invitation, token};
-use crate::encoded_command::EncodedCommand;
+use crate::types::encoded_command::EncodedCommand;
 use pilothouse_domain::command::{Change, Command, Registration};
 use pilothouse_domain::controller_list::{ClusterIdentity, Epoch};
 use pilothouse_domain::feature::{Announcement, FeatureLevel};

@@ -234,7 +234,7 @@ fn encoding_of_a_snapshot_with_bans_and_tokens_is_frozen() {
 /// Controllers with different builds compare these hashes. Other bytes need another scheme.
 #[test]
 fn a_state_hash_is_the_hash_of_its_frozen_snapshot() {
-    use crate::state_digest::{STATE_HASH_SCHEME, hash};
+    use crate::state::digest::{STATE_HASH_SCHEME, hash};
     use sha2::Digest as _;
     let golden = include_str!("../../../tests/data/store/snapshot-2.hex");
     let promised = golden.lines().find(|line| !line.starts_with('#')).unwrap().as_bytes();

@@ -20,7 +20,7 @@ use super::convert::{self, MalformedMessage};
 use super::match_search::MatchSearch;
 use super::peer_channel::{ChannelPool, PeerChannel, Traffic};
 use super::{commit_delay, snapshot_pieces, snapshot_stream};
-use crate::snapshot::RaftSnapshot;
+use crate::state::snapshot::RaftSnapshot;
 use crate::types::{NodeRecord, TypeConfig, Vote};
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::retry;

@@ -8,8 +8,9 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use super::bounds::{self, OutOfBounds, TermAndIndexBounds};
 use crate::codec::{self, CodecError, encode_log_id, position};
+use crate::log::bounds;
+use crate::log::bounds::{OutOfBounds, TermAndIndexBounds};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use pilothouse_proto::peer::append_response::Kind;
 use pilothouse_proto::peer::{self, Header, Party};
@@ -18,7 +19,7 @@ use pilothouse_storage::log::ENTRY_BYTES_MAX;
 
 /// Why a message cannot be parsed. Its stream ends then, because no message may be skipped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum MalformedMessage {
+pub(crate) enum MalformedMessage {
     #[error("the message has no {0}")]
     Missing(&'static str),
     #[error("entry {nth} of the message cannot be read: {reason}")]
@@ -44,13 +45,13 @@ impl From<MalformedMessage> for tonic::Status {
 
 /// Largest size of the entries in one append message: with one more entry of the largest size, the message stays below
 /// 4 MiB.
-pub(super) const APPEND_BYTES_MAX: usize = 2 * 1024 * 1024;
+pub(crate) const APPEND_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-pub(super) fn vote(vote: &Vote) -> store::Vote {
+pub(crate) fn vote(vote: &Vote) -> store::Vote {
     codec::encode_vote(vote)
 }
 
-pub(super) fn parse_vote(vote: Option<&store::Vote>, bounds: &TermAndIndexBounds) -> Result<Vote, MalformedMessage> {
+pub(crate) fn parse_vote(vote: Option<&store::Vote>, bounds: &TermAndIndexBounds) -> Result<Vote, MalformedMessage> {
     let vote = vote.map(codec::decode_vote).ok_or(MalformedMessage::Missing("vote"))?;
     bounds.check_term(vote.leader_id.term)?;
     Ok(vote)
@@ -75,7 +76,7 @@ fn parse_own_log_id(
 }
 
 /// Converts a request to one message, or to several if its entries exceed `bytes_max`.
-pub(super) fn append(
+pub(crate) fn append(
     request: &AppendEntriesRequest<TypeConfig>,
     header: &Header,
     leader_time_ms: u64,
@@ -105,7 +106,7 @@ pub(super) fn append(
     messages
 }
 
-pub(super) fn parse_append(
+pub(crate) fn parse_append(
     message: &peer::AppendRequest,
     bounds: &TermAndIndexBounds,
 ) -> Result<AppendEntriesRequest<TypeConfig>, MalformedMessage> {
@@ -159,7 +160,7 @@ pub(super) fn parse_append(
 }
 
 /// `from` is set only in the first response of a stream.
-pub(super) fn append_result(result: &StreamAppendResult<TypeConfig>, from: Option<Party>) -> peer::AppendResponse {
+pub(crate) fn append_result(result: &StreamAppendResult<TypeConfig>, from: Option<Party>) -> peer::AppendResponse {
     let kind = match result {
         Ok(Some(matched)) => Kind::Matched(encode_log_id(matched)),
         Ok(None) => Kind::MatchedNone(peer::Empty {}),
@@ -173,7 +174,7 @@ pub(super) fn append_result(result: &StreamAppendResult<TypeConfig>, from: Optio
     }
 }
 
-pub(super) fn parse_append_result(
+pub(crate) fn parse_append_result(
     response: &peer::AppendResponse,
     bounds: &TermAndIndexBounds,
 ) -> Result<StreamAppendResult<TypeConfig>, MalformedMessage> {
@@ -185,7 +186,7 @@ pub(super) fn parse_append_result(
     })
 }
 
-pub(super) fn vote_request(request: &VoteRequest<TypeConfig>, header: Header) -> peer::VoteRequest {
+pub(crate) fn vote_request(request: &VoteRequest<TypeConfig>, header: Header) -> peer::VoteRequest {
     peer::VoteRequest {
         header: Some(header),
         vote: Some(vote(&request.vote)),
@@ -194,7 +195,7 @@ pub(super) fn vote_request(request: &VoteRequest<TypeConfig>, header: Header) ->
     }
 }
 
-pub(super) fn parse_vote_request(
+pub(crate) fn parse_vote_request(
     message: &peer::VoteRequest,
     bounds: &TermAndIndexBounds,
 ) -> Result<VoteRequest<TypeConfig>, MalformedMessage> {
@@ -204,7 +205,7 @@ pub(super) fn parse_vote_request(
     Ok(request)
 }
 
-pub(super) fn vote_response(response: &VoteResponse<TypeConfig>, from: Party) -> peer::VoteResponse {
+pub(crate) fn vote_response(response: &VoteResponse<TypeConfig>, from: Party) -> peer::VoteResponse {
     peer::VoteResponse {
         vote: Some(vote(&response.vote)),
         granted: response.vote_granted,
@@ -213,7 +214,7 @@ pub(super) fn vote_response(response: &VoteResponse<TypeConfig>, from: Party) ->
     }
 }
 
-pub(super) fn parse_vote_response(
+pub(crate) fn parse_vote_response(
     message: &peer::VoteResponse,
     bounds: &TermAndIndexBounds,
 ) -> Result<VoteResponse<TypeConfig>, MalformedMessage> {
@@ -226,21 +227,21 @@ pub(super) fn parse_vote_response(
     Ok(VoteResponse::new(vote, last, message.granted))
 }
 
-pub(super) fn snapshot_response(response: &SnapshotResponse<TypeConfig>, from: Party) -> peer::SnapshotResponse {
+pub(crate) fn snapshot_response(response: &SnapshotResponse<TypeConfig>, from: Party) -> peer::SnapshotResponse {
     peer::SnapshotResponse {
         vote: Some(vote(&response.vote)),
         from: Some(from),
     }
 }
 
-pub(super) fn parse_snapshot_response(
+pub(crate) fn parse_snapshot_response(
     message: &peer::SnapshotResponse,
     bounds: &TermAndIndexBounds,
 ) -> Result<SnapshotResponse<TypeConfig>, MalformedMessage> {
     Ok(SnapshotResponse::new(parse_vote(message.vote.as_ref(), bounds)?))
 }
 
-pub(super) fn transfer(request: &TransferLeaderRequest<TypeConfig>, header: Header) -> peer::TransferLeaderRequest {
+pub(crate) fn transfer(request: &TransferLeaderRequest<TypeConfig>, header: Header) -> peer::TransferLeaderRequest {
     peer::TransferLeaderRequest {
         header: Some(header),
         from: Some(vote(request.from_leader())),
@@ -249,7 +250,7 @@ pub(super) fn transfer(request: &TransferLeaderRequest<TypeConfig>, header: Head
     }
 }
 
-pub(super) fn parse_transfer(
+pub(crate) fn parse_transfer(
     message: &peer::TransferLeaderRequest,
     bounds: &TermAndIndexBounds,
 ) -> Result<TransferLeaderRequest<TypeConfig>, MalformedMessage> {
@@ -258,7 +259,7 @@ pub(super) fn parse_transfer(
     Ok(TransferLeaderRequest::new(from, message.to, last))
 }
 
-pub(super) fn transfer_response(
+pub(crate) fn transfer_response(
     response: &TransferLeaderResponse<TypeConfig>,
     from: Party,
 ) -> peer::TransferLeaderResponse {
@@ -283,7 +284,7 @@ pub(super) fn transfer_response(
     }
 }
 
-pub(super) fn parse_transfer_response(
+pub(crate) fn parse_transfer_response(
     message: &peer::TransferLeaderResponse,
     request: &TransferLeaderRequest<TypeConfig>,
     bounds: &TermAndIndexBounds,
@@ -311,6 +312,6 @@ pub(super) fn parse_transfer_response(
 }
 
 /// Wraps a failure so that openraft waits before it retries.
-pub(super) fn unreachable(reason: impl ToString) -> Unreachable<TypeConfig> {
+pub(crate) fn unreachable(reason: impl ToString) -> Unreachable<TypeConfig> {
     Unreachable::from_string(reason)
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::dial::{self, Dial};
+use super::peer_record::PeerRecord;
 use crate::errors::PeerError;
-use crate::peer_record::PeerRecord;
+use crate::peers::dial;
+use crate::peers::dial::Dial;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::peer::{EnlistRequest, Header, IdentifyRequest};

@@ -5,10 +5,10 @@
 use openraft::raft::TransferLeaderRequest;
 use tonic::Status;
 
-use super::bounds::TermAndIndexBounds;
 use super::convert;
-use crate::identity::{ParsedHeader, start_of};
-use crate::peer_record::PeerRecord;
+use super::peer_record::PeerRecord;
+use crate::log::bounds::TermAndIndexBounds;
+use crate::peers::identity::{ParsedHeader, start_of};
 use crate::types::Vote;
 use pilothouse_proto::peer::{self, Header, Party};
 

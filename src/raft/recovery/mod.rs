@@ -8,13 +8,13 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::storage::RaftLogStorage as _;
 
-use super::log_store::{LogStore, each_from, read};
-use super::network::dial::Dial;
 use super::network::discovery;
 use super::node::Node;
-use super::snapshot;
-use super::state_machine::{RestoreError, StateMachine};
 use super::{codec, types};
+use crate::log::store::{LogStore, each_from, read};
+use crate::peers::dial::Dial;
+use crate::state::machine::{RestoreError, StateMachine};
+use crate::state::snapshot;
 use pilothouse_domain::ids::{ControllerId, Incarnation};
 use pilothouse_domain::membership::{Member, Membership};
 use pilothouse_domain::state::ClusterState;

@@ -17,11 +17,11 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{geteuid, syncfs};
 
 use super::Stopped;
-use crate::OpenError;
 use crate::directory;
+use crate::directory::names::{LOCK_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY};
+use crate::directory::recovery_moves::{COMPLETE, OLD, finish};
+use crate::error::OpenError;
 use crate::error::{explained, failed};
-use crate::names::{LOCK_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY};
-use crate::recovery_moves::{COMPLETE, OLD, finish};
 use pilothouse_ops::files::{make_private, sync_parent};
 
 const UNFINISHED: &str = ".pilothouse-recovering";
@@ -85,9 +85,10 @@ fn give(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recovery_moves::{OWN, move_entry};
-    use crate::starts::STARTS_FILE;
-    use crate::{Directory, Marker};
+    use crate::directory::Directory;
+    use crate::directory::format::Marker;
+    use crate::directory::recovery_moves::{OWN, move_entry};
+    use crate::directory::starts::STARTS_FILE;
 
     fn marker_of(path: &Path) -> Marker {
         let directory = Directory::open(path).unwrap();

@@ -12,13 +12,22 @@ use tempfile::TempDir;
 
 use super::directory;
 use super::error::{explained, failed};
-use super::names::{LOCK_FILE, LOG_DIRECTORY, MARKER_FILE, SNAPSHOT_DIRECTORY};
-use super::recovery_moves::current;
-use super::starts::STARTS_FILE;
-use super::{Directory, DirectoryOptions, Log, Marker, OnFatal, OpenError, SledLog, SnapshotFiles};
-use super::{journaled_log, log_end_mark, vote_mark};
+use crate::directory::format::Marker;
+use crate::directory::names::{LOCK_FILE, LOG_DIRECTORY, MARKER_FILE, SNAPSHOT_DIRECTORY};
+use crate::directory::recovery_moves::current;
+use crate::directory::starts::STARTS_FILE;
+use crate::directory::{Directory, DirectoryOptions};
+use crate::error::OpenError;
+use crate::fatal::OnFatal;
+use crate::log::Log;
+use crate::log::journaled_log;
+use crate::log::sled_log::SledLog;
+use crate::log::sled_log::{log_end_mark, vote_mark};
+use crate::snapshots::snapshot_files::SnapshotFiles;
 
 mod install;
+#[deprecated(note = "use `recovery::Stopped`, which deletes nothing")]
+pub mod replacement;
 
 /// A data directory that no controller uses, and that none can open while this value lives.
 #[derive(Debug)]
@@ -115,7 +124,7 @@ impl Stopped {
                     copy_tree(&from, &copy.path().join(name))?;
                 }
             }
-            if super::disk::free_bytes(copy.path())? < 2 * super::free_space::DISK_RESERVE_BYTES {
+            if crate::files::disk::free_bytes(copy.path())? < 2 * crate::files::free_space::DISK_RESERVE_BYTES {
                 return Err(io::Error::from(ErrorKind::StorageFull));
             }
             Ok(copy)

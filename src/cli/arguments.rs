@@ -1,0 +1,171 @@
+//! Commands, flags and their help, as clap parses them. `commands` runs them.
+
+use std::path::PathBuf;
+
+use clap::{Parser, Subcommand};
+use time::OffsetDateTime;
+
+use crate::lab::demo::DemoArguments;
+
+pub use crate::cluster::arguments::{
+    AdminsCommand, Change, ClusterCommand, ClusterServices, ClusterSetAddress, RemovalFlags, ServicesCommand, Status,
+    TimeCommand,
+};
+pub use crate::cluster::setup::arguments::{ClusterInit, ClusterInvite, RouterPurpose};
+pub use crate::cluster::upgrade::arguments::{UpgradeCommand, UpgradeFinalize};
+pub use crate::daemon::arguments::{CommonFlags, ControllerCommand, ControllerFlags, RouterCommand, RouterFlags};
+pub use crate::daemon::arguments::{ControllerRecover, ControllerRestore};
+pub use crate::daemon::config::arguments::{ConfigCommand, ConfigShow, Role};
+pub use crate::daemon::enrolment_arguments::{ControllerJoin, Owner, RouterEnroll, RouterPrepare, SecretText};
+pub use crate::daemon::health::arguments::Health;
+pub use crate::diagnose::arguments::{Check, Dashboard, DebugCommand};
+pub use crate::events::arguments::{EventsArguments, MinSeverity};
+pub use crate::lab::bench::arguments::{BenchCommand, BenchFanout, BenchLoad, BenchWrites};
+pub use crate::lab::conformance::arguments::{
+    CaseSelection, ConformanceCommand, LiarConformance, ReportForm, RouterConformance,
+};
+pub use crate::pki::arguments::{
+    PkiCluster, PkiCommand, PkiInit, PkiIssue, PkiRenew, PkiRotate, PkiShow, RotationRisk,
+};
+pub use crate::routers::arguments::{Filter, RoutersCommand, Targets};
+pub use crate::routers::token::arguments::{TokenCommand, TokenCreate};
+pub use crate::shell::flags::{ADMIN_SOCKET, Output, OutputFlag, Reach};
+pub use crate::snapshot::arguments::{SnapshotCommand, SnapshotSave};
+
+/// Raft-replicated controllers, and router agents that always keep a usable list of them.
+#[derive(Debug, Parser)]
+#[command(
+    name = "pilothouse",
+    version,
+    subcommand_required = true,
+    arg_required_else_help = true
+)]
+#[command(disable_help_subcommand = true)]
+#[command(after_help = "Exit codes: 0 done, 1 refused or failed (the reason is on stderr), 2 wrong usage.")]
+pub struct Arguments {
+    /// The command to run.
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// All commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Show the state and the problems of the daemon on this host; with endpoints, the same as `cluster status`
+    Status(Status),
+    /// The same as `cluster members`
+    Members(Reach),
+    /// Check the cluster, its routers, or this host before a start; exit code 1 if a check fails
+    ///
+    /// With `-o json`: `result` (ok, warn or fail), and `checks` with `check`, `result`, `finding` and `hint`.
+    Check(Check),
+    /// Run or check a controller
+    #[command(subcommand)]
+    Controller(ControllerCommand),
+    /// Run, check or enroll the router agent of this host
+    #[command(subcommand)]
+    Router(RouterCommand),
+    /// Show and change the cluster of controllers
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// Show, forget and ban the routers of the cluster
+    #[command(subcommand)]
+    Routers(RoutersCommand),
+    /// Ban operators whose key was lost or stolen
+    #[command(subcommand)]
+    Admins(AdminsCommand),
+    /// Show the events of all controllers and routers of the cluster
+    Events(EventsArguments),
+    /// Create, list and revoke join tokens, which routers exchange for certificates
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Save the state of the cluster to a file, and check such files
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
+    /// Show the effective configuration
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Create and renew the certificates of controllers, routers and admins
+    #[command(subcommand)]
+    Pki(PkiCommand),
+    /// Check whether a controller or router on this host is ready
+    ///
+    /// For health checks of containers and supervisors. Exit code 0 if `/readyz` (with --alive `/livez`) succeeds,
+    /// else 1 with the reason. The address, and the certificates that verify a controller, are read from the
+    /// configuration of the daemon.
+    Health(Health),
+    /// Collect data for a bug report, or change the log filter of running controllers
+    #[command(subcommand)]
+    Debug(DebugCommand),
+    /// Test how routers react to a misbehaving controller
+    #[command(subcommand)]
+    Conformance(ConformanceCommand),
+    /// Measure a cluster with simulated routers
+    ///
+    /// With `-o json`: `operation`, `clients`, `seconds`, `operations`, `failures` (counts by reason), `ops_per_second`,
+    /// `p50_ms`, `p99_ms`, `max_ms`, `verdict`, and `longest_gap_ms` of `failover`. Ctrl-C ends a measurement early.
+    #[command(subcommand)]
+    Bench(BenchCommand),
+    /// Run a cluster with routers on this host, and narrate its events
+    Demo(DemoArguments),
+    /// Print a page of the guide, or the help of a command
+    ///
+    /// Without a topic, it lists the pages.
+    Help {
+        /// A page, as in `help recovery`, or a command, as in `help cluster add`
+        topic: Vec<String>,
+    },
+    /// Print a completion script for a shell
+    Completions {
+        /// The shell that reads the script
+        shell: clap_complete::Shell,
+    },
+    /// Write manual pages, one for each command
+    Man {
+        /// Output directory, created if it is missing; read a page with `man -l DIR/pilothouse.1`
+        #[arg(long, value_name = "DIR")]
+        dir: PathBuf,
+        /// Date of the pages, in seconds since 1970; by default they have none
+        #[arg(long, value_name = "SECONDS", env = "SOURCE_DATE_EPOCH", value_parser = moment)]
+        epoch: Option<OffsetDateTime>,
+    },
+    /// Open the dashboard in your browser, with the certificate of this command line
+    Dashboard(Dashboard),
+}
+
+fn moment(text: &str) -> Result<OffsetDateTime, String> {
+    let seconds = text.parse().map_err(|_| "it is not a whole number".to_owned())?;
+    OffsetDateTime::from_unix_timestamp(seconds).map_err(|why| why.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn command_tree_is_valid() {
+        Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn endpoints_may_repeat_or_be_separated_by_commas() {
+        let parse = |list: &[&str]| {
+            Arguments::try_parse_from([&["pilothouse", "cluster", "status"], list].concat()).map(|arguments| {
+                let Command::Cluster(ClusterCommand::Status(Status { reach, .. })) = arguments.command else {
+                    panic!("not status")
+                };
+                reach.endpoints.len()
+            })
+        };
+        assert_eq!(
+            parse(&["--endpoint", "http://a:1", "--endpoint", "http://b:2"]).unwrap(),
+            2
+        );
+        assert_eq!(parse(&["--endpoint", "https://a:1,http://b:2"]).unwrap(), 2);
+        assert!(parse(&["--insecure", "--tls-dir", "x"]).is_err());
+        assert!(parse(&["--endpoint", "a:1"]).is_err());
+        assert!(parse(&["--timeout", "0"]).is_err());
+    }
+}

@@ -1,0 +1,269 @@
+//! Arguments of `cluster …` and `admins …`.
+
+use clap::{Args, Subcommand};
+
+use super::setup::arguments::{ClusterInit, ClusterInvite};
+use super::upgrade::arguments::UpgradeCommand;
+use crate::shell::flags::Reach;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::{AdminId, ControllerId};
+use pilothouse_domain::services::ServiceName;
+
+const STRAND_ROUTERS: &str = "strand-routers";
+
+/// `cluster …`
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Show the cluster, its leader and each member; exit code 1 if there is no leader
+    ///
+    /// With `-o json`: `leader` (a number, or null), `cluster_id`, `epoch`, `list_version` (EPOCH.INDEX), `voters`,
+    /// `voter_sets`, `failure_tolerance`, `term`, `committed_index`, `feature_level`, `routers`,
+    /// `routers_ahead` (connected routers that hold newer lists than the cluster's), `answered_by`, `view` (how current
+    /// this controller's data is: `controller`, `respondent`, `leader_heard_ms`, and `current`, whether a majority
+    /// confirmed it), `next_id` (for a new controller; null if unknown), and `members` with `id`, `name`, `role`,
+    /// `leader`, `state`, `version`, `applied_index`, `lag_entries`, `last_contact_ms`, `sessions`, `transfer` (the
+    /// snapshot that it is receiving, or null), `peer`, `router`, `admin`, and if they are set `zone`, `drained` and
+    /// `services`.
+    Status(Status),
+    /// Show the addresses of all members, and the next free id
+    Members(Reach),
+    /// Add a waiting controller (one with join = true) as a learner
+    Add {
+        /// Peer address of the controller
+        #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
+        peer: Endpoint,
+        /// How to carry out the change.
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Make learners voters, all in one change
+    Promote {
+        /// Ids of the controllers; only one while any controller runs version 0.4
+        #[arg(value_name = "ID", required = true)]
+        ids: Vec<ControllerId>,
+        /// How to carry out the change.
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Make a voter a learner
+    Demote {
+        /// Id of the controller
+        id: ControllerId,
+        /// How to carry out the change.
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Remove a controller; its id is never used again
+    Remove {
+        /// Id of the controller
+        id: ControllerId,
+        /// What routers need.
+        #[command(flatten)]
+        leaving: RemovalFlags,
+        /// How to carry out the change.
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Replace a controller: add a waiting one, give it the role of the old one, and remove that
+    Replace {
+        /// Id of the old controller
+        id: ControllerId,
+        /// Peer address of the new controller
+        #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
+        peer: Endpoint,
+        /// What routers need.
+        #[command(flatten)]
+        leaving: RemovalFlags,
+        /// How to carry out the change.
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Move leadership, sessions and new connections to its services away from a controller, and count it as absent
+    Drain {
+        /// Id of the controller
+        id: ControllerId,
+        /// Continue although routers, their outputs or a service would have no other controller
+        #[arg(long, value_name = "RISK", value_parser = [STRAND_ROUTERS])]
+        accept_risk: Option<String>,
+        /// How to carry out the change.
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Let a drained controller lead and serve routers again
+    Undrain {
+        /// Id of the controller
+        id: ControllerId,
+        /// How to carry out the change.
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Spread the sessions of routers evenly over the controllers of each zone, as after a rolling restart
+    Rebalance(Reach),
+    /// Change the addresses of a controller; kinds that are not given stay unchanged
+    #[command(alias = "readdress")]
+    SetAddress(ClusterSetAddress),
+    /// Show, plan and finalize an upgrade of the whole cluster
+    #[command(subcommand)]
+    Upgrade(UpgradeCommand),
+    /// Correct the replicated time of the cluster
+    #[command(subcommand)]
+    Time(TimeCommand),
+    /// Hand leadership to another voter
+    Transfer {
+        /// Id of the voter [default: the one with the most complete log]
+        #[arg(long, value_name = "ID")]
+        to: Option<ControllerId>,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Show the applications whose addresses routers receive, or end one
+    ///
+    /// With `-o json`: `services`, which maps each name to its `address`, `controller`, `name`, `zone` and `drained`;
+    /// `retired`; and `view`.
+    Services(ClusterServices),
+    /// Prepare a new cluster: an authority, your certificate and settings, and a file for each host
+    ///
+    /// It uses no network. Each host then starts with `pilothouse controller run --invitation FILE`, in any order.
+    #[command(display_order = 0)]
+    Init(ClusterInit),
+    /// Print the file with which one more controller starts and joins
+    ///
+    /// It becomes a voter when it has caught up: alone if the number of voters is even, else together with a second
+    /// one. `token list` and `token revoke` apply to invitations. With `-o json`: `invitation`, `controller`, `token_id`,
+    /// `expires_ms`.
+    #[command(display_order = 0)]
+    Invite(ClusterInvite),
+}
+
+/// `cluster services`
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+#[non_exhaustive]
+pub struct ClusterServices {
+    /// What to change.
+    #[command(subcommand)]
+    pub command: Option<ServicesCommand>,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}
+
+/// `cluster services …`
+#[derive(Debug, Subcommand)]
+#[non_exhaustive]
+pub enum ServicesCommand {
+    /// End a service: routers give up its addresses, whatever the controllers' configurations say
+    Retire {
+        /// Name of the service
+        name: ServiceName,
+        /// Do not ask, although the service has addresses
+        #[arg(long, short = 'y')]
+        yes: bool,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Publish a retired service again, with the addresses that the controllers have configured
+    Unretire {
+        /// Name of the service
+        name: ServiceName,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+}
+
+/// `cluster time …`
+#[derive(Debug, Subcommand)]
+pub enum TimeCommand {
+    /// Set the replicated time back to the controllers' clocks, after a wrong clock moved it into the future
+    ///
+    /// Join tokens keep their remaining lifetime; tokens that already expired stay expired. With `-o json`: `reset`
+    /// (whether the time was ahead), `before_ms` and `time_ms` (milliseconds since 1970).
+    Reset(Reach),
+}
+
+/// `cluster status`
+#[derive(Debug, Args)]
+pub struct Status {
+    /// Ask every member and every given endpoint for its own view; exit code 1 if they disagree
+    #[arg(long)]
+    pub all: bool,
+    /// Show it again every second
+    #[arg(long, short = 'w')]
+    pub watch: bool,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}
+
+/// Flags of commands that remove a controller.
+#[derive(Debug, Args)]
+pub struct RemovalFlags {
+    /// Afterwards, wait until this share of the connected routers has applied the new list, as in 95%
+    #[arg(long, value_name = "SHARE", value_parser = crate::shell::flags::percent)]
+    pub wait_routers: Option<f64>,
+    /// Continue although routers, their outputs or a service would have no other controller
+    #[arg(long, value_name = "RISK", value_parser = [STRAND_ROUTERS])]
+    pub accept_risk: Option<String>,
+}
+
+/// Flags of commands that change the membership.
+#[derive(Debug, Clone, Args)]
+pub struct Change {
+    /// Wait until the change is possible (for example until a learner has caught up), and show the progress
+    #[arg(long)]
+    pub wait: bool,
+    /// Do not ask before a change that lowers the failure tolerance
+    #[arg(long, short = 'y')]
+    pub yes: bool,
+    /// Only check the change, and show its steps and the failure tolerance before and after
+    #[arg(long)]
+    pub dry_run: bool,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}
+
+/// `cluster set-address`
+#[derive(Debug, Args)]
+#[group(id = "addresses", required = true, multiple = true, args = ["peer", "router", "admin"])]
+pub struct ClusterSetAddress {
+    /// Id of the controller
+    pub id: ControllerId,
+    /// Address for other controllers (repeatable)
+    #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
+    pub peer: Vec<Endpoint>,
+    /// Address for routers (repeatable)
+    #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
+    pub router: Vec<Endpoint>,
+    /// Address for operators (repeatable)
+    #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
+    pub admin: Vec<Endpoint>,
+    /// How to carry out the change.
+    #[command(flatten)]
+    pub change: Change,
+}
+
+/// `admins …`
+#[derive(Debug, Subcommand)]
+pub enum AdminsCommand {
+    /// Refuse all certificates of an operator, on all controllers
+    Ban {
+        /// Name in the operator's certificate
+        id: AdminId,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Lift the ban of an operator
+    #[command(alias = "allow")]
+    Unban {
+        /// Name in the operator's certificate
+        id: AdminId,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+}

@@ -1,0 +1,248 @@
+//! Changes of the membership: their plan, the operator's consent, and their progress.
+
+use std::io::IsTerminal as _;
+
+use super::arguments::{Change, RemovalFlags};
+use super::render;
+use super::render::{MembershipChange, changed};
+use super::status;
+use crate::routers::render_fleet::spread;
+use crate::routers::selection::converge;
+use crate::shell::flags::{Output, Reach};
+use crate::shell::output::confirm::confirm;
+use crate::shell::output::console::{Console, Tone};
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::progress::Progress;
+use crate::shell::output::text::json;
+use crate::shell::reach::{CHANGE_MAX, WAIT_MAX, connect, request, within};
+use pilothouse_domain::access::Denial;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_proto::admin::change_request::Change as Wire;
+use pilothouse_proto::admin::{AddMember, ChangePlan, ChangeProgress, ChangeRequest};
+use pilothouse_rpc::client::ClientError;
+use pilothouse_rpc::status::LEADER_TOO_OLD;
+
+pub(crate) async fn make(
+    name: &'static str,
+    wire: Wire,
+    change: Change,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
+    let asked = ChangeRequest {
+        change: Some(wire),
+        ..ChangeRequest::default()
+    };
+    if is_wanted(&asked, &change, console).await? {
+        print(&run(name, asked, &change, console).await?, &change, console)?;
+    }
+    Ok(ExitStatus::Done)
+}
+
+fn removal(id: ControllerId, leaving: &RemovalFlags) -> ChangeRequest {
+    ChangeRequest {
+        change: Some(Wire::Remove(id.get())),
+        wait: false,
+        accept_stranded_routers: leaving.accept_risk.is_some(),
+    }
+}
+
+pub(crate) async fn remove(
+    id: ControllerId,
+    leaving: &RemovalFlags,
+    change: &Change,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
+    if !is_wanted(&removal(id, leaving), change, console).await? {
+        return Ok(ExitStatus::Done);
+    }
+    print(
+        &run("remove", removal(id, leaving), change, console).await?,
+        change,
+        console,
+    )?;
+    if let Some(percent) = leaving.wait_routers {
+        console.note(&spread(&converge(percent, &change.reach, console).await?));
+    }
+    Ok(ExitStatus::Done)
+}
+
+/// The new controller gets its vote before the old one loses it, so the failure tolerance never falls.
+pub(crate) async fn replace(
+    old: ControllerId,
+    peer: &Endpoint,
+    leaving: &RemovalFlags,
+    change: Change,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
+    let members = status::ask(&change.reach).await?.members;
+    let unknown = || Failure::new(format!("controller {old} is not a member")).hint("`pilothouse members` shows them");
+    let votes = members
+        .iter()
+        .find(|member| member.id == old.get())
+        .ok_or_else(unknown)?
+        .role
+        == "voter";
+    let asked = |wire| ChangeRequest {
+        change: Some(wire),
+        ..ChangeRequest::default()
+    };
+    let add = asked(Wire::Add(AddMember { peer: peer.to_string() }));
+    if change.dry_run {
+        let mut plan = request(&change.reach, async |mut client| client.plan_change(add).await).await?;
+        plan.steps
+            .extend(votes.then(|| "making it a voter once it has caught up".to_owned()));
+        plan.steps.push(format!("removing controller {old}"));
+        return consent(&plan, &change, confirm, console).map(|_| ExitStatus::Done);
+    }
+    let change = Change { wait: true, ..change };
+    // A replacement that was interrupted continues with the controller that it had added.
+    let (new, has_vote) = match members
+        .iter()
+        .find(|member| member.id > old.get() && member.peer.contains(&peer.to_string()))
+    {
+        Some(added) => (added.id, added.role == "voter"),
+        None => (run("add", add, &change, console).await?.member, false),
+    };
+    if has_vote
+        && request(&change.reach, async |mut client| {
+            client.plan_change(removal(old, leaving)).await
+        })
+        .await
+        .map(|plan| lowers(&plan))?
+    {
+        return Err(Failure::new(format!(
+            "controller {new} at {peer} votes already, so the failure tolerance would fall"
+        ))
+        .hint(format!(
+            "name a new controller, or run `pilothouse cluster remove {old}`"
+        )));
+    }
+    if votes && !has_vote {
+        run("promote", asked(Wire::Promote(new)), &change, console).await?;
+    }
+    remove(old, leaving, &change, console).await
+}
+
+const fn lowers(plan: &ChangePlan) -> bool {
+    plan.failure_tolerance_after < plan.failure_tolerance_before
+}
+
+/// Shows the plan of a dry run, or asks about one that lowers the failure tolerance or has a warning. Returns
+/// whether to carry it out.
+pub(crate) fn consent(
+    plan: &ChangePlan,
+    change: &Change,
+    ask: fn(Console) -> Result<(), Failure>,
+    console: Console,
+) -> Result<bool, Failure> {
+    if change.dry_run {
+        console.data(&match change.reach.output.output {
+            Output::Json => json(plan),
+            Output::Table => render::plan(plan) + "dry run: nothing was changed\n",
+        })?;
+    } else if (lowers(plan) || !plan.warning.is_empty()) && !change.yes {
+        console.note(&format!("this would mean:\n{}", render::plan(plan).trim_end()));
+        ask(console)?;
+    }
+    Ok(!change.dry_run)
+}
+
+/// Scripts for version 0.2 remove and demote without `--yes`, which it does not know.
+fn confirm_on_a_terminal(console: Console) -> Result<(), Failure> {
+    if std::io::stdin().is_terminal() {
+        return confirm(console);
+    }
+    let warning = console.err_paint(Tone::Doubtful, "warning:");
+    console.note(&format!(
+        "{warning} continuing without a confirmation, because stdin is not a terminal"
+    ));
+    Ok(())
+}
+
+async fn is_wanted(asked: &ChangeRequest, change: &Change, console: Console) -> Result<bool, Failure> {
+    let may_lower = matches!(asked.change, Some(Wire::Demote(_) | Wire::Remove(_)));
+    if !change.dry_run && (change.yes || !may_lower) {
+        return Ok(true);
+    }
+    let is_too_old = |reason: &str| reason == LEADER_TOO_OLD || reason == Denial::Unknown.code();
+    match request(&change.reach, async |mut client| {
+        Ok(client.plan_change(asked.clone()).await)
+    })
+    .await?
+    {
+        Err(ClientError::Refused { reason, .. }) if is_too_old(&reason) && !change.dry_run => {
+            console.note("this may lower the failure tolerance, or strand routers: the controllers are too old to say");
+            confirm_on_a_terminal(console).map(|()| true)
+        }
+        plan => consent(&plan?, change, confirm_on_a_terminal, console),
+    }
+}
+
+/// Makes a membership change and prints its progress to stderr.
+async fn run(
+    name: &'static str,
+    asked: ChangeRequest,
+    change: &Change,
+    console: Console,
+) -> Result<MembershipChange, Failure> {
+    let deadline = change
+        .reach
+        .deadline_or(if change.wait { WAIT_MAX } else { CHANGE_MAX });
+    let promoted = match &asked.change {
+        Some(Wire::PromoteAll(learners)) => learners.ids.clone(),
+        _ => Vec::new(),
+    };
+    let request = ChangeRequest {
+        wait: change.wait,
+        ..asked
+    };
+    let progress = Progress::begin(console, &format!("{name} …"));
+    let done = within(deadline, carry_out(request, &change.reach, |step| progress.step(step))).await?;
+    drop(progress);
+    if !done.warning.is_empty() {
+        console.note(&format!(
+            "{} {}",
+            console.err_paint(Tone::Doubtful, "warning:"),
+            done.warning
+        ));
+    }
+    Ok(MembershipChange {
+        change: name,
+        member: done.member,
+        others: promoted.into_iter().filter(|id| *id != done.member).collect(),
+        failure_tolerance: done.failure_tolerance,
+    })
+}
+
+/// Makes a membership change, and returns its last message. The caller sets the deadline.
+pub(crate) async fn carry_out(
+    request: ChangeRequest,
+    reach: &Reach,
+    on_step: impl Fn(&str),
+) -> Result<ChangeProgress, Failure> {
+    let mut steps = connect(reach).await?.change(request).await?;
+    while let Some(step) = steps.next().await? {
+        if step.done {
+            return Ok(step);
+        }
+        on_step(&step.message);
+    }
+    Err(Failure::new("the connection ended before the change was complete")
+        .hint("check `pilothouse cluster status` before you repeat it"))
+}
+
+fn print(outcome: &MembershipChange, change: &Change, console: Console) -> Result<(), Failure> {
+    console.data(&match change.reach.output.output {
+        Output::Json => json(outcome),
+        Output::Table => changed(outcome),
+    })?;
+    if outcome.failure_tolerance == 0 {
+        let warning = console.err_paint(Tone::Doubtful, "note:");
+        console.note(&format!(
+            "{warning} the cluster now stops when one more voter fails; three voters tolerate one failure"
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! `cluster …`: shows the cluster and changes its membership.
+
+pub(crate) mod admins;
+pub(crate) mod arguments;
+pub(crate) mod maintenance;
+pub(crate) mod membership;
+pub mod render;
+pub mod render_daemon;
+pub(crate) mod services;
+pub(crate) mod setup;
+pub(crate) mod status;
+pub(crate) mod upgrade;
+
+use self::arguments::{ClusterCommand, ClusterSetAddress, TimeCommand};
+use self::membership::make;
+use crate::shell::flags::{Output, Reach};
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::json;
+use crate::shell::process::signals;
+use crate::shell::reach::{ANSWER_MAX, connect, within};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_proto::admin::change_request::Change as Wire;
+use pilothouse_proto::admin::{AddMember, DrainRequest, Learners, Readdress, ResetTimeResponse};
+
+const INTERRUPTED: &str = "error: interrupted: the controllers continue a change that has started\n\
+    hint: `pilothouse cluster status` shows its progress";
+
+pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Result<ExitStatus, Failure> {
+    use ClusterCommand::{Add, Demote, Promote, Remove, Replace, SetAddress};
+    if matches!(
+        command,
+        Add { .. } | Promote { .. } | Demote { .. } | Remove { .. } | Replace { .. } | SetAddress(_)
+    ) {
+        signals::explain_interruption(INTERRUPTED, console)?;
+    }
+    match command {
+        ClusterCommand::Init(asked) => setup::init(&asked, console),
+        ClusterCommand::Invite(mut asked) => {
+            crate::shell::homes::follow_settings(&mut asked.dir, asked.reach.config.as_deref());
+            setup::invite(&asked, console).await
+        }
+        ClusterCommand::Status(asked) => status::of_cluster(asked, console).await,
+        ClusterCommand::Members(reach) => status::show_members(&reach, console).await,
+        ClusterCommand::Add { peer, change } => {
+            make("add", Wire::Add(AddMember { peer: peer.to_string() }), change, console).await
+        }
+        ClusterCommand::Promote { ids, change } => {
+            let wire = match ids[..] {
+                [id] => Wire::Promote(id.get()),
+                _ => Wire::PromoteAll(Learners {
+                    ids: ids.iter().map(|id| id.get()).collect(),
+                }),
+            };
+            make("promote", wire, change, console).await
+        }
+        ClusterCommand::Demote { id, change } => make("demote", Wire::Demote(id.get()), change, console).await,
+        ClusterCommand::Remove { id, leaving, change } => membership::remove(id, &leaving, &change, console).await,
+        ClusterCommand::Replace {
+            id,
+            peer,
+            leaving,
+            change,
+        } => membership::replace(id, &peer, &leaving, change, console).await,
+        ClusterCommand::Drain {
+            id,
+            accept_risk,
+            change,
+        } => {
+            let request = DrainRequest {
+                controller: id.get(),
+                accept_stranded_routers: accept_risk.is_some(),
+                ..Default::default()
+            };
+            maintenance::drain(request, &change, console).await
+        }
+        ClusterCommand::Undrain { id, change } => {
+            let request = DrainRequest {
+                controller: id.get(),
+                lift: true,
+                ..Default::default()
+            };
+            maintenance::drain(request, &change, console).await
+        }
+        ClusterCommand::Services(asked) => services::dispatch(asked, console).await,
+        ClusterCommand::Rebalance(reach) => maintenance::rebalance(&reach, console).await,
+        ClusterCommand::SetAddress(asked) => set_address(asked, console).await,
+        ClusterCommand::Upgrade(command) => upgrade::dispatch(command, console).await,
+        ClusterCommand::Time(TimeCommand::Reset(reach)) => reset_time(reach, console).await,
+        ClusterCommand::Transfer { to, reach } => transfer(to, reach, console).await,
+    }
+}
+
+async fn set_address(asked: ClusterSetAddress, console: Console) -> Result<ExitStatus, Failure> {
+    let texts = |list: Vec<Endpoint>| list.iter().map(Endpoint::to_string).collect();
+    let wire = Readdress {
+        id: asked.id.get(),
+        peer: texts(asked.peer),
+        router: texts(asked.router),
+        admin: texts(asked.admin),
+    };
+    make("readdress", Wire::Readdress(wire), asked.change, console).await
+}
+
+async fn reset_time(reach: Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let asking = async { Ok(connect(&reach).await?.reset_time().await?) };
+    let ResetTimeResponse { before_ms, time_ms } = within(reach.deadline_or(ANSWER_MAX), asking).await?;
+    let ahead_ms = before_ms.saturating_sub(time_ms);
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({ "reset": ahead_ms > 0, "before_ms": before_ms, "time_ms": time_ms })),
+        Output::Table if ahead_ms > 0 => format!("the replicated time was set back by {} s\n", ahead_ms / 1_000),
+        Output::Table => {
+            "the replicated time is not ahead of the controllers' clocks; nothing was changed\n".to_owned()
+        }
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+async fn transfer(to: Option<ControllerId>, reach: Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let asking = async { Ok(connect(&reach).await?.transfer(to).await?) };
+    let leader = within(reach.deadline_or(ANSWER_MAX), asking).await?;
+    let Some(leader) = leader else {
+        return Err(
+            Failure::new("the leader stepped down, and no new leader is elected yet")
+                .hint("check `pilothouse cluster status` in a few seconds"),
+        );
+    };
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({ "leader": leader.get() })),
+        Output::Table => format!("controller {leader} is now the leader\n"),
+    })?;
+    Ok(ExitStatus::Done)
+}

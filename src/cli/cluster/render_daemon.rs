@@ -1,0 +1,191 @@
+//! What single daemons report about themselves: the output of `status` and of `cluster status --all`.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::events::render::rfc3339;
+use crate::shell::output::console::{Style, Tone};
+use crate::shell::output::table::{Table, facts};
+use crate::shell::output::text::{known, listed, or_hyphen};
+use pilothouse_domain::text::{counted, is_unprintable};
+use pilothouse_proto::admin::Inspection;
+
+/// An address or member, with its response or the reason why there is none.
+pub type InspectionResult = (String, Result<Inspection, String>);
+
+#[must_use]
+pub fn controller(own: &Inspection, style: Style) -> String {
+    let expires = own
+        .certificates
+        .iter()
+        .map(|one| one.not_after_s.unsigned_abs().saturating_mul(1_000))
+        .min();
+    let unready = own.readiness.iter().filter_map(|check| known(&check.failure).cloned());
+    let conditions = own
+        .conditions
+        .iter()
+        .map(|one| format!("{} (hint: {})", one.message, one.hint));
+    let lines = vec![
+        (
+            "controller",
+            format!(
+                "{} (id {}), version {}",
+                own.name,
+                or_hyphen(known(&own.id)),
+                own.software_version
+            ),
+        ),
+        ("cluster", or_hyphen(known(&own.cluster))),
+        ("is", own.summary.clone()),
+        ("log", format!("term {}, applied up to {}", own.term, own.applied_index)),
+        (
+            "certificates",
+            expires.map_or_else(
+                || "none (plain text)".to_owned(),
+                |at| format!("valid until {}", rfc3339(at)),
+            ),
+        ),
+        ("log level", own.log_filter.clone()),
+    ];
+    with_problems(style, lines, unready.chain(conditions).collect())
+}
+
+/// The status of a router's HTTP API, with its `conditions`.
+#[must_use]
+pub fn router(own: &Value, style: Style) -> String {
+    let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
+    let each = |name: &str| own[name].as_array().into_iter().flatten();
+    let sessions: Vec<_> = each("sessions")
+        .map(|one| format!("{} ({})", text(&one["endpoint"]), text(&one["state"])))
+        .collect();
+    let conditions = each("conditions").map(|one| format!("{} (hint: {})", text(&one["message"]), text(&one["hint"])));
+    let failures = own["failures"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(at, why)| format!("{at}, last attempt: {}", text(why)));
+    let mut lines = vec![
+        (
+            "router",
+            format!("{}, version {}", text(&own["router"]), text(&own["software_version"])),
+        ),
+        ("cluster", text(&own["cluster"])),
+        (
+            "list",
+            format!(
+                "{} (source: {})",
+                text(&own["held"]["version_text"]),
+                text(&own["source"])
+            ),
+        ),
+        ("sessions", listed(&sessions)),
+        (
+            "registered",
+            if own["registered"] == true {
+                "yes"
+            } else {
+                "not since its start"
+            }
+            .to_owned(),
+        ),
+    ];
+    lines.extend(each("outputs").flat_map(output));
+    with_problems(style, lines, conditions.chain(failures).collect())
+}
+
+/// One line for an output of a router, and one for each address of a forwarder.
+fn output(own: &Value) -> Vec<(&'static str, String)> {
+    let text = |value: &Value| value.as_str().unwrap_or("none").replace(is_unprintable, " ");
+    let name = format!("{} {}", text(&own["output"]), text(&own["target"]));
+    let failing = if own["error"].is_null() { "" } else { ", failing" };
+    let address = |one: &Value| {
+        let zone = one["zone"]
+            .as_str()
+            .map(|zone| format!(" in {zone}"))
+            .unwrap_or_default();
+        let [address, health, standing] = ["address", "health", "standing"].map(|key| text(&one[key]));
+        let connections = counted(&one["connections"], "connection");
+        (
+            "",
+            format!(
+                "  {address} (controller {}{zone}): {health}, {standing}, {connections}",
+                one["controller"]
+            ),
+        )
+    };
+    let first = (
+        "output",
+        format!("{}: applied {}{failing}", name.trim_end(), text(&own["applied"])),
+    );
+    [first]
+        .into_iter()
+        .chain(own["addresses"].as_array().into_iter().flatten().map(address))
+        .collect()
+}
+
+fn with_problems(style: Style, mut lines: Vec<(&str, String)>, problems: Vec<String>) -> String {
+    if problems.is_empty() {
+        lines.push(("problems", "none".to_owned()));
+    }
+    lines.extend(
+        problems
+            .into_iter()
+            .map(|problem| ("problem", problem.replace(is_unprintable, " "))),
+    );
+    facts(style, &lines)
+}
+
+/// What the controllers that responded do not agree on.
+#[must_use]
+pub fn disagreements(asked: &[InspectionResult]) -> Vec<&'static str> {
+    let differ = |of: fn(&Inspection) -> String| {
+        asked
+            .iter()
+            .flat_map(|(_, own)| own)
+            .map(of)
+            .collect::<BTreeSet<_>>()
+            .len()
+            > 1
+    };
+    let topics = [
+        ("cluster", differ(|own| own.cluster.clone())),
+        ("leader", differ(|own| own.leader.to_string())),
+        ("list", differ(|own| own.list.clone())),
+    ];
+    topics
+        .into_iter()
+        .filter(|(_, differ)| *differ)
+        .map(|(topic, _)| topic)
+        .collect()
+}
+
+#[must_use]
+pub fn views(asked: &[InspectionResult], style: Style) -> String {
+    let (mut table, mut silent) = (
+        Table::new(&["ASKED", "ID", "CLUSTER", "LEADER", "TERM", "APPLIED", "LIST"]),
+        String::new(),
+    );
+    for (whom, own) in asked {
+        match own {
+            Ok(own) => {
+                let [id, leader, term, applied] =
+                    [own.id, own.leader, own.term, own.applied_index].map(|number| or_hyphen(known(&number)));
+                table.row(
+                    Tone::Plain,
+                    vec![
+                        whom.clone(),
+                        id,
+                        or_hyphen(own.cluster.get(..8)),
+                        leader,
+                        term,
+                        applied,
+                        or_hyphen(known(&own.list)),
+                    ],
+                );
+            }
+            Err(why) => silent += &format!("{whom}: {why}\n"),
+        }
+    }
+    table.render(style) + &silent
+}

@@ -1,0 +1,168 @@
+//! Arguments of `cluster init` and `cluster invite`, and what a router is given at its enrollment.
+
+use std::net::{Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::{Map, Value, json};
+
+use crate::shell::config_layers::{FlagValue, parse_value};
+use crate::shell::flags::Reach;
+use crate::shell::flags::duration;
+use crate::shell::homes;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::AdminId;
+use pilothouse_domain::principal::TrustDomain;
+
+const PEER_PORT: u16 = 7001;
+
+/// `cluster init`
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct ClusterInit {
+    /// Address or name of each founder. Its four ports begin at PORT, by default 7001
+    #[arg(value_name = "HOST[:PORT]", required = true, value_parser = host)]
+    pub hosts: Vec<Endpoint>,
+    /// Directory for the authority, your certificate and your settings [default: ~/.config/pilothouse]
+    #[arg(long, value_name = "DIR", default_value_os_t = homes::operator(), hide_default_value = true)]
+    pub home: PathBuf,
+    /// Directory for the files of the hosts
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    pub out: PathBuf,
+    /// Your name in the certificate and in the audit trail
+    #[arg(long, value_name = "NAME", default_value = "admin")]
+    pub admin: AdminId,
+    /// Trust domain of all identities [default: a random one]
+    #[arg(long, value_name = "TRUST-DOMAIN")]
+    pub trust_domain: Option<TrustDomain>,
+    /// Time within which each host must have started once, as in 12h or 30d
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = duration)]
+    pub ttl: Duration,
+}
+
+/// `cluster invite`
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct ClusterInvite {
+    /// Address or name of the new controller. Its four ports begin at PORT, by default 7001
+    #[arg(value_name = "HOST[:PORT]", value_parser = host)]
+    pub host: Endpoint,
+    /// Leave it a learner
+    #[arg(long)]
+    pub learner: bool,
+    /// Lifetime of the invitation, from 1m to 30d
+    #[arg(long, value_name = "TIME", default_value = "1d", value_parser = duration)]
+    pub ttl: Duration,
+    /// Directory of the issuers [default: that of `cluster init`]
+    #[arg(long, value_name = "DIR", default_value_os_t = homes::authority(), hide_default_value = true)]
+    pub dir: PathBuf,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}
+
+/// What a router is for.
+#[derive(Debug, Clone, Default, Args)]
+#[non_exhaustive]
+pub struct RouterPurpose {
+    /// Forward a local port to a service (repeatable)
+    #[arg(long, value_name = "SERVICE=ADDRESS:PORT", value_parser = pair)]
+    pub forward: Vec<(String, String)>,
+    /// Label of the router (repeatable)
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = pair)]
+    pub labels: Vec<(String, String)>,
+    /// Site or region of the router
+    #[arg(long)]
+    pub zone: Option<String>,
+}
+
+impl RouterPurpose {
+    pub(crate) fn values(&self) -> Vec<FlagValue> {
+        let one = |(service, listen): &(String, String)| json!({ "service": service, "listen": listen });
+        let forward: Vec<_> = self.forward.iter().map(one).collect();
+        let labels: Map<_, _> = self
+            .labels
+            .iter()
+            .map(|(key, value)| (key.clone(), json!(value)))
+            .collect();
+        let all = [
+            (!forward.is_empty()).then(|| FlagValue::new("output.forward", "--forward", forward)),
+            (!labels.is_empty()).then(|| FlagValue::new("labels", "--label", labels)),
+            self.zone.as_deref().map(|zone| FlagValue::new("zone", "--zone", zone)),
+        ];
+        all.into_iter().flatten().collect()
+    }
+}
+
+/// The table `services` for these flags.
+pub(crate) fn services(flags: &[(String, String)]) -> Option<FlagValue> {
+    let of = |name| {
+        flags
+            .iter()
+            .filter(move |(other, _)| other == name)
+            .map(|(_, address)| json!(address))
+    };
+    let all: Map<_, _> = flags
+        .iter()
+        .map(|(name, _)| (name.clone(), of(name).collect::<Value>()))
+        .collect();
+    (!all.is_empty()).then(|| FlagValue::new("services", "--service", all))
+}
+
+pub(crate) fn pair(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("it has no =")?;
+    Ok((name.trim().to_owned(), value.trim().to_owned()))
+}
+
+pub(crate) fn key_value(pair: &str) -> Result<(String, Value), String> {
+    let (key, value) = pair
+        .split_once('=')
+        .ok_or("write it as KEY=VALUE, as in raft.heartbeat_ms=150")?;
+    let value = match parse_value(value) {
+        // `10_20` and `0x1f` may be names. Only the key can tell.
+        Value::Number(number) if number.to_string() != value.trim() => value.trim().into(),
+        parsed => parsed,
+    };
+    Ok((key.trim().to_owned(), value))
+}
+
+/// The peer address of a host.
+fn host(text: &str) -> Result<Endpoint, String> {
+    let text = text.trim().trim_start_matches("https://");
+    let authority = match text.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
+        Ok(address) => SocketAddr::from((address, PEER_PORT)).to_string(),
+        Err(_) if text.contains(':') => text.to_owned(),
+        Err(_) => format!("{text}:{PEER_PORT}"),
+    };
+    let peer: Endpoint = format!("https://{authority}")
+        .parse()
+        .map_err(|why| format!("it {why}"))?;
+    match peer.port().checked_add(3) {
+        Some(_) if peer.address().is_some_and(|at| at.is_unspecified()) => Err("others cannot dial that".to_owned()),
+        Some(_) => Ok(peer),
+        None => Err("a controller also needs the next three ports".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_gets_the_usual_port() {
+        let hosts = [
+            "10.0.0.1",
+            "c.example:7011",
+            "fd00::1",
+            "[fd00::1]",
+            "[fd00::1]:81",
+            "https://c:1",
+        ];
+        assert_eq!(
+            hosts.map(|text| host(text).unwrap().authority()).join(" "),
+            "10.0.0.1:7001 c.example:7011 [fd00::1]:7001 [fd00::1]:7001 [fd00::1]:81 c:1"
+        );
+        assert!(["c:65533", "0.0.0.0", "a b", ""].iter().all(|text| host(text).is_err()));
+    }
+}

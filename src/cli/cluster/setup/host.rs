@@ -1,0 +1,68 @@
+//! The name and the ports of a controller, which follow from its peer address.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::NAME_BYTES_MAX;
+
+/// A controller's ports, in the order of their numbers.
+#[derive(Clone, Copy, strum::VariantArray, strum::Display)]
+#[strum(serialize_all = "lowercase")]
+pub(crate) enum Port {
+    Peer,
+    Router,
+    Admin,
+    Http,
+}
+
+/// The host as the operator wrote it, and its port unless that is the usual one.
+pub(crate) fn name(peer: &Endpoint) -> String {
+    let name = peer.authority().replace(['[', ']'], "").replace(':', "-");
+    let (host, port) = name.split_at(name.rfind('-').unwrap_or(0));
+    let port = if port == "-7001" { "" } else { port };
+    host.chars().take(NAME_BYTES_MAX - port.len()).collect::<String>() + port
+}
+
+pub(crate) fn url(peer: &Endpoint, port: Port) -> String {
+    let authority = peer.authority();
+    let (host, _) = authority.rsplit_once(':').unwrap_or_default();
+    format!("https://{host}:{}", peer.port().saturating_add(port as u16))
+}
+
+/// All interfaces, because a host behind NAT does not have its address. Loopback stays private.
+pub(crate) fn listen(peer: &Endpoint, port: Port) -> SocketAddr {
+    let address = match peer.address() {
+        Some(address) if address.is_loopback() => address,
+        Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        None if peer.host() == "localhost" => Ipv4Addr::LOCALHOST.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    };
+    (address, peer.port().saturating_add(port as u16)).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_and_ports_follow_from_the_address() {
+        let shown = |text: &str| {
+            let peer = text.parse().unwrap();
+            format!(
+                "{} {} {}",
+                name(&peer),
+                url(&peer, Port::Admin),
+                listen(&peer, Port::Router)
+            )
+        };
+        assert_eq!(shown("https://c-1:7001"), "c-1 https://c-1:7003 0.0.0.0:7002");
+        assert_eq!(
+            shown("https://127.0.0.2:11"),
+            "127.0.0.2-11 https://127.0.0.2:13 127.0.0.2:12"
+        );
+        assert_eq!(
+            shown("https://[fd00::1]:7001"),
+            "fd00--1 https://[fd00::1]:7003 [::]:7002"
+        );
+    }
+}

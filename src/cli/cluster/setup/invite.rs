@@ -1,0 +1,250 @@
+//! `cluster init` and `cluster invite`: create the files that controllers start with.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, Write as _};
+use std::net::Ipv4Addr;
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use serde_json::json;
+
+use super::arguments::{ClusterInit, ClusterInvite};
+use super::host::{self, Port};
+use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate, make_private, refuse_existing};
+use crate::shell::config_layers::quoted;
+use crate::shell::flags::Output;
+use crate::shell::homes;
+use crate::shell::lifetimes::{issuer_lifetime, leaf_lifetime};
+use crate::shell::new_config::{absolute, write_new};
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::reach::{open, request};
+use pilothouse_domain::controller_list::CONTROLLERS_MAX;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::invitation::shares_ports;
+use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
+use pilothouse_domain::timing::millis;
+use pilothouse_proto::admin::{CreateTokenRequest, Invite};
+use pilothouse_rpc::join_token::JoinToken;
+use pilothouse_tls::authority::{LeafSpec, ValidityPeriod};
+use pilothouse_tls::invitation::{InvitationFile, Keys};
+use pilothouse_tls::store::unix_now;
+
+pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, Failure> {
+    let names: BTreeSet<_> = asked.hosts.iter().map(host::name).collect();
+    if names.len() < asked.hosts.len() || names.len() > CONTROLLERS_MAX {
+        return Err(Failure::usage(format!(
+            "name each host once, and at most {CONTROLLERS_MAX}"
+        )));
+    }
+    let collides = |one: &Endpoint| asked.hosts.iter().filter(|other| shares_ports(one, other)).count() > 1;
+    if let Some(one) = asked.hosts.iter().find(|one| collides(one)) {
+        return Err(
+            Failure::usage(format!("{one} shares ports with another controller")).hint("each needs four in a row")
+        );
+    }
+    let home = absolute(&asked.home)?;
+    let own = ["ca", "tls", homes::CLIENT].map(|name| home.join(name));
+    let of_host = |peer| asked.out.join(host::name(peer) + ".invitation");
+    let files: Vec<_> = asked.hosts.iter().map(of_host).collect();
+    let remedy = match own[2].exists() {
+        true => "it belongs to a cluster: for another one, choose another directory with --home",
+        false => "if an earlier `cluster init` was interrupted, delete ca, tls and its invitations; else use --home",
+    };
+    refuse_existing(&own, remedy)?;
+    refuse_existing(&files, "move it away, or choose another directory with --out")?;
+    [&home, &asked.out].into_iter().try_for_each(|dir| make_private(dir))?;
+    let lock = File::open(&home)?;
+    lock.try_lock()
+        .map_err(|_| Failure::new("another `cluster init` is running"))?;
+    let mut made = Vec::new();
+    if let Err(failure) = found(asked, &own, &files, &mut made) {
+        made.iter()
+            .for_each(|path| _ = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path)));
+        return Err(failure);
+    }
+    for file in &files {
+        console.data(&format!("{}\n", file.display()))?;
+    }
+    console.note(&format!(
+        "each file is the key of a controller: copy it to its host, and delete it here; then run there\n  \
+         pilothouse controller run --invitation FILE\nthe authority is in {}: back it up, and keep it off the controllers",
+        own[0].display()
+    ));
+    if names.len().is_multiple_of(2) {
+        console.note("warning: an even number of voters tolerates no more failures than one fewer");
+    }
+    if home != homes::operator() {
+        console.note(&format!(
+            "for your commands, run: export PILOTHOUSE_CONFIG={}",
+            own[2].display()
+        ));
+    }
+    Ok(ExitStatus::Done)
+}
+
+/// Writes everything, and notes in `made` what it has created.
+fn found(asked: &ClusterInit, own: &[PathBuf; 3], files: &[PathBuf], made: &mut Vec<PathBuf>) -> Result<(), Failure> {
+    let [ca, tls, client] = own;
+    for directory in [ca, tls] {
+        fs::DirBuilder::new().create(directory)?;
+        made.push(directory.clone());
+        fs::set_permissions(directory, Permissions::from_mode(0o700))?;
+    }
+    let random = || TrustDomain::new(format!("{:08x}.pilothouse.internal", rand::random::<u32>()));
+    let domain = asked
+        .trust_domain
+        .clone()
+        .map_or_else(random, Ok)
+        .map_err(Failure::of)?;
+    let authority = AuthorityDir(ca);
+    authority.found(
+        &domain,
+        ValidityPeriod::starting(SystemTime::now(), issuer_lifetime(None)),
+    )?;
+    authority.fill(
+        tls,
+        RoleKind::Admin,
+        false,
+        &issue(&authority, Role::Admin(asked.admin.clone()), None)?,
+    )?;
+    for ((id, peer), path) in (1_u64..).zip(&asked.hosts).zip(files) {
+        let mut file = invitation(&authority, &id.to_string(), peer, asked.ttl)?;
+        file.founders = asked.hosts.iter().map(Endpoint::to_string).collect();
+        let mut written = || {
+            let mut new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+            made.push(path.clone());
+            writeln!(new, "{file}").and_then(|()| new.sync_all())
+        };
+        written().map_err(|why| Failure::from(why).doing(format!("cannot write {}", path.display())))?;
+    }
+    let endpoint = |peer| format!("    {},\n", quoted(host::url(peer, Port::Admin)));
+    let (endpoints, tls): (String, _) = (asked.hosts.iter().map(endpoint).collect(), tls.to_string_lossy());
+    write_new(
+        client,
+        &format!("endpoints = [\n{endpoints}]\n\n[tls]\ndir = {}\n", quoted(tls)),
+    )
+}
+
+pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<ExitStatus, Failure> {
+    let authority = AuthorityDir(&asked.dir);
+    // Before the cluster gives an id away, and so that no other authority's file gets a token.
+    let (issuer, (_, _, security)) = (authority.issuer(RoleKind::Controller)?, open(&asked.reach)?);
+    if security
+        .store()
+        .is_none_or(|own| own.current().domain() != issuer.trust_domain())
+    {
+        return Err(Failure::new(format!(
+            "your certificate is not from the authority in {}",
+            asked.dir.display()
+        ))
+        .hint("name the cluster's authority with --dir, and an admin's certificate with --tls-dir"));
+    }
+    let opener: [u8; 32] = rand::random();
+    let creation = CreateTokenRequest {
+        role: RoleKind::Controller.to_string(),
+        id: host::name(&asked.host),
+        ttl_ms: millis(asked.ttl),
+        invite: Some(Invite {
+            peer: asked.host.to_string(),
+            opener: opener.into(),
+            learner: asked.learner,
+        }),
+        ..CreateTokenRequest::default()
+    };
+    let made = request(&asked.reach, async |mut client| client.create_token(creation).await).await?;
+    let token: JoinToken = made
+        .token
+        .parse()
+        .map_err(|why| Failure::new(format!("the token {why}")))?;
+    let mut file = invitation(&authority, token.router.as_str(), &asked.host, asked.ttl)?;
+    file.token = made.token;
+    file.seal(&opener);
+    let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    if out.metadata()?.is_file() {
+        _ = out.set_permissions(Permissions::from_mode(0o600));
+    }
+    console.data(&match asked.reach.output.output {
+        Output::Table => format!("{file}\n"),
+        Output::Json => crate::shell::output::text::json(&json!({
+            "invitation": file.to_string(),
+            "controller": token.router.as_str().parse::<u64>().ok(),
+            "token_id": made.token_id,
+            "expires_ms": made.expires_ms,
+        })),
+    })?;
+    console.note(&format!(
+        "this secret invitation for controller {} works once; `pilothouse token revoke {}` ends it\n\
+         on {}, run: pilothouse controller run --invitation FILE",
+        token.router,
+        made.token_id,
+        asked.host.host()
+    ));
+    let own = asked.reach.config.clone().or_else(homes::client);
+    if let Some(own) = own.filter(|own| asked.reach.endpoints.is_empty() && own.with_file_name("ca").is_dir()) {
+        let endpoint = host::url(&asked.host, Port::Admin);
+        if let Err(why) = remember(&own, &endpoint) {
+            console.note(&format!(
+                "warning: add {endpoint} to the endpoints in {} ({why})",
+                own.display()
+            ));
+        }
+    }
+    Ok(ExitStatus::Done)
+}
+
+/// Adds an endpoint to the operator's settings, which must outlive the founders.
+fn remember(path: &Path, endpoint: &str) -> io::Result<()> {
+    const LIST: &str = "endpoints = [";
+    let (text, endpoint) = (fs::read_to_string(path)?, quoted(endpoint));
+    if text.contains(&endpoint) {
+        return Ok(());
+    }
+    let at = text.find(LIST).ok_or_else(|| io::Error::other("it was edited"))? + LIST.len();
+    let new = pilothouse_ops::files::NewFile::begin(path, 0o600)?;
+    write!(new.file(), "{}\n    {endpoint},{}", &text[..at], &text[at..])?;
+    new.commit().map_err(|why| io::Error::other(format!("{why:?}")))
+}
+
+fn issue(authority: &AuthorityDir<'_>, role: Role, at: Option<&Endpoint>) -> Result<IssuedCertificate, Failure> {
+    let issuer = authority.issuer(role.kind())?;
+    let names = at.iter().filter(|at| at.address().is_none()).map(|at| at.host());
+    let addresses = at.and_then(Endpoint::address).into_iter();
+    let leaf = LeafSpec {
+        dns: names.chain(at.map(|_| "localhost")).map(str::to_owned).collect(),
+        ips: addresses.chain(at.map(|_| Ipv4Addr::LOCALHOST.into())).collect(),
+        valid: ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(None, role.kind())),
+        principal: Principal {
+            domain: issuer.trust_domain().clone(),
+            role,
+        },
+    };
+    IssuedCertificate::with_new_key(&issuer, &leaf)
+}
+
+/// An invitation with open keys.
+fn invitation(
+    authority: &AuthorityDir<'_>,
+    id: &str,
+    peer: &Endpoint,
+    ttl: Duration,
+) -> Result<InvitationFile, Failure> {
+    let role = Role::new(RoleKind::Controller, id).map_err(Failure::new)?;
+    let (own, routers) = (issue(authority, role, Some(peer))?, authority.issuer(RoleKind::Router)?);
+    let (mut file, mut keys) = (InvitationFile::default(), Keys::default());
+    keys.own = own.key.iter().map(|key| key.pem()).collect();
+    keys.router_issuer = routers.key_pem().pem().to_owned();
+    file.put_keys(&keys);
+    (file.peer, file.expires_s) = (
+        peer.to_string(),
+        unix_now().cast_unsigned().saturating_add(ttl.as_secs()),
+    );
+    (file.certificate, file.router_issuer) = (own.chain, routers.certificate_pem());
+    file.ca_controllers = authority.trust(RoleKind::Controller)?;
+    (file.ca_routers, file.ca_admins) = (authority.trust(RoleKind::Router)?, authority.trust(RoleKind::Admin)?);
+    Ok(file)
+}

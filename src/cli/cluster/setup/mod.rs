@@ -1,0 +1,8 @@
+//! `cluster init` and `cluster invite`. They only create the files that an operator could create with `pki`.
+//! `daemon/controller/unpack.rs` reads them on a controller's host.
+
+pub(crate) mod arguments;
+pub(crate) mod host;
+mod invite;
+
+pub(crate) use self::invite::{init, invite};

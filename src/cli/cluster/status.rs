@@ -1,0 +1,136 @@
+//! `cluster status` and `cluster members`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::arguments::Status;
+use super::render::{members, members_json, status, status_json, write_blocker};
+use super::render_daemon;
+use super::render_daemon::InspectionResult;
+use crate::shell::flags::{Output, Reach};
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::staleness;
+use crate::shell::output::text::json;
+use crate::shell::output::view::View;
+use crate::shell::reach::{endpoints, repeat, request};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_proto::admin::{InspectRequest, Inspection, StatusResponse};
+use pilothouse_rpc::client::{AdminClient, ClientError};
+
+/// Longest wait for one of several controllers, so that one that hangs leaves time to show the others.
+const EACH_WITHIN: Duration = Duration::from_secs(6);
+
+/// `cluster status`.
+pub(crate) async fn of_cluster(Status { all, watch, reach }: Status, console: Console) -> Result<ExitStatus, Failure> {
+    repeat(watch, console, async || {
+        if all {
+            show_views(&reach, console).await
+        } else {
+            show_status(&reach, console).await
+        }
+    })
+    .await
+}
+
+async fn asked(whom: String, asking: impl Future<Output = Result<Inspection, ClientError>>) -> InspectionResult {
+    let own = match tokio::time::timeout(EACH_WITHIN, asking).await {
+        Ok(own) => own.map_err(|why| Failure::from(why).into_texts().0),
+        Err(_) => Err(format!("{whom} did not respond in time")),
+    };
+    (whom, own)
+}
+
+/// Asks every member through the controller of this client.
+pub(crate) async fn inspect_members(
+    client: &AdminClient,
+    status: &StatusResponse,
+    what: InspectRequest,
+) -> Vec<InspectionResult> {
+    join_all(status.members.iter().map(|member| {
+        let (mut client, controller) = (client.clone(), member.id);
+        asked(format!("controller-{controller}"), async move {
+            client.inspect(InspectRequest { controller, ..what }).await
+        })
+    }))
+    .await
+}
+
+/// Asks directly, because controllers that disagree may not reach each other.
+async fn show_views(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let given = endpoints(reach)?;
+    let views = request(reach, async |mut client| {
+        let status = client.status().await?;
+        // The local socket gives no certificate for other hosts.
+        if given.is_empty() {
+            return Ok(inspect_members(&client, &status, InspectRequest::default()).await);
+        }
+        let learnt = status
+            .members
+            .iter()
+            .filter_map(|member| member.admin.first()?.parse().ok());
+        let all: BTreeSet<Endpoint> = learnt.chain(given).collect();
+        let inspect = async |at| {
+            AdminClient::connect(&[at], None, client.security().clone())
+                .await?
+                .inspect(InspectRequest::default())
+                .await
+        };
+        Ok(join_all(all.into_iter().map(|at| asked(at.to_string(), inspect(at)))).await)
+    })
+    .await?;
+    let topics = render_daemon::disagreements(&views);
+    let view = |(asked, own): &InspectionResult| serde_json::json!({ "asked": asked, "view": own.as_ref().ok(), "error": own.as_ref().err() });
+    console.data(&match reach.output.output {
+        Output::Json => {
+            json(&serde_json::json!({ "disagree": topics, "views": Vec::from_iter(views.iter().map(view)) }))
+        }
+        Output::Table => render_daemon::views(&views, console.style()),
+    })?;
+    let problem = match topics.as_slice() {
+        [] if views.iter().all(|(_, own)| own.is_ok()) => return Ok(ExitStatus::Done),
+        [] => "not all controllers responded".to_owned(),
+        _ => format!("the controllers disagree about: {}", topics.join(", ")),
+    };
+    Err(Failure::new(problem).hint("if that lasts for more than a few seconds, run `pilothouse check`"))
+}
+
+pub(crate) async fn ask(reach: &Reach) -> Result<StatusResponse, Failure> {
+    request(reach, async |mut client| client.status().await).await
+}
+
+async fn show_status(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let answer = ask(reach).await?;
+    let view = View::of(&answer);
+    staleness::warn(&view, console);
+    console.data(&match reach.output.output {
+        Output::Json => json(&status_json(&answer)),
+        Output::Table if reach.output.wide => {
+            status(&answer, console.style()) + "\n" + &members(&answer, console.style())
+        }
+        Output::Table => status(&answer, console.style()),
+    })?;
+    staleness::check(&view)?;
+    if answer.leader > 0 {
+        return Ok(ExitStatus::Done);
+    }
+    Err(
+        Failure::new(format!("the cluster has no leader, {}", write_blocker(&answer))).hint(
+            "an election takes a few seconds; if it fails, start controllers until a majority of the voters is up",
+        ),
+    )
+}
+
+pub(crate) async fn show_members(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let answer = ask(reach).await?;
+    let view = View::of(&answer);
+    staleness::warn(&view, console);
+    console.data(&match reach.output.output {
+        Output::Json => json(&members_json(&answer)),
+        Output::Table => members(&answer, console.style()),
+    })?;
+    staleness::check(&view).map(|()| ExitStatus::Done)
+}

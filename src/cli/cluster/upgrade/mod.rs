@@ -1,0 +1,96 @@
+//! `cluster upgrade …`: shows, simulates and finalizes upgrades.
+
+pub(crate) mod arguments;
+pub mod render;
+
+use std::time::Duration;
+
+use self::arguments::{UpgradeCommand, UpgradeFinalize};
+use self::render::{as_json, is_harmless, upgrade};
+use crate::shell::flags::{Output, Reach};
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::progress::Progress;
+use crate::shell::output::staleness;
+use crate::shell::output::text::json;
+use crate::shell::output::view::View;
+use crate::shell::reach::{ANSWER_MAX, CHANGE_MAX, connect, within};
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_proto::admin::{FinalizeUpgradeRequest, UpgradeRequest, UpgradeResponse};
+
+/// Default timeout with `--wait`: a little longer than the leader waits for blockers to disappear.
+const FINALIZE_WAIT_MAX: Duration = Duration::from_secs(660);
+
+pub(crate) async fn dispatch(command: UpgradeCommand, console: Console) -> Result<ExitStatus, Failure> {
+    match command {
+        UpgradeCommand::Status(reach) => show(UpgradeRequest::default(), ANSWER_MAX, &reach, console)
+            .await
+            .map(|_| ExitStatus::Done),
+        UpgradeCommand::Plan { to, reach } => {
+            let request = UpgradeRequest {
+                level: to.map_or(0, FeatureLevel::get),
+                plan: true,
+            };
+            let shown = show(request, CHANGE_MAX, &reach, console).await?;
+            if is_harmless(&shown) {
+                return Ok(ExitStatus::Done);
+            }
+            Err(Failure::new(format!(
+                "raising the feature level to {} would cause problems",
+                shown.target
+            ))
+            .hint("they are listed above; nothing was changed"))
+        }
+        UpgradeCommand::Finalize(finalizing) => finalize(finalizing, console).await,
+    }
+}
+
+async fn show(
+    request: UpgradeRequest,
+    answer_max: Duration,
+    reach: &Reach,
+    console: Console,
+) -> Result<UpgradeResponse, Failure> {
+    let asking = async { Ok(connect(reach).await?.within(answer_max).upgrade(request).await?) };
+    let shown = within(reach.deadline_or(answer_max), asking).await?;
+    staleness::warn(&View::of(&shown), console);
+    console.data(&match reach.output.output {
+        Output::Json => json(&as_json(&shown)),
+        Output::Table => upgrade(&shown, console.style()),
+    })?;
+    Ok(shown)
+}
+
+async fn finalize(
+    UpgradeFinalize { to, wait, reach }: UpgradeFinalize,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
+    let deadline = reach.deadline_or(if wait { FINALIZE_WAIT_MAX } else { CHANGE_MAX });
+    let request = FinalizeUpgradeRequest {
+        level: to.map_or(0, FeatureLevel::get),
+        wait,
+    };
+    let progress = Progress::begin(console, "finalize …");
+    let done = within(deadline, async {
+        let mut steps = connect(&reach).await?.finalize_upgrade(request).await?;
+        while let Some(step) = steps.next().await? {
+            if step.done {
+                return Ok(step.feature_level);
+            }
+            progress.step(&step.message);
+        }
+        Err(Failure::new("the connection ended before the upgrade was finalized")
+            .hint("check `pilothouse cluster upgrade status`; repeating the command is safe"))
+    });
+    let outcome = done.await;
+    drop(progress);
+    let level = outcome?;
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({ "feature_level": level })),
+        Output::Table => {
+            format!("the cluster now has feature level {level}; versions that do not support it are refused\n")
+        }
+    })?;
+    Ok(ExitStatus::Done)
+}

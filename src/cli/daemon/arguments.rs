@@ -1,0 +1,314 @@
+//! `controller …` and `router …`, with the flags that override the configuration file.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use serde_json::Value;
+
+use super::enrolment_arguments::{ControllerJoin, RouterEnroll, RouterPrepare};
+use crate::cluster::setup::arguments::{RouterPurpose, key_value, pair, services};
+use crate::shell::config_layers::FlagValue;
+use crate::shell::flags::OutputFlag;
+use crate::shell::homes;
+use pilothouse_domain::ids::ClusterId;
+use pilothouse_router::config::TemplateSource;
+
+/// `controller …`
+#[derive(Debug, Subcommand)]
+pub enum ControllerCommand {
+    /// Run a controller until SIGINT or SIGTERM
+    Run(Box<ControllerFlags>),
+    /// Check the configuration, the data directory and the ports without starting
+    Check(Box<ControllerFlags>),
+    /// Create the key, certificate request and configuration of a controller that will join a cluster
+    ///
+    /// It prints the remaining steps. It uses no network, and the key never leaves this host. With TLS, the certificate
+    /// determines the controller's id. Ids are never reused: `pilothouse cluster status` shows the next free one.
+    Join(Box<ControllerJoin>),
+    /// Continue with the data of this controller alone, after a majority of the members was lost for good
+    ///
+    /// Stop its process first. All other members are removed forever; add new ones afterwards. The command is refused
+    /// while any other member responds. The old data is kept in a folder inside the data directory.
+    Recover(Box<ControllerRecover>),
+    /// Restore the cluster from a snapshot, on a controller without data
+    ///
+    /// The controller needs an id that was never used, and a certificate for it. The members in the snapshot are
+    /// removed forever. Routers switch to the restored cluster automatically.
+    Restore(Box<ControllerRestore>),
+    /// Print a commented configuration to start from
+    ExampleConfig,
+}
+
+/// Flags of `controller recover`.
+#[derive(Debug, Args)]
+pub struct ControllerRecover {
+    /// Only compare these data directories, and list the most advanced first; their controllers must be stopped
+    #[arg(long, value_name = "DIR", num_args = 1..)]
+    pub survey: Vec<PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    /// Use a damaged log up to the damage; all later writes are lost
+    #[arg(long)]
+    pub accept_loss: bool,
+    /// Recover even if other members still respond; what only they have is lost
+    #[arg(long)]
+    pub despite_answers: bool,
+    /// Flags of the controller.
+    #[command(flatten)]
+    pub flags: ControllerFlags,
+}
+
+/// Flags of `controller restore`.
+#[derive(Debug, Args)]
+pub struct ControllerRestore {
+    /// Snapshot file, as written by `pilothouse snapshot save`; `-` is the standard input
+    #[arg(long, value_name = "FILE")]
+    pub from: PathBuf,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    /// Restore even if former members still respond; routers then leave them
+    #[arg(long)]
+    pub despite_answers: bool,
+    /// Flags of the controller.
+    #[command(flatten)]
+    pub flags: ControllerFlags,
+}
+
+/// `router …`
+#[derive(Debug, Subcommand)]
+pub enum RouterCommand {
+    /// Run the router agent until SIGINT or SIGTERM
+    Run(Box<RouterFlags>),
+    /// Check the configuration and all saved lists, and show which list the next start uses
+    Check(Box<RouterFlags>),
+    /// Get a certificate with a join token, write a configuration, and fetch the first list
+    ///
+    /// Run it as the user that the router runs as. The key is created here and never leaves this host. The controllers
+    /// are verified with the token before its secret is sent. If a certificate exists, only the list is fetched. With
+    /// `-o json`: `router`, `identity`, `until`, `tls_dir`, `data_dir`, `config`, `list_version`, `controllers`.
+    Enroll(Box<RouterEnroll>),
+    /// Create directories that belong to the user that the router runs as
+    ///
+    /// For init containers without a shell. It runs as root there and needs only CAP_CHOWN. Existing directories keep
+    /// their mode and content.
+    Prepare(RouterPrepare),
+    /// Print the list of controllers that this router has saved
+    List {
+        /// Flags of the router.
+        #[command(flatten)]
+        flags: Box<RouterFlags>,
+        /// Output format.
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Make this stopped router accept lists of another cluster
+    Trust {
+        /// The cluster's id, as `pilothouse cluster status` prints it
+        #[arg(long, value_name = "UUID")]
+        cluster: ClusterId,
+        /// Also accept older lists: forget the newest version that the router has held
+        #[arg(long)]
+        reset_floor: bool,
+        /// Flags of the router.
+        #[command(flatten)]
+        flags: Box<RouterFlags>,
+    },
+    /// Print a commented configuration to start from
+    ExampleConfig,
+    /// Print what a template makes of the saved list, without installing it
+    Render {
+        /// A file, or builtin:nginx, builtin:haproxy, builtin:prometheus or builtin:hosts [default: all configured ones]
+        #[arg(value_name = "TEMPLATE")]
+        source: Option<TemplateSource>,
+        /// Flags of the router.
+        #[command(flatten)]
+        flags: Box<RouterFlags>,
+    },
+}
+
+/// Flags that both daemons have.
+#[derive(Debug, Clone, Default, Args)]
+pub struct CommonFlags {
+    /// Data directory
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<String>,
+    /// Log format: text or json
+    #[arg(long, value_name = "FORMAT")]
+    pub log_format: Option<String>,
+    /// Log level: error, warn, info, debug or trace, also by module, as in info,pilothouse::raft=debug
+    #[arg(long, value_name = "FILTER")]
+    pub log_level: Option<String>,
+    /// Set any key of the configuration, as in raft.heartbeat_ms=150 (repeatable)
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = key_value)]
+    pub set: Vec<(String, Value)>,
+    /// Shut down when standard input ends, so that the daemon does not outlive the process that started it
+    #[arg(long, hide = true)]
+    pub exit_with_parent: bool,
+}
+
+/// Flags of `controller run` and `controller check`.
+#[derive(Debug, Clone, Args)]
+pub struct ControllerFlags {
+    /// Configuration file
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// File of `cluster init` or `cluster invite`; the first `run` turns it into certificates and a configuration
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["config", "data_dir", "name", "id", "join"])]
+    pub invitation: Option<PathBuf>,
+    /// Directory of those, and of the data [default: /var/lib/pilothouse/controller; for users in ~/.local/state]
+    #[arg(long, value_name = "DIR", conflicts_with = "config")]
+    pub home: Option<PathBuf>,
+    /// An application on this host, for the routers' list (repeatable)
+    #[arg(long = "service", value_name = "NAME=HOST:PORT", value_parser = pair)]
+    pub services: Vec<(String, String)>,
+    /// Name of the controller
+    #[arg(long)]
+    pub name: Option<String>,
+    /// Id of the controller among initial_members
+    #[arg(long)]
+    pub id: Option<u64>,
+    /// Start without data, and wait to be added by `cluster add`
+    #[arg(long)]
+    pub join: bool,
+    /// Listen address for other controllers
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub listen_peer: Option<String>,
+    /// Listen address for routers
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub listen_router: Option<String>,
+    /// Listen address for operators
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub listen_admin: Option<String>,
+    /// Listen address for health probes and metrics
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub listen_http: Option<String>,
+    /// Unix socket for operators on this host
+    #[arg(long, value_name = "PATH")]
+    pub admin_socket: Option<String>,
+    /// Flags that both daemons have.
+    #[command(flatten)]
+    pub common: CommonFlags,
+}
+
+/// Flags of `router …`.
+#[derive(Debug, Clone, Args)]
+pub struct RouterFlags {
+    /// Configuration file
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// File with a join token; the first `run` exchanges it for a certificate and a configuration
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["config", "data_dir"])]
+    pub token_file: Option<PathBuf>,
+    /// Directory of those, and of the data [default: /var/lib/pilothouse/router; for users in ~/.local/state]
+    #[arg(long, value_name = "DIR", conflicts_with = "config")]
+    pub home: Option<PathBuf>,
+    /// What the router is for.
+    #[command(flatten)]
+    pub purpose: RouterPurpose,
+    /// Id of the router [default with --token-file: from the token and the name of this host]
+    #[arg(long)]
+    pub id: Option<String>,
+    /// Router port of a controller (repeatable; replaces the file's seeds)
+    #[arg(long = "seed", value_name = "https://HOST:PORT")]
+    pub seeds: Vec<String>,
+    /// Number of controllers to keep a session with
+    #[arg(long, value_name = "COUNT")]
+    pub sessions: Option<u64>,
+    /// Listen address of the HTTP API
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub http: Option<String>,
+    /// Flags that both daemons have.
+    #[command(flatten)]
+    pub common: CommonFlags,
+}
+
+impl CommonFlags {
+    /// The values for the topmost configuration layer. `--set` comes last, so it overrides the other flags.
+    #[must_use]
+    pub fn values(&self) -> Vec<FlagValue> {
+        let named = [
+            text("data_dir", "--data-dir", self.data_dir.as_deref()),
+            text("log.format", "--log-format", self.log_format.as_deref()),
+            text("log.level", "--log-level", self.log_level.as_deref()),
+        ];
+        let set = self
+            .set
+            .iter()
+            .map(|(key, value)| FlagValue::new(key, "--set", value.clone()));
+        named.into_iter().flatten().chain(set).collect()
+    }
+}
+
+/// The named file, or the one in the daemon's directory unless flags describe another daemon.
+fn config(named: Option<&PathBuf>, home: Option<PathBuf>, role: &str, flags: &CommonFlags) -> Option<PathBuf> {
+    let is_described = flags.values().iter().any(|value| value.key == "data_dir");
+    let usual = || homes::config(role).filter(|_| !is_described);
+    named
+        .cloned()
+        .or(home.map(|home| homes::config_in(&home, role)))
+        .or_else(usual)
+}
+
+impl ControllerFlags {
+    pub(crate) fn home(&self) -> PathBuf {
+        self.home.clone().unwrap_or_else(|| homes::of(homes::CONTROLLER))
+    }
+
+    pub(crate) fn file(&self) -> Option<PathBuf> {
+        let home = self.home.as_ref().or(self.invitation.as_ref()).map(|_| self.home());
+        config(self.config.as_ref(), home, homes::CONTROLLER, &self.common)
+    }
+
+    /// The values for the topmost configuration layer.
+    #[must_use]
+    pub fn values(&self) -> Vec<FlagValue> {
+        let named = [
+            text("name", "--name", self.name.as_deref()),
+            self.id.map(|id| FlagValue::new("id", "--id", id)),
+            self.join.then(|| FlagValue::new("join", "--join", true)),
+            text("listen.peer", "--listen-peer", self.listen_peer.as_deref()),
+            text("listen.router", "--listen-router", self.listen_router.as_deref()),
+            text("listen.admin", "--listen-admin", self.listen_admin.as_deref()),
+            text("listen.http", "--listen-http", self.listen_http.as_deref()),
+            text("admin_socket", "--admin-socket", self.admin_socket.as_deref()),
+            services(&self.services),
+        ];
+        named.into_iter().flatten().chain(self.common.values()).collect()
+    }
+}
+
+impl RouterFlags {
+    pub(crate) fn home(&self) -> PathBuf {
+        self.home.clone().unwrap_or_else(|| homes::of(homes::ROUTER))
+    }
+
+    pub(crate) fn file(&self) -> Option<PathBuf> {
+        let home = self.home.as_ref().or(self.token_file.as_ref()).map(|_| self.home());
+        config(self.config.as_ref(), home, homes::ROUTER, &self.common)
+    }
+
+    /// The values for the topmost configuration layer.
+    #[must_use]
+    pub fn values(&self) -> Vec<FlagValue> {
+        let seeds = (!self.seeds.is_empty()).then(|| FlagValue::new("seeds", "--seed", self.seeds.clone()));
+        let named = [
+            text("id", "--id", self.id.as_deref()),
+            seeds,
+            self.sessions
+                .map(|sessions| FlagValue::new("sessions", "--sessions", sessions)),
+            text("http", "--http", self.http.as_deref()),
+        ];
+        named
+            .into_iter()
+            .flatten()
+            .chain(self.purpose.values())
+            .chain(self.common.values())
+            .collect()
+    }
+}
+
+fn text(key: &str, flag: &str, value: Option<&str>) -> Option<FlagValue> {
+    value.map(|value| FlagValue::new(key, flag, value))
+}

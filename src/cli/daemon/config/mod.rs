@@ -1,0 +1,73 @@
+//! `config …`: shows the effective configuration.
+
+pub(crate) mod arguments;
+pub mod render;
+
+use std::path::Path;
+
+use serde_json::{Map, Value};
+
+use self::arguments::{ConfigCommand, Role};
+use self::render::{EffectiveConfig, plain, with_origins};
+use crate::shell::config_layers::{MergedConfig, RawConfig, Setting};
+use crate::shell::configured::layered;
+use crate::shell::flags::Output;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::json;
+use pilothouse_controller::config::ControllerFile;
+use pilothouse_router::config::RouterFile;
+
+pub(crate) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitStatus, Failure> {
+    let ConfigCommand::Show(show) = command;
+    let role = match show.role {
+        Some(role) => role,
+        None => detect_role(show.config.as_deref())?,
+    };
+    let settings = match role {
+        Role::Controller => with_timeouts(layered(show.config.clone(), show.flags.values())?),
+        Role::Router => layered::<RouterFile>(show.config.clone(), show.flags.values())?.settings,
+    };
+    let view = EffectiveConfig {
+        role: role.as_str(),
+        settings,
+    };
+    console.data(&match (show.output.output, show.origin) {
+        (Output::Json, _) => json(&view),
+        (Output::Table, true) => with_origins(&view, console.style()),
+        (Output::Table, false) => plain(&view),
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+/// The settings, with the timeouts that the profile determines.
+fn with_timeouts(mut config: MergedConfig<ControllerFile>) -> Vec<Setting> {
+    let times = config.written.raft.times();
+    for setting in &mut config.settings {
+        setting.value = match setting.key.as_str() {
+            "raft.heartbeat_ms" => times.heartbeat_ms.into(),
+            "raft.election_min_ms" => times.election_min_ms.into(),
+            "raft.election_max_ms" => times.election_max_ms.into(),
+            _ => continue,
+        };
+    }
+    config.settings
+}
+
+/// Detects the role of a configuration file: the one that knows more of its keys.
+pub(crate) fn detect_role(file: Option<&Path>) -> Result<Role, Failure> {
+    let text = file.and_then(|path| crate::shell::input::decoded(&std::fs::read(path).ok()?));
+    let Ok(written) = toml_edit::de::from_str::<Map<String, Value>>(&text.unwrap_or_default()) else {
+        // Loading it as either role names the line.
+        return Ok(Role::Controller);
+    };
+    let known = |defaults: Value| written.keys().filter(|key| defaults.get(key).is_some()).count();
+    match known(serde_json::json!(ControllerFile::defaults())).cmp(&known(serde_json::json!(RouterFile::defaults()))) {
+        std::cmp::Ordering::Greater => Ok(Role::Controller),
+        std::cmp::Ordering::Less => Ok(Role::Router),
+        std::cmp::Ordering::Equal => {
+            Err(Failure::usage("is this a controller or a router?").hint("add --role controller or --role router"))
+        }
+    }
+}

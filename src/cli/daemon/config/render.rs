@@ -1,0 +1,37 @@
+//! Output of `config show`.
+
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::shell::config_layers::Setting;
+use crate::shell::config_layers::value::toml_text;
+use crate::shell::output::console::{Style, Tone};
+use crate::shell::output::table::Table;
+
+/// The effective values, as `config show -o json` prints them.
+#[derive(Debug, Serialize)]
+pub struct EffectiveConfig {
+    /// `controller` or `router`.
+    pub role: &'static str,
+    /// All keys in alphabetical order.
+    pub settings: Vec<Setting>,
+}
+
+/// Formats the values as TOML, with comments for unset keys.
+#[must_use]
+pub fn plain(settings: &EffectiveConfig) -> String {
+    let line = |Setting { key, value, .. }: &Setting| match value {
+        Value::Null => format!("# {key} is not set\n"),
+        value => format!("{key} = {}\n", toml_text(value)),
+    };
+    settings.settings.iter().map(line).collect()
+}
+
+#[must_use]
+pub fn with_origins(settings: &EffectiveConfig, style: Style) -> String {
+    let mut table = Table::new(&["KEY", "VALUE", "ORIGIN"]);
+    for Setting { key, value, origin } in &settings.settings {
+        table.row(Tone::Plain, vec![key.clone(), toml_text(value), origin.to_string()]);
+    }
+    table.render(style)
+}

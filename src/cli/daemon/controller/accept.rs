@@ -1,0 +1,147 @@
+//! Asks the cluster whether an invitation may be used on this host.
+
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpListener;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::shell::output::failure::Failure;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::retry::{Backoff, delay};
+use pilothouse_domain::text::excerpt;
+use pilothouse_domain::token::TokenRefusal;
+use pilothouse_proto::enrolment::AcceptRequest;
+use pilothouse_proto::enrolment::enrolment_client::EnrolmentClient;
+use pilothouse_router::{Connector as _, TcpConnector};
+use pilothouse_rpc::join_token::JoinToken;
+use pilothouse_rpc::status::{is_not_ready, reason_of};
+use pilothouse_tls::invitation::{InvitationFile, host_sha256};
+use pilothouse_tls::store::unix_now;
+use pilothouse_tls::{BootstrapClient, ListenerKind, Security};
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+/// A controller first dials this host, and then waits for a leader.
+const ANSWER_WITHIN: Duration = Duration::from_secs(18);
+/// Members dial a controller that they miss more often than this.
+const CALLED_WITHIN: Duration = Duration::from_secs(4);
+/// A controller that has just started gets about 6 s to catch up.
+const NOT_READY_RETRIES_MAX: u32 = 6;
+const MESSAGE_CHARS_MAX: usize = 300;
+pub(crate) const INVITE_AGAIN: &str = "create another one with `pilothouse cluster invite`";
+
+/// Returns what opens the keys. Meanwhile `peer_port` shows the controllers that they reach this host.
+pub(crate) async fn opener(file: &InvitationFile, host: &[u8], peer_port: TcpListener) -> Result<Vec<u8>, Failure> {
+    let token: JoinToken = file
+        .token
+        .parse()
+        .map_err(|why| Failure::new(format!("its token {why}")))?;
+    let answering = async {
+        loop {
+            if let Ok((mut caller, _)) = peer_port.accept().await {
+                _ = caller.write_all(&host_sha256(host)).await;
+            }
+        }
+    };
+    tokio::select! {
+        opened = ask_each(file, &token, host) => opened,
+        never = answering => never,
+    }
+}
+
+async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Result<Vec<u8>, Failure> {
+    let pinned =
+        BootstrapClient::with_pinned_issuers(token.trust_domain.clone(), &file.ca_controllers, &token.ca_sha256);
+    let (client, _) = pinned.map_err(|_| Failure::new("it is from another cluster's authority").hint(INVITE_AGAIN))?;
+    let request = AcceptRequest {
+        token_id: token.id.to_bytes().into(),
+        secret: token.secret.bytes().into(),
+        host: host.into(),
+    };
+    let (mut attempts, mut is_unknown) = (String::new(), false);
+    for at in &token.controllers {
+        let refusal = match ask_when_ready(&Security::Bootstrap(client.clone()), at, &request).await {
+            Ok(opener) => return Ok(opener),
+            Err(refusal) => refusal,
+        };
+        match reason_of(&refusal).and_then(TokenRefusal::from_public_code) {
+            Some(TokenRefusal::Used) => {
+                return Err(
+                    Failure::new("another host has used it, or this one before its files were deleted")
+                        .hint(format!("remove that controller if it is lost, and {INVITE_AGAIN}")),
+                );
+            }
+            Some(TokenRefusal::Expired) => return Err(ended(file)),
+            // This controller may lag behind.
+            unknown => is_unknown |= unknown.is_some(),
+        }
+        attempts += &format!("\n  {at}: {}", excerpt(refusal.message(), MESSAGE_CHARS_MAX));
+    }
+    if is_unknown && !attempts.contains(&file.peer) || file.expires_s <= unix_now().cast_unsigned() {
+        return Err(ended(file));
+    }
+    Err(Failure::new(format!("no controller has accepted it{attempts}")).hint(
+        "it is still unused: check that this is the invited host, and that it and the controllers of its cluster reach \
+         each other; if all of those were replaced since, invite it again",
+    ))
+}
+
+fn ended(file: &InvitationFile) -> Failure {
+    let is_over = file.expires_s <= unix_now().cast_unsigned();
+    Failure::new(if is_over {
+        "it has expired"
+    } else {
+        "it was revoked, or the cluster was restored"
+    })
+    .hint(INVITE_AGAIN)
+}
+
+async fn ask_when_ready(security: &Security, at: &Endpoint, request: &AcceptRequest) -> Result<Vec<u8>, tonic::Status> {
+    let mut answer = ask(security.clone(), at, request.clone()).await;
+    for retry in 0..NOT_READY_RETRIES_MAX {
+        if answer.as_ref().is_err_and(is_not_ready) {
+            sleep(delay(Backoff::DIAL, retry, rand::random())).await;
+            answer = ask(security.clone(), at, request.clone()).await;
+        }
+    }
+    answer
+}
+
+async fn ask(security: Security, at: &Endpoint, request: AcceptRequest) -> Result<Vec<u8>, tonic::Status> {
+    let connected = TcpConnector(security).connect(at.clone(), CONNECT_WITHIN).await;
+    let mut client = EnrolmentClient::new(
+        connected
+            .map_err(|why| tonic::Status::unavailable(why.to_string()))?
+            .channel,
+    );
+    let answer = timeout(ANSWER_WITHIN, client.accept(request)).await;
+    Ok(answer
+        .map_err(|_| tonic::Status::deadline_exceeded("no response"))??
+        .into_inner()
+        .opener)
+}
+
+/// Fails if a controller of the same authority dials this host. Its cluster lives, and a sole founder would not notice.
+pub(crate) async fn check_no_member_calls(security: &Security, peer_port: TcpListener) -> Result<(), Failure> {
+    let deadline = Instant::now() + CALLED_WITHIN;
+    let called = async {
+        // On a slow host, a handshake that began in time ends after the deadline.
+        while let Ok(accepted) = timeout_at(deadline, peer_port.accept()).await {
+            let Ok((stream, _)) = accepted else { continue };
+            if let Ok(Ok((_, caller))) = timeout(CONNECT_WITHIN, security.accept(ListenerKind::Peer, stream)).await {
+                return Some(caller);
+            }
+        }
+        None
+    };
+    timeout(ANSWER_WITHIN, called)
+        .await
+        .ok()
+        .flatten()
+        .map_or(Ok(()), |caller| {
+            Err(
+                Failure::new(format!("its cluster already exists: {caller} dials this host"))
+                    .hint("remove this controller there, and invite the host again with `pilothouse cluster invite`"),
+            )
+        })
+}

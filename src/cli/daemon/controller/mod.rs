@@ -1,0 +1,313 @@
+//! `controller …`: runs and checks a controller.
+
+pub(crate) mod accept;
+pub(crate) mod join;
+pub(crate) mod recovering;
+pub(crate) mod unpack;
+
+use std::path::Path;
+use std::time::Duration;
+
+use nix::sys::stat::{Mode, umask};
+use tokio_util::sync::CancellationToken;
+
+use self::join::join;
+use super::arguments::{ControllerCommand, ControllerFlags};
+use super::process;
+use crate::shell::config_layers::RawConfig;
+use crate::shell::configured::{Daemon, configured};
+use crate::shell::output::checks::Findings;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::report::report;
+use crate::shell::process::{logging, panics};
+use pilothouse_controller::config::{
+    Bootstrap, ControllerConfig, ControllerFile, DEFAULT_LISTEN, Listen, ListenFile, RaftFile, RaftTimes,
+};
+use pilothouse_controller::listeners::Listeners;
+use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
+use pilothouse_domain::timing::Profile;
+use pilothouse_ops::config::{AlertsFile, InvalidConfig, LogFile};
+use pilothouse_ops::events::Severity;
+use pilothouse_storage::OpenError;
+use pilothouse_storage::recovery::Stopped;
+use pilothouse_tls::ControllerTlsFile;
+
+/// After a panic, the controller has this long to report the failed task and to stop on its own.
+const PANIC_NAMED_WITHIN: Duration = Duration::from_secs(1);
+/// Output of `controller example-config`.
+pub(crate) const EXAMPLE: &str = include_str!("example-controller.toml");
+
+pub(crate) fn dispatch(command: ControllerCommand, console: Console) -> Result<ExitStatus, Failure> {
+    match command {
+        ControllerCommand::Run(flags) => return run(&flags, console),
+        ControllerCommand::Check(flags) => {
+            let config = configured::<ControllerFile>(flags.file(), flags.values())?;
+            return crate::shell::process::runtime::wait_for(async { report(&check(config).await?, None, console) });
+        }
+        ControllerCommand::Join(asked) => return join(&asked, console),
+        ControllerCommand::Recover(asked) => {
+            return crate::shell::process::runtime::wait_for(recovering::recover(*asked, console));
+        }
+        ControllerCommand::Restore(asked) => {
+            return crate::shell::process::runtime::wait_for(recovering::restore(*asked, console));
+        }
+        ControllerCommand::ExampleConfig => console.data(EXAMPLE)?,
+    }
+    Ok(ExitStatus::Done)
+}
+
+/// Makes new files readable only by the user of the controller. This also covers files that the log engine creates.
+/// Certificates, which others may read, get their mode explicitly.
+fn restrict_file_modes() {
+    umask(Mode::from_bits_truncate(0o077));
+}
+
+fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure> {
+    restrict_file_modes();
+    if let Some(path) = &flags.invitation {
+        crate::shell::process::runtime::wait_for(async {
+            unpack::unpack(path, flags, console).await.map(|()| ExitStatus::Done)
+        })?;
+    }
+    let config = configured::<ControllerFile>(flags.file(), flags.values());
+    let config = config.map_err(|why| process::without_settings(why, flags.file(), "--invitation FILE"))?;
+    let format = config.log.format;
+    let filter = config.log.level.clone();
+    let again = flags.clone();
+    let reload = move || Ok(configured::<ControllerFile>(again.file(), again.values())?.log.level);
+    process::run(
+        (format, &filter),
+        reload,
+        &flags.common,
+        console,
+        |ready, stop| async move {
+            let run = async {
+                let listeners = Listeners::bind(&config).await?;
+                pilothouse_controller::run(config, listeners, ready, stop).await
+            };
+            tokio::select! {
+                outcome = run => outcome.map_err(Failure::of),
+                // Stop also after panics that the controller does not detect, such as one in a request handler.
+                () = still_running_after_panic(panics::watch()) => {
+                    Err(Failure::new("a task of this controller panicked: check the log, and restart it"))
+                }
+            }
+        },
+    )
+}
+
+async fn still_running_after_panic(panicked: CancellationToken) {
+    panicked.cancelled().await;
+    tokio::time::sleep(PANIC_NAMED_WITHIN).await;
+}
+
+/// Checks everything that a start needs. It changes nothing.
+pub(crate) async fn check(config: ControllerConfig) -> Result<Findings, Failure> {
+    restrict_file_modes();
+    logging::parse(&config.log.level)?;
+    let mut findings = Findings::default();
+    findings.add(
+        "configuration",
+        Ok::<_, String>(format!("{} is configured consistently", config.name)),
+    );
+    let founders = match &config.bootstrap {
+        Bootstrap::Found { members, .. } => members.as_slice(),
+        Bootstrap::Join => &[],
+    };
+    let advertised = [
+        &config.advertise.peer,
+        &config.advertise.router,
+        &config.advertise.admin,
+    ]
+    .into_iter()
+    .flatten();
+    let named: Vec<_> = advertised.chain(founders.iter().map(|member| &member.peer)).collect();
+    findings.host(&config.tls, &config.data_dir, &named).await;
+    let mut runs = None;
+    if config.data_dir.exists() {
+        let (finding, holder) = directory(&config);
+        runs = holder;
+        findings.add(
+            "data directory",
+            finding.map(|text| text + confinement(&config.data_dir)),
+        );
+    } else {
+        findings.creatable("data directory", &config.data_dir);
+    }
+    if let Some(backup) = &config.backup {
+        findings.add("backup directory", backup_directory(&backup.dir, &config.data_dir));
+    }
+    findings.space(&config.data_dir, ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES);
+    findings.syncs(&config.data_dir, config.raft.timing());
+    findings.limits();
+    let Listen {
+        peer,
+        router,
+        admin,
+        http,
+    } = config.listen;
+    for (what, address) in [
+        ("peer port", peer),
+        ("router port", router),
+        ("admin port", admin),
+        ("http port", http),
+    ] {
+        findings.port(what, address, runs);
+    }
+    if let Bootstrap::Found { id, members } = &config.bootstrap {
+        findings
+            .links(config.raft.timing(), members.iter().filter(|member| member.id != *id))
+            .await;
+    }
+    Ok(findings)
+}
+
+/// Tries to write a file where backups go.
+fn backup_directory(dir: &Path, data_dir: &Path) -> Result<String, String> {
+    let tried = pilothouse_ops::files::NewFile::begin(&dir.join("pilothouse-check"), 0o600);
+    let (inside, path) = (dir.starts_with(data_dir), dir.display());
+    match tried.and_then(|new| new.file().sync_all()) {
+        Ok(()) if inside => Ok(format!("{path} can be written to, but is lost together with data_dir")),
+        Ok(()) => Ok(format!("{path} can be written to{}", confinement(dir))),
+        Err(why) => Err(format!(
+            "cannot write to backup.dir {path} ({why}): create it, and let this user write to it"
+        )),
+    }
+}
+
+/// A reminder that systemd may restrict the service more than the user who runs the check: the packaged unit may write
+/// only to its own directory.
+fn confinement(data_dir: &Path) -> &'static str {
+    let confined = Path::new("/run/systemd/system").exists() && !data_dir.starts_with("/var/lib/pilothouse");
+    if confined {
+        "; a systemd unit must allow it in ReadWritePaths=, which is not checked here"
+    } else {
+        ""
+    }
+}
+
+/// Describes the data directory, and returns the process id of the controller that uses it.
+fn directory(config: &ControllerConfig) -> (Result<String, String>, Option<u32>) {
+    match inspected(config) {
+        Err(OpenError::Locked {
+            holder: Some(holder), ..
+        }) => {
+            let process = holder.strip_prefix("process ").and_then(|id| id.parse().ok());
+            (
+                Ok(format!(
+                    "{} is in use by the running controller ({holder})",
+                    config.data_dir.display()
+                )),
+                process,
+            )
+        }
+        finding => (finding.map_err(|why| why.to_string()), None),
+    }
+}
+
+fn inspected(config: &ControllerConfig) -> Result<String, OpenError> {
+    let path = config.data_dir.display();
+    let directory = Stopped::at(&config.data_dir)?;
+    directory.check_writable()?;
+    if directory.is_blank() {
+        return Ok(format!("{path} is empty and will be formatted at the first start"));
+    }
+    let id = match &config.bootstrap {
+        Bootstrap::Found { id, .. } => Some(*id),
+        Bootstrap::Join => None,
+    };
+    Ok(match directory.read(|copy| copy.marker().assignment)? {
+        Some(held) if id.is_some_and(|id| id != held.id) => {
+            let (path, held, expected) = (config.data_dir.clone(), held.id, id.unwrap_or(held.id));
+            return Err(OpenError::OtherController { path, held, expected });
+        }
+        Some(assignment) => format!(
+            "{path} belongs to controller {} of cluster {}",
+            assignment.id, assignment.cluster
+        ),
+        None => format!("{path} belongs to no cluster yet"),
+    })
+}
+
+impl RawConfig for ControllerFile {
+    fn defaults() -> Self {
+        let [peer, router, admin, http] = DEFAULT_LISTEN.map(|(_, address)| Some(address.to_owned()));
+        let times = RaftTimes::default();
+        Self {
+            join: Some(false),
+            listen: ListenFile {
+                peer,
+                router,
+                admin,
+                http,
+            },
+            // The profile determines the timeouts.
+            raft: RaftFile {
+                profile: Some(Profile::default().as_str().into()),
+                priority: Some(0),
+                snapshot_every_entries: Some(times.snapshot_every_entries),
+                ..RaftFile::default()
+            },
+            alerts: AlertsFile {
+                severity: Some(Severity::Warning.as_str().into()),
+                ..AlertsFile::default()
+            },
+            log: LogFile {
+                format: Some("text".into()),
+                level: Some("info".into()),
+            },
+            tls: ControllerTlsFile {
+                insecure: Some(false),
+                insecure_off_loopback: Some(false),
+                ..ControllerTlsFile::default()
+            },
+            ..Self::default()
+        }
+    }
+}
+
+impl Daemon for ControllerFile {
+    type Config = ControllerConfig;
+
+    fn resolve(self) -> Result<ControllerConfig, InvalidConfig> {
+        self.validate()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shell::configured::tests::assert_example_is_complete;
+
+    #[test]
+    fn example_configuration_has_every_key() {
+        assert_example_is_complete::<ControllerFile>(EXAMPLE);
+    }
+
+    #[test]
+    fn shown_defaults_match_the_effective_ones() {
+        let minimal = ControllerFile {
+            name: Some("c".into()),
+            data_dir: Some("/d".into()),
+            join: Some(true),
+            tls: ControllerTlsFile {
+                dir: Some("/t".into()),
+                ..ControllerTlsFile::default()
+            },
+            ..ControllerFile::default()
+        };
+        let shown = ControllerFile {
+            name: minimal.name.clone(),
+            data_dir: minimal.data_dir.clone(),
+            join: Some(true),
+            tls: ControllerTlsFile {
+                dir: Some("/t".into()),
+                ..ControllerFile::defaults().tls
+            },
+            ..ControllerFile::defaults()
+        };
+        assert_eq!(minimal.validate().unwrap(), shown.validate().unwrap());
+    }
+}

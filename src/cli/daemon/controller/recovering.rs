@@ -1,0 +1,148 @@
+//! `controller recover` and `controller restore`: one controller continues alone. They print how to add the others.
+
+use crate::daemon::arguments::{ControllerRecover, ControllerRestore};
+use crate::shell::configured::configured;
+use crate::shell::output::confirm::confirm;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::snapshot::render;
+use pilothouse_controller::config::ControllerFile;
+use pilothouse_controller::recovering::{
+    Accepted, Plan, RecoveryError, RecoveryOutcome, plan_recovery_with, plan_restore, survey_with,
+};
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::membership::next_id;
+use pilothouse_domain::text::counted;
+use pilothouse_tls::TlsConfig;
+
+pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Result<ExitStatus, Failure> {
+    let mut accepted = Accepted::default();
+    (accepted.loss, accepted.answers) = (asked.accept_loss, asked.despite_answers);
+    if !asked.survey.is_empty() {
+        let mut found = Vec::new();
+        for data_dir in &asked.survey {
+            let (id, state) = survey_with(data_dir, accepted).map_err(Failure::of)?;
+            found.push((data_dir.as_path(), id, state));
+        }
+        console.data(&render::survey(found, console.style()))?;
+        console.note("recover the first one, which has the most complete state");
+        return Ok(ExitStatus::Done);
+    }
+    let config = configured::<ControllerFile>(asked.flags.file(), asked.flags.values())?;
+    let plan = plan_recovery_with(&config, accepted).await.map_err(refused)?;
+    if let Some(damage) = plan.damage() {
+        let what = damage.split("; do not start").next().unwrap_or(damage);
+        console.note(&format!(
+            "{what}\nall writes after the log index below are lost, even acknowledged ones"
+        ));
+        console.note(&to_repeat(&plan, "the salvaged log"));
+    }
+    carry_out(plan, asked.yes, console).await
+}
+
+fn refused(why: RecoveryError) -> Failure {
+    match why {
+        RecoveryError::Answering(_) => {
+            Failure::of(why).hint("to leave these former members behind, use --despite-answers")
+        }
+        why => Failure::of(why),
+    }
+}
+
+/// What the old state in `source` cannot know.
+fn to_repeat(plan: &Plan, source: &str) -> String {
+    let (id, next) = (plan.member.id, next_id(&plan.recovered.used_ids));
+    let mut text = format!(
+        "the last change in {source} is from {}; what happened after {source} is unknown:\n  \
+         repeat later bans of routers and admins, and later removals of routers\n  \
+         all join tokens are dropped ({}): create new ones\n  \
+         give new controllers ids from {next} on: routers shun those that were removed later",
+        render::age(&plan.from),
+        counted(plan.from.tokens.len(), "token"),
+    );
+    if !plan.from.used_ids.contains(&id) && id.get() + 1 < next.get() {
+        text += &format!("; if {id} was one, use {next} for this controller");
+    }
+    if plan.from.level < Some(FeatureLevel::SUPPORTED) {
+        text += "\n  run `pilothouse cluster upgrade finalize` if it was run later: routers may reject the lists until then";
+    }
+    text
+}
+
+pub(crate) async fn restore(asked: ControllerRestore, console: Console) -> Result<ExitStatus, Failure> {
+    let config = configured::<ControllerFile>(asked.flags.file(), asked.flags.values())?;
+    let plan = plan_restore(&config, crate::snapshot::source(&asked.from), asked.despite_answers).await;
+    let plan = plan.map_err(refused)?;
+    console.note(&to_repeat(&plan, "the snapshot"));
+    let missing = missing(&plan, &config.tls);
+    let restored = carry_out(plan, asked.yes, console).await?;
+    missing
+        .iter()
+        .for_each(|what| console.note(&format!("missing on this controller: {what}")));
+    Ok(restored)
+}
+
+/// What the lost cluster had besides its state, and what this controller lacks. Snapshots do not contain it.
+fn missing(plan: &Plan, tls: &TlsConfig) -> Vec<&'static str> {
+    let TlsConfig::Files(files) = tls else {
+        return Vec::new();
+    };
+    let enrols = !plan.from.routers.is_empty() || !plan.from.tokens.is_empty();
+    let issuer = (enrols && files.router_issuer.is_none()).then_some(
+        "the issuer of routers: until a controller has router-issuer.pem and router-issuer-key.pem in its tls.dir, \
+         routers cannot enroll or renew their certificates",
+    );
+    issuer.into_iter().collect()
+}
+
+async fn carry_out(plan: Plan, yes: bool, console: Console) -> Result<ExitStatus, Failure> {
+    console.note(&describe(&plan));
+    for lost in plan.from.services().lost_in(&plan.recovered.services()) {
+        console.note(&format!(
+            "the service {lost} loses all addresses; routers keep the last ones until a controller has it, or you retire it"
+        ));
+    }
+    if !yes {
+        confirm(console)?;
+    }
+    let RecoveryOutcome { state, id, kept } = plan.carry_out().await.map_err(Failure::of)?;
+    let epoch = state.identity.map_or(0, |identity| identity.epoch.get());
+    console.data(&format!("controller {id} continues alone in epoch {epoch}\n"))?;
+    if let Some(kept) = kept {
+        console.note(&format!("its old data is kept in {}", kept.display()));
+    }
+    console.note(
+        "next steps:\n  1. start it\n  2. on each other host, start a controller with an empty data directory, a \
+         certificate with a new id, and `join = true`\n  \
+         3. pilothouse cluster add --peer https://HOST:PORT --wait, then promote it\n\
+         Routers that held a list of several controllers follow once a second one is promoted: two must sign.",
+    );
+    Ok(ExitStatus::Done)
+}
+
+fn describe(plan: &Plan) -> String {
+    let members = plan
+        .from
+        .membership
+        .iter()
+        .flat_map(|applied| applied.membership.members());
+    let gone: Vec<_> = members
+        .filter(|member| member.id != plan.member.id)
+        .map(|member| member.id.to_string())
+        .collect();
+    let last = plan.from.applied.map_or(0, |applied| applied.index);
+    let (member, routers) = (&plan.member, counted(plan.from.routers.len(), "router"));
+    let mut text = format!(
+        "controller {} ({}) will continue alone with the state up to log index {last} and {routers}",
+        member.id, member.name
+    );
+    if !gone.is_empty() {
+        let noun = if gone.len() == 1 { "controller" } else { "controllers" };
+        text += &format!(
+            "\n{noun} {} will be removed forever; data that only they have is lost",
+            gone.join(", ")
+        );
+    }
+    text
+}

@@ -1,0 +1,198 @@
+//! Turns an invitation into the certificates and the configuration of a controller. The configuration comes last, and
+//! later starts use it without the invitation.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::path::Path;
+
+use serde_json::{Value, json};
+use strum::VariantArray as _;
+use tokio::net::TcpListener;
+
+use super::accept::{self, INVITE_AGAIN};
+use crate::cluster::setup::host;
+use crate::cluster::setup::host::Port;
+use crate::daemon::arguments::ControllerFlags;
+use crate::shell::authority_dir::make_private;
+use crate::shell::config_layers::FlagValue;
+use crate::shell::configured::configured;
+use crate::shell::homes;
+use crate::shell::new_config::{absolute, toml_lines, write_new};
+use crate::shell::output::console::Console;
+use crate::shell::output::failure::Failure;
+use pilothouse_controller::config::{ControllerConfig, ControllerFile};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::principal::Principal;
+use pilothouse_ops::files::NewFile;
+use pilothouse_tls::authority::{PrivateKey, describe, read_certificates, write_certificates, write_pair};
+use pilothouse_tls::config::file_names as names;
+use pilothouse_tls::invitation::{INVITATION_CHARS_MAX, InvitationFile, Keys};
+use pilothouse_tls::store::unix_now;
+
+pub(crate) async fn unpack(path: &Path, flags: &ControllerFlags, console: Console) -> Result<(), Failure> {
+    let home = absolute(&flags.home())?;
+    let config = homes::config_in(&home, homes::CONTROLLER);
+    let unpacked = match (read(path), config.exists()) {
+        (Ok(file), true) => check_same(&file, &home),
+        // An operator should delete it.
+        (Err(_), true) => Ok(()),
+        (Ok(file), false) => unpack_into(&file, &home, flags).await.inspect(|()| {
+            console.note(&format!(
+                "wrote {}; later starts do not need the invitation",
+                config.display()
+            ));
+        }),
+        (Err(failure), false) => Err(failure),
+    };
+    unpacked.map_err(|why| why.doing(format!("cannot use the invitation {}", path.display())))
+}
+
+fn read(path: &Path) -> Result<InvitationFile, Failure> {
+    let mut bytes = Vec::new();
+    File::open(path)?
+        .take(INVITATION_CHARS_MAX as u64)
+        .read_to_end(&mut bytes)?;
+    crate::shell::input::word(&bytes)
+        .parse()
+        .map_err(|why| Failure::new(format!("it {why}")))
+}
+
+fn owner(certificate: &str) -> Result<Principal, Failure> {
+    let leaf = describe(certificate).map_err(Failure::of)?.into_iter().next();
+    leaf.and_then(|leaf| leaf.principal)
+        .ok_or_else(|| Failure::new("its certificate names no controller"))
+}
+
+fn check_same(file: &InvitationFile, home: &Path) -> Result<(), Failure> {
+    // An operator may have moved the certificates since.
+    let Ok(held) = read_certificates(&home.join("tls").join(names::CERTIFICATE)) else {
+        return Ok(());
+    };
+    let (held, invited) = (owner(&held)?, owner(&file.certificate)?);
+    if held == invited {
+        return Ok(());
+    }
+    let what = if held.domain == invited.domain {
+        "controller"
+    } else {
+        "cluster"
+    };
+    Err(Failure::new(format!(
+        "it is for another {what}: {invited}, while {} belongs to {held}",
+        home.display()
+    ))
+    .hint("if that controller was removed from its cluster, delete the directory; else choose another with --home"))
+}
+
+async fn unpack_into(file: &InvitationFile, home: &Path, flags: &ControllerFlags) -> Result<(), Failure> {
+    let settings = settings(file, home)?;
+    // Find every mistake before the invitation is used up.
+    let config = configured::<ControllerFile>(None, [settings.clone(), flags.values()].concat())?;
+    let listen = config.listen;
+    let peer_port = bind(listen.peer).await?;
+    for other in [listen.router, listen.admin, listen.http] {
+        bind(other).await?;
+    }
+    make_private(home)?;
+    let (tls, host) = (home.join("tls"), home.join("host"));
+    if file.founders.is_empty() {
+        let opener = accept::opener(file, &host_number(&host)?, peer_port).await?;
+        install(file, file.keys(Some(&opener)), &tls)?;
+    } else {
+        found(file, &config, &tls, peer_port).await?;
+    }
+    let header = "# Written from an invitation. `pilothouse controller example-config` explains every key.\n";
+    write_new(
+        &homes::config_in(home, homes::CONTROLLER),
+        &(header.to_owned() + &toml_lines(&settings)),
+    )?;
+    _ = fs::remove_file(host);
+    Ok(())
+}
+
+async fn found(file: &InvitationFile, config: &ControllerConfig, tls: &Path, port: TcpListener) -> Result<(), Failure> {
+    if file.expires_s <= unix_now().cast_unsigned() {
+        return Err(Failure::new("it has expired").hint(format!("if its cluster runs, {INVITE_AGAIN}")));
+    }
+    let is_new = !tls.exists();
+    install(file, file.keys(None), tls)?;
+    // Several founders find a cluster by asking each other.
+    if file.founders.len() > 1 {
+        return Ok(());
+    }
+    let checked = accept::check_no_member_calls(&config.tls.open().map_err(Failure::of)?, port).await;
+    checked.inspect_err(|_| _ = is_new && fs::remove_dir_all(tls).is_ok())
+}
+
+async fn bind(address: std::net::SocketAddr) -> Result<TcpListener, Failure> {
+    let bound = TcpListener::bind(address).await;
+    bound.map_err(|why| Failure::from(why).doing(format!("cannot listen on {address}")))
+}
+
+/// The random number by which the cluster recognizes this host, if a response was lost.
+fn host_number(path: &Path) -> io::Result<Vec<u8>> {
+    if !path.exists() {
+        let new = NewFile::begin(path, 0o600)?;
+        new.file().write_all(&rand::random::<[u8; 32]>())?;
+        new.commit().map_err(|why| io::Error::other(format!("{why:?}")))?;
+    }
+    fs::read(path)
+}
+
+fn install(file: &InvitationFile, keys: Option<Keys>, tls: &Path) -> Result<(), Failure> {
+    let keys = keys.ok_or_else(|| Failure::new("its keys cannot be opened").hint(INVITE_AGAIN))?;
+    make_private(tls)?;
+    for (name, anchors) in [
+        (names::CA_CONTROLLERS, &file.ca_controllers),
+        (names::CA_ROUTERS, &file.ca_routers),
+        (names::CA_ADMINS, &file.ca_admins),
+    ] {
+        write_certificates(&tls.join(name), anchors).map_err(Failure::of)?;
+    }
+    for (key_name, key, name, certificate) in [
+        (
+            names::ROUTER_ISSUER_KEY,
+            keys.router_issuer,
+            names::ROUTER_ISSUER,
+            &file.router_issuer,
+        ),
+        (names::KEY, keys.own, names::CERTIFICATE, &file.certificate),
+    ] {
+        write_pair(
+            &tls.join(key_name),
+            &PrivateKey::from_pem(key),
+            &tls.join(name),
+            certificate,
+        )
+        .map_err(Failure::of)?;
+    }
+    Ok(())
+}
+
+fn settings(file: &InvitationFile, home: &Path) -> Result<Vec<FlagValue>, Failure> {
+    let endpoint = |text: &String| {
+        text.parse::<Endpoint>()
+            .map_err(|why| Failure::new(format!("an address {why}")))
+    };
+    let (peer, mut all) = (endpoint(&file.peer)?, Vec::new());
+    let mut set = |key: &str, value: Value| all.push(FlagValue::new(key, "--invitation", value));
+    set("name", json!(host::name(&peer)));
+    set("data_dir", json!(home.join("data")));
+    set("tls.dir", json!(home.join("tls")));
+    match file.founders.iter().position(|founder| *founder == file.peer) {
+        Some(at) => {
+            let member = |(id, text)| Ok(json!({ "id": id, "name": host::name(&endpoint(text)?), "peer": text }));
+            let members: Result<Value, Failure> = (1_u64..).zip(&file.founders).map(member).collect();
+            set("id", json!(at + 1));
+            set("initial_members", members?);
+        }
+        None => set("join", json!(true)),
+    }
+    for port in Port::VARIANTS {
+        set(&format!("listen.{port}"), json!(host::listen(&peer, *port)));
+    }
+    for port in [Port::Peer, Port::Router, Port::Admin] {
+        set(&format!("advertise.{port}"), json!([host::url(&peer, port)]));
+    }
+    Ok(all)
+}

@@ -1,0 +1,9 @@
+//! `controller`, `router`, `config` and `health`: the daemons of this host.
+
+pub(crate) mod arguments;
+pub(crate) mod config;
+pub(crate) mod controller;
+pub(crate) mod enrolment_arguments;
+pub(crate) mod health;
+pub(crate) mod process;
+pub(crate) mod router;

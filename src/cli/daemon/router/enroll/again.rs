@@ -1,0 +1,74 @@
+//! Enrolls a router that has a certificate, in place.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::{refused, token};
+use crate::daemon::enrolment_arguments::RouterEnroll;
+use crate::shell::output::console::Console;
+use crate::shell::output::failure::Failure;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::principal::{Principal, Role};
+use pilothouse_router::enrolling::{enroll, principal};
+use pilothouse_rpc::join_token::JoinToken;
+use pilothouse_tls::identity::Replacement;
+
+/// Longest delay of a start by an expired certificate.
+const BRIEFLY: Duration = Duration::from_secs(5);
+
+pub(super) const fn router_of(owner: &Principal) -> Option<&RouterId> {
+    match &owner.role {
+        Role::Router(id) => Some(id),
+        _ => None,
+    }
+}
+
+/// Gets a certificate and replaces the files. Returns the router addresses of the cluster.
+pub(super) async fn replace(
+    token: &JoinToken,
+    tls_dir: &Path,
+    with_new_key: bool,
+    within: Duration,
+    console: Console,
+) -> Result<Vec<Endpoint>, Failure> {
+    let next = Replacement::prepare(tls_dir, &principal(token).map_err(Failure::of)?, with_new_key);
+    let next = next.map_err(Failure::of)?;
+    let granted = enroll(token, next.request_der(), within, rand::random)
+        .await
+        .map_err(refused)?;
+    next.complete(&granted.certificate, &granted.ca_controllers)
+        .map_err(Failure::of)?;
+    console.note(&format!(
+        "{} issued a new certificate to router {}",
+        granted.from, token.router
+    ));
+    Ok(granted.controllers)
+}
+
+/// The same for `--if-needed`. A stdin that never ends must not hold up the router's start either.
+pub(super) async fn try_briefly(
+    asked: &RouterEnroll,
+    owner: &Principal,
+    tls_dir: &Path,
+    console: Console,
+) -> Result<(), Failure> {
+    let (text, file, (sender, read)) = (
+        asked.token.clone(),
+        asked.token_file.clone(),
+        tokio::sync::oneshot::channel(),
+    );
+    std::thread::spawn(move || drop(sender.send(token(text, file))));
+    let trying = async {
+        let mut token = read.await.map_err(Failure::of)??;
+        if let Some(id) = router_of(owner).filter(|_| token.is_prefix) {
+            token.router = id.clone();
+        }
+        if principal(&token).map_err(Failure::of)? != *owner {
+            return Err(Failure::new("it is for another router"));
+        }
+        replace(&token, tls_dir, false, BRIEFLY, console).await.map(drop)
+    };
+    let late = |_| Err(Failure::new(format!("no result within {} s", BRIEFLY.as_secs())));
+    tokio::time::timeout(BRIEFLY, trying).await.unwrap_or_else(late)
+}

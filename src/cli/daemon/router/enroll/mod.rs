@@ -1,0 +1,425 @@
+//! `router enroll`: exchanges a join token for a certificate, writes a configuration and fetches the first list, using
+//! `router::enrolling`.
+
+mod again;
+mod settings;
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use serde::Serialize;
+
+pub(crate) use self::settings::before_run;
+use crate::daemon::enrolment_arguments::{RouterEnroll, SecretText};
+use crate::shell::config_layers::quoted;
+use crate::shell::flags::Output;
+use crate::shell::new_config::{absolute, beside, refuse_existing, toml_lines, write_new};
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::instant;
+use crate::shell::output::text::json;
+use pilothouse_domain::endpoint::{Endpoint, Scheme};
+use pilothouse_domain::principal::{Principal, RoleKind};
+use pilothouse_domain::text::counted;
+use pilothouse_router::agent::AgentError;
+use pilothouse_router::config::{RouterConfig, RouterFile, SEEDS_MAX};
+use pilothouse_router::enrolling::first_list::{FirstListError, first_list, saved_list};
+use pilothouse_router::enrolling::{EnrollError, enroll as ask, principal};
+use pilothouse_router::list_store::OpenError;
+use pilothouse_router::status::HeldStatus;
+use pilothouse_rpc::join_token::{JOIN_TOKEN_CHARS_MAX, JoinToken};
+use pilothouse_tls::TlsFile;
+use pilothouse_tls::authority::{KeyAndRequest, describe, read_certificates};
+use pilothouse_tls::identity::{self, Enrolment};
+
+/// The result, as `-o json` prints it. Field names are stable.
+#[derive(Debug, Serialize)]
+struct EnrolmentReport {
+    router: String,
+    identity: String,
+    /// When the certificate expires.
+    until: String,
+    tls_dir: PathBuf,
+    data_dir: PathBuf,
+    config: PathBuf,
+    /// `EPOCH.INDEX`.
+    list_version: String,
+    /// Ids of the controllers in that list.
+    controllers: Vec<u64>,
+}
+
+/// Absolute paths of the router's directories and its configuration.
+struct RouterPaths {
+    data_dir: PathBuf,
+    tls_dir: PathBuf,
+    config: PathBuf,
+}
+
+pub(crate) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<ExitStatus, Failure> {
+    if asked.if_needed && enrolled_before(asked, console).await? {
+        return Ok(ExitStatus::Done);
+    }
+    let (token, places, config) = write_files(asked, console).await?;
+    let held = listed(
+        config,
+        &places,
+        Duration::from_secs(asked.timeout.get().into()),
+        console,
+    )
+    .await?;
+    report(
+        &token,
+        &principal(&token).map_err(Failure::of)?,
+        places,
+        held,
+        asked.output.output,
+        console,
+    )?;
+    Ok(ExitStatus::Done)
+}
+
+/// Gets the certificate and writes the configuration. Returns the least settings that fetch a list.
+async fn write_files(
+    asked: &RouterEnroll,
+    console: Console,
+) -> Result<(JoinToken, RouterPaths, RouterConfig), Failure> {
+    let mut token = token(asked.token.clone(), asked.token_file.clone())?;
+    let places = places(asked)?;
+    let enrolled = identity::certificate_owner(&places.tls_dir).map_err(Failure::of)?;
+    let enrolled = enrolled.flatten().filter(|_| token.is_prefix);
+    match asked.id.as_ref().or(enrolled.as_ref().and_then(again::router_of)) {
+        Some(id) => token.router = id.clone(),
+        None if token.is_prefix => token.router = settings::id_of_host(&token.router)?,
+        None => {}
+    }
+    let principal = principal(&token).map_err(Failure::of)?;
+    // Find configuration errors before the token is used up.
+    router_file(&token, &places, &[]).validate().map_err(Failure::of)?;
+    let more = toml_lines(&settings::values(asked, &places.data_dir)?);
+    let within = Duration::from_secs(asked.timeout.get().into());
+    let enrolment = identity::prepare(&places.tls_dir, &principal).map_err(Failure::of)?;
+    let is_first = matches!(enrolment, Enrolment::Requested(_));
+    let seeds = match enrolment {
+        Enrolment::Requested(made) => {
+            refuse_existing(&places.config)?;
+            certified(&token, &places, &made, within, console).await?
+        }
+        Enrolment::Complete if asked.again || until(&identity::certificate(&places.tls_dir))? <= now() => {
+            again::replace(&token, &places.tls_dir, asked.again, within, console).await?
+        }
+        Enrolment::Complete => {
+            console.note(&format!(
+                "{} already exists: only the list is fetched, and the token is not used",
+                identity::certificate(&places.tls_dir).display()
+            ));
+            Vec::new()
+        }
+    };
+    let file = router_file(&token, &places, &seeds);
+    if !is_first && places.config.exists() {
+        console.note(&format!(
+            "{} already exists and stays unchanged",
+            places.config.display()
+        ));
+    } else {
+        write_new(&places.config, &text(&file, &more))?;
+    }
+    Ok((token, places, file.validate().map_err(Failure::of)?))
+}
+
+/// Whether the router has a certificate, even an expired one, because the router can still start from its saved list.
+async fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool, Failure> {
+    let RouterPaths { tls_dir, config, .. } = places(asked)?;
+    let path = identity::certificate(&tls_dir);
+    let owner = match identity::certificate_owner(&tls_dir).map_err(Failure::of)? {
+        None => return Ok(false),
+        Some(Some(owner)) if owner.role.kind() == RoleKind::Router => owner,
+        Some(_) => {
+            return Err(Failure::new(format!(
+                "{} already exists and does not belong to a router",
+                path.display()
+            ))
+            .hint("choose another directory with --tls-dir"));
+        }
+    };
+    if let Some(id) = asked.id.as_ref().filter(|id| again::router_of(&owner) != Some(id)) {
+        return Err(Failure::new(format!("{} belongs to {owner}, not to {id}", path.display()))
+            .hint("if this disk is a clone, delete the router's certificate, key, configuration and data; then repeat this"));
+    }
+    let until = until(&path)?;
+    if until > now() {
+        let until = instant(until);
+        console.note(&format!(
+            "{} already exists: {owner}, valid until {until}; skipping the enrollment",
+            path.display()
+        ));
+    } else if let Err(failure) = again::try_briefly(asked, &owner, &tls_dir, console).await {
+        console.note(&format!(
+            "{} already exists: {owner}, expired at {}; the token did not replace it: {}\n\
+             the router starts from its saved list, and renews it by itself within the grace; else give it a new token",
+            path.display(),
+            instant(until),
+            failure.into_texts().0
+        ));
+    }
+    if !config.exists() {
+        console.note(&format!(
+            "{} is missing: create it, unless variables configure the router",
+            config.display()
+        ));
+    }
+    Ok(true)
+}
+
+/// Gets a certificate and writes it next to its key. Returns the router addresses of the cluster.
+async fn certified(
+    token: &JoinToken,
+    places: &RouterPaths,
+    made: &KeyAndRequest,
+    within: Duration,
+    console: Console,
+) -> Result<Vec<Endpoint>, Failure> {
+    let granted = ask(token, &made.request_der, within, rand::random)
+        .await
+        .map_err(refused)?;
+    identity::complete(&places.tls_dir, &granted.certificate, &granted.ca_controllers).map_err(Failure::of)?;
+    console.note(&format!(
+        "{} issued a certificate to router {}",
+        granted.from, token.router
+    ));
+    Ok(token.controllers.iter().cloned().chain(granted.controllers).collect())
+}
+
+async fn listed(
+    config: RouterConfig,
+    places: &RouterPaths,
+    within: Duration,
+    console: Console,
+) -> Result<HeldStatus, Failure> {
+    let (router, seeds) = (config.id.clone(), crate::shell::output::text::listed(&config.seeds));
+    let fetched = first_list(config, within).await;
+    if let Err(FirstListError::Start(AgentError::Open(OpenError::Locked { .. }))) = &fetched
+        && let Some(held) = saved_list(&places.data_dir)
+    {
+        console.note(&format!(
+            "the router runs, and loads the certificate by itself; if it finds no controller, add to its seeds: {seeds}"
+        ));
+        return Ok(held);
+    }
+    fetched.map_err(|why| {
+        Failure::of(why)
+            .doing(format!("router {router} has its certificate, but no list yet"))
+            .hint(format!(
+                "repeat this command, which then only fetches the list; or start the router, which keeps trying: \
+             pilothouse router run --config {}",
+                places.config.display()
+            ))
+    })
+}
+
+fn token(text: Option<SecretText>, file: Option<PathBuf>) -> Result<JoinToken, Failure> {
+    let text = match (&text, &file) {
+        (Some(token), _) if token.0 != "-" => crate::shell::input::word(token.0.as_bytes()),
+        (_, Some(path)) => {
+            let file = File::open(path).and_then(read);
+            file.map_err(|why| Failure::from(why).doing(format!("cannot read the token in {}", path.display())))?
+        }
+        _ => read(std::io::stdin()).map_err(|why| Failure::from(why).doing("cannot read the token from stdin"))?,
+    };
+    // The error never contains the token.
+    text.parse().map_err(|why| Failure::usage(format!("the token {why}")))
+}
+
+/// Reads enough to show that a token is too long, also in UTF-16 and with line breaks.
+fn read(from: impl Read) -> std::io::Result<String> {
+    let mut bytes = Vec::new();
+    from.take(4 * JOIN_TOKEN_CHARS_MAX as u64).read_to_end(&mut bytes)?;
+    Ok(crate::shell::input::word(&bytes))
+}
+
+fn places(asked: &RouterEnroll) -> Result<RouterPaths, Failure> {
+    let data_dir = absolute(&asked.data_dir)?;
+    let tls_dir = asked
+        .tls_dir
+        .as_ref()
+        .map_or_else(|| beside(&data_dir, "tls"), |dir| absolute(dir))?;
+    if tls_dir == data_dir {
+        return Err(Failure::usage("--tls-dir and --data-dir are the same").hint("choose another --tls-dir"));
+    }
+    let config = asked
+        .config_out
+        .as_ref()
+        .map_or_else(|| beside(&tls_dir, "router.toml"), |file| absolute(file))?;
+    Ok(RouterPaths {
+        data_dir,
+        tls_dir,
+        config,
+    })
+}
+
+fn router_file(token: &JoinToken, places: &RouterPaths, seeds: &[Endpoint]) -> RouterFile {
+    let mut named: Vec<String> = Vec::new();
+    for seed in token
+        .controllers
+        .iter()
+        .chain(seeds)
+        .filter(|seed| seed.scheme() == Scheme::Tls)
+    {
+        let seed = seed.to_string();
+        if named.len() < SEEDS_MAX && !named.contains(&seed) {
+            named.push(seed);
+        }
+    }
+    RouterFile {
+        id: Some(token.router.to_string()),
+        data_dir: Some(places.data_dir.clone()),
+        seeds: named,
+        renew_certificate: Some(true),
+        tls: TlsFile {
+            dir: Some(places.tls_dir.clone()),
+            ..TlsFile::default()
+        },
+        ..RouterFile::default()
+    }
+}
+
+/// Formats the configuration as TOML with comments.
+fn text(file: &RouterFile, more: &str) -> String {
+    let path = |path: &Option<PathBuf>| path.as_deref().and_then(Path::to_str).map(quoted).unwrap_or_default();
+    let seeds: String = file
+        .seeds
+        .iter()
+        .map(|seed| format!("    {},\n", quoted(seed)))
+        .collect();
+    let id = quoted(file.id.as_deref().unwrap_or_default());
+    format!(
+        "# Written by `pilothouse router enroll`. `pilothouse router example-config` explains every key.\n\n\
+         id = {id}\ndata_dir = {}\n# Used when no controller in the saved list responds.\nseeds = [\n{seeds}]\n\
+         # Controllers renew the certificate, for the same key, before half of its lifetime is over.\n\
+         renew_certificate = {}\n{more}\n\
+         [tls]\n# Reloaded when the files change.\ndir = {}\n",
+        path(&file.data_dir),
+        file.renew_certificate.unwrap_or_default(),
+        path(&file.tls.dir)
+    )
+}
+
+fn until(certificate: &Path) -> Result<time::OffsetDateTime, Failure> {
+    let text = read_certificates(certificate).map_err(Failure::of)?;
+    let leaf = describe(&text).map_err(Failure::of)?.into_iter().next();
+    leaf.map(|leaf| leaf.not_after)
+        .ok_or_else(|| Failure::new(format!("{} is empty", certificate.display())))
+}
+
+fn now() -> time::OffsetDateTime {
+    SystemTime::now().into()
+}
+
+fn report(
+    token: &JoinToken,
+    principal: &Principal,
+    places: RouterPaths,
+    held: HeldStatus,
+    output: Output,
+    console: Console,
+) -> Result<(), Failure> {
+    let enrolled = EnrolmentReport {
+        router: token.router.to_string(),
+        identity: principal.to_string(),
+        until: instant(until(&identity::certificate(&places.tls_dir))?),
+        list_version: held.version_text,
+        controllers: held.controllers.iter().map(|id| id.get()).collect(),
+        tls_dir: places.tls_dir,
+        data_dir: places.data_dir,
+        config: places.config,
+    };
+    console.data(&match output {
+        Output::Json => json(&enrolled),
+        Output::Table => format!(
+            "{} in {}  valid until {}\nlist {} with {} in {}\n",
+            enrolled.identity,
+            enrolled.tls_dir.display(),
+            enrolled.until,
+            enrolled.list_version,
+            counted(enrolled.controllers.len(), "controller"),
+            enrolled.data_dir.display()
+        ),
+    })?;
+    console.note(&format!(
+        "next: pilothouse router run --config {}",
+        enrolled.config.display()
+    ));
+    Ok(())
+}
+
+fn refused(error: EnrollError) -> Failure {
+    match error {
+        EnrollError::Refused {
+            at,
+            reason,
+            message,
+            hint,
+        } => Failure::new(format!("{at} refused: {message} ({reason})")).hint(hint),
+        EnrollError::NotIssued(attempts) => {
+            let attempts: String = attempts.iter().map(|attempt| format!("\n  {attempt}")).collect();
+            Failure::new(format!("no controller issued a certificate{attempts}")).hint(
+                "check that a controller runs and is reachable; the key is kept, so the same token can be used again, \
+                 unless all controllers or their issuer were replaced since: then create a new token",
+            )
+        }
+        other => Failure::of(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shell::config_layers::{Layers, load};
+    use pilothouse_domain::ids::TokenId;
+    use pilothouse_rpc::join_token::Secret;
+
+    #[test]
+    fn written_configuration_loads_with_the_same_values() {
+        let folder = tempfile::tempdir().unwrap();
+        let odd = folder.path().join("a \"quoted\" \\ dir");
+        let places = RouterPaths {
+            data_dir: odd.join("d"),
+            tls_dir: odd.join("t"),
+            config: folder.path().join("r.toml"),
+        };
+        let token = JoinToken {
+            role: RoleKind::Router,
+            router: "edge-7".parse().unwrap(),
+            trust_domain: "example.org".parse().unwrap(),
+            ca_sha256: vec![[9; 32]],
+            controllers: ["https://c1.example:7002", "http://c9:1"]
+                .map(|text| text.parse().unwrap())
+                .into(),
+            id: TokenId::from_u128(1),
+            secret: Secret::new([1; 32]),
+            is_prefix: false,
+        };
+        let more: Vec<Endpoint> = (1..200)
+            .map(|n| format!("https://c{n}.example:7002").parse().unwrap())
+            .collect();
+        let file = router_file(&token, &places, &more);
+        assert_eq!(
+            (file.seeds.len(), file.seeds[0].as_str()),
+            (SEEDS_MAX, "https://c1.example:7002")
+        );
+        write_new(&places.config, &text(&file, "")).unwrap();
+        let layers = Layers {
+            file: Some(places.config.clone()),
+            ..Layers::default()
+        };
+        let read = load::<RouterFile>(&layers).unwrap().written;
+        assert_eq!(read.validate().unwrap(), file.validate().unwrap());
+        assert!(
+            write_new(&places.config, "").is_err(),
+            "existing files are not overwritten"
+        );
+    }
+}

@@ -1,0 +1,118 @@
+//! What the flags of an enrollment add to the configuration, and the enrollment within `router run`.
+
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::{enrolled_before, write_files};
+use crate::cluster::setup::arguments::RouterPurpose;
+use crate::daemon::arguments::RouterFlags;
+use crate::daemon::enrolment_arguments::{RouterEnroll, STEP_SECONDS};
+use crate::shell::config_layers::{FlagValue, Layers, load};
+use crate::shell::configured::validated;
+use crate::shell::flags::{Output, OutputFlag};
+use crate::shell::homes;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_router::config::RouterFile;
+
+/// Longest path of a Unix socket.
+const SOCKET_BYTES_MAX: usize = 107;
+/// The keys that the enrollment writes itself, or that have a flag for their whole table.
+const OWN_KEYS: [&str; 6] = ["id", "data_dir", "seeds", "renew_certificate", "tls", "labels"];
+
+/// Enrolls the router unless it has its files. It fetches no list, because the router does that.
+pub(crate) async fn before_run(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
+    let (home, id) = (flags.home(), flags.id.as_deref().map(RouterId::new).transpose());
+    let config = homes::config_in(&home, homes::ROUTER);
+    let asked = RouterEnroll {
+        token: None,
+        token_file: flags.token_file.clone(),
+        id: id.map_err(Failure::usage)?,
+        data_dir: home.join("data"),
+        tls_dir: Some(home.join("tls")),
+        config_out: Some(config.clone()),
+        again: false,
+        if_needed: true,
+        // The line that starts the router has these, so that removing one there has an effect.
+        purpose: RouterPurpose::default(),
+        http: flags.http.clone(),
+        set: Vec::new(),
+        timeout: STEP_SECONDS,
+        output: OutputFlag {
+            output: Output::Table,
+            wide: false,
+            junit: false,
+        },
+    };
+    if !config.exists() || !enrolled_before(&asked, console).await? {
+        check(flags.values())?;
+        write_files(&asked, console).await?;
+    }
+    Ok(ExitStatus::Done)
+}
+
+/// The name of this host, behind the prefix of a shared token unless it begins with that.
+pub(super) fn id_of_host(prefix: &RouterId) -> Result<RouterId, Failure> {
+    let host = nix::unistd::gethostname()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned();
+    let id = format!("{prefix}{}", host.strip_prefix(prefix.as_str()).unwrap_or(&host));
+    let id = RouterId::new(id)
+        .ok()
+        .filter(|_| !host.is_empty() && !host.starts_with("localhost"));
+    id.ok_or_else(|| {
+        Failure::usage(format!(
+            "this token is for several routers, and the host name {host:?} makes no id"
+        ))
+        .hint(format!("name this one with --id; its id must begin with {prefix}"))
+    })
+}
+
+/// The further settings of the configuration.
+pub(super) fn values(asked: &RouterEnroll, data_dir: &Path) -> Result<Vec<FlagValue>, Failure> {
+    // A port would be taken if a host has several routers.
+    let socket = data_dir.join("http.sock").display().to_string();
+    let socket = (socket.len() <= SOCKET_BYTES_MAX).then(|| format!("unix:{socket}"));
+    let http = asked
+        .http
+        .clone()
+        .or(socket)
+        .map(|at| FlagValue::new("http", "--http", at));
+    let mut all = Vec::from_iter(http.into_iter().chain(asked.purpose.values()));
+    for (key, value) in &asked.set {
+        if OWN_KEYS.iter().any(|own| key.split('.').next() == Some(own)) {
+            return Err(Failure::usage(format!("--set cannot change {key}")).hint("use its flag, or edit the file"));
+        }
+        all.retain(|other| other.key != *key);
+        all.push(FlagValue::new(key, "--set", value.clone()));
+    }
+    // Text that stands for another type is written as that type.
+    let merged = check(all.clone())?;
+    let typed = |one: FlagValue| FlagValue {
+        value: one.key.split('.').fold(&merged, |table, key| &table[key]).clone(),
+        ..one
+    };
+    Ok(all.into_iter().map(typed).collect())
+}
+
+/// Finds mistakes before the token is used up. Returns all settings.
+fn check(values: Vec<FlagValue>) -> Result<Value, Failure> {
+    let required = [
+        ("id", "any"),
+        ("data_dir", "/any"),
+        ("tls.dir", "/any"),
+        ("seeds", r#"["https://any:1"]"#),
+    ];
+    let required = required.map(|(key, value)| FlagValue::new(key, "--token-file", value));
+    let layers = Layers {
+        flags: [required.to_vec(), values].concat(),
+        ..Layers::default()
+    };
+    let loaded = load::<RouterFile>(&layers)?;
+    let merged = serde_json::json!(loaded.written);
+    validated(loaded).map(|_| merged)
+}

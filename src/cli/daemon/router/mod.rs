@@ -1,0 +1,357 @@
+//! `router …`: runs and checks the router agent, and shows its saved lists.
+
+pub(crate) mod enroll;
+pub(crate) mod prepare;
+pub mod render;
+
+use self::enroll::{before_run, enroll};
+use self::prepare::prepare;
+use super::arguments::{RouterCommand, RouterFlags};
+use super::health::router_failures;
+use super::process;
+use crate::cluster::services;
+use crate::routers::render::endorsement;
+use crate::shell::config_layers::RawConfig;
+use crate::shell::configured::{Daemon, configured};
+use crate::shell::flags::Output;
+use crate::shell::output::checks::{Findings, Grade, Line};
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::report::report;
+use crate::shell::output::text::json;
+use crate::shell::process::logging;
+use crate::shell::process::runtime::wait_for;
+use pilothouse_domain::ids::ClusterId;
+use pilothouse_domain::text::counted;
+use pilothouse_domain::timing::millis;
+use pilothouse_ops::config::{AlertsFile, InvalidConfig, LogFile};
+use pilothouse_ops::events::Severity;
+use pilothouse_ops::files;
+use pilothouse_router::NO_CONTROLLER_AFTER;
+use pilothouse_router::config::{HttpListen, RouterConfig, RouterFile, SESSIONS_DEFAULT};
+use pilothouse_router::list_store::{FileState, FloorPolicy, Inspection, LOCK, inspect, trust};
+use pilothouse_router::outputs::render;
+use pilothouse_tls::TlsFile;
+
+/// Variables with which other programs find a proxy. The router connects directly.
+const PROXIES: [&str; 4] = ["ALL_PROXY", "all_proxy", "HTTPS_PROXY", "https_proxy"];
+
+/// Free space that a router should have: many times its largest lists.
+const SPACE_WANTED_BYTES: u64 = 16 * 1024 * 1024;
+
+/// Output of `router example-config`.
+pub(crate) const EXAMPLE: &str = include_str!("example-router.toml");
+
+pub(crate) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitStatus, Failure> {
+    match command {
+        RouterCommand::Run(flags) => return run(&flags, console),
+        RouterCommand::Check(flags) => {
+            return wait_for(async { report(&check(configured_router(&flags)?).await?, None, console) });
+        }
+        RouterCommand::Enroll(asked) => return wait_for(enroll(&asked, console)),
+        RouterCommand::Prepare(asked) => return prepare(&asked, console),
+        RouterCommand::List { flags, output } => {
+            let config = configured_router(&flags)?;
+            if !config.data_dir.exists() {
+                return Err(Failure::new(format!(
+                    "{} does not exist: router {} has not run yet",
+                    config.data_dir.display(),
+                    config.id
+                ))
+                .hint("start it with `pilothouse router run`, or name its data directory with --data-dir"));
+            }
+            let inspection = inspect(&config.data_dir).map_err(anyhow::Error::from)?;
+            console.data(&match output.output {
+                Output::Json => json(&inspection),
+                Output::Table => render::list(&inspection, console.style()),
+            })?;
+        }
+        RouterCommand::Trust {
+            cluster,
+            reset_floor,
+            flags,
+        } => {
+            trust_cluster(
+                &flags,
+                cluster,
+                if reset_floor {
+                    FloorPolicy::Reset
+                } else {
+                    FloorPolicy::Kept
+                },
+                console,
+            )?;
+        }
+        RouterCommand::ExampleConfig => console.data(EXAMPLE)?,
+        RouterCommand::Render { source, flags } => services::render(source, &configured_router(&flags)?, console)?,
+    }
+    Ok(ExitStatus::Done)
+}
+
+fn run(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
+    if flags.token_file.is_some() {
+        wait_for(before_run(flags, console))?;
+    }
+    let config =
+        configured_router(flags).map_err(|why| process::without_settings(why, flags.file(), "--token-file FILE"))?;
+    let format = config.log.format;
+    let filter = config.log.level.clone();
+    let again = flags.clone();
+    let reload = move || Ok(configured_router(&again)?.log.level);
+    process::run(
+        (format, &filter),
+        reload,
+        &flags.common,
+        console,
+        |ready, stop| async move {
+            log_checks(config.clone());
+            pilothouse_router::run(config, ready, stop).await.map_err(Failure::of)
+        },
+    )
+}
+
+/// Checks the host beside the start. No result, and no disk or nameserver that hangs, may keep a router from starting.
+fn log_checks(config: RouterConfig) {
+    let runtime = tokio::runtime::Handle::current();
+    let _ = std::thread::Builder::new().name("checks".into()).spawn(move || {
+        for Line {
+            check,
+            result,
+            finding,
+            hint,
+        } in runtime.block_on(check_host(&config)).checks
+        {
+            match result {
+                Grade::Ok => tracing::info!("checked {check}: {finding}"),
+                Grade::Warn | Grade::Fail => tracing::warn!(hint, "checked {check}: {finding}"),
+            }
+        }
+    });
+}
+
+async fn check_host(config: &RouterConfig) -> Findings {
+    let mut findings = Findings::default();
+    findings.add(
+        "configuration",
+        Ok::<_, String>(format!("{} is configured consistently", config.id)),
+    );
+    findings
+        .host(&config.tls, &config.data_dir, &config.seeds.iter().collect::<Vec<_>>())
+        .await;
+    findings.space(&config.data_dir, 0, SPACE_WANTED_BYTES);
+    findings
+}
+
+fn configured_router(flags: &RouterFlags) -> Result<RouterConfig, Failure> {
+    configured::<RouterFile>(flags.file(), flags.values())
+}
+
+/// Checks everything that a start needs. It locks and changes nothing.
+pub(crate) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
+    logging::parse(&config.log.level)?;
+    let mut findings = check_host(&config).await;
+    if config.data_dir.exists() {
+        match inspect(&config.data_dir) {
+            Ok(inspection) => saved(&inspection, &config, &mut findings),
+            Err(why) => findings.add(
+                "data directory",
+                Err::<String, _>(format!("{:#}", anyhow::Error::from(why))),
+            ),
+        }
+    } else {
+        findings.creatable("data directory", &config.data_dir);
+    }
+    if let Some(HttpListen::Tcp(address)) = config.http {
+        findings.port("http port", address, running_process(&config));
+    }
+    for forward in &config.output.forward {
+        findings.port("forwarder", forward.listen(), running_process(&config));
+    }
+    if let Some(http) = config.http.as_ref().filter(|_| running_process(&config).is_some()) {
+        for (at, why) in router_failures(http).await.unwrap_or_default() {
+            findings.push(Grade::Warn, "sessions", &format!("{at}, last attempt: {why}"), "");
+        }
+    }
+    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    if let Some(variable) = PROXIES.into_iter().find(is_set) {
+        let text = format!("{variable} is ignored: this host must reach the controllers directly");
+        findings.add("proxy", Ok::<_, String>(text));
+    }
+    Ok(findings)
+}
+
+/// The process that last locked the data directory.
+fn running_process(config: &RouterConfig) -> Option<u32> {
+    files::lock_holder(&config.data_dir.join(LOCK))?
+        .strip_prefix("process ")?
+        .parse()
+        .ok()
+}
+
+/// Reports which saved files are usable, and which list the next start uses.
+fn saved(inspection: &Inspection, config: &RouterConfig, findings: &mut Findings) {
+    let mut file = |name: &str, unusable: Option<&String>| {
+        findings.add(
+            name,
+            match unusable {
+                None => Ok("absent or valid"),
+                Some(why) => Err(format!(
+                    "{why}; the next start sets it aside and uses the next best source"
+                )),
+            },
+        );
+    };
+    for list in &inspection.lists {
+        file(list.name, unusable(&list.state));
+    }
+    file(inspection.floor_file.name, unusable(&inspection.floor_file.state));
+    file(inspection.reserve.name, unusable(&inspection.reserve.state));
+    let start = match inspection.in_use() {
+        Some(held) => {
+            let (list, endorsed) = (&held.list, endorsement(held.rank.as_str(), &held.signers));
+            let controllers = counted(list.controllers().len(), "controller");
+            format!(
+                "the next start uses list {} with {controllers} ({endorsed})",
+                list.version()
+            )
+        }
+        None => format!(
+            "no list is saved: the next start uses {}",
+            counted(config.seeds.len(), "configured seed")
+        ),
+    };
+    findings.add("list", Ok::<_, String>(start));
+    for (template, held) in config
+        .output
+        .template
+        .iter()
+        .zip(inspection.in_use().into_iter().cycle())
+    {
+        // A router must start even so: its next list may have what the template lacks.
+        match render(&template.source, &held.for_data_plane(config.zone.as_ref())) {
+            Ok(_) => findings.push(Grade::Ok, "template", &format!("{} renders", template.source), ""),
+            Err(why) => findings.push(
+                Grade::Warn,
+                "template",
+                &why.to_string(),
+                "try it with `pilothouse router render`",
+            ),
+        }
+    }
+    if let (Some(cluster), Some(configured)) = (inspection.cluster, config.cluster)
+        && cluster != configured
+    {
+        let why = format!(
+            "the router belongs to cluster {cluster}, not to the configured one: to move it, stop it and run \
+             `pilothouse router trust --cluster {configured}`"
+        );
+        findings.add("cluster", Err::<String, _>(why));
+    }
+}
+
+fn unusable<T>(state: &FileState<T>) -> Option<&String> {
+    match state {
+        FileState::Unusable(why) => Some(why),
+        FileState::Absent | FileState::Valid(_) => None,
+    }
+}
+
+fn trust_cluster(
+    flags: &RouterFlags,
+    cluster: ClusterId,
+    floors: FloorPolicy,
+    console: Console,
+) -> Result<(), Failure> {
+    let config = configured_router(flags)?;
+    let trusted = trust(&config.data_dir, cluster, floors).map_err(anyhow::Error::from)?;
+    let id = &config.id;
+    if trusted.before == Some(cluster) {
+        let floor = trusted
+            .floor_before
+            .map_or_else(|| "none".to_owned(), |floor| floor.to_string());
+        console.data(&format!(
+            "router {id} forgot its floor {floor}: it accepts the next list of cluster {cluster} in any version\n"
+        ))?;
+    } else {
+        let before = trusted
+            .before
+            .map_or_else(|| "no cluster".to_owned(), |before| format!("cluster {before}"));
+        console.data(&format!(
+            "router {id} now belongs to cluster {cluster}; before, it belonged to {before}\n"
+        ))?;
+    }
+    for path in &trusted.kept {
+        console.note(&format!("kept: {}", path.display()));
+    }
+    Ok(())
+}
+
+impl RawConfig for RouterFile {
+    fn defaults() -> Self {
+        Self {
+            sessions: Some(SESSIONS_DEFAULT),
+            no_controller_after_ms: Some(millis(NO_CONTROLLER_AFTER)),
+            renew_certificate: Some(false),
+            allow_trust_reset: Some(false),
+            tls: TlsFile {
+                insecure: Some(false),
+                insecure_off_loopback: Some(false),
+                ..TlsFile::default()
+            },
+            alerts: AlertsFile {
+                severity: Some(Severity::Warning.as_str().into()),
+                ..AlertsFile::default()
+            },
+            log: LogFile {
+                format: Some("text".into()),
+                level: Some("info".into()),
+            },
+            ..Self::default()
+        }
+    }
+}
+
+impl Daemon for RouterFile {
+    type Config = RouterConfig;
+
+    fn resolve(self) -> Result<RouterConfig, InvalidConfig> {
+        self.validate()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shell::configured::tests::assert_example_is_complete;
+
+    #[test]
+    fn example_configuration_has_every_key() {
+        assert_example_is_complete::<RouterFile>(EXAMPLE);
+    }
+
+    #[test]
+    fn shown_defaults_match_the_effective_ones() {
+        let minimal = || RouterFile {
+            id: Some("edge-1".into()),
+            data_dir: Some("/d".into()),
+            seeds: vec!["https://127.0.0.1:7002".into()],
+            tls: TlsFile {
+                dir: Some("/t".into()),
+                ..TlsFile::default()
+            },
+            ..RouterFile::default()
+        };
+        let defaults = RouterFile::defaults();
+        let shown = RouterFile {
+            sessions: defaults.sessions,
+            log: defaults.log,
+            tls: TlsFile {
+                dir: Some("/t".into()),
+                ..defaults.tls
+            },
+            ..minimal()
+        };
+        assert_eq!(minimal().validate().unwrap(), shown.validate().unwrap());
+    }
+}

@@ -1,0 +1,68 @@
+//! Arguments of `check` and `debug …`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+use crate::shell::flags::Reach;
+use pilothouse_domain::ids::ControllerId;
+
+/// `check`
+#[derive(Debug, Args)]
+#[command(mut_arg("output", |output| output.value_parser(["table", "json", "junit"]).help("Output format")))]
+pub struct Check {
+    /// Check this host for the controller or router that --config describes: disk, clock, ports, names, files, limits
+    #[arg(long, requires = "config", conflicts_with = "routers")]
+    pub pre: bool,
+    /// Check which routers lag, refuse lists, run on a fallback or use an old protocol
+    #[arg(long)]
+    pub routers: bool,
+    /// Repeat the checks until none fails, for 5 minutes or until --timeout
+    #[arg(long)]
+    pub wait: bool,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}
+
+/// `debug …`
+#[derive(Debug, Subcommand)]
+pub enum DebugCommand {
+    /// Write status, checks, events, and the metrics, log and configuration of every controller into one tar file
+    ///
+    /// It contains no keys, tokens or credentials, but addresses and the ids of routers and operators.
+    Bundle {
+        /// The file to create
+        #[arg(default_value = "pilothouse-debug.tar")]
+        file: PathBuf,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Change the log filter of controllers until they restart
+    LogLevel {
+        /// A level, also by module, as in info,pilothouse::raft=debug
+        filter: String,
+        /// Only on this controller [default: on all]
+        #[arg(long, value_name = "ID")]
+        controller: Option<ControllerId>,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+}
+
+/// `dashboard`
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct Dashboard {
+    /// Port on 127.0.0.1 [default: any free one]
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    pub port: u16,
+    /// Only print the address, and open no browser
+    #[arg(long)]
+    pub no_open: bool,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}

@@ -1,0 +1,152 @@
+//! `dashboard`: serves a controller's dashboard on this host, with the certificate of the command line.
+//!
+//! Any local user and any page in the browser can reach the port, so each path begins with a secret. It is no cookie,
+//! because browsers send those to every port of a host.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use http::header::{self, HeaderValue};
+use http::{StatusCode, Uri};
+use hyper_util::rt::TokioIo;
+use sha2::{Digest as _, Sha256};
+use tokio::net::{TcpListener, UnixStream};
+
+use super::arguments::Dashboard;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::process::signals;
+use crate::shell::reach::{open, request};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_net::stagger::{self, Schedule};
+use pilothouse_ops::http::ByteStream;
+use pilothouse_tls::Security;
+
+/// One controller answers for as long as it is up, because actions need the token of its page.
+const CONTROLLERS: Schedule = Schedule {
+    interval: Duration::from_secs(1),
+    concurrent_max: 4,
+};
+const ANSWER_WITHIN: Duration = Duration::from_secs(40);
+
+struct Proxy {
+    /// `127.0.0.1:PORT`
+    host: String,
+    secret: String,
+    endpoints: Vec<Endpoint>,
+    socket: Option<PathBuf>,
+    security: Security,
+}
+
+pub(crate) async fn serve(asked: &Dashboard, console: Console) -> Result<ExitStatus, Failure> {
+    let members = request(&asked.reach, async |mut client| client.status().await)
+        .await?
+        .members;
+    let (mut endpoints, socket, security) = open(&asked.reach)?;
+    // A named controller may have been removed, or not be a member yet.
+    let is_member = |at: &Endpoint| members.iter().any(|member| member.admin.contains(&at.to_string()));
+    endpoints.sort_by_key(|at| !is_member(at));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, asked.port)).await;
+    let listener = listener.map_err(|why| Failure::from(why).doing(format!("cannot listen on port {}", asked.port)))?;
+    let proxy = Proxy {
+        host: listener.local_addr()?.to_string(),
+        secret: format!("{:032x}", rand::random::<u128>()),
+        endpoints,
+        socket,
+        security,
+    };
+    let (stop, url) = (
+        signals::stop_requested()?,
+        format!("http://{}/{}/", proxy.host, proxy.secret),
+    );
+    console.data(&format!("{url}\n"))?;
+    console.note("this address gives your rights to anyone who knows it, until you press Ctrl-C");
+    let _page = (!asked.no_open && std::io::stdout().is_terminal()).then(|| open_browser(&url));
+    let routes = axum::Router::new().fallback(answer).with_state(Arc::new(proxy));
+    stop.run_until_cancelled(axum::serve(listener, routes).into_future())
+        .await
+        .transpose()?;
+    Ok(ExitStatus::Done)
+}
+
+/// Through a private file, because all users see the arguments of a process.
+fn open_browser(url: &str) -> std::io::Result<tempfile::NamedTempFile> {
+    let mut page = tempfile::Builder::new()
+        .prefix("pilothouse")
+        .suffix(".html")
+        .tempfile()?;
+    writeln!(page, "<meta http-equiv=refresh content=\"0;url={url}\">")?;
+    let mut opener = Command::new("xdg-open");
+    opener
+        .arg(page.path())
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    opener.spawn().map(|_| page)
+}
+
+async fn answer(State(proxy): State<Arc<Proxy>>, mut request: Request) -> Response {
+    let Some(path) = proxy.admit(&request) else {
+        return (
+            StatusCode::FORBIDDEN,
+            "open the address that `pilothouse dashboard` has printed\n",
+        )
+            .into_response();
+    };
+    *request.uri_mut() = path;
+    let answered = tokio::time::timeout(ANSWER_WITHIN, proxy.pass_on(request)).await;
+    let mut response = match answered.unwrap_or_else(|_| Err("no response".to_owned())) {
+        Ok(response) => response,
+        Err(why) => (
+            StatusCode::BAD_GATEWAY,
+            format!("no controller serves the dashboard: {why}\n"),
+        )
+            .into_response(),
+    };
+    let policy = HeaderValue::from_static("same-origin");
+    response.headers_mut().insert(header::REFERRER_POLICY, policy);
+    response
+}
+
+impl Proxy {
+    /// The path behind the secret, if the request is for this address. The controller compares its origin with that.
+    fn admit(&self, request: &Request) -> Option<Uri> {
+        let (secret, path) = request.uri().path_and_query()?.as_str().get(1..)?.split_once('/')?;
+        let is_own = request.headers().get(header::HOST)? == &self.host;
+        // Hashes are compared, so that the time reveals nothing about the secret.
+        (is_own && Sha256::digest(secret) == Sha256::digest(&self.secret)).then(|| format!("/{path}").parse().ok())?
+    }
+
+    async fn pass_on(&self, request: Request) -> Result<Response, String> {
+        let stream = TokioIo::new(self.connect().await?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream)
+            .await
+            .map_err(|why| why.to_string())?;
+        tokio::spawn(connection);
+        let response = sender.send_request(request).await.map_err(|why| why.to_string())?;
+        Ok(response.into_response())
+    }
+
+    async fn connect(&self) -> Result<Box<dyn ByteStream>, String> {
+        if let Some(socket) = &self.socket {
+            return Ok(Box::new(
+                UnixStream::connect(socket).await.map_err(|why| why.to_string())?,
+            ));
+        }
+        let attempts: Vec<_> = self.endpoints.iter().map(|at| self.security.dial_pages(at)).collect();
+        match stagger::first(futures::stream::iter(attempts), CONTROLLERS).await {
+            Ok((dialed, _)) => Ok(Box::new(dialed.stream)),
+            Err(tried) => Err(format!(
+                "{}; it needs version 0.6",
+                crate::shell::output::text::listed(&tried)
+            )),
+        }
+    }
+}

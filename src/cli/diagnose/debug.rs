@@ -1,0 +1,182 @@
+//! `debug …`: collects data for a bug report, and changes log filters.
+
+use std::fs::File;
+use std::io;
+use std::mem::take;
+use std::path::Path;
+
+use futures::future::join_all;
+
+use super::arguments::DebugCommand;
+use super::check;
+use crate::cluster::render::status_json;
+use crate::cluster::status;
+use crate::events;
+use crate::events::render::{as_json, merge};
+use crate::routers::selection;
+use crate::shell::flags::{Output, Reach};
+use crate::shell::output::console::{Console, Style};
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::progress::Progress;
+use crate::shell::output::text::json;
+use crate::shell::process::logging;
+use crate::shell::reach::{ANSWER_MAX, connect, request, within};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_ops::events::{Severity, since_1970};
+use pilothouse_proto::admin::{InspectRequest, RouterFilter, SetLogFilterRequest};
+
+pub(crate) async fn dispatch(command: DebugCommand, console: Console) -> Result<ExitStatus, Failure> {
+    match command {
+        DebugCommand::Bundle { file, reach } => bundle(&file, &reach, console).await,
+        DebugCommand::LogLevel {
+            filter,
+            controller,
+            reach,
+        } => log_level(&filter, controller, &reach, console).await,
+    }
+}
+
+async fn log_level(
+    filter: &str,
+    only: Option<ControllerId>,
+    reach: &Reach,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
+    logging::parse(filter)?;
+    let ids = match only {
+        Some(id) => vec![id.get()],
+        None => status::ask(reach)
+            .await?
+            .members
+            .iter()
+            .map(|member| member.id)
+            .collect(),
+    };
+    let set = async |controller| {
+        let asked = SetLogFilterRequest {
+            controller,
+            filter: filter.to_owned(),
+        };
+        (
+            controller,
+            request(reach, async |mut client| client.set_log_filter(asked).await).await,
+        )
+    };
+    let (mut before, mut outcome) = (std::collections::BTreeMap::new(), Ok(ExitStatus::Done));
+    for (id, answer) in join_all(ids.into_iter().map(set)).await {
+        match answer {
+            Ok(answer) => _ = before.insert(id, answer.before),
+            Err(failure) => outcome = Err(failure),
+        }
+    }
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({ "before": before })),
+        Output::Table => before
+            .iter()
+            .map(|(id, before)| format!("controller {id}: {before} -> {filter}\n"))
+            .collect(),
+    })?;
+    outcome
+}
+
+/// Names and contents. A bundle is made when something is broken, so what cannot be collected is only noted.
+#[derive(Default)]
+struct Bundle {
+    files: Vec<(String, String)>,
+    missing: Vec<String>,
+}
+
+impl Bundle {
+    async fn collect(reach: &Reach) -> Result<Self, Failure> {
+        let (status, members) = request(reach, async |mut client| {
+            let status = client.status().await?;
+            let members = status::inspect_members(
+                &client,
+                &status,
+                InspectRequest {
+                    details: true,
+                    ..Default::default()
+                },
+            )
+            .await;
+            Ok((status, members))
+        })
+        .await?;
+        let events = async { events::all(&mut connect(reach).await?.events(false).await?).await };
+        let events = within(reach.deadline_or(ANSWER_MAX), events).await;
+        let mut bundle = Self::default();
+        bundle.add("status.json", Ok(json(&status_json(&status))));
+        bundle.add(
+            "checks.txt",
+            Ok(check::of_cluster(reach).await.text(Style::PLAIN) + &check::of_routers(reach).await.text(Style::PLAIN)),
+        );
+        bundle.add(
+            "events.json",
+            events.map(|events| json(&as_json(&merge(events, Severity::Info)))),
+        );
+        bundle.add(
+            "routers.json",
+            selection::count(&RouterFilter::default(), reach)
+                .await
+                .map(|summary| json(&summary)),
+        );
+        for (member, own) in members {
+            let Ok(mut own) = own.map_err(|why| bundle.missing.push(format!("{member}: {why}"))) else {
+                continue;
+            };
+            let files = [
+                ("metrics.txt", take(&mut own.metrics)),
+                ("log.txt", take(&mut own.log)),
+                ("configuration.txt", take(&mut own.configuration)),
+                ("status.json", json(&own)),
+            ];
+            bundle
+                .files
+                .extend(files.map(|(name, content)| (format!("{member}/{name}"), content)));
+        }
+        bundle.add("missing.txt", Ok(bundle.missing.join("\n")));
+        Ok(bundle)
+    }
+
+    fn add(&mut self, name: &str, content: Result<String, Failure>) {
+        match content {
+            Ok(content) => self.files.push((name.to_owned(), content)),
+            Err(why) => self.missing.push(format!("{name}: {}", why.into_texts().0)),
+        }
+    }
+
+    fn write(&self, file: &File) -> io::Result<()> {
+        let mut archive = tar::Builder::new(file);
+        for (name, content) in &self.files {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.len() as u64);
+            header.set_mode(0o600);
+            header.set_mtime(since_1970().as_secs());
+            archive.append_data(&mut header, format!("pilothouse-debug/{name}"), content.as_bytes())?;
+        }
+        archive.finish()
+    }
+}
+
+async fn bundle(path: &Path, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let progress = Progress::begin(console, "collecting …");
+    let bundle = Bundle::collect(reach).await?;
+    drop(progress);
+    // The file is private, and gets its name only once it is complete.
+    let written = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path)).and_then(|file| {
+        bundle.write(file.as_file())?;
+        Ok(file.persist_noclobber(path)?)
+    });
+    written
+        .map_err(|why| Failure::new(format!("cannot create {}: {why}", path.display())).hint("name another file"))?;
+    bundle
+        .missing
+        .iter()
+        .for_each(|missing| console.note(&format!("missing: {missing}")));
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({ "file": path.to_string_lossy(), "missing": bundle.missing })),
+        Output::Table => format!("{}\n", path.display()),
+    })?;
+    Ok(ExitStatus::Done)
+}

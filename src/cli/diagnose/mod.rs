@@ -1,0 +1,7 @@
+//! `status`, `check`, `debug` and `dashboard`: find out what is wrong.
+
+pub(crate) mod arguments;
+pub(crate) mod check;
+pub(crate) mod dashboard;
+pub(crate) mod debug;
+pub(crate) mod status;

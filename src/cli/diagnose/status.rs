@@ -1,0 +1,74 @@
+//! `status`: shows the router or controller of this host.
+
+use crate::cluster::status::of_cluster;
+use std::path::Path;
+
+use crate::cluster::arguments::Status;
+use crate::cluster::render_daemon;
+use crate::daemon::config::arguments::Role;
+use crate::daemon::config::detect_role;
+use crate::daemon::health::router_api;
+use crate::shell::flags::{ADMIN_SOCKET, Output, Reach};
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::json;
+use crate::shell::reach::{ANSWER_MAX, repeat, request, within};
+use pilothouse_proto::admin::InspectRequest;
+
+/// Configuration of a packaged router.
+const ROUTER_CONFIG: &str = "/etc/pilothouse/router.toml";
+
+/// Runs `status`: shows the router or controller on this host, or the cluster if the arguments ask for it.
+pub(crate) async fn of_host(asked: Status, console: Console) -> Result<ExitStatus, Failure> {
+    let packaged = Some(Path::new(ROUTER_CONFIG)).filter(|file| file.exists() && !Path::new(ADMIN_SOCKET).exists());
+    let own = crate::shell::homes::any_config();
+    let (reach, file) = (
+        &asked.reach,
+        asked.reach.config.as_deref().or(packaged).or(own.as_deref()),
+    );
+    let of_many = asked.all || !reach.endpoints.is_empty();
+    match (file, detect_role(file)) {
+        // A named file of a router goes before PILOTHOUSE_ENDPOINT: it cannot say how to reach a controller.
+        (Some(file), Ok(Role::Router)) if !of_many || reach.config.is_some() && !asked.all => {
+            repeat(asked.watch, console, async || show_router(file, reach, console).await).await
+        }
+        _ if of_many => of_cluster(asked, console).await,
+        (Some(_), Err(_)) => of_cluster(asked, console).await,
+        _ => {
+            let mut reach = reach.clone();
+            reach.config = file.map(Path::to_owned);
+            repeat(asked.watch, console, async || show_controller(&reach, console).await).await
+        }
+    }
+}
+
+async fn show_router(file: &Path, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let asking = async {
+        tokio::try_join!(
+            router_api(file, "/api/v1/status"),
+            router_api(file, "/api/v1/conditions")
+        )
+    };
+    let (mut own, conditions) = within(reach.deadline_or(ANSWER_MAX), asking).await?;
+    if let Some(own) = own.as_object_mut() {
+        own.insert("conditions".to_owned(), conditions);
+    }
+    console.data(&match reach.output.output {
+        Output::Json => json(&own),
+        Output::Table => render_daemon::router(&own, console.style()),
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+async fn show_controller(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let own = request(reach, async |mut client| {
+        client.inspect(InspectRequest::default()).await
+    })
+    .await?;
+    console.data(&match reach.output.output {
+        Output::Json => json(&own),
+        Output::Table => render_daemon::controller(&own, console.style()),
+    })?;
+    Ok(ExitStatus::Done)
+}

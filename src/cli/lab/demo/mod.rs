@@ -1,0 +1,267 @@
+//! `pilothouse demo`: runs a cluster with routers as child processes on this host. The tour demonstrates the main
+//! features, and each scenario one incident or operation.
+//!
+//! It uses only the public interfaces of the daemons.
+//!
+//! ```text
+//! home ── folder, lock, ports     layout ── names, ports, folders, configurations (pure)
+//! credentials ── certificates     children, log ── processes and their size-limited logs
+//! observe ─ requests              view ──── their responses (plain values)
+//! narrate ── describes the differences of two views (pure)      tour, scenario ── steps and checks
+//! imposter ─ a malicious controller                             prober ── measures gaps between writes
+//! ```
+
+mod change;
+mod children;
+mod credentials;
+mod home;
+mod imposter;
+mod layout;
+mod log;
+mod narrate;
+mod observe;
+pub(crate) mod prober;
+mod running;
+mod scenario;
+pub(crate) mod stop;
+mod summary;
+mod tour;
+mod view;
+mod wait;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use clap::Args;
+
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use children::Children;
+use home::{Home, HomeRequest};
+use layout::{BASE_PORT_END, BASE_PORT_MIN, CONTROLLERS_MAX, ROUTERS_MAX, Unit};
+use running::RunningDemo;
+use scenario::PreparedScenario;
+pub use scenario::Scenario;
+use stop::StopSignals;
+use view::ClusterView;
+
+/// Delay before the demo restarts a process that ended or that the user killed. Several elections fit into it.
+const RESTART_DELAY: Duration = Duration::from_secs(10);
+/// Interval for polling the cluster.
+const LOOK_EVERY: Duration = Duration::from_millis(300);
+
+/// Arguments of `demo`.
+#[derive(Debug, Clone, Args)]
+pub struct DemoArguments {
+    /// Number of controllers
+    #[arg(long, value_name = "COUNT", default_value_t = 3,
+          value_parser = clap::value_parser!(u16).range(1..=i64::from(CONTROLLERS_MAX)))]
+    pub controllers: u16,
+    /// Number of routers
+    #[arg(long, value_name = "COUNT", default_value_t = 2,
+          value_parser = clap::value_parser!(u16).range(0..=i64::from(ROUTERS_MAX)))]
+    pub routers: u16,
+    /// Folder for all files [default: a temporary folder that is deleted at the end]
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Base port: controller i uses the ports P+10i to P+10i+3, router j uses P+500+j [default: free ports]
+    #[arg(long, value_name = "P",
+          value_parser = clap::value_parser!(u16).range(i64::from(BASE_PORT_MIN)..i64::from(BASE_PORT_END)))]
+    pub base_port: Option<u16>,
+    /// Turn TLS off; by default, an authority in the data directory issues certificates
+    #[arg(long)]
+    pub insecure: bool,
+    /// Demonstrate the main features step by step, and exit with 0 if all checks passed
+    #[arg(long)]
+    pub tour: bool,
+    /// Play one scenario, and exit with 0 if it ended as expected
+    #[arg(long, value_enum, value_name = "NAME", conflicts_with = "tour")]
+    pub scenario: Option<Scenario>,
+    /// Older binary to start `--scenario rolling-upgrade` with [default: the one that `.ci/compat.sh` built]
+    #[arg(long, value_name = "BINARY", requires = "scenario")]
+    pub older: Option<PathBuf>,
+}
+
+/// What a demo does after the start.
+#[derive(Debug, Clone)]
+enum Mode {
+    /// Prints the events of the cluster until the user stops it.
+    Interactive,
+    Tour,
+    Scenario(PreparedScenario),
+}
+
+/// Runs a demo until a signal arrives, or until the tour or scenario is complete. It then stops all processes and
+/// deletes temporary files.
+///
+/// # Errors
+/// [`Failure`] if the demo cannot start, or if a check failed.
+pub async fn run(arguments: &DemoArguments) -> Result<ExitStatus, Failure> {
+    let own = std::env::current_exe().context("find the path of this program")?;
+    let mode = arguments.mode(&own)?;
+    mode.check_arguments(arguments)?;
+    let mut signals = StopSignals::catch()?;
+    let home = Home::settle(&request(arguments, &mode))?;
+    let children = Children::new(own);
+    let called = std::env::args().next().unwrap_or_else(|| "pilothouse".to_owned());
+    let mut demo = RunningDemo::new(home.layout.clone(), children, called);
+    let shown = tokio::select! {
+        shown = run_mode(&mut demo, &mode) => shown,
+        () = signals.next() => mode.interrupted(),
+    };
+    end(&mut demo, &home, &mut signals).await;
+    home.leave()?;
+    shown.map(|()| ExitStatus::Done).map_err(Failure::from)
+}
+
+impl DemoArguments {
+    fn mode(&self, own: &Path) -> Result<Mode, Failure> {
+        Ok(match (self.tour, self.scenario) {
+            (true, _) => Mode::Tour,
+            (false, Some(scenario)) => Mode::Scenario(scenario.prepare(self.older.as_deref(), own)?),
+            (false, None) => Mode::Interactive,
+        })
+    }
+}
+
+impl Mode {
+    /// Checks that the arguments provide the controllers, routers and certificates that it needs.
+    fn check_arguments(&self, arguments: &DemoArguments) -> Result<(), Failure> {
+        let DemoArguments {
+            controllers,
+            routers,
+            insecure,
+            ..
+        } = *arguments;
+        let wrong = match self {
+            Self::Scenario(scenario) if insecure && scenario.needs_certificates() => {
+                return Err(Failure::usage(
+                    "this scenario needs certificates, because routers check the signatures of two controllers",
+                )
+                .hint("leave out --insecure"));
+            }
+            Self::Tour if controllers < tour::CONTROLLERS_MIN || routers < 1 => {
+                let least = tour::CONTROLLERS_MIN;
+                format!("the tour kills a controller, so it needs at least {least} controllers and a router")
+            }
+            Self::Scenario(_) if controllers != scenario::CONTROLLERS || routers < 1 => {
+                format!(
+                    "a scenario needs {} controllers and at least one router",
+                    scenario::CONTROLLERS
+                )
+            }
+            Self::Interactive | Self::Tour | Self::Scenario(_) => return Ok(()),
+        };
+        Err(Failure::usage(wrong).hint("leave out --controllers and --routers"))
+    }
+
+    /// Number of further controllers that join later and need ports.
+    const fn extra(&self) -> u16 {
+        match self {
+            Self::Interactive => 0,
+            Self::Tour => tour::EXTRA_CONTROLLERS,
+            Self::Scenario(scenario) => scenario.extra_controllers(),
+        }
+    }
+
+    /// Result after a signal: a tour or scenario has failed if it was interrupted.
+    fn interrupted(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            matches!(self, Self::Interactive),
+            "it was interrupted before its last step"
+        );
+        Ok(())
+    }
+}
+
+fn request(arguments: &DemoArguments, mode: &Mode) -> HomeRequest {
+    HomeRequest {
+        folder: arguments.data_dir.clone(),
+        base_port: arguments.base_port,
+        controllers: arguments.controllers,
+        places: arguments.controllers + mode.extra(),
+        routers: arguments.routers,
+        secure: !arguments.insecure,
+        fresh: !matches!(mode, Mode::Interactive),
+    }
+}
+
+async fn run_mode(demo: &mut RunningDemo, mode: &Mode) -> anyhow::Result<()> {
+    let choice = match mode {
+        Mode::Scenario(scenario) => scenario.begin(demo),
+        Mode::Interactive | Mode::Tour => demo.layout.usual_choice(),
+    };
+    demo.has_service = !matches!(mode, Mode::Scenario(_));
+    demo.open(&choice)?;
+    demo.print(&summary::listeners(&demo.layout))?;
+    match mode {
+        Mode::Tour => tour::run(demo).await,
+        Mode::Scenario(scenario) => scenario.run(demo).await,
+        Mode::Interactive => {
+            demo.print(&format!("\n{}", summary::suggestions(&demo.layout, &demo.program)))?;
+            narrate_events(demo).await
+        }
+    }
+}
+
+/// Prints the events of the cluster and restarts processes that end. It never returns.
+async fn narrate_events(demo: &mut RunningDemo) -> anyhow::Result<()> {
+    let mut seen = ClusterView::default();
+    let mut answered = true;
+    let mut gone: BTreeMap<Unit, Instant> = BTreeMap::new();
+    loop {
+        for (unit, sentence) in demo.exit_reports().await {
+            demo.println(&sentence)?;
+            gone.insert(unit, Instant::now());
+        }
+        while let Some((unit, _)) = gone.iter().find(|(_, since)| since.elapsed() >= RESTART_DELAY) {
+            let unit = *unit;
+            gone.remove(&unit);
+            demo.println(&format!("restarting {unit}"))?;
+            demo.start_again(unit)?;
+        }
+        match demo.cluster().await {
+            Ok(now) => {
+                for sentence in narrate::sentences(&seen, &now) {
+                    demo.println(&sentence)?;
+                }
+                (seen, answered) = (now, true);
+            }
+            // Before the first response, the cluster is still starting.
+            Err(error) if answered && seen != ClusterView::default() => {
+                demo.println(&format!("no controller responds, routers keep their lists: {error}"))?;
+                answered = false;
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Stops all processes; a second signal kills them.
+async fn end(demo: &mut RunningDemo, home: &Home, signals: &mut StopSignals) {
+    let count = demo.children.units().len();
+    // Ignore errors, because stdout may be closed.
+    let _ = demo.println(&format!("stopping {count} processes"));
+    let killed = tokio::select! {
+        killed = demo.children.stop_all() => killed,
+        () = signals.next() => {
+            let left = demo.children.units();
+            demo.children.kill_all().await;
+            left
+        }
+    };
+    let names: Vec<String> = killed.iter().map(Unit::to_string).collect();
+    let how = if names.is_empty() {
+        "all have stopped".to_owned()
+    } else {
+        format!("killed: {}", names.join(", "))
+    };
+    let rest = match home.is_temporary() {
+        true => "their folder was deleted".to_owned(),
+        false => format!("their folder is kept: {}", demo.layout.folder.display()),
+    };
+    let _ = demo.println(&format!("{how}; {rest}"));
+}

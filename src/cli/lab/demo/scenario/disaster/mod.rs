@@ -1,0 +1,221 @@
+//! Two disasters. First, two of three controllers are lost with their data, and the third continues alone until new
+//! ones join. Then all controllers are lost, and a new one restores a backup.
+//!
+//! The demo runs the same commands as an operator. Each new controller has a new id and certificate, but the addresses
+//! of a lost one, as with fixed addresses or DNS names, so that routers find it with their saved lists.
+
+mod verdict;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+
+use self::verdict::Observations;
+use super::list_watcher::{Histories, ListWatcher, faults};
+use super::{CONTROLLERS, Routers, settled};
+use crate::lab::demo::children::Children;
+use crate::lab::demo::credentials;
+use crate::lab::demo::layout::{Entry, Unit};
+use crate::lab::demo::prober::Prober;
+use crate::lab::demo::running::RunningDemo;
+use crate::lab::demo::tour::checks;
+use crate::lab::demo::view::ClusterView;
+use crate::lab::demo::wait::until;
+use crate::shell::config_layers::quoted;
+use pilothouse_proto::admin::change_request::Change;
+
+/// Time limit of the scenario. It takes a fifth of this on two cores.
+const SCENARIO_DEADLINE: Duration = Duration::from_secs(120);
+/// Time limit of a step, with elections and restarts on a busy machine.
+const STEP_DEADLINE: Duration = Duration::from_secs(20);
+/// The controller that keeps its data when the others are lost.
+const SURVIVOR: u16 = CONTROLLERS;
+/// The controllers that join the survivor.
+const SUCCESSORS: [u16; 2] = [4, 5];
+/// The controller that restores the backup.
+const RESTORED: u16 = 6;
+/// The controller that joins it. Routers accept the new list once two controllers have signed it.
+const SECOND_VOTER: u16 = 7;
+
+pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<()> {
+    let seen = tokio::time::timeout(SCENARIO_DEADLINE, Scenario { demo }.steps()).await;
+    let seen = seen.with_context(|| format!("the scenario did not finish within {SCENARIO_DEADLINE:?}"))??;
+    let said = verdict::verdict(&seen).context("routers did not survive the disasters")?;
+    Ok(demo.print(&format!("\nverdict: {said}\n"))?)
+}
+
+struct Scenario<'a> {
+    demo: &'a mut RunningDemo,
+}
+
+impl Scenario<'_> {
+    async fn steps(&mut self) -> anyhow::Result<Observations> {
+        self.demo
+            .println("1/5  three controllers run, and all routers hold their list")?;
+        let (_, routers) = self.until_settled(CONTROLLERS).await?;
+        let load = Prober::of(&self.demo.layout, self.demo.layout.founders())?;
+        let watcher = ListWatcher::of(&self.demo.layout, load.began());
+        until(STEP_DEADLINE, async || watcher.has_seen(&routers)).await?;
+
+        self.demo
+            .println("2/5  two controllers are lost with their data, and the third continues alone")?;
+        let (_, majority_lost_ms) = load.so_far();
+        self.lose((1..=CONTROLLERS).filter(|number| *number != SURVIVOR))
+            .await?;
+        self.without_leader(&watcher).await?;
+        self.recover().await?;
+
+        self.demo.println("3/5  two new controllers join")?;
+        for number in SUCCESSORS {
+            self.join(number).await?;
+        }
+        self.until_settled(CONTROLLERS).await?;
+        let backup = self.backup().await?;
+
+        self.demo
+            .println("4/5  all controllers are lost with their data, and a new one restores the backup")?;
+        let (_, all_lost_ms) = load.so_far();
+        self.lose([SURVIVOR].into_iter().chain(SUCCESSORS)).await?;
+        self.report(&format!(
+            "there is no controller; {}",
+            still_held(&watcher.histories())?
+        ))?;
+        self.restore(&backup).await?;
+
+        self.demo.println("5/5  another new controller joins")?;
+        self.join(SECOND_VOTER).await?;
+        let (after, routers) = self.until_settled(2).await?;
+        until(STEP_DEADLINE, async || watcher.has_seen(&routers)).await?;
+        let histories = watcher.histories();
+        let (acks_ms, ended_ms) = load.stop();
+        Ok(Observations {
+            lost_ms: [majority_lost_ms, all_lost_ms],
+            histories,
+            acks_ms,
+            ended_ms,
+            after,
+            routers,
+        })
+    }
+
+    /// Waits until the cluster has this number of voters and all routers hold its list.
+    async fn until_settled(&mut self, voters: u16) -> anyhow::Result<(ClusterView, Routers)> {
+        let seen = until(STEP_DEADLINE, async || settled(self.demo, voters).await).await?;
+        self.report(&checks::agreed(&seen.0, &seen.1)?)?;
+        Ok(seen)
+    }
+
+    /// Kills controllers and deletes their files.
+    async fn lose(&mut self, numbers: impl IntoIterator<Item = u16>) -> anyhow::Result<()> {
+        let numbers: Vec<u16> = numbers.into_iter().collect();
+        for number in &numbers {
+            self.demo.asked.remove(number);
+            self.demo.children.kill(Unit::Controller(*number)).await?;
+        }
+        self.demo.reconnect();
+        for number in numbers {
+            let folder = self.demo.layout.folder_of(Unit::Controller(number));
+            std::fs::remove_dir_all(&folder).with_context(|| format!("delete {}", folder.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the survivor reports that there is no leader.
+    async fn without_leader(&mut self, watcher: &ListWatcher) -> anyhow::Result<()> {
+        until(STEP_DEADLINE, async || match self.demo.cluster().await?.leader {
+            Some(leader) => anyhow::bail!("controller {leader} leads without a majority"),
+            None => Ok(()),
+        })
+        .await?;
+        self.report(&format!("there is no leader; {}", still_held(&watcher.histories())?))
+    }
+
+    async fn recover(&mut self) -> anyhow::Result<()> {
+        let unit = Unit::Controller(SURVIVOR);
+        let obeyed = self.demo.children.stop(unit).await?;
+        anyhow::ensure!(obeyed, "{unit} had to be killed");
+        self.start_new_epoch(SURVIVOR, &["recover", "--yes"]).await
+    }
+
+    async fn restore(&mut self, backup: &Path) -> anyhow::Result<()> {
+        self.prepare(RESTORED)?;
+        self.start_new_epoch(RESTORED, &["restore", "--yes", "--from", &backup.to_string_lossy()])
+            .await
+    }
+
+    /// Runs a recovery command for a stopped controller, starts the controller, and waits until it leads.
+    async fn start_new_epoch(&mut self, number: u16, command: &[&str]) -> anyhow::Result<()> {
+        let unit = Unit::Controller(number);
+        let said = self.demo.children.run_command(&self.demo.layout, unit, command).await?;
+        self.report(&format!("pilothouse controller {}: {said}", command[0]))?;
+        self.demo.start_again(unit)?;
+        self.demo.asked.insert(number);
+        self.demo.reconnect();
+        let leads = async || checks::formed(&self.demo.cluster().await?, 1).map(drop);
+        until(STEP_DEADLINE, leads)
+            .await
+            .with_context(|| format!("after the start of {unit}"))
+    }
+
+    /// Starts a new controller, adds it and promotes it to a voter.
+    async fn join(&mut self, number: u16) -> anyhow::Result<()> {
+        self.prepare(number)?;
+        self.demo.start_again(Unit::Controller(number))?;
+        let id = self.demo.admit(number).await?;
+        self.demo.change(Change::Promote(id)).await.map(drop)
+    }
+
+    /// Creates the certificate and configuration of a new controller. It saves automatic backups.
+    fn prepare(&self, number: u16) -> anyhow::Result<()> {
+        let (layout, unit) = (&self.demo.layout, Unit::Controller(number));
+        credentials::of_unit(layout, unit)?;
+        let backups = layout.backups();
+        std::fs::create_dir_all(&backups).with_context(|| format!("create {}", backups.display()))?;
+        let config = layout.controller_config(number, Entry::Joins);
+        let config = format!("{config}\n[backup]\ndir = {}\n", quoted(backups.to_string_lossy()));
+        Children::configure(layout, unit, &config)
+    }
+
+    /// Waits for the first automatic backup.
+    async fn backup(&self) -> anyhow::Result<PathBuf> {
+        let folder = self.demo.layout.backups();
+        let saved = until(STEP_DEADLINE, async || {
+            saved_in(&folder)?.context("no controller saved a backup")
+        })
+        .await?;
+        let name = saved.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        self.report(&format!("a controller saved the backup {name}"))?;
+        Ok(saved)
+    }
+
+    fn report(&self, what: &str) -> anyhow::Result<()> {
+        Ok(self.demo.println(&format!("     {what}"))?)
+    }
+}
+
+/// The newest complete backup.
+fn saved_in(folder: &Path) -> std::io::Result<Option<PathBuf>> {
+    let files: Vec<PathBuf> = std::fs::read_dir(folder)?
+        .map(|entry| Ok(entry?.path()))
+        .collect::<std::io::Result<_>>()?;
+    Ok(files
+        .into_iter()
+        .filter(|file| file.extension().is_some_and(|kind| kind == "snapshot"))
+        .max())
+}
+
+/// Checks that all routers still have a list, and describes it.
+fn still_held(histories: &Histories) -> anyhow::Result<String> {
+    let faults = faults(histories);
+    anyhow::ensure!(faults.is_empty(), "{}", faults.join("; "));
+    let held = histories
+        .values()
+        .filter_map(|history| history.lists.last()?.1.as_ref());
+    let versions: BTreeSet<&str> = held.map(|held| held.version_text.as_str()).collect();
+    Ok(format!(
+        "all routers still hold list {}",
+        versions.into_iter().collect::<Vec<_>>().join(" or ")
+    ))
+}

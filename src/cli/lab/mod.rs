@@ -1,0 +1,5 @@
+//! `demo`, `bench` and `conformance`. No cluster needs them.
+
+pub(crate) mod bench;
+pub(crate) mod conformance;
+pub mod demo;

@@ -1,0 +1,206 @@
+//! Arguments of `pki …`.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use strum::VariantArray as _;
+
+use crate::shell::flags::{OutputFlag, Reach};
+use crate::shell::lifetimes::ISSUER_DAYS;
+use pilothouse_domain::principal::{RoleKind, TrustDomain};
+use pilothouse_tls::authority::plural;
+
+/// Longest lifetime in days: a century, so that every expiry date can be encoded.
+const DAYS_MAX: i64 = 36_500;
+
+/// Default number of controllers and of routers in `pki cluster`: one controller may fail.
+const CLUSTER_OF: u64 = 3;
+/// Largest number of each. `pki cluster` is meant for trials, which are smaller.
+const CLUSTER_OF_MAX: u64 = 64;
+
+/// `pki …`
+#[derive(Debug, Subcommand)]
+pub enum PkiCommand {
+    /// Create a certificate authority with one issuer each for controllers, routers and admins
+    ///
+    /// The security of the cluster depends on the keys in DIR: keep DIR on a separate host, and a backup elsewhere.
+    Init(PkiInit),
+    /// Create a key and a certificate for a controller, a router or an admin
+    Issue(PkiIssue),
+    /// Create an authority and all certificates of a small cluster
+    ///
+    /// For containers and trials. Existing files stay unchanged, so it can run at every start. Controllers are named
+    /// `controller-1` to `controller-N`, also in DNS, and can enroll further routers. Routers are named `router-1` to
+    /// `router-N`.
+    Cluster(PkiCluster),
+    /// Renew a certificate, or replace an issuer in three steps
+    ///
+    /// To replace an issuer without downtime: 1. `--issuer ROLES` creates a new issuer and trusts both. 2. Once every
+    /// host trusts both, renew each certificate of that role with `--in OUT`. 3. `--issuer ROLES --drop-old`.
+    Renew(PkiRenew),
+    /// Show the identity, issuer and expiry of certificates; keys are never shown
+    ///
+    /// With `-o json`: `certificates` with `file`, `identity` (or null), `ca`, `issuer`, `from`, `until`, `days_left`,
+    /// `sha256`, `dns`, `ips`.
+    Show(PkiShow),
+    /// Renew the certificates of all controllers and your own when they are due, or replace an issuer
+    ///
+    /// Run it on the host of the authority, also from cron. It copies no file and restarts nothing, and can be repeated
+    /// after any interruption. With `-o json`: `changes`, `dry_run`. See `pilothouse help certificates`.
+    Rotate(Box<PkiRotate>),
+}
+
+/// `pki rotate`
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct PkiRotate {
+    /// Directory of the issuers [default: that of `cluster init`]
+    #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::homes::authority(), hide_default_value = true)]
+    pub dir: PathBuf,
+    /// Also replace the issuer of controllers, routers or admins, or complete its replacement
+    #[arg(long, value_name = "ROLES", value_parser = role_of_plural)]
+    pub issuer: Option<RoleKind>,
+    /// The key of that issuer was stolen: print what to install on which host, and change nothing
+    #[arg(long, requires = "issuer")]
+    pub stolen: bool,
+    /// Show what would be done, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Continue although this may happen (repeatable)
+    #[arg(long, value_name = "RISK", value_delimiter = ',')]
+    pub accept_risk: Vec<RotationRisk>,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}
+
+/// What `pki rotate` avoids by default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum RotationRisk {
+    /// Routers that depend on the old issuer are cut off
+    StrandRouters,
+    /// Other operators lose their access
+    LockOutAdmins,
+    /// A controller is trusted although its certificate has expired
+    ExpiredControllers,
+}
+
+/// `pki init`
+#[derive(Debug, Args)]
+pub struct PkiInit {
+    /// Directory for the issuers; it is created, and only its owner can read it
+    #[arg(long, value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Trust domain of the identities, as in spiffe://TRUST-DOMAIN/controller/1
+    #[arg(long, value_name = "TRUST-DOMAIN")]
+    pub trust_domain: TrustDomain,
+    /// Lifetime of the issuers
+    #[arg(long, value_name = "DAYS", default_value_t = ISSUER_DAYS, value_parser = days())]
+    pub days: u32,
+}
+
+/// `pki issue`
+#[derive(Debug, Args)]
+pub struct PkiIssue {
+    /// Directory of the issuers
+    #[arg(long, value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Role in the certificate: a viewer reads what an admin reads, and changes nothing
+    #[arg(value_name = "ROLE", value_parser = ["controller", "router", "admin", "viewer"])]
+    pub role: String,
+    /// Id in the certificate: a number for a controller, otherwise a name
+    pub id: String,
+    /// Output directory [default: DIR/issued/ROLE-ID]
+    #[arg(long, value_name = "OUT")]
+    pub out: Option<PathBuf>,
+    /// Host name that HTTP clients of the controller connect to (repeatable)
+    #[arg(long, value_name = "NAME")]
+    pub dns: Vec<String>,
+    /// IP address that HTTP clients of the controller connect to (repeatable)
+    #[arg(long, value_name = "ADDRESS")]
+    pub ip: Vec<IpAddr>,
+    /// Lifetime of the certificate [default: 365 for a controller, 90 for a router or an admin]
+    #[arg(long, value_name = "DAYS", value_parser = days())]
+    pub days: Option<u32>,
+    /// Certificate request to sign, instead of creating a key
+    #[arg(long, value_name = "FILE")]
+    pub csr: Option<PathBuf>,
+    /// Also write the issuer of routers to OUT, so that the controller can enroll routers
+    #[arg(long)]
+    pub with_router_issuer: bool,
+}
+
+/// `pki cluster`
+#[derive(Debug, Args)]
+pub struct PkiCluster {
+    /// Directory of the issuers; it is created if it is missing
+    #[arg(long, value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Trust domain of the identities, as in spiffe://TRUST-DOMAIN/controller/1
+    #[arg(long, value_name = "TRUST-DOMAIN")]
+    pub trust_domain: TrustDomain,
+    /// Output directory of the certificates: OUT/controller-1, OUT/router-1, OUT/admin
+    #[arg(long, value_name = "OUT")]
+    pub out: PathBuf,
+    /// Number of controllers
+    #[arg(long, value_name = "COUNT", default_value_t = CLUSTER_OF, value_parser = count())]
+    pub controllers: u64,
+    /// Number of routers
+    #[arg(long, value_name = "COUNT", default_value_t = CLUSTER_OF, value_parser = count())]
+    pub routers: u64,
+}
+
+/// `pki renew`
+#[derive(Debug, Args)]
+pub struct PkiRenew {
+    /// Directory of the issuers
+    #[arg(long, value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Output directory of `pki issue`: it gets a new key and certificate for the same identity, and current ca-*.pem
+    /// files
+    #[arg(long = "in", value_name = "OUT", conflicts_with = "issuer")]
+    pub out: Option<PathBuf>,
+    /// Create a new issuer of controllers, routers or admins, and trust both the old and the new one
+    #[arg(long, value_name = "ROLES", value_parser = role_of_plural)]
+    pub issuer: Option<RoleKind>,
+    /// End a rollover: trust the current issuer only
+    #[arg(long, requires = "issuer", conflicts_with_all = ["days", "out", "csr"])]
+    pub drop_old: bool,
+    /// Renew the ca-*.pem files only
+    #[arg(long, requires = "out", conflicts_with_all = ["days", "csr", "issuer"])]
+    pub trust_only: bool,
+    /// Certificate request to sign, instead of creating a key
+    #[arg(long, value_name = "FILE", requires = "out", conflicts_with = "issuer")]
+    pub csr: Option<PathBuf>,
+    /// Lifetime of the certificate or issuer [default: as for `pki issue` and `pki init`]
+    #[arg(long, value_name = "DAYS", value_parser = days())]
+    pub days: Option<u32>,
+}
+
+/// `pki show`
+#[derive(Debug, Args)]
+pub struct PkiShow {
+    /// A certificate file, or a directory of such files
+    pub path: PathBuf,
+    /// Output format.
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+fn days() -> clap::builder::RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(1..=DAYS_MAX)
+}
+
+fn count() -> clap::builder::RangedU64ValueParser<u64> {
+    clap::value_parser!(u64).range(1..=CLUSTER_OF_MAX)
+}
+
+fn role_of_plural(text: &str) -> Result<RoleKind, &'static str> {
+    RoleKind::VARIANTS
+        .iter()
+        .copied()
+        .find(|kind| plural(*kind) == text)
+        .ok_or("give controllers, routers or admins")
+}

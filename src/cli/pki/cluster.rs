@@ -1,0 +1,107 @@
+//! `pki cluster`: creates an authority and all certificates of a small cluster; skips existing ones.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+use std::time::SystemTime;
+
+use super::arguments::PkiCluster;
+use super::identities::report;
+use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate};
+use crate::shell::lifetimes::{issuer_lifetime, leaf_lifetime};
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use pilothouse_domain::principal::{Principal, Role, RoleKind};
+use pilothouse_tls::authority::{LeafSpec, ValidityPeriod};
+use pilothouse_tls::config::file_names::CERTIFICATE;
+
+/// Name of the operator.
+const ADMIN: &str = "admin";
+
+/// The owner of a certificate, and the name of its directory.
+struct Identity {
+    kind: RoleKind,
+    id: String,
+    name: String,
+}
+
+pub(super) fn cluster(asked: &PkiCluster, console: Console) -> Result<ExitStatus, Failure> {
+    let authority = AuthorityDir(&asked.dir);
+    if !authority.certificate(RoleKind::Controller).exists() {
+        let valid = ValidityPeriod::starting(SystemTime::now(), issuer_lifetime(None));
+        authority.found(&asked.trust_domain, valid)?;
+        console.data(&format!(
+            "created an authority for {} in {}\n",
+            asked.trust_domain,
+            asked.dir.display()
+        ))?;
+    }
+    for identity in identities(asked.controllers, asked.routers) {
+        let out = asked.out.join(&identity.name);
+        // The certificate is written last, so the directory is complete if it exists.
+        if out.join(CERTIFICATE).exists() {
+            console.note(&format!("{} already exists and stays unchanged", out.display()));
+        } else {
+            issue(asked, &authority, &identity, &out, console)?;
+        }
+    }
+    Ok(ExitStatus::Done)
+}
+
+fn identities(controllers: u64, routers: u64) -> Vec<Identity> {
+    let controller = |id| Identity {
+        kind: RoleKind::Controller,
+        id: format!("{id}"),
+        name: format!("controller-{id}"),
+    };
+    let router = |id| Identity {
+        kind: RoleKind::Router,
+        id: format!("router-{id}"),
+        name: format!("router-{id}"),
+    };
+    let admin = Identity {
+        kind: RoleKind::Admin,
+        id: ADMIN.to_owned(),
+        name: ADMIN.to_owned(),
+    };
+    (1..=controllers)
+        .map(controller)
+        .chain((1..=routers).map(router))
+        .chain([admin])
+        .collect()
+}
+
+fn issue(
+    asked: &PkiCluster,
+    authority: &AuthorityDir<'_>,
+    identity: &Identity,
+    out: &Path,
+    console: Console,
+) -> Result<(), Failure> {
+    let issuer = authority.issuer(identity.kind)?;
+    let domain = issuer.trust_domain().clone();
+    if domain != asked.trust_domain {
+        return Err(
+            Failure::new(format!("the authority in {} belongs to {domain}", asked.dir.display()))
+                .hint("use that --trust-domain, or another --dir"),
+        );
+    }
+    let role = Role::new(identity.kind, &identity.id).map_err(Failure::usage)?;
+    let (dns, ips) = match identity.kind {
+        RoleKind::Controller => (
+            vec![identity.name.clone(), "localhost".to_owned()],
+            vec![IpAddr::from(Ipv4Addr::LOCALHOST)],
+        ),
+        RoleKind::Router | RoleKind::Admin => (Vec::new(), Vec::new()),
+    };
+    let valid = ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(None, identity.kind));
+    let leaf = LeafSpec {
+        principal: Principal { domain, role },
+        dns,
+        ips,
+        valid,
+    };
+    let signed = IssuedCertificate::with_new_key(&issuer, &leaf)?;
+    authority.fill(out, identity.kind, identity.kind == RoleKind::Controller, &signed)?;
+    report(&signed, &leaf.principal, out, console)
+}

@@ -1,0 +1,62 @@
+//! `pki …`: the certificate authority of a cluster.
+
+pub(crate) mod arguments;
+mod cluster;
+mod identities;
+pub mod render;
+mod rollover;
+mod rotate;
+mod show;
+
+use std::time::SystemTime;
+
+use self::arguments::{PkiCommand, PkiInit};
+use crate::shell::authority_dir::AuthorityDir;
+use crate::shell::lifetimes::issuer_lifetime;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::instant;
+use pilothouse_tls::authority::ValidityPeriod;
+
+pub(crate) fn dispatch(command: PkiCommand, console: Console) -> Result<ExitStatus, Failure> {
+    match command {
+        PkiCommand::Init(asked) => init(&asked, console),
+        PkiCommand::Issue(asked) => identities::issue(&asked, console),
+        PkiCommand::Cluster(asked) => cluster::cluster(&asked, console),
+        PkiCommand::Renew(asked) => match (&asked.out, asked.issuer) {
+            (Some(out), _) if asked.trust_only => identities::renew_trust(&asked, out, console),
+            (Some(out), _) => identities::renew(&asked, out, console),
+            (None, Some(kind)) if asked.drop_old => rollover::finish(&asked, kind, console),
+            (None, Some(kind)) => rollover::begin(&asked, kind, console),
+            (None, None) => Err(Failure::usage("nothing to renew is given").hint("give --in OUT or --issuer ROLES")),
+        },
+        PkiCommand::Show(asked) => show::show(&asked, console),
+        PkiCommand::Rotate(mut asked) => {
+            crate::shell::homes::follow_settings(&mut asked.dir, asked.reach.config.as_deref());
+            crate::shell::process::runtime::wait_for(rotate::rotate(&asked, console))
+        }
+    }
+}
+
+fn init(asked: &PkiInit, console: Console) -> Result<ExitStatus, Failure> {
+    let authority = AuthorityDir(&asked.dir);
+    let valid = ValidityPeriod::starting(SystemTime::now(), issuer_lifetime(Some(asked.days)));
+    let mut done = String::new();
+    for issuer in authority.found(&asked.trust_domain, valid)? {
+        let path = authority.certificate(issuer.kind());
+        done.push_str(&format!(
+            "{}  valid until {}\n",
+            path.display(),
+            instant(issuer.not_after())
+        ));
+    }
+    console.data(&done)?;
+    let dir = asked.dir.display();
+    console.note(&format!(
+        "keep {dir} on a separate host and a backup elsewhere; next, for each controller and each admin:\n  \
+         pilothouse pki issue --dir {dir} controller 1 --dns HOST --ip ADDRESS --with-router-issuer\n  \
+         pilothouse pki issue --dir {dir} admin NAME"
+    ));
+    Ok(ExitStatus::Done)
+}

@@ -1,0 +1,85 @@
+//! `pki renew --issuer`: replaces an issuer in three steps, so that every host always trusts the certificates of its
+//! peers.
+//!
+//! 1. Create the new issuer and trust both. 2. Renew all certificates of the role. 3. Trust only the new issuer.
+//!    After each step, the changed files must be copied to all hosts.
+
+use super::arguments::PkiRenew;
+use crate::shell::authority_dir::AuthorityDir;
+use crate::shell::lifetimes::issuer_lifetime;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::instant;
+use pilothouse_domain::principal::RoleKind;
+use pilothouse_tls::authority::plural;
+
+pub(super) fn begin(asked: &PkiRenew, kind: RoleKind, console: Console) -> Result<ExitStatus, Failure> {
+    let authority = AuthorityDir(&asked.dir);
+    let (dir, roles) = (asked.dir.display(), plural(kind));
+    if !authority.predecessors(kind)?.is_empty() {
+        return Err(Failure::new(format!("the issuer of {roles} is already being replaced")).hint(format!(
+            "renew all certificates of {roles}, then run `pilothouse pki renew --dir {dir} --issuer {roles} --drop-old`"
+        )));
+    }
+    let new = authority.begin_replacement(kind, issuer_lifetime(asked.days))?;
+    tell_routers(&authority, kind)?;
+    console.data(&format!(
+        "{}  valid until {}; {} still contains the old one\n",
+        authority.certificate(kind).display(),
+        instant(new.not_after()),
+        authority.bundle(kind).display(),
+    ))?;
+    let enrolling = match kind {
+        RoleKind::Router => ", but first for each controller with router-issuer.pem",
+        RoleKind::Controller | RoleKind::Admin => "",
+    };
+    console.note(&format!(
+        "step 1 of 3 is done: the new issuer now signs certificates. Next, in this order:\n  \
+         1. for {}, and copy its ca-*.pem files to its host:\n     \
+         pilothouse pki renew --dir {dir} --in OUT --trust-only\n  \
+         2. for each of the {roles}{enrolling}, and copy its files to its host:\n     \
+         pilothouse pki renew --dir {dir} --in OUT\n  \
+         3. when all of them are in use:\n     pilothouse pki renew --dir {dir} --issuer {roles} --drop-old",
+        who_trusts(kind)
+    ));
+    if kind == RoleKind::Controller {
+        console
+            .note("existing join tokens stop working at step 3: create new ones once controllers trust both issuers");
+    }
+    Ok(ExitStatus::Done)
+}
+
+pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Result<ExitStatus, Failure> {
+    let authority = AuthorityDir(&asked.dir);
+    let dir = asked.dir.display();
+    let current = authority.issuer(kind)?;
+    authority.write_anchors(kind, &current.certificate_pem())?;
+    tell_routers(&authority, kind)?;
+    console.data(&format!(
+        "{}  now contains only the current issuer\n",
+        authority.bundle(kind).display()
+    ))?;
+    console.note(&format!(
+        "step 3 of 3 is done on this host. Last, for {}, and copy its ca-*.pem files to its host:\n  \
+         pilothouse pki renew --dir {dir} --in OUT --trust-only",
+        who_trusts(kind)
+    ));
+    Ok(ExitStatus::Done)
+}
+
+/// Routers that renew their certificates take the anchors of controllers from a controller that has their statement.
+fn tell_routers(authority: &AuthorityDir<'_>, kind: RoleKind) -> Result<(), Failure> {
+    match kind {
+        RoleKind::Controller => authority.state_anchors().map(drop),
+        RoleKind::Router | RoleKind::Admin => Ok(()),
+    }
+}
+
+/// The hosts that need the CA file of a role's issuer.
+fn who_trusts(kind: RoleKind) -> &'static str {
+    match kind {
+        RoleKind::Controller => "each controller, router and admin",
+        RoleKind::Router | RoleKind::Admin => "each controller",
+    }
+}

@@ -1,0 +1,148 @@
+//! The certificate files of one controller or of the operator, and their renewal.
+
+use std::time::{Duration, SystemTime};
+
+use super::Rotation;
+use crate::shell::lifetimes::leaf_lifetime;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::instant;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::principal::Role;
+use pilothouse_domain::renewal::due;
+use pilothouse_proto::admin::{InstallCertificatesRequest, InstalledCertificates, MemberStatus};
+use pilothouse_rpc::client::{AdminClient, ClientError};
+use pilothouse_rpc::convert::certificates;
+use pilothouse_tls::authority::{CLOCK_SKEW, LeafSpec, Request, ValidityPeriod, describe, leaf_issued_by};
+use pilothouse_tls::store::unix_now;
+use pilothouse_tls::{CredentialStore, Security};
+
+pub(super) struct Host {
+    pub(super) name: String,
+    role: Role,
+    way: Way,
+    /// What it uses.
+    pub(super) files: InstalledCertificates,
+    /// Whether this authority has signed its certificate, as far as a renewal has found.
+    pub(super) is_ours: bool,
+}
+
+enum Way {
+    /// A connection to that very controller, never through another one.
+    Direct(Box<AdminClient>),
+    Local(CredentialStore),
+}
+
+impl Host {
+    pub(super) fn own(store: &CredentialStore) -> Result<Self, Failure> {
+        let role = store.current().leaf().principal.role.clone();
+        Ok(Self {
+            name: role.to_string(),
+            role,
+            files: certificates::install(store, Default::default()).map_err(Failure::of)?,
+            way: Way::Local(store.clone()),
+            is_ours: false,
+        })
+    }
+
+    pub(super) async fn controller(
+        member: &MemberStatus,
+        at: &[Endpoint],
+        security: &Security,
+    ) -> Result<Self, Failure> {
+        let id = ControllerId::new(member.id).ok_or_else(|| Failure::new("the status has a member without an id"))?;
+        let client = AdminClient::forwarding(at, security.clone()).after_hops(0).of(id);
+        let mut host = Self {
+            name: format!("controller {id}"),
+            role: Role::Controller(id),
+            way: Way::Direct(client.into()),
+            files: InstalledCertificates::default(),
+            is_ours: false,
+        };
+        host.install(Default::default()).await?;
+        Ok(host)
+    }
+
+    pub(super) async fn install(&mut self, request: InstallCertificatesRequest) -> Result<(), Failure> {
+        let installed = match &mut self.way {
+            Way::Local(store) => certificates::install(store, request).map_err(Failure::of),
+            Way::Direct(client) => client.install_certificates(request).await.map_err(explained),
+        };
+        self.files = installed.map_err(|why| why.doing(format!("cannot look after the files of {}", self.name)))?;
+        Ok(())
+    }
+}
+
+pub(super) fn explained(error: ClientError) -> Failure {
+    match error {
+        ClientError::Refused {
+            code: tonic::Code::Unimplemented,
+            ..
+        } => Failure::new("its version is older than 0.6").hint("upgrade it, or use `pilothouse pki renew`"),
+        ClientError::Refused { reason, message, .. } if reason == "not_installed" => Failure::new(message)
+            .hint("mend that and repeat the command, or use `pilothouse pki renew` and copy the files"),
+        error @ ClientError::Unreachable { .. } => Failure::from(error).hint(
+            "start it, or name its admin port with --endpoint; if its certificate has expired, add --accept-risk \
+             expired-controllers",
+        ),
+        error => error.into(),
+    }
+}
+
+impl Rotation<'_> {
+    /// Renews a certificate if it is due, or with `must_move` if a replaced issuer has signed it. Key, names and length
+    /// of life stay the same.
+    pub(super) async fn renew(&mut self, host: &mut Host, must_move: bool) -> Result<(), Failure> {
+        let (kind, chain) = (host.role.kind(), &host.files.certificate);
+        let issuer = self.authority.issuer(kind)?;
+        let ours = issuer.certificate_pem() + &self.authority.predecessors(kind)?;
+        let Ok(held) = leaf_issued_by(chain, &ours) else {
+            self.console.note(&format!(
+                "another authority has signed {}, so its certificate stays",
+                host.name
+            ));
+            return Ok(());
+        };
+        host.is_ours = true;
+        let (from_s, until_s) = (held.not_before.unix_timestamp(), held.not_after.unix_timestamp());
+        let is_due = due(from_s, until_s, 0) <= unix_now() && held.not_after < issuer.not_after();
+        if !(is_due || must_move && leaf_issued_by(chain, &issuer.certificate_pem()).is_err()) {
+            return Ok(());
+        }
+        // Otherwise a controller could show the certificate of another, and get one for its own key.
+        let request = Request::from_der(&host.files.request)
+            .ok()
+            .filter(|request| request.has_key_of(chain));
+        let (Some(request), Some(principal)) = (request, held.principal.filter(|one| one.role == host.role)) else {
+            return Err(
+                Failure::new(format!("{} has no request for its own certificate", host.name))
+                    .hint("look at its key and its log"),
+            );
+        };
+        let was_cut = describe(&ours)
+            .map_err(Failure::of)?
+            .iter()
+            .any(|one| one.not_after == held.not_after);
+        let lifetime = Duration::from_secs(until_s.abs_diff(from_s)).saturating_sub(CLOCK_SKEW);
+        let lifetime = if was_cut { leaf_lifetime(None, kind) } else { lifetime };
+        let leaf = LeafSpec {
+            principal,
+            dns: held.dns,
+            ips: held.ips,
+            valid: ValidityPeriod::starting(SystemTime::now(), lifetime),
+        };
+        let certificate = issuer.sign(&request, &leaf).map_err(Failure::of)?;
+        if self.step(format!(
+            "renewing {}, whose certificate ends at {}",
+            host.name,
+            instant(held.not_after)
+        )) {
+            host.install(InstallCertificatesRequest {
+                certificate,
+                ..Default::default()
+            })
+            .await?;
+        }
+        Ok(())
+    }
+}

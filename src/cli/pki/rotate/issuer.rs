@@ -1,0 +1,306 @@
+//! Replaces an issuer.
+//!
+//! ```text
+//! create ──> all trust both ──> move the certificates ──> is anyone cut off? ──> all trust the new one ──> save that
+//! ```
+//!
+//! Each step skips what is done. The authority forgets the old issuer last, so a repeated command continues.
+
+use std::time::Duration;
+
+use strum::VariantArray as _;
+use tokio::time::Instant;
+
+use super::Rotation;
+use super::host::Host;
+use crate::pki::arguments::RotationRisk;
+use crate::routers::selection::find;
+use crate::shell::lifetimes::issuer_lifetime;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::progress::Progress;
+use crate::shell::output::text::listed;
+use crate::shell::output::view::View;
+use crate::shell::reach::REPEAT_EVERY;
+use pilothouse_domain::certificates::grace::Standing;
+use pilothouse_domain::principal::RoleKind;
+use pilothouse_domain::text::counted;
+use pilothouse_proto::admin::{InstallCertificatesRequest, RouterCertificate, RouterFilter, RouterStatus};
+use pilothouse_tls::authority::{Request, leaf_issued_by, plural, split_bundle};
+use pilothouse_tls::rotation::{Statement, newest_s};
+use pilothouse_tls::verify::INTERMEDIATES_MAX;
+
+/// Default wait for connected routers. A large fleet spreads its requests over minutes.
+const ROUTERS_FOLLOW_WITHIN: Duration = Duration::from_secs(300);
+/// Most routers that a message names.
+const NAMED_MAX: usize = 20;
+
+impl Rotation<'_> {
+    pub(super) async fn replace_issuer(
+        &mut self,
+        kind: RoleKind,
+        controllers: &mut [Host],
+        own: &mut Host,
+    ) -> Result<(), Failure> {
+        let (roles, is_begun) = (plural(kind), self.check_place(kind, controllers)?);
+        if kind == RoleKind::Controller {
+            self.check_chain(is_begun).await?;
+        }
+        if !is_begun && self.step(format!("creating a new issuer of {roles}")) {
+            self.authority.begin_replacement(kind, issuer_lifetime(None))?;
+        }
+        if self.asked.dry_run {
+            self.step(format!("having all controllers trust it, and moving the {roles} to it"));
+            self.check_dependents(kind, is_begun, controllers, own).await?;
+            self.step(format!("dropping the old issuer of {roles}"));
+            return Ok(());
+        }
+        self.distribute(&self.authority.state_anchors()?, controllers, own, "trust both issuers")
+            .await?;
+        match kind {
+            RoleKind::Admin => self.renew(own, true).await?,
+            _ => {
+                for host in &mut *controllers {
+                    match kind {
+                        RoleKind::Router => self.hand_out_issuer(host).await?,
+                        _ => self.renew(host, true).await?,
+                    }
+                }
+            }
+        }
+        self.check_dependents(kind, true, controllers, own).await?;
+        let last = self.authority.without_predecessors(kind)?;
+        self.distribute(&last, controllers, own, "drop the old issuer").await?;
+        if kind == RoleKind::Controller {
+            self.report_anchors(last.number()).await?;
+        }
+        self.authority.save(&last)
+    }
+
+    /// Checks that this authority is the cluster's, and not an old copy. Returns whether the replacement has begun.
+    fn check_place(&self, kind: RoleKind, controllers: &[Host]) -> Result<bool, Failure> {
+        for other in RoleKind::VARIANTS.iter().filter(|other| **other != kind) {
+            if !self.authority.predecessors(*other)?.is_empty() {
+                return Err(
+                    Failure::new(format!("the issuer of {} is still being replaced", plural(*other)))
+                        .hint(format!("complete that first, with --issuer {}", plural(*other))),
+                );
+            }
+        }
+        let is_begun = !self.authority.predecessors(kind)?.is_empty();
+        let number = self.authority.statement().map_or(0, |last| last.number()) + u64::from(is_begun);
+        match controllers.iter().find(|host| host.files.anchors > number) {
+            None => Ok(is_begun),
+            Some(host) => Err(
+                Failure::new(format!("{} has newer anchors than this authority", host.name))
+                    .hint("use the newest copy of the authority's directory"),
+            ),
+        }
+    }
+
+    /// Checks that routers with their present anchors will verify the new issuer of controllers.
+    async fn check_chain(&self, is_begun: bool) -> Result<(), Failure> {
+        match self.authority.issuer(RoleKind::Controller)?.predecessors_reached() {
+            0 if is_begun => Err(Failure::new("the old issuer of controllers has not signed the new one")
+                .hint("complete this replacement by hand: `pilothouse help certificates`")),
+            INTERMEDIATES_MAX if !is_begun => {
+                let number = self.authority.statement().map_or(0, |last| last.number());
+                // A replacement takes two statements.
+                let reached = number.saturating_sub(2 * (INTERMEDIATES_MAX as u64 - 1));
+                let behind = self
+                    .routers(|_| false, |router| anchors(router) < Some(reached))
+                    .await?;
+                self.refuse_to_strand(
+                    &behind,
+                    "may trust only an issuer that the next chain no longer reaches",
+                    "start those that are off; copy ca-controllers.pem to the others, which the cluster cannot see",
+                )
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn distribute(
+        &mut self,
+        statement: &Statement,
+        controllers: &mut [Host],
+        own: &mut Host,
+        effect: &str,
+    ) -> Result<(), Failure> {
+        let request = InstallCertificatesRequest {
+            anchors: statement.to_bytes(),
+            ..Default::default()
+        };
+        for host in controllers
+            .iter_mut()
+            .filter(|host| host.files.anchors < statement.number())
+        {
+            self.step(format!("having {} {effect}", host.name));
+            host.install(request.clone()).await?;
+        }
+        // Through the cross-certificate, the old anchors still work.
+        if let Err(failure) = own.install(request).await {
+            self.console.note(&format!("warning: {}", failure.into_texts().0));
+        }
+        Ok(())
+    }
+
+    /// Gives the new issuer of routers to a controller that proves that it has the old one.
+    async fn hand_out_issuer(&mut self, host: &mut Host) -> Result<(), Failure> {
+        let old = split_bundle(&self.authority.predecessors(RoleKind::Router)?).map_err(Failure::of)?;
+        let proof = Request::from_der(&host.files.router_issuer_request);
+        if !proof.is_ok_and(|proof| old.iter().any(|old| proof.has_key_of(old))) {
+            return Ok(());
+        }
+        let new = self.authority.issuer(RoleKind::Router)?;
+        self.step(format!("giving {} the new issuer of routers", host.name));
+        host.install(InstallCertificatesRequest {
+            router_issuer: new.certificate_pem(),
+            router_issuer_key: new.key_pem().pem().to_owned(),
+            ..Default::default()
+        })
+        .await
+    }
+
+    /// Fails if anyone would be cut off by the end of the old issuer.
+    async fn check_dependents(
+        &self,
+        kind: RoleKind,
+        is_begun: bool,
+        controllers: &[Host],
+        own: &Host,
+    ) -> Result<(), Failure> {
+        let current = self.authority.current(kind)?;
+        match kind {
+            RoleKind::Controller => Ok(()),
+            RoleKind::Admin if is_begun => self.check_admins(&self.authority.predecessors(kind)?, own),
+            RoleKind::Admin => self.check_admins(&current, own),
+            RoleKind::Router => {
+                let new_s = is_begun.then(|| newest_s(&current));
+                let renews = controllers
+                    .iter()
+                    .any(|host| !host.files.router_issuer_request.is_empty());
+                let depends =
+                    |router: &RouterStatus| router.certificate.as_ref().is_none_or(|one| needs_old(one, new_s));
+                let moves = |router: &RouterStatus| renews && is_following(router);
+                let returns = |router: &RouterStatus| {
+                    let has_grace = |one: &RouterCertificate| one.returns_until_s > one.not_after_s;
+                    renews && router.controllers.is_empty() && router.certificate.as_ref().is_some_and(has_grace)
+                };
+                let is_left = |router: &RouterStatus| {
+                    depends(router) && !returns(router) && !(self.asked.dry_run && moves(router))
+                };
+                let left = self
+                    .routers(|router| moves(router) && !self.asked.dry_run, is_left)
+                    .await?;
+                let remedy =
+                    "wait until they renew, or give them new files and restart them; forget those that are gone";
+                self.refuse_to_strand(&left, "may still need the old issuer", remedy)
+            }
+        }
+    }
+
+    fn check_admins(&self, old: &str, own: &Host) -> Result<(), Failure> {
+        let chains = self.authority.operators().into_iter();
+        let held = chains.filter_map(|chain| leaf_issued_by(&chain, old).ok());
+        let valid = held.filter(|one| one.not_after > time::OffsetDateTime::now_utc());
+        let mut others: Vec<_> = valid.filter_map(|one| Some(one.principal?.role.to_string())).collect();
+        others.retain(|other| *other != own.name);
+        others.sort();
+        others.dedup();
+        if others.is_empty() || self.accepts(RotationRisk::LockOutAdmins) {
+            return Ok(());
+        }
+        Err(Failure::new(format!(
+            "the old issuer stays, because these still need it: {}",
+            listed(&others)
+        ))
+        .hint(
+            "once it is replaced, renew each with `pilothouse pki renew --in`, hand the files over, and repeat this \
+             command; to continue anyway, add --accept-risk lock-out-admins",
+        ))
+    }
+
+    fn refuse_to_strand(&self, routers: &[RouterStatus], why: &str, remedy: &str) -> Result<(), Failure> {
+        if routers.is_empty() {
+            return Ok(());
+        }
+        let problem = format!("{} {why}: {}", counted(routers.len(), "router"), named(routers));
+        if self.accepts(RotationRisk::StrandRouters) {
+            self.console.note(&format!("warning: {problem}"));
+            return Ok(());
+        }
+        Err(Failure::new(problem).hint(format!(
+            "nothing is cut off yet: {remedy}; then repeat this command, with --accept-risk strand-routers for those that \
+             it still names"
+        )))
+    }
+
+    async fn report_anchors(&self, number: u64) -> Result<(), Failure> {
+        let behind = self
+            .routers(is_following, |router| anchors(router) < Some(number))
+            .await?;
+        let is_away = |router: &RouterStatus| anchors(router).is_some() && router.controllers.is_empty();
+        let (away, others): (Vec<_>, Vec<_>) = behind.into_iter().partition(is_away);
+        if !away.is_empty() {
+            self.console.note(&format!(
+                "these routers take the new anchors when they return: {}",
+                named(&away)
+            ));
+        }
+        if !others.is_empty() {
+            self.console.note(&format!(
+                "warning: these routers have not taken the new anchors, and verify controllers through the old issuer \
+                 until you copy ca-controllers.pem to them: {}",
+                named(&others)
+            ));
+        }
+        Ok(())
+    }
+
+    /// The routers that meet a condition. Waits for a limited time while one of them `is_awaited`.
+    async fn routers(
+        &self,
+        is_awaited: impl Fn(&RouterStatus) -> bool,
+        meets: impl Fn(&RouterStatus) -> bool,
+    ) -> Result<Vec<RouterStatus>, Failure> {
+        let (reach, progress) = (
+            &self.asked.reach,
+            Progress::begin(self.console, "asking for the routers …"),
+        );
+        let deadline = Instant::now() + reach.deadline_or(ROUTERS_FOLLOW_WITHIN);
+        loop {
+            let mut found = find(reach, &RouterFilter::default(), "", None).await?;
+            let is_current = View::of(&found).current;
+            found.routers.retain(|router| !router.banned && meets(router));
+            let awaited = found.routers.iter().filter(|router| is_awaited(router)).count();
+            match (is_current, Instant::now() >= deadline) {
+                (true, is_late) if awaited == 0 || is_late => return Ok(found.routers),
+                (false, true) => {
+                    return Err(Failure::new("no leader responds").hint("run `pilothouse check`, then repeat this"));
+                }
+                _ => progress.so_far(format!("waiting for {}", counted(awaited, "router"))),
+            }
+            tokio::time::sleep(REPEAT_EVERY).await;
+        }
+    }
+}
+
+fn anchors(router: &RouterStatus) -> Option<u64> {
+    router.certificate.as_ref()?.anchors
+}
+
+/// Whether a router is connected, and looks after its files.
+fn is_following(router: &RouterStatus) -> bool {
+    !router.controllers.is_empty() && anchors(router).is_some()
+}
+
+/// Whether a certificate is of use now, and would not be with the issuer that began at `new_s` alone.
+fn needs_old(known: &RouterCertificate, new_s: Option<u64>) -> bool {
+    let is_lost = matches!(known.state.parse(), Ok(Standing::Untrusted | Standing::Expired));
+    !is_lost && known.issuer_s != 0 && Some(known.issuer_s) != new_s
+}
+
+fn named(routers: &[RouterStatus]) -> String {
+    let ids: Vec<_> = routers.iter().take(NAMED_MAX).map(|router| &router.id).collect();
+    listed(&ids) + if routers.len() > NAMED_MAX { ", …" } else { "" }
+}

@@ -1,0 +1,17 @@
+//! The released paths of the functions that format results. Each lives beside its command.
+
+pub use crate::cluster::upgrade::render as upgrade;
+pub use crate::cluster::{render as cluster, render_daemon as daemon};
+pub use crate::daemon::config::render as settings;
+pub use crate::daemon::router::render as held;
+pub use crate::events::render as events;
+pub use crate::help::render as manual;
+pub use crate::lab::bench::render as bench;
+pub use crate::lab::conformance::render as conformance;
+pub use crate::pki::render as pki;
+pub use crate::routers::{render as routers, render_fleet as fleet};
+pub use crate::shell::config_layers::value;
+pub use crate::shell::output::{checks, table, view};
+pub use crate::snapshot::render as snapshot;
+
+pub use crate::shell::output::text::{ago, json, json_line, listed};

@@ -1,0 +1,153 @@
+//! Arguments of `routers …`.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+
+use crate::shell::flags::Reach;
+use crate::shell::flags::duration;
+use crate::shell::input::selector::Selector;
+use pilothouse_domain::ids::{ControllerId, RouterId};
+use pilothouse_rpc::fleet::RouterState;
+
+/// `routers …`
+#[derive(Debug, Subcommand)]
+pub enum RoutersCommand {
+    /// List all routers with their protocol, held list, sessions and last contact
+    List {
+        #[command(flatten)]
+        filter: Filter,
+        /// Count the routers by state, list, controller and version instead
+        #[arg(long, conflicts_with_all = ["limit", "after"])]
+        summary: bool,
+        /// Show at most this many
+        #[arg(long, value_name = "NUMBER")]
+        limit: Option<NonZeroU32>,
+        /// Begin after this id
+        #[arg(long, value_name = "ID")]
+        after: Option<RouterId>,
+        /// Show it again every second
+        #[arg(long, short = 'w')]
+        watch: bool,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Show how many routers hold which list, and which refuse it and why
+    Convergence {
+        /// Wait until this share of the connected routers holds the committed list, as in 100%
+        #[arg(long, value_name = "SHARE", value_parser = crate::shell::flags::percent, conflicts_with = "watch")]
+        wait: Option<f64>,
+        /// Show it again every second
+        #[arg(long, short = 'w')]
+        watch: bool,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Show one router
+    Show {
+        /// Id of the router
+        id: RouterId,
+        /// Also ask the router which controllers it knows, and why it does not reach some
+        #[arg(long)]
+        live: bool,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Delete decommissioned routers from the registry
+    Forget {
+        #[command(flatten)]
+        targets: Targets,
+        /// The former name of `routers ban`.
+        #[arg(long, hide = true)]
+        ban: bool,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// After a recovery, make routers accept the cluster's list although they hold a newer one
+    ///
+    /// It affects only routers with `allow_trust_reset = true` in their configuration. On others, run `pilothouse
+    /// router trust`.
+    TrustReset {
+        /// Ids of the routers
+        #[arg(required_unless_present = "selector")]
+        ids: Vec<RouterId>,
+        /// All routers whose labels match, as in site=north,rack!=a7 (repeatable)
+        #[arg(long, value_name = "LABEL=VALUE", conflicts_with = "ids", value_parser = label)]
+        selector: Vec<(String, String)>,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Refuse a router on all controllers, until its ban is lifted or it enrolls again, and delete it from the registry
+    Ban {
+        #[command(flatten)]
+        targets: Targets,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Lift the ban of a router
+    #[command(alias = "allow")]
+    Unban {
+        /// Id of the router
+        id: RouterId,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+}
+
+/// Conditions that a router must all meet.
+#[derive(Debug, Args)]
+#[group(id = "filter")]
+pub struct Filter {
+    /// Only routers whose labels match, as in site=north,rack!=a7 (repeatable)
+    #[arg(long, short = 'l', alias = "label", value_name = "LABEL=VALUE", value_parser = label)]
+    pub selector: Vec<(String, String)>,
+    /// Only routers in this state
+    #[arg(long, value_parser = RouterState::NAMES.to_vec())]
+    pub state: Option<String>,
+    /// Only routers that hold the list of this version
+    #[arg(long, value_name = "EPOCH.INDEX", value_parser = NonEmptyStringValueParser::new())]
+    pub held: Option<String>,
+    /// Only routers whose list has this origin
+    #[arg(long, value_parser = ["newest", "previous", "reserve", "seeds"])]
+    pub source: Option<String>,
+    /// Only routers that run this version
+    #[arg(long, value_name = "VERSION", value_parser = NonEmptyStringValueParser::new())]
+    pub software: Option<String>,
+    /// Only routers with a session on this controller
+    #[arg(long, value_name = "ID")]
+    pub controller: Option<ControllerId>,
+    /// Only routers that have been silent for this long, as in 12h, during which all controllers were up
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub silent_for: Option<Duration>,
+}
+
+/// One router, or all that match a filter.
+#[derive(Debug, Args)]
+pub struct Targets {
+    /// Id of the router
+    #[arg(required_unless_present = "filter", conflicts_with_all = ["filter", "dry_run"])]
+    pub id: Option<RouterId>,
+    #[command(flatten)]
+    pub filter: Filter,
+    /// Only show the routers that match
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask before the change of all routers that match
+    #[arg(long, short = 'y')]
+    pub yes: bool,
+}
+
+/// A label with its value, or else no key and the whole selector.
+fn label(text: &str) -> Result<(String, String), &'static str> {
+    let selector = Selector::parse(text).ok_or("write it as in site=north,rack!=a7 or 'tier in (1,2),!spare'")?;
+    Ok(selector.plain().unwrap_or_else(|| (String::new(), text.to_owned())))
+}

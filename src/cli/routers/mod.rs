@@ -1,0 +1,243 @@
+//! `routers …`: shows, deletes and bans routers.
+
+pub(crate) mod arguments;
+pub mod render;
+pub mod render_fleet;
+pub(crate) mod selection;
+pub(crate) mod token;
+
+use std::time::{Duration, Instant};
+
+use self::arguments::RoutersCommand;
+use self::render::{list, router_json, show, show_json};
+use crate::shell::flags::{Output, Reach};
+use crate::shell::input::selector::Selector;
+use crate::shell::output::console::{Console, Tone};
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::staleness;
+use crate::shell::output::text::json;
+use crate::shell::output::view::View;
+use crate::shell::reach::{ANSWER_MAX, CHANGE_MAX, connect, repeat, request, within};
+use pilothouse_domain::ids::RouterId;
+use pilothouse_proto::admin::{DiagnoseRouterRequest, RouterFilter};
+use pilothouse_proto::admin::{ListRoutersRequest, RouterStatus};
+
+/// Time to wait for routers to accept a list. They respond at once, and controllers report that within a second.
+const FOLLOWS_WITHIN: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_millis(300);
+
+pub(crate) async fn dispatch(command: RoutersCommand, console: Console) -> Result<ExitStatus, Failure> {
+    match command {
+        RoutersCommand::List {
+            filter,
+            summary,
+            limit,
+            after,
+            watch,
+            reach,
+        } => {
+            let (filter, after) = (
+                selection::selection(filter)?,
+                after.map(String::from).unwrap_or_default(),
+            );
+            let show = async || match summary {
+                true => selection::print_counts(
+                    &filter.count(&reach).await?,
+                    self::render_fleet::summary,
+                    &reach,
+                    console,
+                ),
+                false => selection::print(
+                    &filter.find(&reach, &after, limit.map(u32::from)).await?,
+                    &reach,
+                    console,
+                ),
+            };
+            repeat(watch, console, show).await
+        }
+        RoutersCommand::Convergence { wait, watch, reach } => {
+            repeat(watch, console, async || convergence(wait, &reach, console).await).await
+        }
+        RoutersCommand::Show { id, live, reach } => show_one(&id, live, &reach, console).await,
+        RoutersCommand::TrustReset { ids, selector, reach } => trust_reset(ids, &selector, &reach, console).await,
+        RoutersCommand::Ban { targets, reach }
+        | RoutersCommand::Forget {
+            targets,
+            ban: true,
+            reach,
+        } => match &targets.id {
+            Some(id) => ban(id, &reach, console).await,
+            None => selection::forget(targets, true, &reach, console).await,
+        },
+        RoutersCommand::Unban { id, reach } => unban(&id, &reach, console).await,
+        RoutersCommand::Forget {
+            targets,
+            ban: false,
+            reach,
+        } => match &targets.id {
+            Some(id) => forget(id, &reach, console).await,
+            None => selection::forget(targets, false, &reach, console).await,
+        },
+    }
+}
+
+async fn convergence(wait: Option<f64>, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let summary = match wait {
+        Some(percent) => selection::converge(percent, reach, console).await?,
+        None => selection::count(&RouterFilter::default(), reach).await?,
+    };
+    selection::print_counts(&summary, self::render_fleet::convergence, reach, console)
+}
+
+async fn show_one(id: &RouterId, live: bool, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let only = ListRoutersRequest {
+        only: id.to_string(),
+        ..Default::default()
+    };
+    let found = request(reach, async |mut client| client.list_routers(only).await).await?;
+    staleness::warn(&View::of(&found), console);
+    staleness::warn_of_gaps(&found.unreachable, console);
+    let router = found.routers.first().ok_or_else(|| unknown(id))?;
+    let diagnosis = match router.controllers.first() {
+        _ if !live => None,
+        None => {
+            return Err(
+                Failure::new(format!("router {id} has no session, so it cannot be asked"))
+                    .hint("run `pilothouse status` on its host"),
+            );
+        }
+        Some(&controller) => {
+            let asked = DiagnoseRouterRequest {
+                id: id.to_string(),
+                controller,
+            };
+            Some(request(reach, async |mut client| client.diagnose_router(asked).await).await?)
+        }
+    };
+    console.data(&match (reach.output.output, diagnosis) {
+        (Output::Json, diagnosis) => json(&show_json(&found, router, diagnosis)),
+        (Output::Table, None) => show(router, console.style()),
+        (Output::Table, Some(diagnosis)) => {
+            show(router, console.style()) + "\n" + &self::render_fleet::diagnosis(&diagnosis, console.style())
+        }
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+/// Asks routers to accept the cluster's list, and waits until they hold it or refuse it.
+async fn trust_reset(
+    ids: Vec<RouterId>,
+    selector: &[(String, String)],
+    reach: &Reach,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
+    let asking = async {
+        let mut client = connect(reach).await?;
+        let mut ids: Vec<_> = ids.iter().map(RouterId::to_string).collect();
+        if !selector.is_empty() {
+            // Without a filter, because older controllers cannot search.
+            let (all, selectors) = (
+                RouterFilter::default(),
+                Vec::from_iter(selector.iter().map(Selector::of)),
+            );
+            ids = selection::find(reach, &all, "", None)
+                .await?
+                .routers
+                .into_iter()
+                .filter(|router| selectors.iter().all(|one| one.matches(&router.labels)))
+                .map(|router| router.id)
+                .collect();
+        }
+        if ids.is_empty() {
+            return Err(Failure::new("no router has these labels").hint("`pilothouse routers list -o json` shows them"));
+        }
+        let answer = client.reset_trust(ids.clone()).await?;
+        let until = Instant::now() + FOLLOWS_WITHIN;
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let routers = selection::find(reach, &RouterFilter::default(), "", None)
+                .await?
+                .routers;
+            let asked = routers
+                .into_iter()
+                .filter(|router| ids.contains(&router.id))
+                .collect::<Vec<_>>();
+            let decided = |router: &RouterStatus| router.current || !answer.offered.contains(&router.id);
+            if asked.iter().all(decided) || Instant::now() > until {
+                return Ok((ids, asked, answer));
+            }
+        }
+    };
+    let (ids, asked, answer) = within(reach.deadline_or(CHANGE_MAX), asking).await?;
+    let behind = asked.iter().filter(|router| !router.current).count() + ids.len() - asked.len();
+    console.data(&match reach.output.output {
+        Output::Json => {
+            let routers: Vec<_> = asked.iter().map(router_json).collect();
+            json(&serde_json::json!({ "routers": routers, "unreachable": answer.unreachable }))
+        }
+        Output::Table => list(&asked, console.style()),
+    })?;
+    if behind == 0 {
+        return Ok(ExitStatus::Done);
+    }
+    Err(Failure::new(format!(
+        "{behind} of {} routers do not hold the cluster's list",
+        ids.len()
+    ))
+    .hint(
+        "a router needs a session with a controller, and `allow_trust_reset = true` in its configuration; otherwise \
+         stop it and run `pilothouse router trust --cluster UUID --reset-floor` on its host",
+    ))
+}
+
+async fn ban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let asking = async { Ok(connect(reach).await?.ban(id).await?) };
+    let existed = within(reach.deadline_or(ANSWER_MAX), asking).await?;
+    if !existed {
+        let label = console.err_paint(Tone::Doubtful, "note:");
+        console.note(&format!(
+            "{label} no router {id} is registered: check the id; the ban applies to any router with this id"
+        ));
+    }
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({ "banned": id.to_string(), "was_registered": existed })),
+        Output::Table => format!(
+            "router {id} is banned: its sessions are closed, and all controllers refuse it; \
+             to enroll it again use `pilothouse token create`; to lift the ban run `pilothouse routers unban {id}`\n"
+        ),
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+async fn unban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let asking = async { Ok(connect(reach).await?.allow(id).await?) };
+    if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
+        return Err(Failure::new(format!("router {id} is not banned"))
+            .hint("`pilothouse routers list` shows the banned routers"));
+    }
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({ "allowed": id.to_string() })),
+        Output::Table => {
+            format!("router {id} is no longer banned; its certificate is accepted again\n")
+        }
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+async fn forget(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let asking = async { Ok(connect(reach).await?.forget(id).await?) };
+    if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
+        return Err(unknown(id));
+    }
+    console.note(selection::ENDS_GRACE);
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({ "forgotten": id.to_string() })),
+        Output::Table => format!("router {id} was deleted; if it connects again, it registers again\n"),
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+fn unknown(id: &RouterId) -> Failure {
+    Failure::new(format!("router {id} is unknown")).hint("`pilothouse routers list` shows all routers")
+}

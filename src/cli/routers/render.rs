@@ -1,0 +1,290 @@
+//! Output of `routers list` and `routers show`. The JSON field names are stable.
+
+use serde::Serialize;
+use time::OffsetDateTime;
+
+use crate::shell::output::console::{Style, Tone};
+use crate::shell::output::table::{Table, facts};
+use crate::shell::output::text::instant;
+use crate::shell::output::text::object;
+use crate::shell::output::text::{ago, known, listed, or_hyphen};
+use crate::shell::output::view::View;
+use pilothouse_domain::certificates::grace::Standing;
+use pilothouse_domain::text::is_unprintable;
+use pilothouse_proto::admin::{ListRoutersResponse, RouterCertificate, RouterStatus};
+use pilothouse_proto::router::Diagnosis;
+
+/// The routers, as `routers list -o json` prints them.
+#[must_use]
+pub fn list_json(answer: &ListRoutersResponse) -> impl Serialize {
+    object! {
+        routers: answer.routers.iter().map(router_json).collect::<Vec<_>>(),
+        unreachable: &answer.unreachable,
+        view: View::of(answer),
+    }
+}
+
+/// One router of a response, as `routers show -o json` prints it.
+#[must_use]
+pub fn show_json(answer: &ListRoutersResponse, router: &RouterStatus, diagnosis: Option<Diagnosis>) -> impl Serialize {
+    object! {
+        #[serde(flatten)]
+        router: router_json(router),
+        #[serde(flatten)]
+        diagnosis: diagnosis,
+        view: View::of(answer),
+    }
+}
+
+#[must_use]
+pub fn router_json(router: &RouterStatus) -> impl Serialize {
+    object! {
+        id: &router.id,
+        registered: router.registered,
+        banned: router.banned,
+        version: known(&router.software_version),
+        protocol: known(&router.protocol),
+        held: known(&router.held),
+        applied: known(router.applied.as_ref().unwrap_or(&router.held)),
+        current: router.current,
+        rank: known(&router.rank),
+        signers: &router.signers,
+        controllers: &router.controllers,
+        reached_controllers: &router.reached_controllers,
+        last_heard_ms: router.last_heard_ms,
+        source: known(&router.source),
+        last_refusal: known(&router.last_refusal),
+        labels: &router.labels,
+        zone: known(&router.zone),
+        registered_ms: known(&router.registered_ms),
+        updated_ms: known(&router.updated_ms),
+        certificate: &router.certificate,
+        conditions: Vec::from_iter(router.conditions.iter().map(|one| object! {
+            code: &one.code,
+            severity: &one.severity,
+            message: known(&one.message),
+            hint: known(&one.hint),
+        })),
+    }
+}
+
+fn tone(router: &RouterStatus) -> Tone {
+    match (
+        router.controllers.is_empty(),
+        !router.last_refusal.is_empty() || !router.current || !router.conditions.is_empty(),
+    ) {
+        (true, _) => Tone::Bad,
+        (false, true) => Tone::Doubtful,
+        (false, false) => Tone::Plain,
+    }
+}
+
+const fn registered(router: &RouterStatus) -> &'static str {
+    match (router.banned, router.registered) {
+        (true, _) => "no (banned: `pilothouse routers unban` lifts it)",
+        (false, true) => "yes",
+        (false, false) => "no (connected, but not registered)",
+    }
+}
+
+fn held(router: &RouterStatus) -> String {
+    match (router.held.as_str(), router.current) {
+        ("", _) => "-".into(),
+        (held, true) => held.into(),
+        (held, false) => match router.applied.as_deref().filter(|applied| *applied != held) {
+            Some("") => format!("{held} (not applied)"),
+            Some(applied) => format!("{held} (applied: {applied})"),
+            None => format!("{held} (not current)"),
+        },
+    }
+}
+
+/// Formats an endorsement, as in `majority, signed by 1, 2`.
+#[must_use]
+pub fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
+    if signers.is_empty() {
+        rank.to_owned()
+    } else {
+        format!("{rank}, signed by {}", listed(signers))
+    }
+}
+
+#[must_use]
+pub fn list(routers: &[RouterStatus], style: Style) -> String {
+    table(routers).render(style)
+}
+
+/// The same with all columns.
+#[must_use]
+pub fn wide_list(routers: &[RouterStatus], style: Style) -> String {
+    let mut table = table(routers);
+    table.column("ENDORSED", routers.iter().map(|router| or_hyphen(known(&router.rank))));
+    table.column("LABELS", routers.iter().map(labels));
+    table.render(style)
+}
+
+fn labels(router: &RouterStatus) -> String {
+    listed(
+        &router
+            .labels
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect::<Vec<_>>(),
+    )
+}
+
+fn table(routers: &[RouterStatus]) -> Table {
+    let mut table = Table::new(&[
+        "ID",
+        "VERSION",
+        "PROTOCOL",
+        "HELD LIST",
+        "CONTROLLERS",
+        "SOURCE",
+        "LAST HEARD",
+        "LAST REFUSAL",
+    ]);
+    for router in routers {
+        let cells = vec![
+            router.id.clone(),
+            or_hyphen(known(&router.software_version)),
+            or_hyphen(known(&router.protocol)),
+            held(router),
+            listed(&router.controllers),
+            or_hyphen(known(&router.source)),
+            ago(router.last_heard_ms),
+            if router.banned {
+                "banned".into()
+            } else {
+                or_hyphen(known(&router.last_refusal))
+            },
+        ];
+        table.row(tone(router), cells);
+    }
+    if routers.iter().any(|router| !router.conditions.is_empty()) {
+        let codes = |router: &RouterStatus| listed(&router.conditions.iter().map(|one| &one.code).collect::<Vec<_>>());
+        table.column("CONDITIONS", routers.iter().map(codes));
+    }
+    table
+}
+
+/// Whether a router can connect with its certificate, and what to do if not.
+fn certificate(known: &RouterCertificate) -> String {
+    const ENROLL: &str = "give it a token: `pilothouse router enroll --again`";
+    let [end, last] = [known.not_after_s, known.returns_until_s]
+        .map(|at_s| OffsetDateTime::from_unix_timestamp(at_s.cast_signed()).map_or_else(|_| at_s.to_string(), instant));
+    match known.state.parse() {
+        Ok(Standing::Valid) => format!("valid until {end}"),
+        Ok(Standing::Renewable) => format!("lapsed (its end is {end}); the router renews it if it returns by {last}"),
+        Ok(Standing::Expiring) => format!("its end is {end}; start the router by {last}, or it cannot return"),
+        Ok(Standing::Expired) => format!("expired at {end}; {ENROLL}"),
+        Ok(Standing::Untrusted) => format!("its issuer is no longer trusted; {ENROLL}"),
+        _ => known.state.clone(),
+    }
+}
+
+#[must_use]
+pub fn show(router: &RouterStatus, style: Style) -> String {
+    let mut lines = vec![
+        ("router", router.id.clone()),
+        ("registered", registered(router).into()),
+        ("version", or_hyphen(known(&router.software_version))),
+        ("protocol", or_hyphen(known(&router.protocol))),
+        ("held list", held(router)),
+        (
+            "endorsed",
+            or_hyphen(known(&router.rank).map(|rank| endorsement(rank, &router.signers))),
+        ),
+        ("source of the list", or_hyphen(known(&router.source))),
+        ("sessions on", listed(&router.controllers)),
+        ("has reached", listed(&router.reached_controllers)),
+        ("last heard", ago(router.last_heard_ms)),
+        ("last refusal", or_hyphen(known(&router.last_refusal))),
+        ("labels", labels(router)),
+    ];
+    lines.extend(known(&router.zone).map(|zone| ("zone", zone.clone())));
+    lines.extend(
+        router
+            .certificate
+            .as_ref()
+            .map(|known| ("certificate", certificate(known))),
+    );
+    let problems = router
+        .conditions
+        .iter()
+        .map(|one| format!("{} (hint: {})", one.message, one.hint));
+    lines.extend(problems.map(|problem| ("problem", problem)));
+    facts(style, &lines)
+        .lines()
+        .map(|line| line.replace(is_unprintable, " ") + "\n")
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shell::output::text::{golden, json};
+    use pilothouse_proto::admin;
+
+    fn answers() -> Vec<RouterStatus> {
+        let live = RouterStatus {
+            id: "edge-1".into(),
+            software_version: "0.1.0".into(),
+            protocol: 2,
+            held: "1.7".into(),
+            current: true,
+            controllers: vec![1, 3],
+            last_heard_ms: Some(420),
+            labels: [("zone".to_owned(), "a".to_owned())].into(),
+            registered_ms: 1_790_000_000_000,
+            updated_ms: 1_790_000_000_500,
+            source: "session".into(),
+            reached_controllers: vec![1, 2, 3],
+            last_refusal: String::new(),
+            registered: true,
+            banned: false,
+            rank: "majority".into(),
+            signers: vec![1, 2],
+            ..Default::default()
+        };
+        let refusing = RouterStatus {
+            id: "edge-2".into(),
+            current: false,
+            last_refusal: "empty".into(),
+            ..live.clone()
+        };
+        let away = RouterStatus {
+            id: "edge-3".into(),
+            registered: true,
+            ..RouterStatus::default()
+        };
+        let banned = RouterStatus {
+            id: "edge-4".into(),
+            banned: true,
+            ..RouterStatus::default()
+        };
+        vec![live, refusing, away, banned]
+    }
+
+    #[test]
+    fn formats_routers_for_people() {
+        golden("routers.txt", &list(&answers(), Style::PLAIN));
+        golden("router.txt", &show(&answers()[0], Style::PLAIN));
+    }
+
+    #[test]
+    fn formats_routers_as_json() {
+        let view = admin::View {
+            controller: 2,
+            respondent: "without_leader".into(),
+            leader_heard_ms: Some(9_000),
+        };
+        let answer = ListRoutersResponse {
+            routers: answers(),
+            more: false,
+            unreachable: vec![2],
+            view: Some(view),
+        };
+        golden("routers.json", &json(&list_json(&answer)));
+    }
+}

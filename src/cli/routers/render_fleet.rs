@@ -1,0 +1,123 @@
+//! Counts of routers, the diagnosis of one, and join tokens. Their JSON has the field names of `proto/admin.proto`.
+
+use crate::events::render::rfc3339;
+use crate::shell::output::console::{Style, Tone};
+use crate::shell::output::table::Table;
+use crate::shell::output::text::{known, listed, or_hyphen};
+use pilothouse_proto::admin::{RouterGroup, RouterSummary, TokenStatus};
+use pilothouse_proto::router::Diagnosis;
+
+/// How far the committed list has spread, in one line.
+#[must_use]
+pub fn spread(summary: &RouterSummary) -> String {
+    let RouterSummary {
+        current,
+        connected,
+        list,
+        ..
+    } = summary;
+    let held = format!("{current} of {connected} connected routers hold list {list}");
+    match summary.unapplied {
+        0 => held,
+        others => format!("{held} and have applied it; the outputs of {others} have not"),
+    }
+}
+
+#[must_use]
+pub fn convergence(summary: &RouterSummary, style: Style) -> String {
+    groups(summary, &[], style)
+}
+
+#[must_use]
+pub fn summary(summary: &RouterSummary, style: Style) -> String {
+    let RouterSummary {
+        by_source,
+        by_software,
+        by_protocol,
+        by_controller,
+        ..
+    } = summary;
+    groups(
+        summary,
+        &[
+            ("source", by_source),
+            ("version", by_software),
+            ("protocol", by_protocol),
+            ("controller", by_controller),
+        ],
+        style,
+    )
+}
+
+fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], style: Style) -> String {
+    let mut table = Table::new(&["BY", "VALUE", "ROUTERS", "FOR EXAMPLE"]);
+    for (by, groups) in [
+        ("state", &summary.by_state),
+        ("list", &summary.by_list),
+        ("refusal", &summary.by_refusal),
+        ("condition", &summary.by_condition),
+    ]
+    .iter()
+    .chain(more)
+    {
+        for RouterGroup {
+            name,
+            count,
+            examples,
+            controller,
+        } in *groups
+        {
+            let name = known(controller).map_or_else(|| name.clone(), |id| format!("{id}, list {name}"));
+            let tone = if *by == "refusal" { Tone::Bad } else { Tone::Plain };
+            table.row(tone, vec![(*by).to_owned(), name, count.to_string(), listed(examples)]);
+        }
+    }
+    format!("{}\n\n{}", spread(summary), table.render(style))
+}
+
+#[must_use]
+pub fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
+    let mut table = Table::new(&["CANDIDATE", "CONTROLLER", "KNOWN FROM", "SESSION", "LAST FAILURE"]);
+    for one in &diagnosis.candidates {
+        let cells = vec![
+            one.endpoint.clone(),
+            or_hyphen(known(&one.controller)),
+            one.known_from.clone(),
+            or_hyphen(one.connected.then_some("yes")),
+            or_hyphen(known(&one.failure)),
+        ];
+        table.row(
+            if one.failure.is_empty() {
+                Tone::Plain
+            } else {
+                Tone::Doubtful
+            },
+            cells,
+        );
+    }
+    table.render(style)
+}
+
+#[must_use]
+pub fn tokens(tokens: &[TokenStatus], style: Style) -> String {
+    let mut table = Table::new(&["ID", "FOR", "USED", "EXPIRES"]);
+    for TokenStatus {
+        id,
+        routers,
+        uses,
+        used,
+        expires_ms,
+    } in tokens
+    {
+        table.row(
+            Tone::Plain,
+            vec![
+                id.clone(),
+                routers.clone(),
+                format!("{used} of {uses}"),
+                rfc3339(*expires_ms),
+            ],
+        );
+    }
+    table.render(style)
+}

@@ -1,0 +1,338 @@
+//! Commands for many routers at once: filters, counts, convergence, and bulk changes.
+
+use tokio::time::Instant;
+
+use super::arguments::{Filter, Targets};
+use super::render::{list, list_json, wide_list};
+use super::render_fleet::spread;
+use crate::shell::flags::{Output, Reach};
+use crate::shell::input::selector::Selector;
+use crate::shell::output::confirm::confirm;
+use crate::shell::output::console::{Console, Style};
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::progress::Progress;
+use crate::shell::output::staleness;
+use crate::shell::output::text::json;
+use crate::shell::output::text::listed;
+use crate::shell::output::view::View;
+use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, request};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::text::counted;
+use pilothouse_domain::timing::millis;
+use pilothouse_proto::admin::{
+    FindRoutersRequest, ForgetRoutersRequest, ListRoutersRequest, ListRoutersResponse, RouterFilter, RouterSummary,
+};
+use pilothouse_rpc::fleet::{EXAMPLES, matches, summarize};
+
+pub(crate) const ENDS_GRACE: &str =
+    "note: a forgotten router cannot renew a certificate that has expired, and a shared token can take its id";
+/// Routers in one request of a bulk change.
+const CHANGED_AT_ONCE: usize = 250;
+
+/// What controllers select by, and the selectors, which the command checks itself.
+pub(crate) struct Selection {
+    filter: RouterFilter,
+    selectors: Vec<Selector>,
+}
+
+impl Selection {
+    pub(crate) fn of_labels(flags: &[(String, String)], filter: RouterFilter) -> Self {
+        let selectors: Vec<_> = flags.iter().map(Selector::of).collect();
+        let labels = selectors.iter().filter_map(Selector::plain).collect();
+        let filter = RouterFilter { labels, ..filter };
+        Self { filter, selectors }
+    }
+
+    fn is_left_to_controllers(&self) -> bool {
+        self.filter.labels.len() == self.selectors.len()
+    }
+
+    pub(crate) async fn find(
+        &self,
+        reach: &Reach,
+        after: &str,
+        limit: Option<u32>,
+    ) -> Result<ListRoutersResponse, Failure> {
+        let mut found = find(
+            reach,
+            &self.filter,
+            after,
+            limit.filter(|_| self.is_left_to_controllers()),
+        )
+        .await?;
+        // An older controller ignores conditions that it does not know. Only the silence is not in its response.
+        found.routers.retain(|router| {
+            matches(&self.filter, router, u64::MAX) && self.selectors.iter().all(|one| one.matches(&router.labels))
+        });
+        let limit = limit.map_or(usize::MAX, |limit| limit as usize);
+        found.more |= found.routers.len() > limit;
+        found.routers.truncate(limit);
+        Ok(found)
+    }
+
+    pub(crate) async fn count(&self, reach: &Reach) -> Result<RouterSummary, Failure> {
+        let all = count(&self.filter, reach).await?;
+        if self.is_left_to_controllers() {
+            return Ok(all);
+        }
+        let found = self.find(reach, "", None).await?;
+        Ok(RouterSummary {
+            list: all.list,
+            unreachable: found.unreachable,
+            view: found.view,
+            ..summarize(found.routers.into_iter())
+        })
+    }
+}
+
+pub(crate) fn selection(filter: Filter) -> Result<Selection, Failure> {
+    let Filter {
+        selector,
+        state,
+        held,
+        source,
+        software,
+        controller,
+        silent_for,
+    } = filter;
+    let [state, held, source, software_version] = [state, held, source, software].map(Option::unwrap_or_default);
+    let filter = RouterFilter {
+        state,
+        held,
+        source,
+        software_version,
+        controller: controller.map_or(0, ControllerId::get),
+        silent_ms: silent_for.map_or(0, millis),
+        ..RouterFilter::default()
+    };
+    let selection = Selection::of_labels(&selector, filter);
+    if selection.filter.labels.len() < selection.selectors.iter().filter_map(Selector::plain).count() {
+        return Err(Failure::usage("a label is given twice").hint("a router must have all given labels"));
+    }
+    Ok(selection)
+}
+
+/// Fetches pages until `limit` routers are found, or all.
+pub(crate) async fn find(
+    reach: &Reach,
+    filter: &RouterFilter,
+    after: &str,
+    limit: Option<u32>,
+) -> Result<ListRoutersResponse, Failure> {
+    request(reach, async |mut client| {
+        let (mut found, mut left) = (ListRoutersResponse::default(), limit.unwrap_or(u32::MAX));
+        loop {
+            let after = found.routers.last().map_or(after, |last| &last.id).to_owned();
+            // Older builds know only the call without a filter.
+            let mut page = if *filter == RouterFilter::default() {
+                client
+                    .list_routers(ListRoutersRequest {
+                        after,
+                        limit: left,
+                        only: String::new(),
+                    })
+                    .await?
+            } else {
+                client
+                    .find_routers(FindRoutersRequest {
+                        filter: Some(filter.clone()),
+                        after,
+                        limit: left,
+                    })
+                    .await?
+            };
+            // If one page may be outdated or incomplete, the whole list may be.
+            if found.routers.is_empty() || View::of(&found).current {
+                found.view = page.view;
+            }
+            if found.unreachable.is_empty() {
+                found.unreachable = page.unreachable;
+            }
+            left = left.saturating_sub(page.routers.len() as u32);
+            found.more = page.more && !page.routers.is_empty();
+            found.routers.append(&mut page.routers);
+            if !found.more || left == 0 {
+                return Ok(found);
+            }
+        }
+    })
+    .await
+}
+
+pub(crate) fn print(found: &ListRoutersResponse, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    staleness::warn(&View::of(found), console);
+    console.data(&match reach.output.output {
+        Output::Json => json(&list_json(found)),
+        Output::Table if reach.output.wide => wide_list(&found.routers, console.style()),
+        Output::Table => list(&found.routers, console.style()),
+    })?;
+    match found.routers.last() {
+        None if reach.output.output == Output::Table => console.note("no such router is registered"),
+        Some(last) if found.more => console.note(&format!("there are more: continue with --after {}", last.id)),
+        _ => {}
+    }
+    staleness::warn_of_gaps(&found.unreachable, console);
+    Ok(ExitStatus::Done)
+}
+
+pub(crate) async fn count(filter: &RouterFilter, reach: &Reach) -> Result<RouterSummary, Failure> {
+    request(reach, async |mut client| client.summarize_routers(filter.clone()).await).await
+}
+
+pub(crate) fn print_counts(
+    summary: &RouterSummary,
+    table: fn(&RouterSummary, Style) -> String,
+    reach: &Reach,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
+    staleness::warn(&View::of(summary), console);
+    console.data(&match reach.output.output {
+        Output::Json => json(summary),
+        Output::Table => table(summary, console.style()),
+    })?;
+    staleness::warn_of_gaps(&summary.unreachable, console);
+    Ok(ExitStatus::Done)
+}
+
+/// Only a confirmed leader knows the committed list. A router that seems disconnected may be on a controller that did
+/// not report, so it counts as behind then; so does a fleet of which none is connected.
+fn has_converged(summary: &RouterSummary, percent: f64) -> bool {
+    let in_doubt = !summary.unreachable.is_empty() || summary.connected == 0;
+    let missing = summary
+        .by_state
+        .iter()
+        .find(|group| in_doubt && group.name == "disconnected")
+        .map_or(0, |group| group.count);
+    View::of(summary).current && summary.current as f64 * 100.0 >= (summary.connected + missing) as f64 * percent
+}
+
+/// Waits until this share of the connected routers has applied the committed list.
+pub(crate) async fn converge(percent: f64, reach: &Reach, console: Console) -> Result<RouterSummary, Failure> {
+    let deadline = Instant::now() + reach.deadline_or(CHANGE_MAX);
+    let progress = Progress::begin(console, "counting routers …");
+    loop {
+        match count(&RouterFilter::default(), reach).await {
+            Ok(summary) if has_converged(&summary, percent) => return Ok(summary),
+            last if Instant::now() >= deadline => {
+                let message = format!(
+                    "{percent} % of the routers were not confirmed in time: {}",
+                    spread(&last?)
+                );
+                return Err(Failure::new(message).hint("`pilothouse check --routers` shows why"));
+            }
+            last => progress.so_far(last.map_or_else(|why| why.into_texts().0, |summary| spread(&summary))),
+        }
+        tokio::time::sleep(REPEAT_EVERY).await;
+    }
+}
+
+/// Deletes or bans exactly the routers that the operator has confirmed, even if others match by then.
+pub(crate) async fn forget(
+    targets: Targets,
+    ban: bool,
+    reach: &Reach,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
+    let selection = selection(targets.filter)?;
+    let filter = &selection.filter;
+    if *filter == RouterFilter::default() && selection.selectors.is_empty() {
+        return Err(Failure::usage("this filter matches every router").hint("give a condition"));
+    }
+    let mut found = selection.find(reach, "", None).await?;
+    if ban && !targets.dry_run && found.routers.is_empty() {
+        return Err(Failure::new("no router matches, so none was banned")
+            .hint("`pilothouse routers list -o wide` shows the labels"));
+    }
+    found.routers.retain(|router| !router.banned);
+    if targets.dry_run || found.routers.is_empty() {
+        return print(&found, reach, console);
+    }
+    if !View::of(&found).current || !found.unreachable.is_empty() && !filter.state.is_empty() {
+        return Err(
+            Failure::new("a controller did not respond, so routers could be selected by mistake")
+                .hint("nothing was changed; run `pilothouse check`"),
+        );
+    }
+    let ids: Vec<_> = found.routers.into_iter().map(|router| router.id).collect();
+    let (all, done) = (counted(ids.len(), "router"), if ban { "banned" } else { "forgotten" });
+    if !ban {
+        console.note(ENDS_GRACE);
+    }
+    if !targets.yes {
+        console.note(&format!(
+            "{all} will be {done}, among them {}",
+            listed(&ids[..ids.len().min(EXAMPLES)])
+        ));
+        confirm(console)?;
+    }
+    let progress = Progress::begin(console, "changing routers …");
+    for (round, some) in ids.chunks(CHANGED_AT_ONCE).enumerate() {
+        let so_far = format!("at least {} of {all} are {done}", round * CHANGED_AT_ONCE);
+        progress.so_far(so_far.clone());
+        let asked = ForgetRoutersRequest {
+            ids: some.to_vec(),
+            ban,
+        };
+        request(reach, async |mut client| client.forget_routers(asked).await)
+            .await
+            .map_err(|why| why.doing(format!("stopped when {so_far}")))?;
+    }
+    drop(progress);
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({ done: ids })),
+        Output::Table => format!("{all} {done}\n"),
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pilothouse_proto::admin::{self, RouterGroup};
+
+    #[test]
+    fn what_is_unknown_has_not_converged() {
+        let by = |respondent: &str| {
+            Some(admin::View {
+                respondent: respondent.into(),
+                ..Default::default()
+            })
+        };
+        let by_state = vec![RouterGroup {
+            name: "disconnected".into(),
+            count: 5,
+            ..Default::default()
+        }];
+        let known = RouterSummary {
+            current: 95,
+            connected: 100,
+            by_state,
+            view: by("leader"),
+            ..Default::default()
+        };
+        assert!(has_converged(&known, 95.0) && !has_converged(&known, 95.1));
+        assert!(!has_converged(
+            &RouterSummary {
+                view: by("follower"),
+                ..known.clone()
+            },
+            95.0
+        ));
+        assert!(!has_converged(
+            &RouterSummary {
+                unreachable: vec![3],
+                ..known.clone()
+            },
+            95.0
+        ));
+        assert!(!has_converged(
+            &RouterSummary {
+                current: 0,
+                connected: 0,
+                ..known
+            },
+            95.0
+        ));
+    }
+}

@@ -1,0 +1,65 @@
+//! Arguments of `token …`.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::shell::flags::Reach;
+use crate::shell::flags::duration;
+use pilothouse_domain::endpoint::{Endpoint, Scheme};
+use pilothouse_domain::ids::{RouterId, TokenId};
+use pilothouse_domain::principal::RoleKind;
+
+/// `token …`
+#[derive(Debug, Subcommand)]
+pub enum TokenCommand {
+    /// Create a join token, which is valid for one certificate, or with --prefix for several
+    ///
+    /// Only the token goes to stdout, so that it can be piped. It cannot be shown again: the cluster stores a hash.
+    /// With `-o json`: `token`, `token_id`, `role`, `id`, `expires_ms` (milliseconds since 1970).
+    Create(TokenCreate),
+    /// List the tokens that have not expired, without their secrets
+    List(Reach),
+    /// Delete a token; certificates that were issued for it stay valid
+    Revoke {
+        /// Id of the token, as `token list` shows it
+        id: TokenId,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
+}
+
+/// `token create`
+#[derive(Debug, Args)]
+pub struct TokenCreate {
+    /// Role in the certificate: router
+    #[arg(long, value_name = "ROLE")]
+    pub role: RoleKind,
+    /// Id of the router
+    #[arg(long, value_name = "ID", required_unless_present = "prefix", conflicts_with_all = ["prefix", "uses"])]
+    pub id: Option<RouterId>,
+    /// Instead of --id: for new routers whose ids begin with this
+    #[arg(long, value_name = "TEXT", requires = "uses")]
+    pub prefix: Option<RouterId>,
+    /// Number of routers that may use a token with --prefix
+    #[arg(long, value_name = "NUMBER")]
+    pub uses: Option<NonZeroU32>,
+    /// Lifetime of the token, from 1m to 30d, as in 90s, 15m, 12h, 7d
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
+    pub ttl: Duration,
+    /// Router address under a name that will outlast the present controllers; it becomes a seed (repeatable)
+    #[arg(long = "seed", value_name = "https://NAME:PORT", value_parser = seed)]
+    pub seeds: Vec<Endpoint>,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}
+
+fn seed(text: &str) -> Result<Endpoint, &'static str> {
+    let seed = crate::shell::flags::endpoint(text)
+        .ok()
+        .filter(|seed: &Endpoint| seed.scheme() == Scheme::Tls);
+    seed.ok_or("write it as in https://controllers.example.org:7002")
+}

@@ -1,0 +1,109 @@
+//! `token …`: creates, lists and revokes join tokens.
+
+pub(crate) mod arguments;
+
+use self::arguments::{TokenCommand, TokenCreate};
+use super::render_fleet::tokens;
+use crate::shell::flags::Output;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::staleness;
+use crate::shell::output::text::json;
+use crate::shell::output::view::View;
+use crate::shell::reach::request;
+use pilothouse_domain::timing::millis;
+use pilothouse_proto::admin::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest};
+use pilothouse_rpc::join_token::{CONTROLLERS_IN_TOKEN_MAX, JoinToken};
+
+/// Most lasting seeds in a token, so that it has room for the present controllers.
+const SEEDS_IN_TOKEN_MAX: usize = CONTROLLERS_IN_TOKEN_MAX / 2;
+
+pub(crate) async fn dispatch(command: TokenCommand, console: Console) -> Result<ExitStatus, Failure> {
+    match command {
+        TokenCommand::Create(creation) => create(creation, console).await,
+        TokenCommand::List(reach) => {
+            let found = request(&reach, async |mut client| {
+                client.list_tokens(ListTokensRequest {}).await
+            })
+            .await?;
+            let view = View::of(&found);
+            staleness::warn(&view, console);
+            console.data(&match reach.output.output {
+                Output::Json => json(&serde_json::json!({ "tokens": found.tokens, "view": view })),
+                Output::Table => tokens(&found.tokens, console.style()),
+            })?;
+            Ok(ExitStatus::Done)
+        }
+        TokenCommand::Revoke { id, reach } => {
+            let revoke = RevokeTokenRequest { id: id.to_string() };
+            let revoked = request(&reach, async |mut client| client.revoke_token(revoke).await).await?;
+            if !revoked.existed {
+                return Err(Failure::new(format!("token {id} is unknown")).hint("`pilothouse token list` shows all"));
+            }
+            console.data(&match reach.output.output {
+                Output::Json => json(&serde_json::json!({ "revoked": id, "users": revoked.users })),
+                Output::Table if revoked.users.is_empty() => format!("token {id} was revoked; it was not used\n"),
+                Output::Table => format!(
+                    "token {id} was revoked; these keep their certificates unless you ban or remove them:\n{}\n",
+                    revoked.users.join("\n")
+                ),
+            })?;
+            Ok(ExitStatus::Done)
+        }
+    }
+}
+
+async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, Failure> {
+    let TokenCreate {
+        role,
+        id,
+        prefix,
+        uses,
+        ttl,
+        seeds,
+        reach,
+    } = creation;
+    if seeds.len() > SEEDS_IN_TOKEN_MAX {
+        return Err(Failure::usage(format!("a token has at most {SEEDS_IN_TOKEN_MAX} seeds")).hint("give one name"));
+    }
+    let [id, prefix] = [id, prefix].map(|name| name.map(String::from).unwrap_or_default());
+    let (shown, certificates) = match uses {
+        Some(uses) => (format!("{prefix}*"), format!("{uses} certificates")),
+        None => (id.clone(), "one certificate".to_owned()),
+    };
+    let asked = CreateTokenRequest {
+        role: role.to_string(),
+        id,
+        ttl_ms: millis(ttl),
+        prefix,
+        uses: uses.map_or(0, u32::from),
+        invite: None,
+    };
+    let mut made = request(&reach, async |mut client| client.create_token(asked).await).await?;
+    if !seeds.is_empty() {
+        let mut token: JoinToken = made
+            .token
+            .parse()
+            .map_err(|why| Failure::new(format!("the token {why}")))?;
+        token.controllers.splice(..0, seeds);
+        token.controllers.truncate(CONTROLLERS_IN_TOKEN_MAX);
+        made.token = token.to_string();
+    }
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({
+            "token": made.token,
+            "role": role.to_string(),
+            "token_id": made.token_id,
+            "id": shown,
+            "expires_ms": made.expires_ms,
+        })),
+        Output::Table => format!("{}\n", made.token),
+    })?;
+    console.note(&format!(
+        "this secret token is valid for {certificates} for {role} {shown} within {}, and is not shown again\n\
+         on the host of the {role}, run: pilothouse router run --token-file FILE",
+        crate::shell::output::text::lasting(ttl)
+    ));
+    Ok(ExitStatus::Done)
+}

@@ -1,0 +1,241 @@
+//! The directory of a certificate authority, and the directories of certificates that it issues.
+
+mod succession;
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use strum::VariantArray as _;
+
+use super::output::failure::Failure;
+use pilothouse_domain::principal::{Principal, RoleKind, TrustDomain};
+use pilothouse_tls::authority::{
+    Issuer, IssuerError, LeafSpec, PrivateKey, Request, ValidityPeriod, make_request, merge_bundles, plural,
+    read_certificates, read_key, write_certificates, write_pair,
+};
+use pilothouse_tls::config::file_names::{CERTIFICATE, KEY, ROUTER_ISSUER, ROUTER_ISSUER_KEY};
+
+/// Only the owner has access.
+const DIR_MODE: u32 = 0o700;
+const OPERATORS: &str = "operators";
+
+/// The directory of an authority, with one issuer per role.
+pub(crate) struct AuthorityDir<'a>(pub(crate) &'a Path);
+
+impl AuthorityDir<'_> {
+    /// Path of the certificate of a role's issuer.
+    pub(crate) fn certificate(&self, kind: RoleKind) -> PathBuf {
+        self.0.join(format!("issuer-{}.pem", plural(kind)))
+    }
+
+    pub(crate) fn key(&self, kind: RoleKind) -> PathBuf {
+        self.0.join(format!("issuer-{}-key.pem", plural(kind)))
+    }
+
+    /// Path of the trust anchors of a role.
+    pub(crate) fn bundle(&self, kind: RoleKind) -> PathBuf {
+        self.0.join(bundle_name(kind))
+    }
+
+    /// Creates the first issuers; fails if a file exists.
+    pub(crate) fn found(&self, domain: &TrustDomain, valid: ValidityPeriod) -> Result<Vec<Issuer>, Failure> {
+        let files = RoleKind::VARIANTS
+            .iter()
+            .copied()
+            .flat_map(|kind| [self.certificate(kind), self.key(kind), self.bundle(kind)]);
+        refuse_existing(
+            &files.collect::<Vec<_>>(),
+            "replace an issuer with `pilothouse pki renew --issuer`, or choose another directory with --dir",
+        )?;
+        make_authority(self.0)?;
+        let made = RoleKind::VARIANTS.iter().copied().map(|kind| {
+            let issuer = Issuer::create(domain, kind, valid).map_err(Failure::of)?;
+            self.put_issuer(&issuer)?;
+            write_certificates(&self.bundle(kind), &issuer.certificate_pem()).map_err(Failure::of)?;
+            Ok(issuer)
+        });
+        made.collect()
+    }
+
+    pub(crate) fn issuer(&self, kind: RoleKind) -> Result<Issuer, Failure> {
+        let path = self.certificate(kind);
+        let doing = format!("cannot use the issuer {}", path.display());
+        let certificate = read_certificates(&path).map_err(Failure::of);
+        let read =
+            certificate.and_then(|certificate| Ok((certificate, read_key(&self.key(kind)).map_err(Failure::of)?)));
+        let (certificate, key) = read.map_err(|why| {
+            why.doing(doing.clone())
+                .hint("this must be a directory of `pilothouse pki init`, or the `ca` of `cluster init`")
+        })?;
+        match Issuer::open(&certificate, &key) {
+            Ok(issuer) if issuer.kind() == kind => self.with_crosses(issuer).map_err(|why| why.doing(doing)),
+            Ok(other) => Err(Failure::new(format!("it is the issuer of {}", plural(other.kind())))
+                .doing(doing)
+                .hint("restore the files of this directory as `pilothouse pki init` created them")),
+            // Version 0.5 wrote the bundle first, then the key, then the certificate.
+            Err(why @ IssuerError::Mismatch) => Err(Failure::of(why).doing(doing).hint(format!(
+                "if its replacement was interrupted, the last certificate in {} matches this key: copy it to this file",
+                bundle_name(kind)
+            ))),
+            Err(why) => Err(Failure::of(why).doing(doing)),
+        }
+    }
+
+    fn put_issuer(&self, issuer: &Issuer) -> Result<(), Failure> {
+        let kind = issuer.kind();
+        write_pair(
+            &self.key(kind),
+            &issuer.key_pem(),
+            &self.certificate(kind),
+            &issuer.certificate_pem(),
+        )
+        .map_err(Failure::of)
+    }
+
+    pub(crate) fn anchors(&self, kind: RoleKind) -> Result<String, Failure> {
+        let path = self.bundle(kind);
+        // The file may have been edited: use only the certificates in it.
+        let text = read_certificates(&path).map_err(Failure::of)?;
+        let anchors =
+            merge_bundles(&[&text]).map_err(|why| Failure::of(why).doing(format!("cannot read {}", path.display())))?;
+        if anchors.is_empty() {
+            return Err(Failure::new(format!("{} contains no certificate", path.display()))
+                .hint(format!("copy issuer-{}.pem to it", plural(kind))));
+        }
+        Ok(anchors)
+    }
+
+    /// Copies the CA files that a role needs: controllers accept connections of all roles, the others only call
+    /// controllers.
+    pub(crate) fn copy_trust(&self, kind: RoleKind, out: &Path) -> Result<(), Failure> {
+        let trusted: &[RoleKind] = match kind {
+            RoleKind::Controller => RoleKind::VARIANTS,
+            RoleKind::Router | RoleKind::Admin => &[RoleKind::Controller],
+        };
+        for kind in trusted {
+            write_certificates(&out.join(bundle_name(*kind)), &self.trust(*kind)?).map_err(Failure::of)?;
+        }
+        Ok(())
+    }
+
+    /// The content of a role's CA file.
+    pub(crate) fn trust(&self, kind: RoleKind) -> Result<String, Failure> {
+        Ok(self.anchors(kind)? + &self.appendix(kind))
+    }
+
+    /// Creates the directory of an identity with its CA files, the issuer of routers if wanted, and its certificate.
+    /// The certificate is written last, so the directory is complete if it exists.
+    pub(crate) fn fill(
+        &self,
+        out: &Path,
+        kind: RoleKind,
+        router_issuer: bool,
+        signed: &IssuedCertificate,
+    ) -> Result<(), Failure> {
+        make_private(out)?;
+        self.copy_trust(kind, out)?;
+        if router_issuer {
+            self.copy_router_issuer(out)?;
+        }
+        signed.put(out)
+    }
+
+    /// Keeps the newest certificate of an operator, so that a replacement of their issuer can name them.
+    pub(crate) fn note_operator(&self, owner: &Principal, signed: &IssuedCertificate) {
+        let directory = self.0.join(OPERATORS);
+        // An authority on a read-only medium still issues certificates.
+        if owner.role.kind() == RoleKind::Admin && make_private(&directory).is_ok() {
+            let name = owner.role.to_string().replace([' ', '/'], "-");
+            _ = write_certificates(&directory.join(name + ".pem"), &signed.chain);
+        }
+    }
+
+    /// Those certificates, and the ones in `issued`, where version 0.5 kept some.
+    pub(crate) fn operators(&self) -> Vec<String> {
+        let paths = |name| {
+            fs::read_dir(self.0.join(name))
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|entry| entry.path())
+        };
+        let all = paths(OPERATORS).chain(paths("issued").map(|folder| folder.join(CERTIFICATE)));
+        all.filter_map(|path| read_certificates(&path).ok()).collect()
+    }
+
+    /// Copies the issuer of routers. The other issuers never leave this directory.
+    pub(crate) fn copy_router_issuer(&self, out: &Path) -> Result<(), Failure> {
+        let issuer = self.issuer(RoleKind::Router)?;
+        let (key, certificate) = (out.join(ROUTER_ISSUER_KEY), out.join(ROUTER_ISSUER));
+        write_pair(&key, &issuer.key_pem(), &certificate, &issuer.certificate_pem()).map_err(Failure::of)
+    }
+}
+
+/// An issued certificate, with its key if it was created here.
+pub(crate) struct IssuedCertificate {
+    /// The key; `None` if the certificate was issued for a request.
+    pub(crate) key: Option<PrivateKey>,
+    /// The certificate and that of its issuer, in PEM.
+    pub(crate) chain: String,
+}
+
+impl IssuedCertificate {
+    pub(crate) fn with_new_key(issuer: &Issuer, leaf: &LeafSpec) -> Result<Self, Failure> {
+        let made = make_request(&leaf.principal).map_err(Failure::of)?;
+        let request = Request::from_der(&made.request_der).map_err(Failure::of)?;
+        Ok(Self {
+            key: Some(made.key),
+            chain: issuer.sign(&request, leaf).map_err(Failure::of)?,
+        })
+    }
+
+    pub(crate) fn put(&self, out: &Path) -> Result<(), Failure> {
+        let certificate = out.join(CERTIFICATE);
+        match &self.key {
+            Some(key) => write_pair(&out.join(KEY), key, &certificate, &self.chain).map_err(Failure::of),
+            None => write_certificates(&certificate, &self.chain).map_err(Failure::of),
+        }
+    }
+}
+
+fn bundle_name(kind: RoleKind) -> String {
+    format!("ca-{}.pem", plural(kind))
+}
+
+pub(crate) fn refuse_existing(paths: &[PathBuf], hint: &str) -> Result<(), Failure> {
+    match paths.iter().find(|path| path.symlink_metadata().is_ok()) {
+        Some(path) => Err(Failure::new(format!("{} already exists", path.display())).hint(hint)),
+        None => Ok(()),
+    }
+}
+
+/// Creates a directory that only its owner can access.
+pub(crate) fn make_private(dir: &Path) -> Result<(), Failure> {
+    let made = pilothouse_ops::files::create_durably(dir);
+    made.map_err(|why| Failure::from(why).doing(format!("cannot create the directory {}", dir.display())))
+}
+
+/// Creates the directory of an authority, or uses an existing one if it is empty or private.
+pub(crate) fn make_authority(dir: &Path) -> Result<(), Failure> {
+    make_private(dir)?;
+    let inspected = || -> io::Result<bool> {
+        if dir.metadata()?.mode() & 0o077 == 0 {
+            return Ok(true);
+        }
+        let empty = fs::read_dir(dir)?.next().is_none();
+        if empty {
+            fs::set_permissions(dir, fs::Permissions::from_mode(DIR_MODE))?;
+        }
+        Ok(empty)
+    };
+    match inspected().map_err(|why| Failure::from(why).doing(format!("cannot use the directory {}", dir.display())))? {
+        true => Ok(()),
+        false => Err(Failure::new(format!(
+            "{} is not empty, and other users have access to it",
+            dir.display()
+        ))
+        .hint("choose a new directory, or run `chmod 700` on this one")),
+    }
+}

@@ -1,0 +1,232 @@
+//! Merges the layers of a daemon's configuration: defaults < TOML file < `PILOTHOUSE_…` variables < flags. It records
+//! the origin of each value for error messages.
+//!
+//! It is generic over the configuration types and gets their keys from serde, so there is no second schema. The
+//! daemons' `validate` checks the values. The merged values are JSON, because TOML has no null for unset keys.
+
+mod environment;
+mod error;
+mod keyed;
+mod lenient;
+mod nearest;
+mod origins;
+mod tidy;
+pub mod value;
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use toml_edit::ImDocument;
+use toml_edit::de::from_document;
+
+pub use environment::{parse_value, variables};
+pub use error::LoadError;
+pub use origins::{Origin, Origins};
+
+pub const FILE_BYTES_MAX: u64 = 1024 * 1024;
+/// Largest total length of the full keys in a file or value, as in `members[0].name`; 64 founding members need 6 KiB.
+/// Each key repeats those around it, so this also limits the nesting.
+const ALL_KEYS_BYTES_MAX: usize = 32 * 1024;
+/// Most parts in the key of a variable or flag. Known keys have up to three.
+const KEY_PARTS_MAX: usize = 16;
+
+/// A raw configuration, as it is written in a file. Serializing it yields all keys.
+pub trait RawConfig: Serialize + DeserializeOwned {
+    fn defaults() -> Self;
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct FlagValue {
+    /// The key that it sets, as in `log.level`.
+    pub key: String,
+    /// Name of the flag with its hyphens.
+    pub flag: String,
+    pub value: Value,
+}
+
+impl FlagValue {
+    pub fn new(key: &str, flag: &str, value: impl Into<Value>) -> Self {
+        Self {
+            key: key.into(),
+            flag: flag.into(),
+            value: value.into(),
+        }
+    }
+}
+
+/// The layers above the defaults, the lowest first.
+#[derive(Debug, Clone, Default)]
+pub struct Layers {
+    pub file: Option<PathBuf>,
+    /// `PILOTHOUSE_…` variables with their values.
+    pub environment: Vec<(String, String)>,
+    pub flags: Vec<FlagValue>,
+}
+
+/// The effective value of one configuration key, with its origin.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Setting {
+    /// Key with its tables, as in `log.level`.
+    pub key: String,
+    /// The value; null if it is not set and has no default.
+    pub value: Value,
+    pub origin: Origin,
+}
+
+#[derive(Debug, Clone)]
+pub struct MergedConfig<T> {
+    /// The merged values, not yet validated.
+    pub written: T,
+    /// All keys in alphabetical order.
+    pub settings: Vec<Setting>,
+    pub origins: Origins,
+}
+
+/// Reads and merges all layers.
+pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError> {
+    let mut merged = json!(T::defaults());
+    let known = flatten("", &merged);
+    let mut origins = Origins::default();
+    if let Some(path) = &layers.file {
+        let document = read(path)?;
+        origins
+            .add_file(path, &document)
+            .ok_or_else(|| LoadError::TooManyKeys { path: path.clone() })?;
+        // serde_json reserves some keys for itself.
+        let mut values = from_document(document).map_err(|why| LoadError::NotToml {
+            path: path.clone(),
+            why: why.to_string(),
+        })?;
+        tidy::paths(&mut values, path);
+        overlay(&mut merged, values);
+    }
+    let mut overrides = overrides(layers);
+    loop {
+        let (mut merged, mut origins) = (merged.clone(), origins.clone());
+        for Override { key, origin, value, .. } in &overrides {
+            // `a.b` becomes `{a: {b: value}}`.
+            let values = key
+                .rsplitn(KEY_PARTS_MAX, '.')
+                .fold(value.clone(), |inner, part| json!({ part: inner }));
+            origins.add(&values, origin);
+            overlay(&mut merged, values);
+        }
+        tidy::urls(&mut merged);
+        let (key, value, why) = match keyed::deserialize(&merged) {
+            Ok(written) => return Ok(with_settings(written, &merged, origins)),
+            Err(misfit) => misfit,
+        };
+        let misfit = overrides.iter_mut().rfind(|set| origins::contains(&set.key, &key));
+        match misfit.and_then(|set| Some((set.other_readings.pop()?, set))) {
+            Some((next, set)) => set.value = next,
+            None => return Err(error::explain(&key, value, &why.to_string(), &origins, &known)),
+        }
+    }
+}
+
+/// A variable or a flag.
+struct Override {
+    key: String,
+    origin: Origin,
+    value: Value,
+    /// What its text means if the value does not fit the key; the last comes first.
+    other_readings: Vec<Value>,
+}
+
+fn overrides(layers: &Layers) -> Vec<Override> {
+    let variables = layers.environment.iter().filter_map(|(variable, text)| {
+        Some(Override {
+            key: environment::key(variable)?,
+            origin: Origin::Environment(variable.clone()),
+            value: parse_value(text),
+            other_readings: vec![lenient::parse(text)],
+        })
+    });
+    let readings = |text| vec![lenient::parse(text), parse_value(text)];
+    let flags = layers.flags.iter().map(|flag| Override {
+        key: flag.key.clone(),
+        origin: Origin::Flag(flag.flag.clone()),
+        value: flag.value.clone(),
+        other_readings: flag.value.as_str().map(readings).unwrap_or_default(),
+    });
+    variables.chain(flags).collect()
+}
+
+fn with_settings<T>(written: T, merged: &Value, origins: Origins) -> MergedConfig<T> {
+    let settings = flatten("", merged).into_iter();
+    let settings = settings
+        .map(|(key, value)| Setting {
+            origin: origins.exact(&key),
+            key,
+            value,
+        })
+        .collect();
+    MergedConfig {
+        written,
+        settings,
+        origins,
+    }
+}
+
+fn read(path: &Path) -> Result<ImDocument<String>, LoadError> {
+    let unreadable = |source| LoadError::Unreadable {
+        path: path.into(),
+        source,
+    };
+    // Pipes and devices do not state their size.
+    let mut file = File::open(path).map_err(unreadable)?.take(FILE_BYTES_MAX + 1);
+    let mut bytes = Vec::new();
+    let read = file.read_to_end(&mut bytes);
+    if file.limit() == 0 {
+        return Err(LoadError::TooLarge { path: path.into() });
+    }
+    read.map_err(unreadable)?;
+    let other_encoding = || unreadable(std::io::Error::new(std::io::ErrorKind::InvalidData, "save it as UTF-8"));
+    ImDocument::parse(super::input::decoded(&bytes).ok_or_else(other_encoding)?).map_err(|why| LoadError::NotToml {
+        path: path.into(),
+        why: why.to_string(),
+    })
+}
+
+/// Merges tables. Any other value replaces that of the lower layer.
+fn overlay(lower: &mut Value, upper: Value) {
+    match (lower, upper) {
+        (Value::Object(lower), Value::Object(upper)) => {
+            for (key, value) in upper {
+                overlay(lower.entry(key).or_insert(Value::Null), value);
+            }
+        }
+        (lower, upper) => *lower = upper,
+    }
+}
+
+/// Lists the keys in `table` with their values. The elements of lists have no keys of their own.
+fn flatten(table: &str, value: &Value) -> Vec<(String, Value)> {
+    match value {
+        Value::Object(fields) => fields
+            .iter()
+            .flat_map(|(name, value)| flatten(&dotted(table, name), value))
+            .collect(),
+        _ => vec![(table.to_owned(), value.clone())],
+    }
+}
+
+fn dotted(table: &str, name: &str) -> String {
+    if table.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{table}.{name}")
+    }
+}
+
+/// Formats a TOML string. TOML supports all escapes of JSON.
+pub(crate) fn quoted(text: impl AsRef<str>) -> String {
+    Value::from(text.as_ref()).to_string()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,13 @@
+//! What all commands share.
+
+pub(crate) mod authority_dir;
+pub mod config_layers;
+pub(crate) mod configured;
+pub(crate) mod flags;
+pub(crate) mod homes;
+pub(crate) mod input;
+pub(crate) mod lifetimes;
+pub(crate) mod new_config;
+pub(crate) mod output;
+pub(crate) mod process;
+pub(crate) mod reach;

@@ -1,0 +1,117 @@
+//! Results of checks: one line each, as text, JSON or JUnit. The JSON field names are stable.
+
+use serde::Serialize;
+
+use super::console::{Style, Tone, paint};
+use super::table::fold;
+use pilothouse_conformance::xml_escaped;
+use pilothouse_domain::text::is_unprintable;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Grade {
+    #[default]
+    Ok,
+    Warn,
+    Fail,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub struct Line {
+    pub check: String,
+    pub result: Grade,
+    pub finding: String,
+    /// Empty if nothing has to be done, or if the finding ends with its remedy.
+    pub hint: String,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub struct Findings {
+    /// The worst of all results.
+    pub result: Grade,
+    pub checks: Vec<Line>,
+}
+
+impl Findings {
+    pub fn push(&mut self, result: Grade, check: &str, finding: &str, hint: &str) {
+        // Texts of other processes may contain line breaks and escape sequences.
+        let [check, finding, hint] = [check, finding, hint].map(|text| text.replace(is_unprintable, " "));
+        self.result = self.result.max(result);
+        self.checks.push(Line {
+            check,
+            result,
+            finding,
+            hint: if result == Grade::Ok { String::new() } else { hint },
+        });
+    }
+
+    /// Adds a finding whose text, if it is a failure, ends with the remedy.
+    pub fn add(&mut self, check: &str, finding: Result<impl AsRef<str>, impl AsRef<str>>) {
+        match finding {
+            Ok(text) => self.push(Grade::Ok, check, text.as_ref(), ""),
+            Err(text) => self.push(Grade::Fail, check, text.as_ref(), ""),
+        }
+    }
+
+    /// Adds a line for each problem, or one that says `good` if there is none.
+    pub fn expect_none(&mut self, check: &str, good: &str, problems: Vec<String>, grade: Grade, hint: &str) {
+        if problems.is_empty() {
+            self.push(Grade::Ok, check, good, "");
+        }
+        problems
+            .iter()
+            .for_each(|problem| self.push(grade, check, problem, hint));
+    }
+
+    pub fn failures(&self) -> impl Iterator<Item = &Line> {
+        self.checks.iter().filter(|line| line.result == Grade::Fail)
+    }
+
+    #[must_use]
+    pub fn text(&self, style: Style) -> String {
+        let width = self.checks.iter().map(|line| line.check.len()).max().unwrap_or(0);
+        let line = |Line {
+                        check,
+                        result,
+                        finding,
+                        hint,
+                    }: &Line| {
+            let (tone, result) = match result {
+                Grade::Ok => (Tone::Plain, "ok"),
+                Grade::Warn => (Tone::Doubtful, "warn"),
+                Grade::Fail => (Tone::Bad, "fail"),
+            };
+            let hint = if hint.is_empty() {
+                String::new()
+            } else {
+                fold(style, &format!("      {:width$}  ", ""), &format!("hint: {hint}")) + "\n"
+            };
+            paint(
+                style.colour,
+                tone,
+                &fold(style, &format!("{result:4}  {check:width$}  "), finding),
+            ) + "\n"
+                + &hint
+        };
+        self.checks.iter().map(line).collect()
+    }
+
+    /// JUnit has no warnings, so they are passed cases with an error output.
+    #[must_use]
+    pub fn junit(&self) -> String {
+        let case = |line: &Line| {
+            let [check, finding, hint] = [&line.check, &line.finding, &line.hint].map(|text| xml_escaped(text));
+            let within = match line.result {
+                Grade::Ok => format!("<system-out>{finding}</system-out>"),
+                Grade::Warn => format!("<system-err>{finding}; {hint}</system-err>"),
+                Grade::Fail => format!("<failure message=\"{finding}\">{hint}</failure>"),
+            };
+            format!("  <testcase classname=\"check\" name=\"{check}\">{within}</testcase>\n")
+        };
+        let (tests, failures) = (self.checks.len(), self.failures().count());
+        let cases: String = self.checks.iter().map(case).collect();
+        format!(
+            "<testsuite name=\"pilothouse check\" tests=\"{tests}\" failures=\"{failures}\">\n{cases}</testsuite>\n"
+        )
+    }
+}

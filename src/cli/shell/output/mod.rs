@@ -1,0 +1,13 @@
+//! What commands print, and how they end.
+
+pub mod checks;
+pub(crate) mod confirm;
+pub mod console;
+pub mod exit;
+pub mod failure;
+pub mod progress;
+pub(crate) mod report;
+pub(crate) mod staleness;
+pub mod table;
+pub(crate) mod text;
+pub mod view;

@@ -1,0 +1,26 @@
+//! Prints the results of checks.
+
+use super::checks::Findings;
+use super::console::Console;
+use super::exit::ExitStatus;
+use super::failure::Failure;
+use super::text::json;
+use crate::shell::flags::{Output, OutputFlag};
+
+/// Fails if a check failed. Warnings do not count.
+pub(crate) fn report(findings: &Findings, format: Option<OutputFlag>, console: Console) -> Result<ExitStatus, Failure> {
+    console.data(&match format {
+        Some(OutputFlag { junit: true, .. }) => findings.junit(),
+        Some(OutputFlag {
+            output: Output::Json, ..
+        }) => json(findings),
+        _ => findings.text(console.style()),
+    })?;
+    match findings.failures().count() {
+        0 => Ok(ExitStatus::Done),
+        failed => Err(
+            Failure::new(format!("{failed} of {} checks found a problem", findings.checks.len()))
+                .hint("each finding names its remedy; nothing was changed"),
+        ),
+    }
+}

@@ -1,0 +1,47 @@
+//! Warnings and errors for responses that may be outdated.
+
+use super::console::{Console, Tone};
+use super::failure::Failure;
+use super::text::listed;
+use super::view::View;
+
+/// Hint that leads to a current response.
+const ELSEWHERE: &str = "name the cluster's other controllers with --endpoint, or in the file of --config";
+
+/// Prints a note if the data in a response may be outdated.
+pub(crate) fn warn(view: &View, console: Console) {
+    if let Some(warning) = view.warning() {
+        console.note(&format!(
+            "{} {warning}; {ELSEWHERE}",
+            console.err_paint(Tone::Doubtful, "note:")
+        ));
+    }
+}
+
+/// Rejects a response of a controller that is not a member of a cluster.
+pub(crate) fn check(view: &View) -> Result<(), Failure> {
+    if !view.is_outside() {
+        return Ok(());
+    }
+    Err(
+        Failure::new("no member of a cluster responded").hint(match view.respondent {
+            "blank" => {
+                "start all founders (the logs say which is missing), or, if it has join = true, run `pilothouse cluster add`"
+            }
+            _ => ELSEWHERE,
+        }),
+    )
+}
+
+pub(crate) fn warn_of_gaps(unreachable: &[u64], console: Console) {
+    if !unreachable.is_empty() {
+        let label = console.err_paint(Tone::Doubtful, "note:");
+        let (controllers, them) = match unreachable {
+            [one] => (format!("controller {one}"), "it"),
+            several => (format!("controllers {}", listed(several)), "them"),
+        };
+        console.note(&format!(
+            "{label} the sessions of {controllers} are unknown: routers connected to {them} may appear as disconnected"
+        ));
+    }
+}

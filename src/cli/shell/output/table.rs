@@ -1,0 +1,133 @@
+//! Tables without borders that are readable without colour, also on a narrow terminal.
+
+use comfy_table::presets::NOTHING;
+
+use super::console::{Style, Tone, paint};
+use pilothouse_domain::text::is_unprintable;
+
+/// A narrower column of text is harder to read than lines that are too long.
+const FOLDED_CHARS_MIN: usize = 10;
+
+/// A table with a header. Each row has one tone.
+#[derive(Debug, Clone, Default)]
+pub struct Table {
+    header: Vec<&'static str>,
+    rows: Vec<(Tone, Vec<String>)>,
+}
+
+impl Table {
+    #[must_use]
+    pub fn new(header: &[&'static str]) -> Self {
+        Self {
+            header: header.to_vec(),
+            rows: Vec::new(),
+        }
+    }
+
+    pub fn row(&mut self, tone: Tone, cells: Vec<String>) {
+        self.rows.push((tone, cells));
+    }
+
+    /// Adds a column to the rows so far.
+    pub fn column(&mut self, name: &'static str, cells: impl Iterator<Item = String>) {
+        self.header.push(name);
+        self.rows
+            .iter_mut()
+            .zip(cells)
+            .for_each(|((_, row), cell)| row.push(cell));
+    }
+
+    /// One line for each row, or a block of facts for each if the lines would be too long.
+    #[must_use]
+    pub fn render(&self, style: Style) -> String {
+        let mut table = comfy_table::Table::new();
+        table.load_preset(NOTHING).set_header(self.header.clone());
+        for (_, cells) in &self.rows {
+            table.add_row(printable(cells).collect::<Vec<_>>());
+        }
+        for column in table.column_iter_mut() {
+            column.set_padding((0, 2));
+        }
+        let lines: Vec<_> = table.lines().collect();
+        if !self.rows.is_empty() && lines.iter().any(|line| line.trim_end().chars().count() > style.columns) {
+            return self.blocks(style);
+        }
+        let tones = std::iter::once(Tone::Strong).chain(self.rows.iter().map(|(tone, _)| *tone));
+        let line = |(line, tone): (&String, _)| paint(style.colour, tone, &fold(style, "", line.trim_end())) + "\n";
+        lines.iter().zip(tones).map(line).collect()
+    }
+
+    fn blocks(&self, style: Style) -> String {
+        let block = |(tone, cells): &(Tone, Vec<String>)| {
+            let named = self.header.iter().copied().zip(printable(cells));
+            let filled: Vec<_> = named.filter(|(_, cell)| !cell.is_empty()).collect();
+            paint(style.colour, *tone, facts(style, &filled).trim_end()) + "\n"
+        };
+        self.rows.iter().map(block).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Formats names with their values in two aligned columns.
+#[must_use]
+pub fn facts(style: Style, facts: &[(&str, String)]) -> String {
+    let width = facts.iter().map(|(name, _)| name.len()).max().unwrap_or(0) + 2;
+    facts
+        .iter()
+        .map(|(name, value)| fold(style, &format!("{name:width$}"), value) + "\n")
+        .collect()
+}
+
+/// Appends `text` to `label`, and continues below its start if the line is full. It breaks only words that are longer
+/// than a line.
+#[must_use]
+pub fn fold(style: Style, label: &str, mut text: &str) -> String {
+    let indent = label.chars().count();
+    let room = style.columns.saturating_sub(indent).max(FOLDED_CHARS_MIN);
+    let mut folded = label.to_owned();
+    while let Some((full, next)) = text.char_indices().nth(room) {
+        let (line, rest) = text.split_at(text[..full + next.len_utf8()].rfind(' ').unwrap_or(full));
+        folded += &format!("{}\n{:indent$}", line.trim_end(), "");
+        text = rest.trim_start();
+    }
+    folded + text
+}
+
+/// Remote text may contain line breaks and escape sequences.
+fn printable(cells: &[String]) -> impl Iterator<Item = String> {
+    cells.iter().map(|cell| cell.replace(is_unprintable, " "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn aligns_columns_with_and_withstyle() {
+        let mut table = Table::new(&["ID", "STATE"]);
+        table.row(Tone::Plain, vec!["1".into(), "up".into()]);
+        table.row(Tone::Bad, vec!["22".into(), "down\nfor long".into()]);
+        assert_eq!(table.render(Style::PLAIN), "ID  STATE\n1   up\n22  down for long\n");
+        assert_eq!(
+            table.render(Style {
+                colour: true,
+                columns: 17
+            }),
+            "\x1b[1mID  STATE\x1b[0m\n1   up\n\x1b[31m22  down for long\x1b[0m\n"
+        );
+    }
+
+    #[test]
+    fn prints_blocks_if_a_row_is_too_wide() {
+        let mut table = Table::new(&["ID", "STATE"]);
+        table.row(Tone::Plain, vec!["1".into(), "down since\nlast week".into()]);
+        table.row(Tone::Plain, vec!["2".into(), "é".repeat(12)]);
+        let shown = table.render(Style {
+            columns: 17,
+            ..Style::PLAIN
+        });
+        assert_eq!(
+            shown,
+            "ID     1\nSTATE  down since\n       last week\n\nID     2\nSTATE  éééééééééé\n       éé\n"
+        );
+    }
+}

@@ -1,0 +1,363 @@
+//! Connects to a controller: to --endpoint or PILOTHOUSE_ENDPOINT, to the addresses in a file, or to the local socket.
+
+use std::future::Future;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::config_layers::{Layers, LoadError, RawConfig, load};
+use super::flags::{ADMIN_SOCKET, Reach};
+use super::homes;
+use super::output::console::Console;
+use super::output::exit::ExitStatus;
+use super::output::failure::Failure;
+use super::output::progress::Progress;
+use pilothouse_controller::config::ControllerFile;
+use pilothouse_domain::endpoint::{Endpoint, Scheme};
+use pilothouse_domain::principal::RoleKind;
+use pilothouse_ops::config::Problems;
+use pilothouse_proto::admin::InspectRequest;
+use pilothouse_rpc::client::{AdminClient, ClientError};
+use pilothouse_tls::{Expiry, Security, TlsConfig, TlsFile};
+
+/// Default timeout of a request.
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(15);
+/// Default timeout of a change without `--wait`.
+pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(60);
+/// Default timeout of a change with `--wait`. A learner may need long to catch up; controllers end the wait if there is
+/// no progress.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+/// A command right after the start of a cluster waits this long for its first election, and a second for its ports.
+const FORMS_WITHIN: Duration = Duration::from_secs(7);
+const LISTENS_WITHIN: Duration = Duration::from_secs(1);
+const FORMING_CHECKED_EVERY: Duration = Duration::from_millis(100);
+
+const RENEW_OWN: &str = "`pilothouse pki rotate` or `pki renew` renews it, on the host of the authority";
+/// A terminal shows that a command waits once it takes longer than this.
+const QUIET_FOR: Duration = Duration::from_secs(1);
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+/// Pause between two requests of `--watch` and `--wait`.
+pub(crate) const REPEAT_EVERY: Duration = Duration::from_secs(1);
+
+/// A client configuration for operators.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct OperatorFile {
+    /// Admin ports of controllers, as `https://HOST:PORT`.
+    endpoints: Vec<String>,
+    /// The certificate of an admin, or `insecure`.
+    tls: TlsFile,
+}
+
+impl RawConfig for OperatorFile {
+    fn defaults() -> Self {
+        Self::default()
+    }
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Destination {
+    endpoints: Vec<Endpoint>,
+    socket: Option<PathBuf>,
+    tls: Option<TlsConfig>,
+}
+
+/// Connects to the first controller that responds. The first call waits a moment for a cluster that is starting.
+pub(crate) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
+    static WARNED: Once = Once::new();
+    static HAS_WAITED: AtomicBool = AtomicBool::new(false);
+    let (endpoints, socket, security) = open(reach)?;
+    if let Some(warning) = own_expiry(&security) {
+        WARNED.call_once(|| Console::detect().note(&format!("warning: {warning}\nhint: {RENEW_OWN}")));
+    }
+    let dial = || AdminClient::connect(&endpoints, socket.clone(), security.clone());
+    if HAS_WAITED.swap(true, Relaxed) {
+        return Ok(dial().await?);
+    }
+    // Controllers that `cluster init` has prepared first unpack their files.
+    let is_prepared = reach.endpoints.is_empty() && with_usual_file(reach).config != reach.config;
+    let (began, patience) = (Instant::now(), FORMS_WITHIN.min(reach.deadline_or(ANSWER_MAX) / 2));
+    let listens_within = if is_prepared {
+        patience
+    } else {
+        patience.min(LISTENS_WITHIN)
+    };
+    loop {
+        let dialed = dial().await;
+        let waits = match &dialed {
+            Ok(client) => began.elapsed() < patience && is_forming(client.clone()).await,
+            Err(why) => began.elapsed() < listens_within && matches!(why, ClientError::Unreachable { .. }),
+        };
+        if !waits {
+            return Ok(dialed?);
+        }
+        tokio::time::sleep(FORMING_CHECKED_EVERY).await;
+    }
+}
+
+/// Whether the controllers wait for their first election.
+async fn is_forming(mut client: AdminClient) -> bool {
+    let asking = async {
+        let own = client.inspect(InspectRequest::default()).await.ok()?;
+        let is_new = own.list.is_empty() && own.applied_index == 0;
+        Some(is_new && client.status().await.ok()?.list_index == 0)
+    };
+    tokio::time::timeout(LISTENS_WITHIN, asking).await == Ok(Some(true))
+}
+
+/// A warning if the certificate that the command shows ends soon.
+fn own_expiry(security: &Security) -> Option<String> {
+    let store = security.store()?;
+    let (_, validity) = *store.current().validities().first()?;
+    let path = store.files().certificate.display();
+    match validity.expiry(store.clock_s()) {
+        Expiry::Far => None,
+        Expiry::Expired => Some(format!("your certificate {path} has expired")),
+        within => Some(format!("your certificate {path} expires {within}")),
+    }
+}
+
+/// The endpoints, the socket and the credentials that the operator has named.
+pub(crate) fn open(reach: &Reach) -> Result<(Vec<Endpoint>, Option<PathBuf>, Security), Failure> {
+    let Destination { endpoints, socket, tls } = find(&with_usual_file(reach), Path::new(ADMIN_SOCKET))?;
+    let security = match (tls, endpoints.is_empty()) {
+        (Some(tls), _) => tls.open().map_err(|why| Failure::new(why.to_string()))?,
+        // Only the socket is left, which needs no certificate.
+        (None, true) => Security::default(),
+        (None, false) => {
+            return Err(Failure::new("no certificate to show to the controllers").hint(
+                "give one with --tls-dir DIR (created by `pilothouse pki issue … admin NAME`) or --config FILE, or use \
+                 --insecure for a controller on this host",
+            ));
+        }
+    };
+    Ok((endpoints, socket, security))
+}
+
+/// Connects, and makes requests within the usual deadline.
+pub(crate) async fn request<T>(
+    reach: &Reach,
+    ask: impl AsyncFnOnce(AdminClient) -> Result<T, ClientError>,
+) -> Result<T, Failure> {
+    within(
+        reach.deadline_or(ANSWER_MAX),
+        Box::pin(async { Ok(ask(connect(reach).await?).await?) }),
+    )
+    .await
+}
+
+/// Runs a command once, or with `--watch` until stdout is closed. A failure is then shown, and does not end it.
+pub(crate) async fn repeat(
+    watch: bool,
+    console: Console,
+    show: impl AsyncFn() -> Result<ExitStatus, Failure>,
+) -> Result<ExitStatus, Failure> {
+    if !watch {
+        return show().await;
+    }
+    while console.more_data(if console.style().colour { CLEAR_SCREEN } else { "" })? {
+        if let Err(failure) = show().await {
+            console.note(failure.rendered(str::to_owned).trim_end());
+        }
+        tokio::time::sleep(REPEAT_EVERY).await;
+    }
+    Ok(ExitStatus::Done)
+}
+
+/// The admin endpoints that the operator has named, with flags or in a file.
+pub(crate) fn endpoints(reach: &Reach) -> Result<Vec<Endpoint>, Failure> {
+    Ok(find(&with_usual_file(reach), Path::new(ADMIN_SOCKET))?.endpoints)
+}
+
+/// Fails after the deadline.
+pub(crate) async fn within<T>(
+    deadline: Duration,
+    asking: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let mut asking = std::pin::pin!(tokio::time::timeout(deadline, asking));
+    let outcome = match tokio::time::timeout(QUIET_FOR, &mut asking).await {
+        Ok(outcome) => outcome,
+        Err(_) => {
+            let _progress = Progress::begin(Console::detect(), "waiting for the cluster …");
+            asking.await
+        }
+    };
+    outcome.unwrap_or_else(|_| {
+        Err(Failure::new(format!("no result within {} s", deadline.as_secs()))
+            .hint("extend the time with --timeout; check `pilothouse cluster status` before you repeat a change"))
+    })
+}
+
+/// Without --config, the settings of `cluster init` apply, or else those of the controller on this host.
+fn with_usual_file(reach: &Reach) -> Reach {
+    let of_controller = || homes::config(homes::CONTROLLER).filter(|_| !Path::new(ADMIN_SOCKET).exists());
+    let usual = || homes::client().or_else(of_controller).filter(|_| !reach.insecure);
+    Reach {
+        config: reach.config.clone().or_else(usual),
+        ..reach.clone()
+    }
+}
+
+fn find(reach: &Reach, socket: &Path) -> Result<Destination, Failure> {
+    let mut found = match &reach.config {
+        Some(path) => from_file(path)?,
+        None => Destination {
+            socket: socket.exists().then(|| socket.to_owned()),
+            ..Destination::default()
+        },
+    };
+    if !reach.endpoints.is_empty() {
+        found.endpoints.clone_from(&reach.endpoints);
+        found.socket = None;
+    }
+    if reach.insecure {
+        found.tls = Some(TlsConfig::Insecure { off_loopback: false });
+    } else if let Some(dir) = &reach.tls_dir {
+        found.tls = resolve(TlsFile {
+            dir: Some(dir.clone()),
+            ..TlsFile::default()
+        })?;
+    }
+    let tls = found.endpoints.iter().find(|endpoint| endpoint.scheme() == Scheme::Tls);
+    if let (Some(TlsConfig::Insecure { .. }), Some(endpoint)) = (&found.tls, tls) {
+        return Err(
+            Failure::usage(format!("{endpoint} uses TLS, which --insecure turns off"))
+                .hint("replace --insecure (PILOTHOUSE_INSECURE, tls.insecure) by --tls-dir, or use http://"),
+        );
+    }
+    if let (Some(path), true, None) = (&reach.config, found.endpoints.is_empty(), &found.socket) {
+        return Err(Failure::new(format!("{} names no endpoint", path.display()))
+            .hint("add endpoints = [\"https://HOST:PORT\"] with the admin ports of the controllers"));
+    }
+    Ok(found)
+}
+
+fn resolve(file: TlsFile) -> Result<Option<TlsConfig>, Failure> {
+    if file == TlsFile::default() {
+        return Ok(None);
+    }
+    let mut problems = Problems::default();
+    match file.resolve(RoleKind::Admin, &mut problems) {
+        Some(tls) => Ok(Some(tls)),
+        None => Err(Failure::new(problems.into_invalid().to_string())),
+    }
+}
+
+/// Reads a client configuration, or else the configuration of a controller.
+fn from_file(path: &Path) -> Result<Destination, Failure> {
+    let layers = Layers {
+        file: Some(path.to_owned()),
+        ..Layers::default()
+    };
+    match load::<OperatorFile>(&layers) {
+        Ok(file) => {
+            let parsed = file.written.endpoints.iter().map(|text| {
+                text.parse()
+                    .map_err(|why| Failure::new(format!("{}: endpoints: {text:?} {why}", path.display())))
+            });
+            let endpoints: Vec<_> = parsed.collect::<Result<_, _>>()?;
+            Ok(Destination {
+                endpoints,
+                socket: None,
+                tls: resolve(file.written.tls)?,
+            })
+        }
+        Err(LoadError::UnknownKey { .. }) => from_controller(&load::<ControllerFile>(&layers)?.written, path),
+        Err(other) => Err(other.into()),
+    }
+}
+
+fn from_controller(file: &ControllerFile, path: &Path) -> Result<Destination, Failure> {
+    let listen = file.listen.admin.as_deref().unwrap_or_default();
+    let address: SocketAddr = listen.parse().map_err(|_| {
+        Failure::new(format!(
+            "{}: listen.admin: {listen:?} is not ADDRESS:PORT",
+            path.display()
+        ))
+    })?;
+    let ip = match address.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        ip => ip,
+    };
+    let mut problems = Problems::default();
+    let tls = file.tls.clone().resolve(&mut problems);
+    if tls.is_none() {
+        return Err(Failure::new(problems.into_invalid().to_string()));
+    }
+    let scheme = tls.as_ref().map_or(Scheme::Tls, TlsConfig::scheme).as_str();
+    let endpoint = format!("{scheme}://{}", SocketAddr::new(ip, address.port()));
+    let endpoint = endpoint
+        .parse()
+        .map_err(|why| Failure::new(format!("{}: listen.admin: {why}", path.display())))?;
+    let socket = file.admin_socket.clone().filter(|socket| socket.exists());
+    Ok(Destination {
+        endpoints: vec![endpoint],
+        socket,
+        tls,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shell::flags::{Output, OutputFlag};
+
+    fn reach(endpoints: &[&str], config: Option<PathBuf>) -> Reach {
+        let endpoints = endpoints.iter().map(|text| text.parse().unwrap()).collect();
+        Reach {
+            endpoints,
+            config,
+            tls_dir: None,
+            insecure: false,
+            timeout: None,
+            output: OutputFlag {
+                output: Output::Table,
+                wide: false,
+                junit: false,
+            },
+        }
+    }
+
+    fn shown(found: Result<Destination, Failure>) -> String {
+        match found {
+            Ok(found) => {
+                let endpoints: Vec<_> = found.endpoints.iter().map(Endpoint::to_string).collect();
+                format!("{} {:?}", endpoints.join(" "), found.socket)
+            }
+            Err(failure) => failure.rendered(str::to_owned),
+        }
+    }
+
+    #[test]
+    fn flags_override_the_file_and_the_file_overrides_the_socket() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = |name: &str, text: &str| {
+            let path = folder.path().join(name);
+            std::fs::write(&path, text).unwrap();
+            path
+        };
+        let socket = file("admin.sock", "");
+        let operator = file("operator.toml", "endpoints = [\"http://a:1\", \"http://b:2\"]\n");
+        let controller = file(
+            "controller.toml",
+            "name = \"c\"\n[listen]\nadmin = \"0.0.0.0:7003\"\n[tls]\ninsecure = true\n",
+        );
+        let find =
+            |endpoints: &[&str], config: Option<&PathBuf>| shown(find(&reach(endpoints, config.cloned()), &socket));
+
+        assert_eq!(find(&["http://x:9"], Some(&operator)), "http://x:9 None");
+        assert_eq!(find(&[], Some(&operator)), "http://a:1 http://b:2 None");
+        assert_eq!(find(&[], Some(&controller)), "http://127.0.0.1:7003 None");
+        assert_eq!(find(&[], None), format!(" Some({socket:?})"));
+
+        assert!(find(&[], Some(&file("empty.toml", ""))).contains("names no endpoint"));
+        assert!(find(&[], Some(&file("typo.toml", "endpoint = [\"http://a:1\"]"))).contains("unknown key"));
+        assert!(find(&[], Some(&file("bad.toml", "endpoints = [\"a:1\"]"))).contains("\"a:1\""));
+    }
+}

@@ -1,0 +1,180 @@
+//! `snapshot …`: downloads and checks snapshots of the cluster.
+
+pub(crate) mod arguments;
+pub mod render;
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use self::arguments::{SnapshotCommand, SnapshotSave};
+use self::render::{KEPT_BESIDE, as_json, summary, table};
+use crate::shell::flags::Output;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::progress::Progress;
+use crate::shell::output::text::json;
+use crate::shell::reach::{connect, within};
+use pilothouse_domain::retry::{Backoff, delay};
+use pilothouse_proto::admin::SaveSnapshotRequest;
+use pilothouse_raft::recovery::{UnfinishedSnapshot, state_in};
+use pilothouse_rpc::client::{AdminClient, ClientError};
+
+/// Default timeout of a save.
+const SAVE_MAX: Duration = Duration::from_secs(600);
+/// Give up after this many lost connections in a row without progress. Controllers keep the copy for a minute.
+const RESUMES_MAX: u32 = 12;
+const MIB: u64 = 1024 * 1024;
+
+pub(crate) async fn dispatch(command: SnapshotCommand, console: Console) -> Result<ExitStatus, Failure> {
+    match command {
+        SnapshotCommand::Save(asked) => save(*asked, console).await,
+        SnapshotCommand::Verify { files } => verify(&files, console),
+        SnapshotCommand::Inspect { file, output } => inspect(&file, output.output, console),
+    }
+}
+
+async fn save(asked: SnapshotSave, console: Console) -> Result<ExitStatus, Failure> {
+    let SnapshotSave { file, stale, reach } = asked;
+    let progress = Progress::begin(console, "requesting a snapshot");
+    let saving = async {
+        let mut client = connect(&reach).await?;
+        if file.as_os_str() == "-" {
+            download(&mut client, stale, &mut io::stdout().lock(), &progress).await?;
+            return Ok(None);
+        }
+        if file.metadata().is_ok_and(|found| !found.is_file()) {
+            // Opening a pipe blocks until it has a reader.
+            let opened = tokio::fs::File::options().write(true).open(&file).await;
+            let opened = opened.map_err(|why| Failure::new(format!("cannot write {}: {why}", file.display())))?;
+            download(&mut client, stale, &mut opened.into_std().await, &progress).await?;
+            return Ok(None);
+        }
+        let mut saving = UnfinishedSnapshot::begin(&file).map_err(Failure::of)?;
+        download(&mut client, stale, &mut saving, &progress).await?;
+        progress.so_far("checking the snapshot".to_owned());
+        let (saved, state) = saving.complete().map_err(Failure::of)?;
+        Ok(Some(table(&saved, &state, console.style())))
+    };
+    let saved = within(reach.deadline_or(SAVE_MAX), saving).await?;
+    drop(progress);
+    if let Some(saved) = saved {
+        console.data(&saved)?;
+        console.note(&format!("saved {}; {KEPT_BESIDE}", file.display()));
+    }
+    Ok(ExitStatus::Done)
+}
+
+/// Downloads a snapshot, and resumes after lost connections.
+async fn download(
+    client: &mut AdminClient,
+    stale: bool,
+    to: &mut impl Write,
+    progress: &Progress,
+) -> Result<(), Failure> {
+    let (mut request, mut total_bytes, mut failures) = (
+        SaveSnapshotRequest {
+            stale,
+            ..Default::default()
+        },
+        0,
+        0,
+    );
+    loop {
+        let before = request.offset;
+        let read = read_pieces(client, &mut request, &mut total_bytes, to, progress).await?;
+        let Err(broken) = read else { return Ok(to.flush()?) };
+        failures = if request.offset > before { 1 } else { failures + 1 };
+        // There is no copy to resume from: the controller runs an older build, or the first response was lost.
+        if request.copy.is_empty() || failures > RESUMES_MAX {
+            return Err(broken.into());
+        }
+        progress.step(&format!("{broken}; resuming after {} MiB", request.offset / MIB));
+        tokio::time::sleep(delay(Backoff::DIAL, failures, rand::random())).await;
+    }
+}
+
+/// Writes pieces until the last one. The inner error means that the connection broke and the download can resume.
+async fn read_pieces(
+    client: &mut AdminClient,
+    request: &mut SaveSnapshotRequest,
+    total_bytes: &mut u64,
+    to: &mut impl Write,
+    progress: &Progress,
+) -> Result<Result<(), ClientError>, Failure> {
+    let lost = |error: &ClientError| matches!(error, ClientError::Broken { .. } | ClientError::Unreachable { .. });
+    let mut pieces = match client.snapshot(request.clone()).await {
+        Ok(pieces) => pieces,
+        Err(error) if lost(&error) => return Ok(Err(error)),
+        Err(error) => return Err(error.into()),
+    };
+    loop {
+        match pieces.next().await {
+            Ok(Some(piece)) => {
+                to.write_all(&piece.content)?;
+                request.offset += piece.content.len() as u64;
+                request.copy = piece.copy;
+                *total_bytes = piece.total_bytes;
+                progress.so_far(format!(
+                    "{} of {} MiB",
+                    request.offset / MIB,
+                    piece.total_bytes.div_ceil(MIB)
+                ));
+            }
+            // A resumed stream has no piece if the last one arrived before the connection broke.
+            Ok(None) if request.offset > 0 && request.offset == *total_bytes => return Ok(Ok(())),
+            // A controller that stops ends its streams in order.
+            Ok(None) => {
+                let ended = Failure::new(format!(
+                    "the snapshot ended after {} of {total_bytes} bytes",
+                    request.offset
+                ));
+                return Err(ended.hint("save it again"));
+            }
+            Err(error) if lost(&error) => return Ok(Err(error)),
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// The file from which a snapshot is read: `-` is the standard input.
+pub(crate) fn source(path: &Path) -> &Path {
+    if path.as_os_str() == "-" {
+        Path::new("/dev/stdin")
+    } else {
+        path
+    }
+}
+
+fn verify(files: &[PathBuf], console: Console) -> Result<ExitStatus, Failure> {
+    let mut damaged = 0;
+    for path in files {
+        match state_in(source(path)) {
+            Ok((file, state)) => console.data(&format!("{}: {}\n", path.display(), summary(&file, &state)))?,
+            Err(why) => {
+                damaged += 1;
+                console.note(&Failure::of(why).rendered(str::to_owned));
+            }
+        }
+    }
+    if damaged == 0 {
+        return Ok(ExitStatus::Done);
+    }
+    Err(
+        Failure::new(format!("{damaged} of {} snapshots cannot be restored", files.len()))
+            .hint("save a new one now; if the cluster is lost, use an older one"),
+    )
+}
+
+fn inspect(path: &Path, output: Output, console: Console) -> Result<ExitStatus, Failure> {
+    let (file, state) = state_in(source(path)).map_err(Failure::of)?;
+    console.data(&match output {
+        Output::Json => json(&as_json(&file, &state)),
+        Output::Table => table(&file, &state, console.style()),
+    })?;
+    if output == Output::Table {
+        console.note(KEPT_BESIDE);
+    }
+    Ok(ExitStatus::Done)
+}

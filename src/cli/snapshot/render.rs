@@ -1,0 +1,144 @@
+//! Output of `snapshot …` and `controller recover --survey`.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::shell::output::console::{Style, Tone};
+use crate::shell::output::table::{Table, facts};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::text::counted;
+use pilothouse_storage::SnapshotFile;
+
+fn members(state: &ClusterState) -> Vec<&pilothouse_domain::membership::Member> {
+    state
+        .membership
+        .iter()
+        .flat_map(|applied| applied.membership.members())
+        .collect()
+}
+
+fn position(state: &ClusterState) -> String {
+    state.applied.map_or_else(
+        || "none".to_owned(),
+        |at| format!("term {}, index {}", at.term, at.index),
+    )
+}
+
+fn identity(state: &ClusterState) -> (String, u32) {
+    state.identity.map_or_else(
+        || ("none yet".to_owned(), 0),
+        |identity| (identity.cluster.to_string(), identity.epoch.get()),
+    )
+}
+
+/// How long ago the last entry of a state was written. A running cluster writes one every five minutes.
+pub(crate) fn age(state: &ClusterState) -> String {
+    let now_ms = pilothouse_domain::timing::millis(pilothouse_ops::events::since_1970());
+    crate::shell::output::text::ago(Some(now_ms.saturating_sub(state.time_ms)))
+}
+
+/// What a restore needs besides the snapshot.
+pub const KEPT_BESIDE: &str = "also keep what a snapshot does not contain: the directory of the authority (created \
+    by `pilothouse pki init`), the controllers' router-issuer.pem and router-issuer-key.pem, and the configurations";
+
+/// Summarizes a snapshot in one line.
+#[must_use]
+pub fn summary(file: &SnapshotFile, state: &ClusterState) -> String {
+    let (cluster, epoch) = identity(state);
+    let (members, routers) = (
+        counted(members(state).len(), "member"),
+        counted(state.routers.len(), "router"),
+    );
+    format!(
+        "complete; cluster {cluster}, epoch {epoch}, {}, {members}, {routers}, {} bytes",
+        position(state),
+        file.length_bytes()
+    )
+}
+
+#[must_use]
+pub fn table(file: &SnapshotFile, state: &ClusterState, style: Style) -> String {
+    let (cluster, epoch) = identity(state);
+    let names: Vec<_> = members(state)
+        .iter()
+        .map(|member| format!("{} {}", member.id, member.name))
+        .collect();
+    facts(
+        style,
+        &[
+            ("cluster", cluster),
+            ("epoch", epoch.to_string()),
+            ("up to", position(state)),
+            ("last change", age(state)),
+            (
+                "feature level",
+                state.level.map_or_else(|| "none".to_owned(), |level| level.to_string()),
+            ),
+            ("members", names.join(", ")),
+            ("routers", state.routers.len().to_string()),
+            ("banned", state.banned.len().to_string()),
+            ("tokens", state.tokens.len().to_string()),
+            ("size", format!("{} bytes", file.length_bytes())),
+            ("sha256", hex(&file.sha256())),
+        ],
+    )
+}
+
+#[must_use]
+pub fn as_json(file: &SnapshotFile, state: &ClusterState) -> Value {
+    let (cluster, epoch) = identity(state);
+    json!({
+        "cluster": cluster,
+        "epoch": epoch,
+        "term": state.applied.map_or(0, |at| at.term),
+        "index": state.applied.map_or(0, |at| at.index),
+        "feature_level": state.level.map_or(0, |level| level.get()),
+        "time_ms": state.time_ms,
+        "members": members(state).iter().map(|member| json!({
+            "id": member.id, "name": member.name, "peer": member.peer,
+        })).collect::<Vec<_>>(),
+        "routers": state.routers.len(),
+        "banned": state.banned.len(),
+        "tokens": state.tokens.len(),
+        "bytes": file.length_bytes(),
+        "sha256": hex(&file.sha256()),
+        "not_included": ["authority", "router_issuer", "configurations"],
+    })
+}
+
+/// Formats the states of several data directories, the most advanced first.
+#[must_use]
+pub fn survey(mut found: Vec<(&Path, Option<ControllerId>, ClusterState)>, style: Style) -> String {
+    found
+        .sort_by_key(|(_, _, state)| std::cmp::Reverse((state.identity.map(|identity| identity.epoch), state.applied)));
+    let mut rows = Table::new(&[
+        "ID",
+        "EPOCH",
+        "LAST ENTRY",
+        "MEMBERS",
+        "ROUTERS",
+        "CLUSTER",
+        "DIRECTORY",
+    ]);
+    for (path, id, state) in &found {
+        let (cluster, epoch) = identity(state);
+        let ids: Vec<_> = members(state).iter().map(|member| member.id.to_string()).collect();
+        let cells = vec![
+            id.map_or_else(|| "-".to_owned(), |id| id.to_string()),
+            epoch.to_string(),
+            position(state),
+            ids.join(","),
+            state.routers.len().to_string(),
+            cluster,
+            path.display().to_string(),
+        ];
+        rows.row(Tone::Plain, cells);
+    }
+    rows.render(style)
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,260 @@
+//! The cluster as this controller sees it. Membership and list come from the applied state, health from the responses
+//! to Raft's own messages: a process may respond on a member's port and still not take part.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::cluster::all_sessions::Sessions;
+use crate::cluster::leader::LIVE_WITHIN;
+use crate::cluster::serving::Serving;
+use crate::cluster::view::View;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership::Membership;
+use pilothouse_domain::state::{AppliedMembership, ClusterState, LogPosition};
+use pilothouse_ops::events::since_1970;
+use pilothouse_proto::admin;
+use pilothouse_proto::relay::SessionsResponse;
+use pilothouse_proto::router::{Conditions, ReportedEvent};
+use pilothouse_raft::{Node, Status};
+use pilothouse_rpc::convert::status::{self, MemberHealth, MemberState};
+use pilothouse_rpc::convert::{events, services};
+use pilothouse_rpc::view::Respondent;
+
+/// Longest wait of a new leader for the first responses of members that are up.
+const FIRST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+/// A member that is silent for this many heartbeats, and refuses connections, has just ended.
+const SILENT_HEARTBEATS: u32 = 3;
+
+/// The response of each other member; `None` for those that did not respond.
+type Answers = BTreeMap<ControllerId, Option<SessionsResponse>>;
+
+#[derive(Clone)]
+pub(crate) struct ClusterStatus {
+    pub(crate) serving: Serving,
+    pub(crate) sessions: Sessions,
+}
+
+impl ClusterStatus {
+    fn node(&self) -> &Node {
+        self.serving.node()
+    }
+
+    pub(crate) async fn response(&self) -> admin::StatusResponse {
+        let began = Instant::now();
+        let (answers, view) = tokio::join!(self.sessions.ask_members(true, ""), View::of(&self.serving));
+        let answers: Answers = answers.into_iter().collect();
+        let kept_out = self.kept_out();
+        let raft = self
+            .first_answers(|id| answers.get(&id).is_some_and(Option::is_some) && !kept_out.contains(&id))
+            .await;
+        let raft = self.last_answers(raft, &answers, began).await;
+        // Leadership may have moved during these waits. The former leader must not appear with the new term.
+        let moved = view.leader.is_some() && view.leader != raft.leader;
+        let view = if moved { View::of(&self.serving).await } else { view };
+        let me = self.node().me();
+        let (membership, routers, level) = self.node().read(|state| {
+            (
+                state.membership.clone(),
+                state.routers.len(),
+                state.level.map_or(0, |level| level.get()),
+            )
+        });
+        let membership = membership.map_or_else(Membership::default, |AppliedMembership { membership, .. }| membership);
+        let health = |id| (id, self.health_of(id, (&view, began), &raft, &answers, &kept_out));
+        let healths: BTreeMap<_, _> = membership.members().map(|member| health(member.id)).collect();
+        // Without a leader nothing is written, so no further failure can be tolerated.
+        let up = |id: &ControllerId| {
+            healths
+                .get(id)
+                .is_some_and(|health| health.state == MemberState::Up && !health.drained)
+        };
+        let counted: BTreeSet<_> = raft
+            .caught_up(LIVE_WITHIN)
+            .filter(|id| view.respondent == Respondent::Leader && up(id))
+            .collect();
+        let list = self
+            .sessions
+            .publisher()
+            .newest()
+            .map(|newest| newest.held().list.version());
+        let index = |position: Option<LogPosition>| position.map_or(0, |position| position.index);
+        admin::StatusResponse {
+            cluster_id: me
+                .cluster
+                .map(|(cluster, _)| cluster.to_bytes().to_vec())
+                .unwrap_or_default(),
+            epoch: me.cluster.map_or(0, |(_, epoch)| epoch.get()),
+            list_index: list.map_or(0, |version| version.index),
+            leader: view.leader.map_or(0, ControllerId::get),
+            term: raft.term,
+            answered_by: me.id.map_or(0, ControllerId::get),
+            failure_tolerance: u32::try_from(membership.failure_tolerance(&counted)).unwrap_or(u32::MAX),
+            feature_level: level,
+            routers: routers as u64,
+            members: members(&membership, healths),
+            retired_services: membership
+                .services()
+                .retired()
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            voter_sets: status::voter_sets(&membership),
+            committed_index: index(raft.committed),
+            routers_ahead: self.routers_ahead(&answers),
+            next_id: me
+                .cluster
+                .map_or(0, |_| self.node().read(|state| state.next_id()).get()),
+            view: Some(view.wire),
+        }
+    }
+
+    /// The members that this controller rejects, unless their original runs too.
+    fn kept_out(&self) -> BTreeSet<ControllerId> {
+        let rejected = self.node().rejected_members().into_iter();
+        rejected
+            .filter(|member| !member.beside_original)
+            .map(|member| member.controller)
+            .collect()
+    }
+
+    fn routers_ahead(&self, answers: &Answers) -> u64 {
+        let elsewhere: u64 = answers.values().flatten().map(|answer| answer.routers_ahead).sum();
+        elsewhere + self.sessions.publisher().ahead().0 as u64
+    }
+
+    /// The status of Raft. A new leader first waits, for a limited time, until each of the awaited members has
+    /// responded.
+    async fn first_answers(&self, awaited: impl Fn(ControllerId) -> bool) -> Arc<Status> {
+        let answered = |raft: &Status| {
+            let mut others = raft
+                .members
+                .iter()
+                .filter(|(id, _)| Some(**id) != raft.id && awaited(**id));
+            !raft.leads() || others.all(|(_, progress)| progress.contact.is_some() && progress.matched.is_some())
+        };
+        let _ = timeout(FIRST_ANSWERS_WITHIN, self.node().await_status(answered)).await;
+        self.node().status()
+    }
+
+    /// The status of Raft after silent members had a chance to respond to a heartbeat since `began`. An earlier
+    /// response says nothing about a process that has ended since.
+    async fn last_answers(&self, raft: Arc<Status>, answers: &Answers, began: Instant) -> Arc<Status> {
+        let silent = |id: &ControllerId| answers.get(id).is_some_and(Option::is_none);
+        let settled = |raft: &Status| {
+            let contacts = raft
+                .members
+                .iter()
+                .filter(|(id, _)| silent(id))
+                .filter_map(|(_, progress)| progress.contact);
+            !raft.leads() || contacts.into_iter().all(|at| at >= began || at.elapsed() > LIVE_WITHIN)
+        };
+        if settled(&raft) {
+            return raft;
+        }
+        let heartbeat = Duration::from_millis(self.node().settings().heartbeat_ms);
+        let until = began + (heartbeat * SILENT_HEARTBEATS).min(FIRST_ANSWERS_WITHIN);
+        let _ = timeout_at(until, self.node().await_status(settled)).await;
+        self.node().status()
+    }
+
+    /// What this controller knows about a member since `began`.
+    fn health_of(
+        &self,
+        id: ControllerId,
+        (view, began): (&View, Instant),
+        raft: &Status,
+        answers: &Answers,
+        kept_out: &BTreeSet<ControllerId>,
+    ) -> MemberHealth {
+        let own = self.node().me().id == Some(id);
+        let mut health = if own {
+            self.own_health(raft)
+        } else {
+            health(raft, id, answers, began)
+        };
+        health.drained = self.node().read(|state| state.drained.contains(&id));
+        health.transfer = self.node().links().transfers().to(id);
+        health.state = match (view.respondent, health.state) {
+            _ if kept_out.contains(&id) => MemberState::Down,
+            // Members reject a removed controller, whether they are up or not.
+            (Respondent::Removed, _) if !own => MemberState::Unknown,
+            // Without a confirmed leader, this controller may be the one that is cut off.
+            (Respondent::WithoutLeader, MemberState::Down) => MemberState::Unreachable,
+            (_, state) => state,
+        };
+        if health.software_version.is_empty() {
+            let announced =
+                |state: &ClusterState| state.announcements.get(&id).map(|build| build.software_version.clone());
+            health.software_version = self.node().read(announced).unwrap_or_default();
+        }
+        health
+    }
+
+    fn own_health(&self, raft: &Status) -> MemberHealth {
+        let applied = raft.applied.map_or(0, |applied| applied.index);
+        MemberHealth {
+            state: MemberState::Up,
+            software_version: env!("CARGO_PKG_VERSION").to_owned(),
+            applied_index: applied,
+            lag_entries: raft.last_log.unwrap_or(0).saturating_sub(applied),
+            last_contact: Some(Duration::ZERO),
+            sessions: self.sessions.publisher().session_count() as u64,
+            conditions: self.serving.conditions(),
+            ..MemberHealth::default()
+        }
+    }
+}
+
+fn members(membership: &Membership, healths: BTreeMap<ControllerId, MemberHealth>) -> Vec<admin::MemberStatus> {
+    let published = membership.services().published();
+    let member = |(id, health)| {
+        Some(admin::MemberStatus {
+            services: services::to_wire(&published.of(id)),
+            ..status::member(membership.member(id)?, membership.role(id), health)
+        })
+    };
+    healths.into_iter().filter_map(member).collect()
+}
+
+fn health(raft: &Status, id: ControllerId, answers: &Answers, began: Instant) -> MemberHealth {
+    let contact = raft.members.get(&id).and_then(|progress| progress.contact);
+    let answer = answers.get(&id).and_then(Option::as_ref);
+    let applied_index = answer.map_or(0, |answer| answer.applied_index);
+    let behind = raft.last_log.unwrap_or(0).saturating_sub(applied_index);
+    let live = contact.is_some_and(|at| at >= began || answer.is_some() && at.elapsed() <= LIVE_WITHIN);
+    let state = match (raft.leads(), answer) {
+        (true, _) if live => MemberState::Up,
+        (true, _) => MemberState::Down,
+        (false, Some(_)) => MemberState::Unknown,
+        (false, None) => MemberState::Unreachable,
+    };
+    MemberHealth {
+        state,
+        software_version: answer.map(|answer| answer.software_version.clone()).unwrap_or_default(),
+        applied_index,
+        // What a member acknowledged before it went down, or before it returned to older data, is not what it has now.
+        lag_entries: raft
+            .lag_entries(id)
+            .filter(|_| live || answer.is_none())
+            .unwrap_or(behind),
+        last_contact: contact.map(|at| at.elapsed()),
+        sessions: answer.map_or(0, |answer| answer.count),
+        conditions: answer.map(conditions).unwrap_or_default(),
+        ..MemberHealth::default()
+    }
+}
+
+/// The conditions that a member reports, cut to their limits.
+fn conditions(answer: &SessionsResponse) -> Vec<ReportedEvent> {
+    let reported = Conditions {
+        instance: 0,
+        events: answer.conditions.clone(),
+    };
+    events::conditions_from_wire(reported, "", since_1970())
+        .into_iter()
+        .filter_map(|record| events::to_admin(record, 0).told)
+        .collect()
+}

@@ -1,0 +1,46 @@
+//! Lets concurrent requests share one expensive response. It is no cache: no request gets a response that was begun
+//! before it arrived.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+/// Longest wait for the responses of others. Those that take longer wait for a member, and must not add up.
+const TURN_WITHIN: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Default)]
+pub(crate) struct Coalesced<T> {
+    arrived: AtomicU64,
+    /// The last response, after the number of requests that had arrived when it was begun.
+    last: Mutex<(u64, T)>,
+}
+
+impl<T: Clone> Coalesced<T> {
+    pub(crate) async fn get(&self, response: impl Future<Output = T>) -> T {
+        let earlier = self.arrived.fetch_add(1, Ordering::SeqCst);
+        let Ok(mut last) = timeout(TURN_WITHIN, self.last.lock()).await else {
+            return response.await;
+        };
+        if last.0 <= earlier {
+            *last = (self.arrived.load(Ordering::SeqCst), response.await);
+        }
+        last.1.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn shares_only_responses_that_begin_later_and_soon() {
+        let shared = Coalesced::default();
+        let get =
+            |value, takes| shared.get(async move { timeout(takes, std::future::pending()).await.unwrap_or(value) });
+        let (quick, slow) = (TURN_WITHIN / 10, TURN_WITHIN * 2);
+        assert_eq!(tokio::join!(get(1, quick), get(2, quick), get(3, quick)), (1, 2, 2));
+        assert_eq!(tokio::join!(get(4, slow), get(5, quick), get(6, quick)), (4, 5, 6));
+    }
+}

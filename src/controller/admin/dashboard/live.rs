@@ -1,0 +1,56 @@
+//! Server-sent events that keep a dashboard current. All browsers share one request to the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::sse::Event;
+use futures::Stream;
+use futures::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::WatchStream;
+
+use crate::transport::tasks::Tasks;
+
+/// A value that is fetched again and again while a browser follows it.
+#[derive(Clone)]
+pub(super) struct Feed {
+    name: &'static str,
+    newest: watch::Sender<Option<Arc<str>>>,
+}
+
+impl Feed {
+    /// `fetch` returns JSON. `pause` gives the time until the next call from the time that the last one took.
+    pub(super) fn start(
+        name: &'static str,
+        tasks: &Tasks,
+        pause: fn(Duration) -> Duration,
+        fetch: impl Fn() -> BoxFuture<'static, String> + Send + 'static,
+    ) -> Self {
+        let feed = Self {
+            name,
+            newest: watch::Sender::new(None),
+        };
+        let newest = feed.newest.clone();
+        tasks.follow("dashboard", async move {
+            loop {
+                let began = Instant::now();
+                let value = if newest.is_closed() {
+                    None
+                } else {
+                    Some(fetch().await.into())
+                };
+                newest.send_replace(value);
+                tokio::time::sleep(pause(began.elapsed())).await;
+            }
+        });
+        feed
+    }
+
+    /// A browser that reads slowly gets the newest value, not a queue.
+    pub(super) fn follow(&self) -> impl Stream<Item = Event> + use<> {
+        let name = self.name;
+        WatchStream::new(self.newest.subscribe()).filter_map(move |json| Some(Event::default().event(name).data(json?)))
+    }
+}

@@ -1,0 +1,324 @@
+//! The dashboard and its JSON API. They call the service for operators, so they can do nothing that it cannot.
+
+mod gate;
+mod live;
+mod problem;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Query, State};
+use axum::response::sse::{Event, Sse};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router, middleware};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use http::header::CONTENT_TYPE;
+use http::{Extensions, StatusCode};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tonic::Request;
+use tonic::metadata::MetadataMap;
+
+use self::gate::Gate;
+use self::live::Feed;
+use self::problem::Problem;
+use super::service::AdminService;
+use crate::config::ControllerConfig;
+use crate::transport::guard::caller;
+use pilothouse_domain::ids::ClusterId;
+use pilothouse_proto::admin::admin_server::Admin;
+use pilothouse_proto::admin::change_request::Change;
+use pilothouse_proto::admin::{
+    ChangePlan, ChangeRequest, DrainRequest, EventsRequest, EventsResponse, FindRoutersRequest, RouterFilter,
+    StatusRequest, TransferRequest, UpgradeRequest,
+};
+use pilothouse_rpc::convert::events::concerns;
+
+/// Most streams of server-sent events, so that they leave room on the port for probes.
+const STREAMS_MAX: usize = 12;
+/// Pause between two looks at the members. A new leader is shown within two seconds.
+const STATUS_EVERY: Duration = Duration::from_millis(300);
+/// Shortest pause between two counts of the routers. A large fleet is counted for at most a fifth of the time.
+const FLEET_EVERY: Duration = Duration::from_secs(1);
+
+/// Path, media type and content.
+const FILES: [(&str, &str, &str); 4] = [
+    ("/", "text/html; charset=utf-8", include_str!("index.html")),
+    (
+        "/dashboard.css",
+        "text/css; charset=utf-8",
+        include_str!("dashboard.css"),
+    ),
+    (
+        "/dashboard.js",
+        "text/javascript; charset=utf-8",
+        include_str!("dashboard.js"),
+    ),
+    ("/icon.svg", "image/svg+xml", include_str!("icon.svg")),
+];
+
+struct Dashboard {
+    admin: AdminService,
+    gate: Arc<Gate>,
+    feeds: [Feed; 2],
+    streams: Arc<Semaphore>,
+    stop: CancellationToken,
+}
+
+type Shared = State<Arc<Dashboard>>;
+type Answer = Result<Json<Value>, Problem>;
+
+pub(crate) fn routes(admin: AdminService, config: Arc<ControllerConfig>, stop: CancellationToken) -> Router {
+    let gate = Arc::new(Gate::new(admin.leader.node().clone(), config.dashboard_hosts.clone()));
+    let text = |answer: Answer| {
+        answer
+            .map_or_else(|problem| json!({ "problem": problem }), |json| json.0)
+            .to_string()
+    };
+    let (for_status, for_fleet) = (admin.clone(), admin.clone());
+    let feeds = [
+        Feed::start(
+            "cluster",
+            &admin.tasks,
+            |_| STATUS_EVERY,
+            move || cluster(for_status.clone()).map(text).boxed(),
+        ),
+        Feed::start(
+            "fleet",
+            &admin.tasks,
+            |took| FLEET_EVERY.max(took * 4),
+            move || fleet(for_fleet.clone()).map(text).boxed(),
+        ),
+    ];
+    let file = |routes: Router<_>, (path, kind, content)| routes.route(path, get(([(CONTENT_TYPE, kind)], content)));
+    FILES
+        .into_iter()
+        .fold(Router::new(), file)
+        .route("/api/v1/session", get(session))
+        .route("/api/v1/cluster", get(|this: Shared| cluster(this.admin.clone())))
+        .route("/api/v1/fleet", get(|this: Shared| fleet(this.admin.clone())))
+        .route("/api/v1/routers", get(routers))
+        .route("/api/v1/events", get(events))
+        .route("/api/v1/events/stream", get(follow_events))
+        .route("/api/v1/live", get(follow_all))
+        .route("/api/v1/actions", post(act))
+        .route_layer(middleware::from_fn_with_state(gate.clone(), gate::admit))
+        .with_state(Arc::new(Dashboard {
+            admin,
+            gate,
+            feeds,
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            stop,
+        }))
+}
+
+async fn session(this: Shared, extensions: Extensions) -> Json<Value> {
+    let (controller, token) = (&this.admin.sessions.config.name, this.gate.token_for(&extensions));
+    Json(json!({ "caller": caller(&extensions).to_string(), "controller": controller, "token": token }))
+}
+
+async fn cluster(admin: AdminService) -> Answer {
+    let status = admin.status(Request::new(StatusRequest {})).await?.into_inner();
+    let (id, lists) = (
+        ClusterId::from_slice(&status.cluster_id),
+        admin.sessions.publisher.history(),
+    );
+    Ok(Json(json!({ "id": id, "status": status, "lists": lists })))
+}
+
+async fn fleet(admin: AdminService) -> Answer {
+    let routers = admin.summarize_routers(Request::new(RouterFilter::default()));
+    let (routers, upgrade) = tokio::try_join!(routers, admin.upgrade(Request::new(UpgradeRequest::default())))?;
+    let upgrade = upgrade.into_inner();
+    let blockers: Vec<_> = upgrade.blockers.iter().map(|blocker| &blocker.message).collect();
+    let upgrade = json!({ "feature_level": upgrade.feature_level, "target": upgrade.target, "blockers": blockers });
+    Ok(Json(json!({ "routers": routers.get_ref(), "upgrade": upgrade })))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Search {
+    id: String,
+    state: String,
+    controller: u64,
+    after: String,
+    limit: u32,
+}
+
+async fn routers(
+    this: Shared,
+    Query(Search {
+        id,
+        state,
+        controller,
+        after,
+        limit,
+    }): Query<Search>,
+) -> Answer {
+    let filter = Some(RouterFilter {
+        id_contains: id,
+        state,
+        controller,
+        ..RouterFilter::default()
+    });
+    let page = this
+        .admin
+        .find_routers(Request::new(FindRoutersRequest { filter, after, limit }))
+        .await?;
+    Ok(Json(json!(page.get_ref())))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct EventFilter {
+    router: Option<String>,
+    since_ms: u64,
+}
+
+async fn events(this: Shared, Query(filter): Query<EventFilter>) -> Answer {
+    let (mut pages, mut all) = (this.events(filter, false).await?, EventsResponse::default());
+    while let Some(mut page) = pages.next().await {
+        all.events.append(&mut page.events);
+        all.dropped += page.dropped;
+        all.not_asked = page.not_asked;
+    }
+    all.events
+        .sort_by_key(|event| event.told.as_ref().map(|record| record.at_ms));
+    Ok(Json(json!(all)))
+}
+
+async fn follow_events(this: Shared, Query(filter): Query<EventFilter>) -> Result<Response, Problem> {
+    this.stream(this.events(filter, true).await?.map(as_event).boxed())
+}
+
+const EVENTS_RETRY: Duration = Duration::from_secs(1);
+
+async fn follow_all(this: Shared) -> Result<Response, Problem> {
+    // The rest of the page works without events, for example while this controller is no member yet.
+    let dashboard = this.0.clone();
+    let subscribed = async move {
+        loop {
+            match dashboard.events(EventFilter::default(), true).await {
+                Ok(events) => return events,
+                Err(_) => tokio::time::sleep(EVENTS_RETRY).await,
+            }
+        }
+    };
+    let events = stream::once(subscribed).flatten().map(as_event).boxed();
+    this.stream(stream::select_all(this.feeds.iter().map(|feed| feed.follow().boxed()).chain([events])).boxed())
+}
+
+fn as_event(page: EventsResponse) -> Event {
+    Event::default().event("events").data(json!(page).to_string())
+}
+
+impl Dashboard {
+    async fn events(&self, filter: EventFilter, follow: bool) -> Result<BoxStream<'static, EventsResponse>, Problem> {
+        let pages = self
+            .admin
+            .events(Request::new(EventsRequest { follow }))
+            .await?
+            .into_inner();
+        let filtered = pages.flat_map(stream::iter).map(move |mut page| {
+            page.events.retain(|event| {
+                event
+                    .told
+                    .as_ref()
+                    .is_some_and(|record| concerns(&event.source, record, filter.router.as_deref(), filter.since_ms))
+            });
+            page
+        });
+        Ok(filtered.boxed())
+    }
+
+    fn stream(&self, events: BoxStream<'static, Event>) -> Result<Response, Problem> {
+        let message = format!("{STREAMS_MAX} clients follow this controller, which is its limit");
+        let full = |_| {
+            Problem::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                "too_many_streams",
+                &message,
+                "use another one",
+            )
+        };
+        let place = self.streams.clone().try_acquire_owned().map_err(full)?;
+        let end = self.stop.clone().cancelled_owned().map(move |()| drop(place));
+        Ok(Sse::new(events.take_until(end).map(Ok::<_, Infallible>)).into_response())
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Action {
+    action: Verb,
+    controller: u64,
+    dry_run: bool,
+}
+
+#[derive(Deserialize, PartialEq)]
+#[serde(rename_all = "lowercase")]
+enum Verb {
+    Transfer,
+    Promote,
+    Demote,
+    Remove,
+    Drain,
+    Undrain,
+}
+
+/// Responds with the plan, or with `null` if the action has none.
+async fn act(
+    this: Shared,
+    extensions: Extensions,
+    Json(Action {
+        action,
+        controller,
+        dry_run,
+    }): Json<Action>,
+) -> Result<Json<Option<ChangePlan>>, Problem> {
+    // With the caller, whom the audit trail names.
+    let request = Request::from_parts(MetadataMap::new(), extensions, ());
+    let change = match action {
+        Verb::Promote => Change::Promote(controller),
+        Verb::Demote => Change::Demote(controller),
+        Verb::Remove => Change::Remove(controller),
+        Verb::Transfer => {
+            if !dry_run {
+                this.admin
+                    .transfer(request.map(|()| TransferRequest { to: controller }))
+                    .await?;
+            }
+            return Ok(Json(None));
+        }
+        Verb::Drain | Verb::Undrain => {
+            let drain = DrainRequest {
+                controller,
+                lift: action == Verb::Undrain,
+                dry_run,
+                ..DrainRequest::default()
+            };
+            return Ok(Json(Some(
+                this.admin.drain(request.map(|()| drain)).await?.into_inner(),
+            )));
+        }
+    };
+    let request = request.map(|()| ChangeRequest {
+        change: Some(change),
+        ..ChangeRequest::default()
+    });
+    if dry_run {
+        return Ok(Json(Some(this.admin.plan_change(request).await?.into_inner())));
+    }
+    this.admin
+        .change(request)
+        .await?
+        .into_inner()
+        .try_collect::<Vec<_>>()
+        .await?;
+    Ok(Json(None))
+}

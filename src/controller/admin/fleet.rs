@@ -1,0 +1,254 @@
+//! The routers of the cluster as operators see them: registrations and bans, joined with the sessions of all controllers.
+
+use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use pilothouse_domain::timing::millis;
+use tokio::sync::Semaphore;
+
+use crate::cluster::all_sessions::{ClusterSessions, RouterPresence, Sessions};
+use pilothouse_domain::acceptance::HeldVersion;
+use pilothouse_domain::certificates::grace::Policy;
+use pilothouse_domain::controller_list::{Digest, ListVersion};
+use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::negotiation::ProtocolVersion;
+use pilothouse_domain::state::{RouterRecord, RouterTable};
+use pilothouse_proto::admin::{
+    ListRoutersResponse, RouterCertificate, RouterFilter, RouterStatus, RouterSummary, View,
+};
+use pilothouse_rpc::convert::status;
+use pilothouse_rpc::fleet::{RouterState, matches, summarize};
+use pilothouse_rpc::list_codec::Publication;
+
+/// Later pages of a listing reuse the sessions that were collected for the first page, up to this age.
+const CACHED_FOR: Duration = Duration::from_secs(5);
+/// Most searches at a time. One holds a copy of all sessions, and may visit a million routers.
+const SEARCHES_MAX: usize = 4;
+
+/// The sessions that were last collected for a first page.
+type PageCache = Mutex<Option<(Instant, Arc<ClusterSessions>)>>;
+
+/// Selects the routers to return.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RouterPage {
+    /// The page starts after this router id.
+    pub(crate) after: Option<RouterId>,
+    pub(crate) limit: usize,
+    /// Returns only this router.
+    pub(crate) only: Option<RouterId>,
+    pub(crate) filter: RouterFilter,
+}
+
+/// Lists and counts routers. Clones share the cache and the limit.
+#[derive(Clone)]
+pub(crate) struct Fleet {
+    sessions: Sessions,
+    cache: Arc<PageCache>,
+    searches: Arc<Semaphore>,
+}
+
+impl Fleet {
+    pub(crate) fn new(sessions: Sessions) -> Self {
+        Self {
+            sessions,
+            cache: Arc::default(),
+            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+        }
+    }
+
+    pub(crate) async fn page(&self, page: RouterPage, view: View) -> ListRoutersResponse {
+        self.search(self.gather(&page.clone()), move |all| {
+            let mut routers: Vec<_> = match &page.only {
+                Some(only) => all.router(only.as_str(), &page.filter).into_iter().collect(),
+                None => all
+                    .matching(page.after.as_ref(), &page.filter)
+                    .take(page.limit + 1)
+                    .collect(),
+            };
+            let more = routers.len() > page.limit;
+            routers.truncate(page.limit);
+            ListRoutersResponse {
+                routers,
+                more,
+                unreachable: all.unreachable(),
+                view: Some(view),
+            }
+        })
+        .await
+    }
+
+    pub(crate) async fn summary(&self, filter: RouterFilter, view: View) -> RouterSummary {
+        self.search(async { self.sessions.gather("").await.into() }, move |all| {
+            RouterSummary {
+                list: all.committed.map(|version| version.to_string()).unwrap_or_default(),
+                unreachable: all.unreachable(),
+                view: Some(view),
+                ..summarize(all.matching(None, &filter))
+            }
+        })
+        .await
+    }
+
+    async fn gather(&self, page: &RouterPage) -> Arc<ClusterSessions> {
+        if page.after.is_some()
+            && let Some((at, gathered)) = self.cache.lock().as_ref()
+            && at.elapsed() < CACHED_FOR
+        {
+            return gathered.clone();
+        }
+        let gathered = Arc::new(
+            self.sessions
+                .gather(page.only.as_ref().map_or("", RouterId::as_str))
+                .await,
+        );
+        if page.only.is_none() {
+            *self.cache.lock() = Some((Instant::now(), gathered.clone()));
+        }
+        gathered
+    }
+
+    /// Searches a copy on another thread, so that neither the state machine nor a session waits for it.
+    async fn search<T: Send + 'static>(
+        &self,
+        gather: impl Future<Output = Arc<ClusterSessions>>,
+        search: impl FnOnce(AllRouters) -> T + Send + 'static,
+    ) -> T {
+        let turn = self.searches.clone().acquire_owned().await;
+        let gathered = gather.await;
+        let Sessions { serving, publisher, .. } = &self.sessions;
+        let (registered, banned) = serving
+            .node()
+            .read(|state| (state.routers.clone(), state.banned.clone()));
+        // A controller that was removed has taken the memory of its sessions with it.
+        let same_members_ms = publisher
+            .history()
+            .first()
+            .map_or(0, |newest| millis(newest.at.elapsed()));
+        let all = AllRouters {
+            remembers_ms: gathered
+                .remembers_ms
+                .values()
+                .map(|ms| ms.unwrap_or(0))
+                .fold(same_members_ms, u64::min),
+            registered,
+            banned,
+            gathered,
+            published: publisher.newest(),
+            committed: serving.committed(),
+            now_ms: serving.node().clock_ms(),
+            policy: self.sessions.certificates.policy(),
+        };
+        let found = tokio::task::spawn_blocking(move || (search(all), turn).0).await;
+        found.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    }
+}
+
+struct AllRouters {
+    /// Every session within this time is known.
+    remembers_ms: u64,
+    registered: RouterTable,
+    banned: BTreeSet<RouterId>,
+    gathered: Arc<ClusterSessions>,
+    published: Option<Arc<Publication>>,
+    committed: Option<ListVersion>,
+    now_ms: u64,
+    policy: Policy,
+}
+
+impl AllRouters {
+    fn unreachable(&self) -> Vec<u64> {
+        self.gathered.unreachable.iter().map(|id| id.get()).collect()
+    }
+
+    /// Merges the three sources in the order of the ids.
+    fn matching<'a>(
+        &'a self,
+        after: Option<&'a RouterId>,
+        filter: &'a RouterFilter,
+    ) -> impl Iterator<Item = RouterStatus> {
+        let range = (after.map_or(Unbounded, Excluded), Unbounded);
+        let mut registered = self
+            .registered
+            .after(after.map_or("", RouterId::as_str))
+            .map(|record| record.router)
+            .peekable();
+        let mut seen = self
+            .gathered
+            .routers
+            .range::<RouterId, _>(range)
+            .map(|(id, _)| id.as_str())
+            .peekable();
+        let mut banned = self.banned.range::<RouterId, _>(range).map(RouterId::as_str).peekable();
+        let ids = std::iter::from_fn(move || {
+            let next = *[registered.peek(), seen.peek(), banned.peek()]
+                .into_iter()
+                .flatten()
+                .min()?;
+            registered
+                .next_if_eq(&next)
+                .or(seen.next_if_eq(&next))
+                .or(banned.next_if_eq(&next))
+        });
+        ids.filter_map(|id| self.router(id, filter))
+    }
+
+    /// The router, if it is registered, banned or connected, and matches the filter.
+    fn router(&self, id: &str, filter: &RouterFilter) -> Option<RouterStatus> {
+        let (record, seen, banned) = (
+            self.registered.get(id),
+            self.gathered.routers.get(id),
+            self.banned.contains(id),
+        );
+        let live = seen.map_or(&[][..], |seen| &seen.live);
+        let router = RouterStatus {
+            certificate: record
+                .as_ref()
+                .and_then(|record| self.certificate(record, !live.is_empty())),
+            ..status::router(id, record.as_ref(), live, |held| self.is_current(held), banned)
+        };
+        // Operators delete routers by their silence, so time that a controller cannot account for does not count.
+        let registered_ms = record
+            .as_ref()
+            .map(|record| self.now_ms.saturating_sub(record.history.updated_ms));
+        let silent_ms = seen
+            .and_then(RouterPresence::silent_ms)
+            .into_iter()
+            .chain(registered_ms)
+            .fold(self.remembers_ms, u64::min);
+        let exists = record.is_some() || banned || !live.is_empty();
+        // A watch reports no list, so its router shows as disconnected. It must not be selected for that.
+        let is_mistaken =
+            filter.state == RouterState::Disconnected.as_str() && seen.is_some_and(RouterPresence::is_connected);
+        (exists && !is_mistaken && matches(filter, &router, silent_ms)).then_some(router)
+    }
+
+    fn certificate(&self, record: &RouterRecord<'_>, is_connected: bool) -> Option<RouterCertificate> {
+        let ((standing, returns_until_s), known) = self
+            .policy
+            .standing(record, is_connected)
+            .zip(record.notes.certificate)?;
+        Some(RouterCertificate {
+            state: <&str>::from(standing).to_owned(),
+            not_after_s: known.not_after_s,
+            returns_until_s,
+            issuer_s: known.issuer_s,
+            anchors: record.notes.upkeep.anchors(),
+        })
+    }
+
+    fn is_current(&self, held: &HeldVersion) -> bool {
+        let Some(newest) = &self.published else { return false };
+        let list = &newest.held().list;
+        // A router of protocol 1 reports the digest of the flat list, the only one that it knows.
+        let ours = [newest.held().digest, newest.encoding(ProtocolVersion::FLAT).digest];
+        let differs = |digest: Digest| ours.iter().all(|one| digest.same_content(one) == Some(false));
+        // The published list is outdated while a newer one waits for its signatures.
+        held.cluster == list.identity().cluster
+            && held.version == list.version()
+            && Some(held.version) >= self.committed
+            && !held.digest.is_some_and(differs)
+    }
+}

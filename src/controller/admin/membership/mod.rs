@@ -1,0 +1,474 @@
+//! Changes of membership, on the leader: reads the state of the cluster, plans the change, runs its steps, and reports
+//! progress. `domain::membership` decides what is allowed; Raft executes the steps.
+
+pub(crate) mod invited;
+mod newcomer;
+mod progress;
+pub(crate) mod services;
+mod turns;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+pub(crate) use self::progress::pass_on;
+pub(crate) use self::turns::{Turn, Turns};
+
+use self::progress::{ProgressReporter, Report, describe, failed};
+use crate::cluster::endorsing::Endorsing;
+use crate::cluster::leader::{LEADER_WITHIN, LIVE_WITHIN, Leader, Origin, forwarded};
+use crate::events::audit::{Action, Audit, outcome};
+
+use crate::cluster::all_sessions::Sessions;
+use crate::cluster::maintenance::{check_reach, left_behind, membership, tolerance};
+use crate::cluster::peers;
+use crate::transport::tasks::Tasks;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::{CAUGHT_UP_LAG_ENTRIES_MAX, Current, Plan, Refusal, Request, Step, plan};
+use pilothouse_domain::state::{ClusterState, LogPosition};
+use pilothouse_proto::admin;
+use pilothouse_raft::{ChangeError, Node};
+use pilothouse_rpc::convert::change::RequestedChange;
+use pilothouse_rpc::errors::AdminError;
+use pilothouse_rpc::list_codec;
+
+/// Longest wait for a learner that makes no progress, if the operator asked to wait until it has caught up.
+pub(crate) const CATCH_UP_WITHIN: Duration = Duration::from_secs(60);
+/// Longest wait for a restart at new addresses, if the operator asked to wait. No other change runs meanwhile.
+const MOVED_WITHIN: Duration = Duration::from_secs(300);
+/// Longest wait for the signatures of the current list before a member leaves.
+const ENDORSED_WITHIN: Duration = Duration::from_secs(10);
+/// Longest wait for the response of a changed voter, before the failure tolerance is reported without it.
+const COUNTS_WITHIN: Duration = Duration::from_secs(1);
+/// How often progress is checked while waiting.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// How often the operator is informed that the wait continues.
+const REPORT_EVERY: Duration = Duration::from_secs(2);
+
+/// Changes the membership. Clones share everything.
+#[derive(Clone)]
+pub(crate) struct MembershipChanges {
+    pub(crate) leader: Leader,
+    pub(crate) sessions: Sessions,
+    pub(crate) endorsing: Arc<Endorsing>,
+    pub(crate) audit: Audit,
+    pub(crate) turns: Turns,
+    pub(crate) tasks: Tasks,
+}
+
+impl MembershipChanges {
+    /// Starts one change, on the leader. It continues if the operator disconnects: half a change is worse than either
+    /// end.
+    pub(crate) async fn start(
+        &self,
+        asked: RequestedChange,
+        wire: admin::ChangeRequest,
+        origin: Origin,
+        report: Report,
+    ) -> Result<(), AdminError> {
+        let Ok(turn) = self.turns.take().await else {
+            return self
+                .audit
+                .run(origin, Action::of(&asked), async { Err(AdminError::ChangeInProgress) })
+                .await;
+        };
+        self.tasks
+            .spawn("membership change", self.clone().run(turn, asked, wire, origin, report));
+        Ok(())
+    }
+
+    /// The steps of a change, and what it does to the failure tolerance.
+    pub(crate) async fn plan(&self, asked: RequestedChange, may_strand: bool) -> Result<admin::ChangePlan, AdminError> {
+        let change = MembershipChange {
+            changes: self,
+            reporter: ProgressReporter(mpsc::channel(1).0),
+            wait: false,
+            may_strand,
+        };
+        let (request, plan) = change.prepare(asked).await?;
+        let (now, present) = (self.leader.node().read(membership), self.leader.present());
+        Ok(admin::ChangePlan {
+            steps: plan
+                .steps
+                .iter()
+                .map(|step| describe(step, change.absent(&plan)))
+                .collect(),
+            warning: match request {
+                Request::Remove(id) => left_behind(&self.sessions, id).await,
+                _ => String::new(),
+            },
+            failure_tolerance_before: tolerance(&now, &present),
+            failure_tolerance_after: tolerance(plan.memberships.last().unwrap_or(&now), &present),
+        })
+    }
+
+    /// Makes a change of one entry, without reports.
+    pub(crate) async fn make(&self, _: &Turn, request: Request) -> Result<(), AdminError> {
+        let change = MembershipChange {
+            changes: self,
+            reporter: ProgressReporter(mpsc::channel(1).0),
+            wait: false,
+            may_strand: false,
+        };
+        change.run_steps(change.plan(&request)?).await.map(drop)
+    }
+
+    async fn run(self, turn: Turn, asked: RequestedChange, wire: admin::ChangeRequest, origin: Origin, report: Report) {
+        let reporter = ProgressReporter(report);
+        let change = MembershipChange {
+            changes: &self,
+            reporter: reporter.clone(),
+            wait: wire.wait,
+            may_strand: wire.accept_stranded_routers,
+        };
+        let (mut turn, action) = (Some(turn), Action::of(&asked));
+        let end = match change.make(asked, &origin, &mut turn).await {
+            Ok(End::Done(member)) => Ok(change.done(member).await),
+            // Leadership has moved to a controller that does the rest.
+            Ok(End::HandedOver(leader)) => {
+                drop(turn);
+                return self.continue_on(leader, wire, &origin, reporter).await;
+            }
+            Err(error) => Err(error),
+        };
+        drop(turn);
+        self.audit.record(&origin, action, outcome(&end)).await;
+        reporter.end(end).await;
+    }
+
+    async fn continue_on(
+        &self,
+        leader: ControllerId,
+        wire: admin::ChangeRequest,
+        origin: &Origin,
+        reporter: ProgressReporter,
+    ) {
+        let stream = match self.leader.client_for(leader, origin) {
+            Ok(mut client) => client.change(wire).await.map_err(|error| forwarded(leader, error)),
+            Err(error) => Err(error),
+        };
+        match stream {
+            Ok(stream) => pass_on(leader, stream, reporter.0).await,
+            Err(error) => reporter.end(Err(error)).await,
+        }
+    }
+}
+
+/// Whether the signatures of the current list cannot be collected any more after this step. Routers need them to follow
+/// a cluster that shrinks to one voter.
+fn needs_saved_list(step: &Step) -> bool {
+    matches!(step, Step::RemoveLearner(_)) || matches!(step, Step::SetVoters(voters) if voters.len() == 1)
+}
+
+enum End {
+    Done(ControllerId),
+    HandedOver(ControllerId),
+}
+
+struct MembershipChange<'a> {
+    changes: &'a MembershipChanges,
+    reporter: ProgressReporter,
+    wait: bool,
+    may_strand: bool,
+}
+
+impl MembershipChange<'_> {
+    fn node(&self) -> &Node {
+        self.changes.leader.node()
+    }
+
+    /// Releases `turn` as soon as nothing is left to change.
+    async fn make(&self, asked: RequestedChange, origin: &Origin, turn: &mut Option<Turn>) -> Result<End, AdminError> {
+        let (term, deadline) = (self.node().status().term, Instant::now() + LEADER_WITHIN);
+        let request = match self.prepare_and_run(asked, origin).await {
+            Ok((request, None)) => request,
+            Ok((_, Some(next))) => return Ok(End::HandedOver(next)),
+            // Nothing was changed, so the next leader can make the whole change.
+            Err(AdminError::NoLeader) => {
+                *turn = None;
+                let next = self.changes.leader.elected_after(term, deadline).await;
+                return next.map(End::HandedOver).ok_or(AdminError::NoLeader);
+            }
+            Err(error) => return Err(error),
+        };
+        let voters = self.node().read(membership).voters().len();
+        if !promoted(&request).is_empty() && voters.is_multiple_of(2) {
+            let fewer = voters.saturating_sub(1);
+            self.reporter
+                .report(format!(
+                    "{voters} voters tolerate no more failures than {fewer}: aim for an odd number"
+                ))
+                .await;
+        }
+        let id = subject(&request).ok_or(AdminError::NotMember)?;
+        if let (Request::Add(_) | Request::Promote(_), Some(turn)) = (&request, &turn) {
+            services::publish_newcomer(self.changes, turn, id).await;
+        }
+        if self.wait && matches!(request, Request::Add(_)) {
+            *turn = None;
+            self.reporter.report(format!("controller {id} is a learner now")).await;
+            self.await_caught_up(id).await.map_err(|why| added_but(id, why))?;
+        }
+        Ok(End::Done(id))
+    }
+
+    /// Returns the request, and the new leader if the first step has handed leadership over.
+    async fn prepare_and_run(
+        &self,
+        asked: RequestedChange,
+        origin: &Origin,
+    ) -> Result<(Request, Option<ControllerId>), AdminError> {
+        let action = Action::of(&asked);
+        let (request, _) = self.prepare(asked).await?;
+        // A change has several steps, and this controller may not live to see the last.
+        self.changes.audit.record(origin, action, "started".into()).await;
+        // Planned again, because a member may have failed while this one waited for its disk.
+        let next = self.run_steps(self.plan(&request)?).await?;
+        Ok((request, next))
+    }
+
+    /// Everything before the first step. It changes nothing.
+    async fn prepare(&self, asked: RequestedChange) -> Result<(Request, Plan), AdminError> {
+        self.changes.leader.confirm().await?;
+        self.changes.leader.await_first_answers().await;
+        let request = match asked {
+            RequestedChange::Add { peer } => {
+                self.reporter
+                    .report(format!("identifying the controller at {peer}"))
+                    .await;
+                Request::Add(newcomer::new_member(self.node(), &peer).await?)
+            }
+            RequestedChange::Change(request) => request,
+        };
+        if self.wait {
+            for id in promoted(&request) {
+                self.await_caught_up(id).await?;
+            }
+        }
+        let plan = self.plan(&request)?;
+        if let (Request::Remove(id), false) = (&request, self.may_strand) {
+            check_reach(&self.changes.sessions, *id).await?;
+        }
+        Ok((request, plan))
+    }
+
+    async fn done(&self, member: ControllerId) -> admin::ChangeProgress {
+        // A voter that has just moved, or begun to vote, counts once it has responded.
+        let is_voter = |state: &ClusterState| {
+            state
+                .membership
+                .as_ref()
+                .is_some_and(|applied| applied.membership.voters().contains(&member))
+        };
+        if self.node().read(is_voter) {
+            let counts = self
+                .node()
+                .await_status(|raft| raft.caught_up(LIVE_WITHIN).any(|id| id == member));
+            let _ = tokio::time::timeout(COUNTS_WITHIN, counts).await;
+        }
+        let now = self.node().read(membership);
+        admin::ChangeProgress {
+            message: "done".to_owned(),
+            done: true,
+            member: member.get(),
+            warning: match now.member(member) {
+                None => left_behind(&self.changes.sessions, member).await,
+                Some(_) => String::new(),
+            },
+            failure_tolerance: tolerance(&now, &self.changes.leader.present()),
+        }
+    }
+
+    fn plan(&self, request: &Request) -> Result<Plan, AdminError> {
+        let raft = self.node().status();
+        let leader = raft.id.filter(|_| raft.leads()).ok_or(AdminError::NoLeader)?;
+        let mut live: BTreeSet<_> = raft.live(LIVE_WITHIN).collect();
+        if let Request::Remove(leaving) | Request::Demote(leaving) = request {
+            // A drained member may be stopped at any time, so the remaining voters must not depend on it.
+            self.node()
+                .read(|state| live.retain(|id| id == leaving || !state.drained.contains(id)));
+        }
+        let lag_entries: BTreeMap<_, _> = raft
+            .members
+            .keys()
+            .filter_map(|id| Some((*id, raft.lag_entries(*id)?)))
+            .collect();
+        let newest = self.changes.sessions.publisher.newest();
+        let judge = |list: &pilothouse_domain::controller_list::ControllerList| {
+            list_codec::judge(list, newest.as_deref().map(list_codec::Publication::held))
+        };
+        self.node().read(|state| {
+            let (Some(applied), Some(identity)) = (&state.membership, &state.identity) else {
+                return Err(AdminError::NoLeader);
+            };
+            let current = Current {
+                membership: &applied.membership,
+                position: applied.position,
+                identity,
+                used_ids: &state.used_ids,
+                leader,
+                live: &live,
+                lag_entries: &lag_entries,
+            };
+            Ok(plan(&current, request, &judge)?)
+        })
+    }
+
+    /// Runs the steps of a plan. If the first step hands leadership over, returns the new leader, which does the rest.
+    async fn run_steps(&self, plan: Plan) -> Result<Option<ControllerId>, AdminError> {
+        let mut precondition = plan.precondition;
+        let absent = self.absent(&plan);
+        for step in &plan.steps {
+            let what = describe(step, absent);
+            self.reporter.report(what.clone()).await;
+            let is_unchanged = precondition == plan.precondition;
+            let failure = |why| match why {
+                ChangeError::NotLeader { .. } if is_unchanged => AdminError::NoLeader,
+                why => failed(&what, &why),
+            };
+            match step {
+                Step::HandOver { to } => {
+                    self.node().transfer_leadership(*to).await.map_err(failure)?;
+                    return Ok(Some(*to));
+                }
+                Step::NotifyRemoved(member) => {
+                    if let Err(status) = peers::notify_removed(self.node(), member).await {
+                        let why = status.message();
+                        self.reporter
+                            .report(format!("could not notify it; it will find out by itself: {why}"))
+                            .await;
+                    }
+                }
+                Step::AwaitApplied(id) if Some(*id) == absent => {}
+                step => {
+                    if needs_saved_list(step) {
+                        let endorsed = self.changes.endorsing.until_endorsed(ENDORSED_WITHIN).await;
+                        endorsed.map_err(|reason| AdminError::StepFailed {
+                            step: what.clone(),
+                            reason,
+                        })?;
+                    }
+                    let done = self.execute(step, precondition).await;
+                    precondition = done.map_err(failure)?;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Repeats the confirmation of new addresses while the operator waits for it.
+    async fn execute(&self, step: &Step, precondition: LogPosition) -> Result<LogPosition, ChangeError> {
+        let deadline = Instant::now() + MOVED_WITHIN;
+        let waits = || self.wait && !self.reporter.0.is_closed() && Instant::now() < deadline;
+        loop {
+            match self.node().execute_step(step, precondition).await {
+                Err(ChangeError::Unconfirmed { id, at, reason }) if waits() && self.node().status().leads() => {
+                    self.reporter
+                        .report(format!("waiting for controller {id} to listen at {at}: {reason}"))
+                        .await;
+                }
+                done => return done,
+            }
+        }
+    }
+
+    /// The leaving controller if it does not respond, so that waiting for it would be in vain.
+    fn absent(&self, plan: &Plan) -> Option<ControllerId> {
+        plan.steps.iter().find_map(|step| match step {
+            Step::RemoveLearner(id) if !self.responds(*id) => Some(*id),
+            _ => None,
+        })
+    }
+
+    fn responds(&self, id: ControllerId) -> bool {
+        self.node().status().live(LIVE_WITHIN).any(|live| live == id)
+    }
+
+    /// Waits until the member responds to the leader and lags by no more than a promotion allows.
+    async fn await_caught_up(&self, id: ControllerId) -> Result<(), AdminError> {
+        let mut deadline = Instant::now() + CATCH_UP_WITHIN;
+        let mut reached = (None, None);
+        let mut report_at = Instant::now();
+        loop {
+            let raft = self.node().status();
+            if !raft.leads() {
+                return Err(AdminError::NoLeader);
+            }
+            let lag = raft
+                .lag_entries(id)
+                .filter(|_| raft.live(LIVE_WITHIN).any(|live| live == id));
+            if lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG_ENTRIES_MAX) {
+                return Ok(());
+            }
+            let member = |state: &ClusterState| {
+                state
+                    .membership
+                    .as_ref()
+                    .is_some_and(|applied| applied.membership.member(id).is_some())
+            };
+            if !self.node().read(member) {
+                return Err(Refusal::NotAMember { id }.into());
+            }
+            let transfer = self.node().links().transfers().to(id);
+            let matched = raft
+                .members
+                .get(&id)
+                .and_then(|progress| progress.matched)
+                .map(|matched| matched.index);
+            let reaches = (matched, transfer.map(|transfer| transfer.received_bytes));
+            if reaches != reached {
+                (deadline, reached) = (Instant::now() + CATCH_UP_WITHIN, reaches);
+            }
+            if Instant::now() >= deadline {
+                return Err(Refusal::NotCaughtUp { id, lag_entries: lag }.into());
+            }
+            if Instant::now() >= report_at {
+                let lag = lag.map_or_else(
+                    || "has not responded yet".into(),
+                    |lag| format!("lags by {lag} entries"),
+                );
+                let state = transfer.map_or(lag, |transfer| transfer.to_string());
+                self.reporter
+                    .report(format!("waiting for controller {id} to catch up: it {state}"))
+                    .await;
+                report_at = Instant::now() + REPORT_EVERY;
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    }
+}
+
+/// The error for a learner that was added but did not catch up; it stays a member.
+fn added_but(id: ControllerId, why: AdminError) -> AdminError {
+    match why {
+        AdminError::Refused(why @ Refusal::NotCaughtUp { .. }) => AdminError::StepFailed {
+            step: format!("controller {id} was added; waiting until it has caught up"),
+            reason: format!("no progress for {} s ({why})", CATCH_UP_WITHIN.as_secs()),
+        },
+        why => why,
+    }
+}
+
+fn promoted(request: &Request) -> Vec<ControllerId> {
+    match request {
+        Request::Promote(id) => vec![*id],
+        Request::PromoteAll(first, others) => [first].into_iter().chain(others).copied().collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn subject(request: &Request) -> Option<ControllerId> {
+    match request {
+        Request::Add(member) => Some(member.id),
+        Request::Promote(id)
+        | Request::PromoteAll(id, _)
+        | Request::Demote(id)
+        | Request::Remove(id)
+        | Request::SetZone(id, _)
+        | Request::Readdress { id, .. } => Some(*id),
+        Request::SetServices(_) => None,
+    }
+}

@@ -1,0 +1,161 @@
+//! Writes the members' configured services, and which members are drained, into the membership and so into the list.
+//! Runs on the leader. `domain::services` has the rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{MembershipChanges, Turn};
+use crate::cluster::peers;
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::{Refusal, Request};
+use pilothouse_domain::rate_limit::{Bucket, Rate};
+use pilothouse_domain::services::{ServiceAddresses, ServiceName, Services};
+use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::timing::millis;
+use pilothouse_ops::events::{Event, Events, Kind, Subject};
+use pilothouse_proto::admin::RetireServiceResponse;
+use pilothouse_proto::relay::SessionsResponse;
+use pilothouse_rpc::convert::services::from_wire;
+use pilothouse_rpc::errors::AdminError;
+
+/// Changes of one member's services. Each is a new list for all routers, which a member that lies must not cause at will.
+const CHANGES: Rate = Rate {
+    burst: 8,
+    every_ms: 60_000,
+};
+/// Longest wait for the configuration of a member that has just joined.
+const NEWCOMER_TIMEOUT: Duration = Duration::from_millis(500);
+
+const LAST_ADDRESS: &str = "the old addresses stay in the list: add the service to [services] again and restart that \
+                            controller, or end it with `pilothouse cluster services retire NAME`";
+const BELOW_LEVEL: &str = "run `pilothouse cluster upgrade finalize` once all controllers are upgraded";
+
+type Configured = BTreeMap<ControllerId, ServiceAddresses>;
+
+/// Follows the members' configurations.
+pub(crate) struct ServiceCopier {
+    events: Events,
+    began: Instant,
+    changes: BTreeMap<ControllerId, Bucket>,
+}
+
+impl ServiceCopier {
+    pub(crate) fn new(events: Events) -> Self {
+        Self {
+            events,
+            began: Instant::now(),
+            changes: BTreeMap::new(),
+        }
+    }
+
+    /// Publishes what the members have answered, and reports what it holds back.
+    pub(crate) async fn copy(
+        &mut self,
+        changes: &MembershipChanges,
+        answers: &BTreeMap<ControllerId, Option<SessionsResponse>>,
+    ) {
+        let node = changes.leader.node();
+        let answered = answers.iter().filter_map(|(id, answer)| Some((*id, answer.as_ref()?)));
+        let mut configured: Configured = answered.map(|(id, answer)| (id, from_wire(&answer.services))).collect();
+        if !node.read(has_services) {
+            let is_wanted = configured.values().any(|services| !services.is_empty());
+            return self.report(is_wanted.then(|| ("they need feature level 7".to_owned(), BELOW_LEVEL)));
+        }
+        let current = node.read(ClusterState::services);
+        let (next, held_back) = current.configured(&configured);
+        let now_ms = millis(self.began.elapsed());
+        self.changes.retain(|id, _| answers.contains_key(id));
+        let mut charged = self.changes.clone();
+        configured.retain(|id, _| {
+            next.of(*id) == current.of(*id) || charged.entry(*id).or_default().take(CHANGES, now_ms).is_ok()
+        });
+        let mut problem = (!held_back.is_empty()).then(|| {
+            let names: Vec<_> = held_back.iter().map(ServiceName::as_str).collect();
+            (
+                format!("no address would be left for {}", names.join(", ")),
+                LAST_ADDRESS,
+            )
+        });
+        // Without a change, it must not take the turn of an operator.
+        if node.read(|state| wanted(state, &configured)) != current {
+            let copied = async { publish(changes, &changes.turns.take_own()?, &configured).await };
+            match copied.await {
+                Ok(()) => self.changes = charged,
+                Err(AdminError::Refused(why @ Refusal::RefusedList(_))) => {
+                    problem = Some((why.to_string(), "shorten [services] of the controllers"));
+                }
+                Err(error) => tracing::debug!(%error, "cannot change the services yet"),
+            }
+        }
+        self.report(problem);
+    }
+
+    /// Raises the condition with this message and hint, or ends it.
+    pub(crate) fn report(&self, problem: Option<(String, &'static str)>) {
+        match problem {
+            Some((message, hint)) => self.events.raise(Event::ServicesHeldBack { message, hint }),
+            None => self.events.resolve(Kind::ServicesHeldBack, &Subject::Itself),
+        }
+    }
+}
+
+fn has_services(state: &ClusterState) -> bool {
+    state.require_level(FeatureLevel::SEVEN).is_ok()
+}
+
+fn wanted(state: &ClusterState, configured: &Configured) -> Services {
+    let (next, _) = state.services().configured(configured);
+    next.with_drained(state.drained.clone())
+}
+
+/// Brings the membership up to date with these configurations and with the drained members, if the level allows it.
+pub(crate) async fn publish(
+    changes: &MembershipChanges,
+    turn: &Turn,
+    configured: &Configured,
+) -> Result<(), AdminError> {
+    let next = changes
+        .leader
+        .node()
+        .read(|state| Some(wanted(state, configured)).filter(|next| has_services(state) && *next != state.services()));
+    match next {
+        Some(next) => changes.make(turn, Request::SetServices(next)).await,
+        None => Ok(()),
+    }
+}
+
+/// Publishes the services of a new member at once, because the operator's next step may depend on them.
+pub(crate) async fn publish_newcomer(changes: &MembershipChanges, turn: &Turn, id: ControllerId) {
+    // After a failure, the copier catches up.
+    if let Ok(answer) = peers::sessions(changes.leader.node(), id, true, "", NEWCOMER_TIMEOUT).await {
+        let _ = publish(changes, turn, &[(id, from_wire(&answer.services))].into()).await;
+    }
+}
+
+/// Ends a service, or takes that back. The cluster need not know it: routers may keep one that a recovery has lost.
+pub(crate) async fn retire(
+    changes: &MembershipChanges,
+    name: ServiceName,
+    lift: bool,
+) -> Result<RetireServiceResponse, AdminError> {
+    let (turn, node) = (changes.turns.take().await?, changes.leader.node());
+    changes.leader.confirm().await?;
+    changes.leader.await_first_answers().await;
+    node.read(|state| state.require_level(FeatureLevel::SEVEN))?;
+    let current = node.read(ClusterState::services);
+    let mut retired: BTreeSet<_> = current.retired().clone();
+    let changed = if lift {
+        retired.remove(&name)
+    } else {
+        retired.insert(name)
+    };
+    if changed {
+        changes
+            .make(&turn, Request::SetServices(current.with_retired(retired)))
+            .await?;
+    }
+    Ok(RetireServiceResponse { changed })
+}

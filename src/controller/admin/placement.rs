@@ -1,0 +1,143 @@
+//! Keeps leadership, sessions, zones and services as operators have configured them. `domain::placement` has the rules.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::membership::MembershipChanges;
+use super::membership::services::ServiceCopier;
+use crate::cluster::certificates::write_notes;
+use crate::cluster::maintenance::{membership, tolerance};
+use crate::list_publisher::send_away;
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::Request;
+use pilothouse_domain::placement::{LeaderPreference, Reigns};
+use pilothouse_ops::events::{Event, Events, Kind, Subject};
+use pilothouse_proto::relay::SessionsResponse;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Shortest time between two changes of one member's zone. Each is a new list for all routers, which a member that lies
+/// must not cause at will.
+const ZONE_CHANGED_EVERY: Duration = Duration::from_secs(60);
+
+/// Each failed handover and each short reign pauses writes, so it doubles the wait for the next handover, this many times
+/// at most.
+const DOUBLINGS_MAX: u32 = 8;
+/// One short reign may be a restart.
+const SHORT_REIGNS_REPORTED: u32 = 2;
+
+type Answers = BTreeMap<ControllerId, Option<SessionsResponse>>;
+
+/// Runs until the controller stops. A voter must be fit for the time `steady` before its priority counts.
+pub(crate) async fn follow(changes: MembershipChanges, steady: Duration, events: Events) {
+    let reigns = Mutex::default();
+    tokio::join!(
+        count_reigns(&changes, &reigns),
+        place(&changes, steady, &reigns, &events)
+    );
+}
+
+/// Every controller counts, because any of them may lead after the next crash.
+async fn count_reigns(changes: &MembershipChanges, reigns: &Mutex<Reigns>) {
+    let began = Instant::now();
+    loop {
+        let leader = changes.leader.node().status().leader;
+        if let Some(leader) = leader {
+            reigns.lock().observe(leader, began.elapsed());
+        }
+        changes.leader.moved_from(leader).await;
+    }
+}
+
+/// Reports the voter that is `unsteady`, and ends the report on the one before.
+fn report(events: &Events, reported: &mut Option<ControllerId>, unsteady: Option<(ControllerId, u32)>) {
+    let before = std::mem::replace(reported, unsteady.map(|(controller, _)| controller));
+    if let Some(before) = before.filter(|before| Some(*before) != *reported) {
+        events.resolve(Kind::LeaderUnsteady, &Subject::Controller(before.to_string()));
+    }
+    if let Some((controller, times)) = unsteady {
+        events.raise(Event::LeaderUnsteady { controller, times });
+    }
+}
+
+async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Reigns>, events: &Events) {
+    let (sessions, node, began) = (&changes.sessions, changes.leader.node(), Instant::now());
+    let (mut preference, mut zones_changed) = (LeaderPreference::default(), BTreeMap::new());
+    let (mut failures, mut reported, mut services) = (0, None, ServiceCopier::new(events.clone()));
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        if sessions.serving.is_drained() {
+            send_away(&sessions.publisher.sessions(), None);
+        }
+        let Some(me) = node.me().id.filter(|_| node.status().leads()) else {
+            preference = LeaderPreference::default();
+            report(events, &mut reported, None);
+            services.report(None);
+            continue;
+        };
+        let answers = sessions.ask_all(true, "").await;
+        copy_zones(changes, &answers, &mut zones_changed).await;
+        services.copy(changes, &answers).await;
+        write_notes(&changes.leader, &answers).await;
+        let voters = &node.read(membership).voters() & &changes.leader.present();
+        let fit: BTreeMap<_, _> = voters
+            .iter()
+            .filter(|id| **id != me)
+            .filter_map(|id| Some((*id, answers.get(id)?.as_ref()?.priority?)))
+            .collect();
+        // A controller that has moved still reaches the others and can win an election, but they cannot forward anything
+        // to it, not even its new addresses. They can take over only if they are a majority without it.
+        let moved = sessions.serving.has_moved() && tolerance(&node.read(membership), &voters) > 0;
+        let drained = node.read(|state| state.drained.contains(&me));
+        let own = (!moved && !drained).then_some(sessions.config.priority);
+        let short = |id| reigns.lock().short_in_a_row(id);
+        let mut preferred = fit.iter().filter(|(_, priority)| **priority > sessions.config.priority);
+        let unsteady = preferred.find(|(id, _)| short(**id) >= SHORT_REIGNS_REPORTED);
+        report(events, &mut reported, unsteady.map(|(id, _)| (*id, short(*id))));
+        let wait = |id| steady * (1 << DOUBLINGS_MAX.min(short(id).saturating_add(failures)));
+        if let Some(to) = preference.successor_by(own, &fit, began.elapsed(), wait)
+            && let Ok(_turn) = changes.turns.take_own()
+        {
+            preference = LeaderPreference::default();
+            let handed = node.transfer_leadership(to).await;
+            failures = if handed.is_ok() {
+                0
+            } else {
+                DOUBLINGS_MAX.min(failures + 1)
+            };
+            match handed {
+                Ok(()) => tracing::info!(%to, drained, moved, "handed leadership to a preferred voter"),
+                Err(error) => tracing::warn!(%to, %error, "cannot hand leadership to a preferred voter; retrying"),
+            }
+        }
+    }
+}
+
+/// Writes the configured zones into the membership, and so into the list.
+async fn copy_zones(changes: &MembershipChanges, answers: &Answers, changed: &mut BTreeMap<ControllerId, Instant>) {
+    let node = changes.leader.node();
+    if node.read(|state| state.require_level(FeatureLevel::SIX)).is_err() {
+        return;
+    }
+    changed.retain(|_, at| at.elapsed() < ZONE_CHANGED_EVERY);
+    for member in node.read(membership).members() {
+        let Some(Some(answer)) = answers.get(&member.id) else {
+            continue;
+        };
+        let zone = answer.zone.parse().ok();
+        if zone != member.zone && !changed.contains_key(&member.id) {
+            let set = async {
+                changes
+                    .make(&changes.turns.take_own()?, Request::SetZone(member.id, zone))
+                    .await
+            };
+            match set.await {
+                Ok(()) => _ = changed.insert(member.id, Instant::now()),
+                Err(error) => tracing::debug!(controller = %member.id, %error, "cannot change a zone yet"),
+            }
+        }
+    }
+}

@@ -1,0 +1,499 @@
+//! The service for operators. Every controller accepts their requests: the leader serves them, and the others forward
+//! them to its admin port. Reads are answered from here if the leader does not respond.
+
+mod requests;
+mod routing;
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{FutureExt as _, Stream, TryFutureExt as _};
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, async_trait};
+
+use self::requests::{checked, filtered_page, invalid, page, retirement, router_ids};
+use self::routing::{hops, origin};
+use super::backup::Snapshots;
+use super::cluster_status::ClusterStatus;
+use super::coalesced::Coalesced;
+use super::fleet::Fleet;
+use super::membership::{MembershipChanges, pass_on, services};
+use super::trust_resets;
+use super::upgrade::Upgrade;
+use crate::cluster::all_sessions::Sessions;
+use crate::cluster::leader::Leader;
+use crate::cluster::{decisions, maintenance};
+use crate::events::audit::{Action, Audit};
+use crate::events::cluster_events::ClusterEvents;
+use crate::health::inspection::Inspector;
+use crate::routers::enrolment::Enroller;
+use crate::transport::tasks::Tasks;
+use pilothouse_domain::ids::{AdminId, ControllerId, RouterId};
+use pilothouse_domain::text::excerpt;
+use pilothouse_ops::log_filter;
+use pilothouse_proto::admin::admin_server::Admin;
+use pilothouse_proto::admin::{
+    AllowRouterRequest, AllowRouterResponse, BanAdminRequest, BanAdminResponse, ChangePlan, ChangeProgress,
+    ChangeRequest, CreateTokenRequest, CreateTokenResponse, DiagnoseRouterRequest, DrainRequest, EventsRequest,
+    EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse,
+    ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, InstallCertificatesRequest,
+    InstalledCertificates, ListRoutersRequest, ListRoutersResponse, ListTokensRequest, ListTokensResponse,
+    MoveSessionsRequest, MoveSessionsResponse, ResetTimeRequest, ResetTimeResponse, ResetTrustRequest,
+    ResetTrustResponse, RetireServiceRequest, RetireServiceResponse, RevokeTokenRequest, RevokeTokenResponse,
+    RouterFilter, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece,
+    StatusRequest, StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
+};
+use pilothouse_proto::router::Diagnosis;
+use pilothouse_rpc::client::AdminClient;
+use pilothouse_rpc::convert::{InvalidRequest, change};
+use pilothouse_rpc::errors::AdminError;
+use pilothouse_rpc::session::TEXT_CHARS_MAX;
+
+/// Largest request in bytes.
+pub(crate) const ADMIN_REQUEST_BYTES_MAX: usize = 64 * 1024;
+/// Longest wait for the leader's response to a read. After that, this controller responds with what it knows.
+const SHOW_WITHIN: Duration = Duration::from_secs(3);
+/// Longest wait for the leader's response about an upgrade, because every member may have to try it on a copy of its
+/// state.
+const UPGRADE_SHOW_WITHIN: Duration = Duration::from_secs(40);
+/// Progress messages that are buffered for a slow client.
+const PROGRESS_MAX: usize = 16;
+
+type Messages<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
+
+/// The gRPC service. Clones share everything.
+#[derive(Clone)]
+pub(crate) struct AdminService {
+    pub(crate) leader: Leader,
+    pub(crate) status: ClusterStatus,
+    pub(crate) statuses: Arc<Coalesced<StatusResponse>>,
+    pub(crate) sessions: Sessions,
+    pub(crate) fleet: Fleet,
+    pub(crate) inspector: Inspector,
+    pub(crate) events: ClusterEvents,
+    pub(crate) membership: MembershipChanges,
+    pub(crate) enroller: Enroller,
+    pub(crate) upgrade: Arc<Upgrade>,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) audit: Audit,
+    pub(crate) tasks: Tasks,
+}
+
+fn messages<M: Send + 'static>(messages: mpsc::Receiver<Result<M, AdminError>>) -> Response<Messages<M>> {
+    Response::new(Box::pin(
+        ReceiverStream::new(messages).map(|message| message.map_err(Status::from)),
+    ))
+}
+
+fn about_router(name: &'static str, verb: &str, router: &RouterId) -> Action {
+    Action::new(name, format!("router {router}"), format!("{verb} router {router}"))
+}
+
+#[async_trait]
+impl Admin for AdminService {
+    type ChangeStream = Messages<ChangeProgress>;
+    type FinalizeUpgradeStream = Messages<UpgradeProgress>;
+    type SaveSnapshotStream = Messages<SnapshotPiece>;
+    type EventsStream = Messages<EventsResponse>;
+
+    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+        let hops = hops(&request);
+        let response = async {
+            let answer =
+                Box::pin(self.read(hops, SHOW_WITHIN, |mut leader| async move { leader.status().await })).await;
+            // A controller that is no member says so in its status.
+            match answer.ok().flatten() {
+                Some(answer) => answer,
+                None => Box::pin(self.status.response()).await,
+            }
+        };
+        // A forwarded request may have no hop left, so its response does not suit others.
+        Ok(Response::new(if hops == 0 {
+            self.statuses.get(response).await
+        } else {
+            response.await
+        }))
+    }
+
+    async fn change(&self, request: Request<ChangeRequest>) -> Result<Response<Self::ChangeStream>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let asked = change::from_wire(request.clone()).map_err(|why| invalid("the request", why))?;
+        let (report, progress) = mpsc::channel(PROGRESS_MAX);
+        let there = |leader, mut client: AdminClient| {
+            let (request, report) = (request.clone(), report.clone());
+            async move {
+                let stream = client.change(request).await?;
+                self.tasks.spawn("forwarded change", pass_on(leader, stream, report));
+                Ok(())
+            }
+            .boxed()
+        };
+        let here = || {
+            self.membership
+                .start(asked.clone(), request.clone(), origin.clone(), report.clone())
+                .boxed()
+        };
+        self.on_leader(&origin, there, here).await?;
+        Ok(messages(progress))
+    }
+
+    async fn events(&self, request: Request<EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
+        let events = self.events.stream_to_operator(&request)?;
+        Ok(Response::new(Box::pin(ReceiverStream::new(events).map(Ok))))
+    }
+
+    async fn save_snapshot(
+        &self,
+        request: Request<SaveSnapshotRequest>,
+    ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
+        Ok(messages(self.snapshots.send(request.into_inner()).await?))
+    }
+
+    async fn transfer(&self, request: Request<TransferRequest>) -> Result<Response<TransferResponse>, Status> {
+        let (origin, to) = (origin(&request), ControllerId::new(request.into_inner().to));
+        let whom = to.map_or_else(|| "another controller".to_owned(), |to| format!("controller {to}"));
+        let action = Action::new("transfer_leadership", &whom, format!("hand leadership to {whom}"));
+        let there = move |mut leader: AdminClient| async move { leader.transfer(to).await };
+        let here = move |this: Self| async move { decisions::transfer(&this.leader, to).await.map(Some) };
+        let leader = self
+            .decide(origin, action, there, here)
+            .await?
+            .ok_or(AdminError::NoLeader)?;
+        Ok(Response::new(TransferResponse { leader: leader.get() }))
+    }
+
+    async fn list_routers(
+        &self,
+        request: Request<ListRoutersRequest>,
+    ) -> Result<Response<ListRoutersResponse>, Status> {
+        let (hops, request) = (hops(&request), request.into_inner());
+        let page = page(request.clone())?;
+        let ask = |mut leader: AdminClient| async move { leader.list_routers(request).await };
+        self.show(hops, ask, |view| self.fleet.page(page, view)).await
+    }
+
+    async fn forget_router(
+        &self,
+        request: Request<ForgetRouterRequest>,
+    ) -> Result<Response<ForgetRouterResponse>, Status> {
+        let (origin, ForgetRouterRequest { id, ban }) = (origin(&request), request.into_inner());
+        let router = RouterId::new(id).map_err(InvalidRequest::from)?;
+        let (name, verb) = if ban {
+            ("ban_router", "ban")
+        } else {
+            ("forget_router", "forget")
+        };
+        let (action, asked) = (about_router(name, verb, &router), router.clone());
+        let there = move |mut leader: AdminClient| async move {
+            if ban {
+                leader.ban(&asked).await
+            } else {
+                leader.forget(&asked).await
+            }
+        };
+        let here = move |this: Self| async move { decisions::forget(&this.leader, router, ban).await };
+        Ok(Response::new(ForgetRouterResponse {
+            existed: self.decide(origin, action, there, here).await?,
+        }))
+    }
+
+    async fn allow_router(
+        &self,
+        request: Request<AllowRouterRequest>,
+    ) -> Result<Response<AllowRouterResponse>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let router = RouterId::new(request.id).map_err(InvalidRequest::from)?;
+        let (action, asked) = (about_router("allow_router", "lift the ban of", &router), router.clone());
+        let there = move |mut leader: AdminClient| async move { leader.allow(&asked).await };
+        let here = move |this: Self| async move { decisions::allow(&this.leader, router).await };
+        Ok(Response::new(AllowRouterResponse {
+            existed: self.decide(origin, action, there, here).await?,
+        }))
+    }
+
+    async fn ban_admin(&self, request: Request<BanAdminRequest>) -> Result<Response<BanAdminResponse>, Status> {
+        let (origin, BanAdminRequest { id, lift }) = (origin(&request), request.into_inner());
+        let admin = AdminId::new(id).map_err(InvalidRequest::from)?;
+        let (name, verb) = if lift {
+            ("allow_admin", "lift the ban of")
+        } else {
+            ("ban_admin", "ban")
+        };
+        let action = Action::new(name, format!("admin {admin}"), format!("{verb} admin {admin}"));
+        let asked = admin.clone();
+        let there = move |mut leader: AdminClient| async move { leader.ban_admin(&asked, lift).await };
+        let here = move |this: Self| async move { decisions::ban_admin(&this.leader, admin, lift).await };
+        Ok(Response::new(BanAdminResponse {
+            changed: self.decide(origin, action, there, here).await?,
+        }))
+    }
+
+    async fn create_token(
+        &self,
+        request: Request<CreateTokenRequest>,
+    ) -> Result<Response<CreateTokenResponse>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let subject = match request.uses {
+            0 => format!("{} {}", request.role, request.id),
+            uses => format!("{uses} routers {}*", request.prefix),
+        };
+        let name = request.invite.as_ref().map_or("create_token", |_| "invite");
+        let action = Action::new(name, &subject, format!("create a join token for {subject}"));
+        let asked = request.clone();
+        let there = move |mut leader: AdminClient| async move { leader.create_token(asked).await };
+        let here = move |this: Self| async move { this.enroller.create_token(request).await };
+        Ok(Response::new(self.decide(origin, action, there, here).await?))
+    }
+
+    async fn reset_time(&self, request: Request<ResetTimeRequest>) -> Result<Response<ResetTimeResponse>, Status> {
+        let action = Action::new("reset_time", "cluster", "reset the replicated time");
+        let there = move |mut leader: AdminClient| async move { leader.reset_time().await };
+        let here = |this: Self| async move { decisions::reset_time(&this.leader).await };
+        Ok(Response::new(self.decide(origin(&request), action, there, here).await?))
+    }
+
+    /// Offers the published list again to routers that reject it, from here, because no leader is needed for that.
+    async fn reset_trust(&self, request: Request<ResetTrustRequest>) -> Result<Response<ResetTrustResponse>, Status> {
+        let origin = origin(&request);
+        let routers: Result<BTreeSet<_>, _> = request.into_inner().ids.into_iter().map(RouterId::new).collect();
+        let names: Vec<_> = routers
+            .map_err(InvalidRequest::from)?
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        let action = Action::new(
+            "reset_trust",
+            "routers",
+            format!("reset the trust of {}", names.join(", ")),
+        );
+        let (node, publisher) = (self.leader.node().clone(), self.sessions.publisher().clone());
+        let reset = async move { Ok(trust_resets::everywhere(&node, &publisher, names).await) };
+        Ok(Response::new(self.audit.run(origin, action, reset).await?))
+    }
+
+    async fn upgrade(&self, request: Request<UpgradeRequest>) -> Result<Response<UpgradeResponse>, Status> {
+        let (hops, request) = (hops(&request), request.into_inner());
+        let ask = |mut leader: AdminClient| async move { leader.upgrade(request).await };
+        // The leader's build may not know this request. What this controller knows is then as good.
+        match self.read(hops, UPGRADE_SHOW_WITHIN, ask).await? {
+            Some(report) => Ok(Response::new(report)),
+            None => Ok(Response::new(self.upgrade.report(request).await)),
+        }
+    }
+
+    async fn finalize_upgrade(
+        &self,
+        request: Request<FinalizeUpgradeRequest>,
+    ) -> Result<Response<Self::FinalizeUpgradeStream>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let (report, progress) = mpsc::channel(PROGRESS_MAX);
+        let there = |leader, mut client: AdminClient| {
+            let report = report.clone();
+            async move {
+                let stream = client.finalize_upgrade(request).await?;
+                self.tasks.spawn("forwarded upgrade", pass_on(leader, stream, report));
+                Ok(())
+            }
+            .boxed()
+        };
+        let here = || {
+            let finalize = self.upgrade.clone().finalize(request, origin.clone(), report.clone());
+            let confirmed = self.leader.confirm();
+            confirmed.map_ok(|()| _ = self.tasks.spawn("upgrade", finalize)).boxed()
+        };
+        self.on_leader(&origin, there, here).await?;
+        Ok(messages(progress))
+    }
+
+    async fn find_routers(
+        &self,
+        request: Request<FindRoutersRequest>,
+    ) -> Result<Response<ListRoutersResponse>, Status> {
+        let (hops, request) = (hops(&request), request.into_inner());
+        let page = filtered_page(request.clone())?;
+        let ask = |mut leader: AdminClient| async move { leader.find_routers(request).await };
+        self.show(hops, ask, |view| self.fleet.page(page, view)).await
+    }
+
+    async fn summarize_routers(&self, request: Request<RouterFilter>) -> Result<Response<RouterSummary>, Status> {
+        let (hops, filter) = (hops(&request), checked(request.get_ref().clone())?);
+        let ask = |mut leader: AdminClient| async move { leader.summarize_routers(request.into_inner()).await };
+        self.show(hops, ask, |view| self.fleet.summary(filter, view)).await
+    }
+
+    async fn forget_routers(
+        &self,
+        request: Request<ForgetRoutersRequest>,
+    ) -> Result<Response<ForgetRoutersResponse>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let (ids, ban) = (&request.ids, request.ban);
+        let routers = router_ids(ids)?;
+        let (name, verb) = if ban {
+            ("ban_routers", "ban")
+        } else {
+            ("forget_routers", "forget")
+        };
+        let action = Action::new(
+            name,
+            "routers",
+            format!("{verb} {} routers ({})", ids.len(), ids.join(", ")),
+        );
+        let there = move |mut leader: AdminClient| async move { Ok(leader.forget_routers(request).await?.existed) };
+        let here = move |this: Self| async move { decisions::forget_all(&this.leader, routers, ban).await };
+        Ok(Response::new(ForgetRoutersResponse {
+            existed: self.decide(origin, action, there, here).await?,
+        }))
+    }
+
+    async fn diagnose_router(&self, request: Request<DiagnoseRouterRequest>) -> Result<Response<Diagnosis>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let (controller, router) = (
+            request.controller,
+            RouterId::new(&request.id).map_err(InvalidRequest::from)?,
+        );
+        let there = |mut member: AdminClient| async move { member.diagnose_router(request).await };
+        self.at(controller, &origin, there, self.inspector.diagnose(&router))
+            .await
+    }
+
+    async fn plan_change(&self, request: Request<ChangeRequest>) -> Result<Response<ChangePlan>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let asked = change::from_wire(request.clone()).map_err(|why| invalid("the request", why))?;
+        let there = |_, mut leader: AdminClient| {
+            let request = request.clone();
+            async move { leader.plan_change(request).await }.boxed()
+        };
+        let here = || {
+            self.membership
+                .plan(asked.clone(), request.accept_stranded_routers)
+                .boxed()
+        };
+        Ok(Response::new(self.on_leader(&origin, there, here).await?))
+    }
+
+    async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<ChangePlan>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let id = change::controller(request.controller)?;
+        let (name, verb) = if request.lift {
+            ("undrain_controller", "undrain")
+        } else {
+            ("drain_controller", "drain")
+        };
+        let action = Action::new(name, format!("controller {id}"), format!("{verb} controller {id}"));
+        let drain = move |this: Self| async move {
+            // Two drains at once would each count on the other's controller.
+            let turn = this.membership.turns.take().await?;
+            let plan = maintenance::drain(&this.leader, &this.sessions, id, request).await?;
+            if !request.dry_run {
+                services::publish(&this.membership, &turn, &[].into()).await?;
+            }
+            Ok(plan)
+        };
+        let there = move |mut leader: AdminClient| async move { leader.drain(request).await };
+        Ok(Response::new(if request.dry_run {
+            let here = || drain(self.clone()).boxed();
+            self.on_leader(&origin, |_, leader| there(leader).boxed(), here).await?
+        } else {
+            self.decide(origin, action, there, drain).await?
+        }))
+    }
+
+    async fn retire_service(
+        &self,
+        request: Request<RetireServiceRequest>,
+    ) -> Result<Response<RetireServiceResponse>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let (name, action) = retirement(&request)?;
+        let lift = request.lift;
+        let there = move |mut leader: AdminClient| async move { leader.retire_service(request).await };
+        let here = move |this: Self| async move { services::retire(&this.membership, name, lift).await };
+        Ok(Response::new(self.decide(origin, action, there, here).await?))
+    }
+
+    async fn move_sessions(
+        &self,
+        request: Request<MoveSessionsRequest>,
+    ) -> Result<Response<MoveSessionsResponse>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let (to, count, sessions) = (change::controller(request.to)?, request.sessions, self.sessions.clone());
+        let action = Action::new(
+            "move_sessions",
+            "routers",
+            format!("move {count} sessions to controller {to}"),
+        );
+        let there = |mut member: AdminClient| async move { member.move_sessions(request).await };
+        let here = async move { maintenance::move_sessions(&sessions, to, count).await };
+        self.at(
+            request.from,
+            &origin,
+            there,
+            self.audit.run(origin.clone(), action, here),
+        )
+        .await
+    }
+
+    async fn list_tokens(&self, request: Request<ListTokensRequest>) -> Result<Response<ListTokensResponse>, Status> {
+        let ask = |mut leader: AdminClient| async move { leader.list_tokens(ListTokensRequest {}).await };
+        let here = |view| async {
+            ListTokensResponse {
+                tokens: self.enroller.tokens(),
+                view: Some(view),
+            }
+        };
+        self.show(hops(&request), ask, here).await
+    }
+
+    async fn revoke_token(
+        &self,
+        request: Request<RevokeTokenRequest>,
+    ) -> Result<Response<RevokeTokenResponse>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let id = request.id.parse().map_err(|why| invalid("the token id", why))?;
+        let action = Action::new("revoke_token", format!("token {id}"), format!("revoke token {id}"));
+        let there = move |mut leader: AdminClient| async move { leader.revoke_token(request).await };
+        let here = move |this: Self| async move { decisions::revoke_token(&this.leader, id).await };
+        Ok(Response::new(self.decide(origin, action, there, here).await?))
+    }
+
+    async fn inspect(&self, request: Request<InspectRequest>) -> Result<Response<Inspection>, Status> {
+        let (origin, request) = (origin(&request), request.into_inner());
+        let there = |mut member: AdminClient| async move { member.inspect(request).await };
+        self.at(request.controller, &origin, there, async {
+            Ok(self.inspector.inspect(request).await)
+        })
+        .await
+    }
+
+    async fn install_certificates(
+        &self,
+        request: Request<InstallCertificatesRequest>,
+    ) -> Result<Response<InstalledCertificates>, Status> {
+        Ok(Response::new(
+            self.install(origin(&request), request.into_inner()).await?,
+        ))
+    }
+
+    async fn set_log_filter(
+        &self,
+        request: Request<SetLogFilterRequest>,
+    ) -> Result<Response<SetLogFilterResponse>, Status> {
+        let (origin, SetLogFilterRequest { controller, filter }) = (origin(&request), request.get_ref().clone());
+        let action = Action::new(
+            "set_log_filter",
+            "log",
+            format!("set the log filter to {}", excerpt(&filter, TEXT_CHARS_MAX)),
+        );
+        let there = |mut member: AdminClient| async move { member.set_log_filter(request.into_inner()).await };
+        let here = async move {
+            Ok(SetLogFilterResponse {
+                before: log_filter::replace(&filter).map_err(|why| invalid("the filter", why))?,
+            })
+        };
+        self.at(controller, &origin, there, self.audit.run(origin.clone(), action, here))
+            .await
+    }
+}

@@ -1,0 +1,83 @@
+//! Checks the requests of operators that select routers: pages, filters and lists of ids.
+
+use tonic::Status;
+
+use crate::admin::fleet::RouterPage;
+use crate::events::audit::Action;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::services::ServiceName;
+use pilothouse_proto::admin::{FindRoutersRequest, ListRoutersRequest, RetireServiceRequest, RouterFilter};
+use pilothouse_rpc::convert::InvalidRequest;
+use pilothouse_rpc::errors::AdminError;
+use pilothouse_rpc::fleet::RouterState;
+
+/// Most routers in one page, which stays below 4 MiB even with the longest labels.
+const ROUTERS_PER_PAGE_MAX: usize = 500;
+
+pub(super) fn page(request: ListRoutersRequest) -> Result<RouterPage, InvalidRequest> {
+    let id = |text: String| {
+        if text.is_empty() {
+            Ok(None)
+        } else {
+            RouterId::new(text).map(Some)
+        }
+    };
+    let limit = match usize::try_from(request.limit).unwrap_or(ROUTERS_PER_PAGE_MAX) {
+        0 => ROUTERS_PER_PAGE_MAX,
+        limit => limit.min(ROUTERS_PER_PAGE_MAX),
+    };
+    Ok(RouterPage {
+        after: id(request.after)?,
+        limit,
+        only: id(request.only)?,
+        filter: RouterFilter::default(),
+    })
+}
+
+pub(super) fn filtered_page(request: FindRoutersRequest) -> Result<RouterPage, Status> {
+    let FindRoutersRequest { filter, after, limit } = request;
+    let only = String::new();
+    Ok(RouterPage {
+        filter: checked(filter.unwrap_or_default())?,
+        ..page(ListRoutersRequest { after, limit, only })?
+    })
+}
+
+/// The routers that a request names, at most one page of them.
+pub(super) fn router_ids(ids: &[String]) -> Result<Vec<RouterId>, Status> {
+    if ids.len() > ROUTERS_PER_PAGE_MAX {
+        let reason = format!("it names more than {ROUTERS_PER_PAGE_MAX} routers");
+        return Err(invalid("the request", reason).into());
+    }
+    let routers: Result<_, _> = ids.iter().map(RouterId::new).collect();
+    Ok(routers.map_err(InvalidRequest::from)?)
+}
+
+pub(super) fn checked(filter: RouterFilter) -> Result<RouterFilter, AdminError> {
+    if filter.state.is_empty() || RouterState::NAMES.contains(&filter.state.as_str()) {
+        return Ok(filter);
+    }
+    Err(invalid(
+        "the state",
+        format!("choose one of {}", RouterState::NAMES.join(", ")),
+    ))
+}
+
+pub(super) fn invalid(what: &'static str, reason: impl ToString) -> AdminError {
+    AdminError::Invalid {
+        what,
+        reason: reason.to_string(),
+    }
+}
+
+/// The service of a request, and its entry in the audit trail.
+pub(super) fn retirement(request: &RetireServiceRequest) -> Result<(ServiceName, Action), AdminError> {
+    let name: ServiceName = request.name.parse().map_err(|why| invalid("the name", why))?;
+    let (action, verb) = if request.lift {
+        ("unretire_service", "unretire")
+    } else {
+        ("retire_service", "retire")
+    };
+    let action = Action::new(action, format!("service {name}"), format!("{verb} the service {name}"));
+    Ok((name, action))
+}

@@ -1,0 +1,212 @@
+//! Where a request of an operator is served: here, on the leader, or on the controller that it names.
+
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+use tonic::{Code, Request, Response, Status};
+
+use super::{ADMIN_REQUEST_BYTES_MAX, AdminService, SHOW_WITHIN};
+use crate::cluster::leader::{LEADER_WITHIN, Location, Origin, Place, forwarded, found_no_leader};
+use crate::cluster::view::View;
+use crate::events::audit::Action;
+use crate::transport::guard::caller;
+use pilothouse_domain::access::Caller;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::principal::Role;
+use pilothouse_domain::text::excerpt;
+use pilothouse_proto::admin;
+use pilothouse_proto::admin::admin_server::AdminServer;
+use pilothouse_rpc::client::{AdminClient, ClientError, HOPS_METADATA, OPERATOR_METADATA, THROUGH_METADATA};
+use pilothouse_rpc::errors::AdminError;
+use pilothouse_rpc::session::TEXT_CHARS_MAX;
+
+/// How often the request was forwarded. A missing or malformed number means that it was not forwarded.
+pub(super) fn hops<T>(request: &Request<T>) -> u32 {
+    text(request, HOPS_METADATA)
+        .and_then(|hops| hops.parse().ok())
+        .unwrap_or(0)
+}
+
+fn text<'r, T>(request: &'r Request<T>, name: &str) -> Option<&'r str> {
+    request.metadata().get(name).and_then(|value| value.to_str().ok())
+}
+
+/// The operator who sent the request. Controllers that forward a request state the operator. Over plain text, every
+/// caller may state one.
+pub(super) fn origin<T>(request: &Request<T>) -> Origin {
+    let (caller, hops) = (caller(request.extensions()), hops(request));
+    let trusted = matches!(caller, Caller::Plain) || matches!(caller.role(), Some(Role::Controller(_)));
+    let said = |name| text(request, name).filter(|_| trusted && hops > 0);
+    let operator = said(OPERATOR_METADATA).map_or_else(|| caller.to_string(), |name| excerpt(name, TEXT_CHARS_MAX));
+    Origin {
+        hops,
+        operator,
+        caller: caller.to_string(),
+        through: said(THROUGH_METADATA).and_then(|id| id.parse().ok()),
+    }
+}
+
+/// The error of a leader for a request that its build may not know.
+fn forwarded_newer(leader: ControllerId, error: ClientError) -> AdminError {
+    match error {
+        ClientError::Refused {
+            code: Code::Unimplemented,
+            ..
+        } => AdminError::LeaderTooOld { leader },
+        error => forwarded(leader, error),
+    }
+}
+
+impl AdminService {
+    /// The service with its message size limit.
+    pub(crate) fn server(self) -> AdminServer<Self> {
+        AdminServer::new(self).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX)
+    }
+
+    /// Serves a request `here` if this controller leads, or else forwards it. If that leader refuses because it
+    /// hands over, the next one gets the request.
+    pub(super) async fn on_leader<'a, T>(
+        &self,
+        origin: &Origin,
+        there: impl Fn(ControllerId, AdminClient) -> BoxFuture<'a, Result<T, ClientError>>,
+        here: impl Fn() -> BoxFuture<'a, Result<T, AdminError>>,
+    ) -> Result<T, Status> {
+        let deadline = Instant::now() + LEADER_WITHIN;
+        loop {
+            let place = self.leader.place_of(origin, deadline).await?;
+            let term = self.leader.node().status().term;
+            let outcome = match place {
+                Place::There(id, client) => there(id, *client).await.map_err(|error| forwarded_newer(id, error)),
+                Place::Here => here().await,
+            };
+            if !outcome.as_ref().is_err_and(found_no_leader)
+                || self.leader.elected_after(term, deadline).await.is_none()
+            {
+                return Ok(outcome?);
+            }
+        }
+    }
+
+    /// Serves an operator's decision on the leader, where it is recorded, or forwards it.
+    pub(super) async fn decide<T, There, Here>(
+        &self,
+        origin: Origin,
+        action: Action,
+        there: impl FnOnce(AdminClient) -> There + Clone,
+        here: impl FnOnce(Self) -> Here + Clone,
+    ) -> Result<T, Status>
+    where
+        T: Send + 'static,
+        There: Future<Output = Result<T, ClientError>> + Send + 'static,
+        Here: Future<Output = Result<T, AdminError>> + Send + 'static,
+    {
+        let here = || {
+            self.audit
+                .run(origin.clone(), action.clone(), here.clone()(self.clone()))
+                .boxed()
+        };
+        self.on_leader(&origin, |_, client| there.clone()(client).boxed(), here)
+            .await
+    }
+
+    /// Serves a read on the leader, or else here, with a statement of how current the response is.
+    pub(super) async fn show<T, There: Future<Output = Result<T, ClientError>>, Here: Future<Output = T>>(
+        &self,
+        hops: u32,
+        there: impl FnOnce(AdminClient) -> There,
+        here: impl FnOnce(admin::View) -> Here,
+    ) -> Result<Response<T>, Status> {
+        let view = || View::of(&self.status.serving);
+        // A deposed leader learns by this which controller leads.
+        let led = if let Location::Here = self.leader.locate() {
+            Some(view().await)
+        } else {
+            None
+        };
+        if let Some(answer) = self.read(hops, SHOW_WITHIN, there).await? {
+            return Ok(Response::new(answer));
+        }
+        let view = if let Some(view) = led { view } else { view().await };
+        Ok(Response::new(here(view.wire).await))
+    }
+
+    /// Serves a request on the controller that it names.
+    pub(super) async fn at<T, There: Future<Output = Result<T, ClientError>>>(
+        &self,
+        controller: u64,
+        origin: &Origin,
+        there: impl FnOnce(AdminClient) -> There,
+        here: impl Future<Output = Result<T, AdminError>>,
+    ) -> Result<Response<T>, Status> {
+        let Place::There(id, client) = self.leader.place_at(controller, origin)? else {
+            return Ok(Response::new(here.await?));
+        };
+        let not_asked = |reason| AdminError::NotAsked {
+            whom: format!("controller {id}"),
+            reason,
+        };
+        let answer = there(*client).await.map_err(|error| match error {
+            ClientError::Refused {
+                code: Code::Unimplemented,
+                ..
+            } => not_asked("its version is too old".to_owned()),
+            ClientError::Refused { .. } => forwarded(id, error),
+            ClientError::Unreachable { mut tried } => not_asked(tried.pop().map(|(_, why)| why).unwrap_or_default()),
+            error => not_asked(error.to_string()),
+        });
+        Ok(Response::new(answer?))
+    }
+
+    /// Replaces certificate files, always here: a controller that forwarded this could keep the key in it.
+    pub(super) async fn install(
+        &self,
+        origin: Origin,
+        request: admin::InstallCertificatesRequest,
+    ) -> Result<admin::InstalledCertificates, AdminError> {
+        let parts = [
+            ("trust anchors", request.anchors.len()),
+            ("certificate", request.certificate.len()),
+            ("issuer of routers", request.router_issuer.len()),
+        ];
+        let parts: Vec<_> = parts
+            .iter()
+            .filter(|(_, bytes)| *bytes > 0)
+            .map(|(what, _)| *what)
+            .collect();
+        let install = self.sessions.certificates.clone().install(request);
+        if parts.is_empty() {
+            return install.await;
+        }
+        let name = &self.sessions.config.name;
+        let what = format!("replace the {} of {name}", parts.join(" and "));
+        self.audit
+            .run(
+                origin,
+                Action::new("install_certificates", name.to_string(), what),
+                install,
+            )
+            .await
+    }
+
+    /// A response of the leader to a read; `None` if this controller leads, or has to respond instead.
+    pub(super) async fn read<T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        hops: u32,
+        within: Duration,
+        ask: impl FnOnce(AdminClient) -> F,
+    ) -> Result<Option<T>, AdminError> {
+        match self.leader.place(hops) {
+            Ok(Place::There(leader, client)) => match ask(client.within(within)).await {
+                Ok(answer) => Ok(Some(answer)),
+                Err(error) => {
+                    tracing::debug!(%leader, %error, "could not ask the leader; answering from here");
+                    Ok(None)
+                }
+            },
+            Err(AdminError::NotMember) => Err(AdminError::NotMember),
+            Ok(Place::Here) | Err(_) => Ok(None),
+        }
+    }
+}

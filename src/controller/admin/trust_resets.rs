@@ -1,0 +1,46 @@
+//! Trust resets. A router that holds the list of a lost or restored cluster rejects the published one. An operator can
+//! have it discard the old list, through any controller that it has a session with, if the router's own configuration
+//! allows that.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+
+use crate::cluster::all_sessions::{GATHER_WITHIN, members};
+use crate::cluster::peers;
+use crate::list_publisher::ListPublisher;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_proto::admin::ResetTrustResponse;
+use pilothouse_raft::Node;
+
+/// Offers the published list again to these routers, on every controller.
+pub(crate) async fn everywhere(node: &Node, publisher: &ListPublisher, ids: Vec<String>) -> ResetTrustResponse {
+    let me = node.me().id;
+    let others = node.read(members).into_iter().filter(|id| Some(*id) != me);
+    let asked = others.map(|id| {
+        let ids = ids.clone();
+        async move { (id, peers::reset_trust(node, id, ids, GATHER_WITHIN).await) }
+    });
+    let mut offered: BTreeSet<_> = here(publisher, &ids).into_iter().collect();
+    let mut unreachable = Vec::new();
+    for (id, answer) in join_all(asked).await {
+        match answer {
+            Ok(more) => offered.extend(more),
+            Err(_) => unreachable.push(id.get()),
+        }
+    }
+    ResetTrustResponse {
+        offered: offered.into_iter().collect(),
+        unreachable,
+    }
+}
+
+/// Offers the list to those of them that have a session here, and returns their ids.
+pub(crate) fn here(publisher: &ListPublisher, ids: &[String]) -> Vec<String> {
+    let routers = ids.iter().filter_map(|id| RouterId::new(id.clone()).ok());
+    let sessions = routers.filter_map(|router| publisher.session_of(&router));
+    sessions
+        .inspect(|session| session.reset_trust())
+        .map(|session| session.router.to_string())
+        .collect()
+}

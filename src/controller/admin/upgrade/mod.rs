@@ -1,0 +1,176 @@
+//! The feature level on a controller: observes the builds and states of all members, and raises the level.
+//!
+//! `domain::upgrade` decides whether a level may be raised; this module asks the members.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `report` | what operators see of an upgrade |
+//! | `finalizing` | raises the level |
+//! | [`watching`] | compares states in the background, and finalizes upgrades automatically if configured |
+
+mod finalizing;
+mod report;
+pub mod watching;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use self::watching::{Soak, SoakIntervals};
+use crate::cluster::leader::Leader;
+use crate::cluster::peers;
+use crate::cluster::serving::Serving;
+use crate::events::audit::Audit;
+use crate::metrics::Metrics;
+use pilothouse_domain::feature::{Announcement, FeatureLevel};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership::Member;
+use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::state_digest::{Agreement, Checkpoint, Checkpoints, compare};
+use pilothouse_domain::upgrade::MemberObservation;
+use pilothouse_ops::events::Events;
+use pilothouse_proto::relay::TryLevelResponse;
+use pilothouse_raft::Node;
+
+/// Longest wait for the state hashes of one member.
+const HASHES_WITHIN: Duration = Duration::from_secs(2);
+/// How often a member is asked again for a hash that it does not have yet.
+const HASHES_EVERY: Duration = Duration::from_millis(100);
+
+/// What this controller has observed of each member.
+type Observations = BTreeMap<ControllerId, MemberObservation>;
+
+pub(crate) struct Upgrade {
+    pub(crate) leader: Leader,
+    pub(crate) serving: Serving,
+    pub(crate) events: Events,
+    pub(crate) metrics: Metrics,
+    pub(crate) audit: Audit,
+    pub(crate) turns: super::membership::Turns,
+    pub(crate) soak: Soak,
+    pub(crate) intervals: SoakIntervals,
+}
+
+impl Upgrade {
+    fn node(&self) -> &Node {
+        self.leader.node()
+    }
+
+    /// Observes every member: the build that responds, and whether its state equals this controller's according to the
+    /// newest hashes that both have.
+    pub(crate) async fn observations(&self) -> Observations {
+        let own = self.node().checkpoints().borrow().clone();
+        self.observe(&own, |id| async move {
+            peers::checkpoints(self.node(), id, HASHES_WITHIN).await.ok()
+        })
+        .await
+    }
+
+    /// Observes every member, but compares the hashes at one position and waits for members that have none there yet.
+    pub(crate) async fn observations_at(&self, own: Checkpoint, until: Instant) -> Observations {
+        let theirs = |id| async move {
+            let asking = async {
+                loop {
+                    let hashes = peers::checkpoints(self.node(), id, HASHES_WITHIN).await;
+                    if let Some(hash) = hashes.ok().and_then(|hashes| hashes.at(own.position).copied()) {
+                        return hash;
+                    }
+                    tokio::time::sleep(HASHES_EVERY).await;
+                }
+            };
+            let hash = tokio::time::timeout_at(until, asking).await.ok()?;
+            Some(Checkpoints::from_iter([hash]))
+        };
+        self.observe(&Checkpoints::from_iter([own]), theirs).await
+    }
+
+    async fn observe<F>(&self, own: &Checkpoints, hashes: impl Fn(ControllerId) -> F) -> Observations
+    where
+        F: Future<Output = Option<Checkpoints>>,
+    {
+        let observe_member = |member: Member| {
+            let hashes = hashes(member.id);
+            async move {
+                let runs = self.runs(&member).await;
+                if self.is_me(&member) {
+                    let index = self
+                        .node()
+                        .read(|state| state.applied.map_or(0, |applied| applied.index));
+                    return (
+                        member.id,
+                        MemberObservation {
+                            runs,
+                            agreement: Agreement::Equal { index },
+                        },
+                    );
+                }
+                // A member that does not respond under its own identity has no hashes either.
+                let theirs = if runs.is_some() { hashes.await } else { None };
+                let agreement = theirs.map_or(Agreement::Unknown, |theirs| compare(own, &theirs));
+                (member.id, MemberObservation { runs, agreement })
+            }
+        };
+        join_all(self.node().read(members).into_iter().map(observe_member))
+            .await
+            .into_iter()
+            .collect()
+    }
+
+    /// Updates the builds in earlier observations: a member may have returned to an older build since.
+    async fn with_current_builds(&self, seen: Observations) -> Observations {
+        let again = |member: Member| {
+            let observation = seen.get(&member.id);
+            async move {
+                let agreement = observation?.agreement;
+                Some((
+                    member.id,
+                    MemberObservation {
+                        runs: self.runs(&member).await,
+                        agreement,
+                    },
+                ))
+            }
+        };
+        join_all(self.node().read(members).into_iter().map(again))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    /// The build that a member runs; `None` if it does not respond.
+    async fn runs(&self, member: &Member) -> Option<Announcement> {
+        if self.is_me(member) {
+            self.node().announcement()
+        } else {
+            self.node().build_of(member).await
+        }
+    }
+
+    fn is_me(&self, member: &Member) -> bool {
+        self.node().me().id == Some(member.id)
+    }
+
+    /// Writes a copy of this controller's state at a level, and reads it back.
+    pub(crate) async fn try_level(&self, level: FeatureLevel) -> TryLevelResponse {
+        match self.node().try_level(level).await {
+            Ok(trial) => TryLevelResponse {
+                bytes: trial.bytes,
+                failure: String::new(),
+            },
+            Err(error) => TryLevelResponse {
+                bytes: 0,
+                failure: error.to_string(),
+            },
+        }
+    }
+}
+
+fn members(state: &ClusterState) -> Vec<Member> {
+    state
+        .membership
+        .as_ref()
+        .map_or_else(Vec::new, |applied| applied.membership.members().cloned().collect())
+}

@@ -1,0 +1,221 @@
+//! The sessions of the whole cluster. They are collected from all controllers on request, and never enter the log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::certificates::Certificates;
+use super::peers;
+use super::serving::Serving;
+use crate::config::ControllerConfig;
+use crate::list_publisher::ListPublisher;
+use crate::transport::connection_quotas::session_capacity;
+use pilothouse_domain::ids::{ControllerId, RouterId};
+use pilothouse_domain::state::{ClusterState, RouterRecord, RouterTable};
+use pilothouse_domain::timing::millis;
+use pilothouse_proto::relay::{LiveSession, SessionsResponse};
+use pilothouse_proto::router::Outputs;
+use pilothouse_rpc::convert::services;
+use pilothouse_rpc::convert::status::live_session;
+use pilothouse_rpc::fleet::EXAMPLES;
+
+/// Longest wait for the sessions of one controller; a slower one is listed as unreachable.
+pub(crate) const GATHER_WITHIN: Duration = Duration::from_secs(1);
+
+/// What the controllers know about the sessions of one router, each with the id of its controller.
+#[derive(Debug, Default)]
+pub(crate) struct RouterPresence {
+    pub(crate) live: Vec<(u64, LiveSession)>,
+    pub(crate) ended: Vec<(u64, LiveSession)>,
+    pub(crate) watches: Vec<u64>,
+}
+
+impl RouterPresence {
+    pub(crate) const fn is_connected(&self) -> bool {
+        !self.live.is_empty() || !self.watches.is_empty()
+    }
+
+    /// What the router last reported about its outputs, if it is connected.
+    pub(crate) fn outputs(&self) -> Option<&Outputs> {
+        let (_, latest) = self.live.iter().min_by_key(|(_, session)| session.last_heard_ms)?;
+        latest.outputs.as_ref()
+    }
+
+    /// Time since any controller heard the router.
+    pub(crate) fn silent_ms(&self) -> Option<u64> {
+        let sessions = self
+            .live
+            .iter()
+            .chain(&self.ended)
+            .map(|(_, session)| session.last_heard_ms);
+        sessions.chain(self.watches.iter().map(|_| 0)).min()
+    }
+
+    /// The controllers with which the router had a session within this time, according to it or to them.
+    pub(crate) fn reached(&self, within: Duration) -> BTreeSet<ControllerId> {
+        let recent = self
+            .live
+            .iter()
+            .chain(&self.ended)
+            .filter(|(_, session)| session.last_heard_ms <= millis(within));
+        let ids = recent.flat_map(|(controller, session)| session.reached_controllers.iter().chain([controller]));
+        ids.chain(&self.watches)
+            .copied()
+            .filter_map(ControllerId::new)
+            .collect()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ClusterSessions {
+    pub(crate) routers: BTreeMap<RouterId, RouterPresence>,
+    pub(crate) unreachable: Vec<ControllerId>,
+    /// For how long each member knows all of its sessions; `None` if it does not say.
+    pub(crate) remembers_ms: BTreeMap<ControllerId, Option<u64>>,
+}
+
+impl ClusterSessions {
+    fn add(&mut self, controller: ControllerId, answer: Option<SessionsResponse>) {
+        self.remembers_ms
+            .insert(controller, answer.as_ref().and_then(|answer| answer.remembers_ms));
+        let Some(answer) = answer else {
+            return self.unreachable.push(controller);
+        };
+        for (sessions, live) in [(answer.sessions, true), (answer.ended, false)] {
+            for session in sessions {
+                let Ok(router) = session.router_id.parse() else {
+                    continue;
+                };
+                let seen = self.routers.entry(router).or_default();
+                (if live { &mut seen.live } else { &mut seen.ended }).push((controller.get(), session));
+            }
+        }
+        for router in answer.watching.iter().filter_map(|id| id.parse().ok()) {
+            self.routers.entry(router).or_default().watches.push(controller.get());
+        }
+    }
+}
+
+/// Asks the members about themselves and their sessions, and answers for this one.
+#[derive(Clone)]
+pub(crate) struct Sessions {
+    pub(crate) serving: Serving,
+    pub(crate) publisher: Arc<ListPublisher>,
+    pub(crate) config: Arc<ControllerConfig>,
+    pub(crate) certificates: Certificates,
+}
+
+impl Sessions {
+    pub(crate) fn publisher(&self) -> &Arc<ListPublisher> {
+        &self.publisher
+    }
+
+    /// The response of this controller. A non-empty `only` selects one router.
+    pub(crate) fn own(&self, count_only: bool, only: &str) -> SessionsResponse {
+        let (node, publisher) = (self.serving.node(), &self.publisher);
+        let disk = node.sync_times();
+        let may_lead = self.serving.check().is_ok() && !disk.is_hung() && !disk.disk_full && !self.serving.has_moved();
+        let own = SessionsResponse {
+            // From the state, because Raft's status is published a moment later, and a leader reports here what its
+            // barrier guarantees.
+            applied_index: node.read(|state| state.applied.map_or(0, |applied| applied.index)),
+            count: publisher.session_count() as u64,
+            software_version: env!("CARGO_PKG_VERSION").to_owned(),
+            routers_ahead: publisher.ahead().0 as u64,
+            capacity: session_capacity(),
+            zone: self.config.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
+            priority: may_lead.then_some(self.config.priority),
+            ..SessionsResponse::default()
+        };
+        if count_only {
+            return SessionsResponse {
+                conditions: self.serving.conditions(),
+                notes: self.certificates.notes.next(),
+                services: services::to_wire(&self.config.services),
+                ..own
+            };
+        }
+        let shown = |session: &Arc<pilothouse_rpc::session::LiveSession>| {
+            let mut session = live_session(session);
+            // A whole fleet may have the same condition.
+            for condition in session.conditions.iter_mut().filter(|_| only.is_empty()) {
+                (condition.message, condition.hint) = Default::default();
+            }
+            session
+        };
+        // In this order, a session that ends meanwhile is in both lists instead of in none.
+        let sessions = publisher.sessions_of(only).iter().map(shown).collect();
+        let (ended, complete_for) = publisher.departures(only);
+        SessionsResponse {
+            sessions,
+            ended: ended.iter().map(shown).collect(),
+            watching: if only.is_empty() {
+                publisher.watching()
+            } else {
+                Vec::new()
+            },
+            remembers_ms: Some(millis(complete_for)),
+            ..own
+        }
+    }
+
+    /// Asks every other member, all at the same time. `None` for those that do not respond.
+    pub(crate) async fn ask_members(
+        &self,
+        count_only: bool,
+        only: &str,
+    ) -> Vec<(ControllerId, Option<SessionsResponse>)> {
+        let node = self.serving.node();
+        let others = node.read(members).into_iter().filter(|id| Some(*id) != node.me().id);
+        join_all(others.map(|id| async move {
+            (
+                id,
+                peers::sessions(node, id, count_only, only, GATHER_WITHIN).await.ok(),
+            )
+        }))
+        .await
+    }
+
+    /// The same, with the response of this controller.
+    pub(crate) async fn ask_all(
+        &self,
+        count_only: bool,
+        only: &str,
+    ) -> BTreeMap<ControllerId, Option<SessionsResponse>> {
+        let others = self.ask_members(count_only, only).await;
+        others
+            .into_iter()
+            .chain(
+                self.serving
+                    .node()
+                    .me()
+                    .id
+                    .map(|me| (me, Some(self.own(count_only, only)))),
+            )
+            .collect()
+    }
+
+    pub(crate) async fn gather(&self, only: &str) -> ClusterSessions {
+        let mut gathered = ClusterSessions::default();
+        for (id, answer) in self.ask_all(false, only).await {
+            gathered.add(id, answer);
+        }
+        gathered
+    }
+}
+
+pub(crate) fn members(state: &ClusterState) -> Vec<ControllerId> {
+    let applied = state.membership.as_ref();
+    applied
+        .map(|applied| applied.membership.members().map(|member| member.id).collect())
+        .unwrap_or_default()
+}
+
+/// How many registered routers meet a condition, and the first few; `None` if there are none.
+pub(crate) fn those(registered: &RouterTable, meets: impl Fn(&RouterRecord<'_>) -> bool) -> Option<(usize, String)> {
+    let mut all = registered.iter().filter(meets);
+    let first: Vec<_> = all.by_ref().take(EXAMPLES).map(|record| record.router).collect();
+    (!first.is_empty()).then(|| (first.len() + all.count(), first.join(", ")))
+}

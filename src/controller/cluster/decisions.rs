@@ -1,0 +1,190 @@
+//! Decisions of operators that a leader writes to the log: bans, tokens, a reset of the time, and a handover of its own
+//! leadership.
+
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+
+use super::leader::Leader;
+use pilothouse_domain::command::{Change, Outcome};
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::{AdminId, ControllerId, RouterId, TokenId};
+use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::token::Token;
+use pilothouse_proto::admin;
+use pilothouse_raft::ChangeError;
+use pilothouse_rpc::errors::AdminError;
+
+/// Deletions of one request that are written at the same time, so that they share syncs.
+const FORGOTTEN_AT_ONCE: usize = 64;
+/// Longest wait until a new cluster has written its identity and the builds of its members.
+const BUILDS_KNOWN_WITHIN: Duration = Duration::from_secs(2);
+
+/// Hands leadership to a controller, by default to the voter that has caught up the furthest. Returns the new leader.
+pub(crate) async fn transfer(leader: &Leader, to: Option<ControllerId>) -> Result<ControllerId, AdminError> {
+    let node = leader.node();
+    leader.await_first_answers().await;
+    let failed = |reason| AdminError::TransferFailed { reason };
+    let transferred = match to {
+        Some(to) if Some(to) != node.me().id && node.read(|state| state.drained.contains(&to)) => {
+            return Err(failed(format!("controller {to} is drained")));
+        }
+        Some(to) => node.transfer_leadership(to).await.map(|()| to),
+        None => node.hand_over(node.read(|state| state.drained.clone())).await,
+    };
+    transferred.map_err(|why| match why {
+        ChangeError::NotLeader { .. } => AdminError::NoLeader,
+        why => failed(why.to_string()),
+    })
+}
+
+/// Deletes a router's registration, and with `ban` also bans it. Returns whether it was registered.
+pub(crate) async fn forget(leader: &Leader, router: RouterId, ban: bool) -> Result<bool, AdminError> {
+    leader.confirm().await?;
+    forget_confirmed(leader, router, ban).await
+}
+
+/// The same for several routers. Returns how many were registered.
+pub(crate) async fn forget_all(leader: &Leader, routers: Vec<RouterId>, ban: bool) -> Result<u64, AdminError> {
+    leader.confirm().await?;
+    let each = futures::stream::iter(routers).map(|router| forget_confirmed(leader, router, ban));
+    let existed = each.buffer_unordered(FORGOTTEN_AT_ONCE).try_collect().await;
+    let existed: Vec<bool> = existed.map_err(|error| match error {
+        // Some routers may be done, so the next leader must not get the request as if nothing had happened.
+        AdminError::NoLeader => AdminError::StepFailed {
+            step: "the request".into(),
+            reason: "the leader was lost when it may have been half done: repeat the request".into(),
+        },
+        error => error,
+    })?;
+    Ok(existed.into_iter().map(u64::from).sum())
+}
+
+async fn forget_confirmed(leader: &Leader, router: RouterId, ban: bool) -> Result<bool, AdminError> {
+    if ban {
+        await_known_builds(leader).await?;
+        leader.node().read(|state| state.judge_ban(&router))?;
+    }
+    let (known, banned) = leader
+        .node()
+        .read(|state| (state.routers.contains(&router), state.banned.contains(&router)));
+    if !known && (!ban || banned) {
+        return Ok(false);
+    }
+    decide(
+        leader,
+        if ban {
+            Change::Ban(router)
+        } else {
+            Change::Forget(router)
+        },
+    )
+    .await
+}
+
+/// Bans and tokens need level 2. A member that cannot read such an entry would stop.
+async fn await_known_builds(leader: &Leader) -> Result<(), AdminError> {
+    let check = || {
+        leader
+            .node()
+            .read(|state| state.require_known_builds(FeatureLevel::TWO))
+    };
+    let _ = tokio::time::timeout(BUILDS_KNOWN_WITHIN, leader.node().await_status(|_| check().is_ok())).await;
+    Ok(check()?)
+}
+
+/// Lifts the ban of a router. Returns whether it was banned.
+pub(crate) async fn allow(leader: &Leader, router: RouterId) -> Result<bool, AdminError> {
+    leader.confirm().await?;
+    if !leader.node().read(|state| state.banned.contains(&router)) {
+        return Ok(false);
+    }
+    decide(leader, Change::Allow(router)).await
+}
+
+/// Bans an operator, or lifts the ban with `lift`. Returns whether that changed anything.
+pub(crate) async fn ban_admin(leader: &Leader, admin: AdminId, lift: bool) -> Result<bool, AdminError> {
+    leader.confirm().await?;
+    leader.node().read(|state| state.judge_ban_of_admin(&admin, lift))?;
+    if leader.node().read(|state| state.banned_admins.contains(&admin)) != lift {
+        return Ok(false);
+    }
+    decide(leader, Change::BanAdmin { admin, lift }).await
+}
+
+/// Writes a decision about a router or an admin, and returns whether it changed anything.
+async fn decide(leader: &Leader, change: Change) -> Result<bool, AdminError> {
+    match leader.propose(change).await? {
+        (_, Outcome::Forgotten { existed } | Outcome::Banned { existed } | Outcome::Allowed { existed }) => Ok(existed),
+        (_, Outcome::AdminBanned { changed }) => Ok(changed),
+        (_, Outcome::Refused(refusal)) => Err(refusal.into()),
+        (_, outcome) => Err(AdminError::StepFailed {
+            step: "the decision".into(),
+            reason: outcome.to_string(),
+        }),
+    }
+}
+
+/// Writes a token, and returns when it expires.
+pub(crate) async fn write_token(leader: &Leader, token: Token) -> Result<u64, AdminError> {
+    leader.confirm().await?;
+    await_known_builds(leader).await?;
+    if token.uses.is_some() {
+        leader.node().read(|state| state.require_level(FeatureLevel::SIX))?;
+    }
+    let clock_ms = leader.node().clock_ms();
+    leader
+        .node()
+        .read(|state| state.judge_token(&token, state.time_ms.max(clock_ms)))?;
+    match leader.propose(Change::CreateToken(token)).await? {
+        (_, Outcome::TokenCreated(outcome)) => Ok(outcome?),
+        (_, outcome) => Err(AdminError::StepFailed {
+            step: "the token".into(),
+            reason: outcome.to_string(),
+        }),
+    }
+}
+
+/// Deletes a token. Returns whether it existed.
+pub(crate) async fn revoke_token(leader: &Leader, id: TokenId) -> Result<admin::RevokeTokenResponse, AdminError> {
+    leader.confirm().await?;
+    leader.node().read(|state| state.require_level(FeatureLevel::SIX))?;
+    let users = || {
+        leader.node().read(|state| match state.invitations.get(&id) {
+            Some(one) => Some(Vec::from_iter(
+                one.used_by.map(|_| format!("controller {}", one.controller)),
+            )),
+            None => Some(state.tokens.get(&id)?.users().map(ToString::to_string).collect()),
+        })
+    };
+    let Some(before) = users() else {
+        return Ok(admin::RevokeTokenResponse::default());
+    };
+    leader.propose(Change::RevokeToken(id)).await?;
+    Ok(admin::RevokeTokenResponse {
+        existed: true,
+        users: users().unwrap_or(before),
+    })
+}
+
+/// Sets the replicated time back to the members' clocks. Writes nothing if it is not ahead.
+pub(crate) async fn reset_time(leader: &Leader) -> Result<admin::ResetTimeResponse, AdminError> {
+    leader.confirm().await?;
+    // Each response contains the member's clock.
+    leader.await_first_answers().await;
+    let node = leader.node();
+    node.read(ClusterState::judge_time_reset)?;
+    let (before_ms, time_ms) = (node.read(|state| state.time_ms), node.clock_ms());
+    if before_ms <= time_ms {
+        return Ok(admin::ResetTimeResponse { before_ms, time_ms });
+    }
+    tracing::warn!(before_ms, time_ms, "an operator resets the replicated time");
+    match leader.propose(Change::ResetTime { time_ms }).await? {
+        (_, Outcome::TimeReset { before_ms }) => Ok(admin::ResetTimeResponse { before_ms, time_ms }),
+        (_, Outcome::Refused(refusal)) => Err(refusal.into()),
+        (_, outcome) => Err(AdminError::StepFailed {
+            step: "the reset".into(),
+            reason: outcome.to_string(),
+        }),
+    }
+}

@@ -1,0 +1,205 @@
+//! Exchanges endorsements: each controller sends its own to every other one, and receives those that the other has
+//! gathered.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::Endorsing;
+use super::keeping::to_wire;
+use crate::cluster::peers;
+use pilothouse_domain::controller_list::Digest;
+use pilothouse_domain::endorsement::Rank;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::retry::{Backoff, delay};
+use pilothouse_proto::relay::{EndorseRequest, EndorseResponse};
+use pilothouse_proto::router::Endorsement;
+use pilothouse_proto::store::EndorsedList;
+use pilothouse_rpc::list_codec::{digest_from_wire, digest_to_wire, endorsement_from_wire, endorsement_to_wire};
+use pilothouse_tls::CredentialStore;
+
+/// Longest wait for another controller's endorsements.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// How often endorsements are exchanged while nothing changes, so that renewed certificates spread even if a message
+/// was lost.
+const EXCHANGE_EVERY: Duration = Duration::from_secs(600);
+/// Pause between two exchanges while another controller lacks this one's endorsement of the published list: it is down,
+/// or does not trust a new issuer yet.
+const NOT_TAKEN: Backoff = Backoff {
+    base: Duration::from_secs(1),
+    cap: Duration::from_secs(60),
+};
+/// Most lists that lead to the newest one.
+const BRIDGE_MAX: usize = 2;
+
+impl Endorsing {
+    /// Exchanges endorsements whenever there are new ones, and again until there are enough.
+    pub(crate) async fn follow_exchange(self: Arc<Self>) {
+        let Some(store) = self.store.clone() else { return };
+        let mut changes = self.changes.subscribe();
+        let (mut sent, mut attempt, mut taken) = (None, 0_u32, false);
+        loop {
+            changes.borrow_and_update();
+            let own = self.own_endorsement();
+            if own != sent {
+                (sent, attempt, taken) = (own, 0, false);
+            }
+            let published = self.is_published();
+            if published {
+                self.gathered.lock().expire(&store);
+            }
+            let pause = if !self.endorses() || taken && published {
+                EXCHANGE_EVERY
+            } else {
+                taken = self.exchange(&store).await;
+                let backoff = if published { NOT_TAKEN } else { Backoff::PEER };
+                delay(backoff, attempt, self.node.random())
+            };
+            tokio::select! {
+                changed = changes.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(pause) => {
+                    attempt = attempt.saturating_add(1);
+                    taken &= pause < EXCHANGE_EVERY;
+                }
+            }
+        }
+    }
+
+    fn own_endorsement(&self) -> Option<(Digest, Option<Endorsement>)> {
+        let me = self.node.me().id?;
+        let gathered = self.gathered.lock();
+        Some((gathered.derived()?.digest, gathered.of(me).map(endorsement_to_wire)))
+    }
+
+    /// Whether the newest applied list is published.
+    fn is_published(&self) -> bool {
+        let published = self.publisher.newest().map(|newest| newest.held().digest);
+        published.is_some() && published == self.gathered.lock().derived().map(|derived| derived.digest)
+    }
+
+    /// Sends this controller's endorsement to every other one, and accepts theirs. Returns whether all have it now.
+    async fn exchange(&self, store: &CredentialStore) -> bool {
+        let Some((digest, own)) = self.own_endorsement() else {
+            return true;
+        };
+        let me = self.node.me().id;
+        let others: Vec<ControllerId> = self.node.read(|state| {
+            let members = state.membership.iter().flat_map(|applied| applied.membership.members());
+            members.map(|member| member.id).filter(|id| Some(*id) != me).collect()
+        });
+        let list = Some(digest_to_wire(digest));
+        let request = EndorseRequest {
+            header: None,
+            list,
+            own: own.clone(),
+            bridge: self.bridge(),
+        };
+        let asked = others.into_iter().map(async |id| {
+            match peers::endorse(&self.node, id, request.clone(), ANSWER_WITHIN).await {
+                Ok(answer) => {
+                    let taken = own.as_ref().is_none_or(|own| answer.endorsements.contains(own));
+                    self.take_endorsements(store, digest, answer);
+                    taken
+                }
+                Err(why) => {
+                    tracing::debug!(controller = %id, why = why.message(), "could not exchange endorsements");
+                    false
+                }
+            }
+        });
+        join_all(asked).await.into_iter().all(|taken| taken)
+    }
+
+    /// The lists that lead routers from a bigger cluster to the newest list, if that has only one voter.
+    fn bridge(&self) -> Vec<EndorsedList> {
+        let Some(published) = self.publisher.newest() else {
+            return Vec::new();
+        };
+        let me = self.node.me().id;
+        let is_sole_voter = self
+            .gathered
+            .lock()
+            .derived()
+            .is_some_and(|derived| derived.list.voters().into_iter().eq(me));
+        // The leaving voter signs only if it has a list in which it votes, and may have lost that in a crash.
+        let waits = is_sole_voter && !self.is_published() && published.bridge().is_empty();
+        published
+            .bridge()
+            .iter()
+            .chain(waits.then_some(&published))
+            .map(|before| to_wire(before))
+            .collect()
+    }
+
+    fn take_endorsements(&self, store: &CredentialStore, digest: Digest, answer: EndorseResponse) {
+        self.take_bridge(store, &answer.bridge);
+        let listed = answer
+            .list
+            .as_ref()
+            .and_then(|digest| digest_from_wire(digest).ok().flatten());
+        if listed == Some(digest) {
+            // Without a sender, because the response may be older than what its sender has sent since.
+            self.take(store, None, answer.endorsements.iter());
+        }
+    }
+
+    /// A controller that missed how the cluster shrank to one voter gets the lists in between from the others.
+    fn take_bridge(&self, store: &CredentialStore, bridge: &[EndorsedList]) {
+        let lacks_rank = self
+            .publisher
+            .newest()
+            .is_none_or(|newest| newest.held().rank < Rank::Majority);
+        if (lacks_rank || !self.is_published()) && (1..=BRIDGE_MAX).contains(&bridge.len()) {
+            // A lying member can sign a list of its own alone.
+            self.publish_endorsed(store, bridge, Rank::Majority);
+        }
+    }
+
+    /// Responds to another controller that sends its endorsement.
+    pub(crate) fn endorse(&self, by: ControllerId, request: EndorseRequest) -> EndorseResponse {
+        let Some(store) = self.store.as_ref().filter(|_| self.endorses()) else {
+            return EndorseResponse::default();
+        };
+        self.take_bridge(store, &request.bridge);
+        let listed = request
+            .list
+            .as_ref()
+            .and_then(|digest| digest_from_wire(digest).ok().flatten());
+        let derived = self.gathered.lock().derived().map(|derived| derived.digest);
+        if let (Some(listed), Some(own)) = (listed, &request.own) {
+            if Some(listed) == derived {
+                self.take(store, Some(by), [own].into_iter());
+            } else if let Some(early) = endorsement_from_wire(own) {
+                self.gathered.lock().take_early(by, listed, early);
+            }
+        }
+        let endorsements = if derived.is_some() && derived == listed {
+            self.gathered.lock().endorsements()
+        } else {
+            Vec::new()
+        };
+        EndorseResponse {
+            list: derived.map(digest_to_wire),
+            endorsements: endorsements.iter().map(endorsement_to_wire).collect(),
+            bridge: self.bridge(),
+        }
+    }
+
+    pub(super) fn take<'a>(
+        &self,
+        store: &CredentialStore,
+        sender: Option<ControllerId>,
+        endorsements: impl Iterator<Item = &'a Endorsement>,
+    ) {
+        let mut gathered = self.gathered.lock();
+        let endorsements = endorsements.filter_map(endorsement_from_wire);
+        let taken = endorsements
+            .filter(|one| gathered.take(sender, one.clone(), store))
+            .count();
+        drop(gathered);
+        if taken > 0 {
+            self.gathered_more();
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Saves and restores the published list, with its endorsements and the lists that lead routers to it.
+
+use prost::Message;
+
+use super::Endorsing;
+use crate::transport::tasks::blocking;
+use pilothouse_domain::acceptance::Content;
+use pilothouse_domain::controller_list::ControllerList;
+use pilothouse_domain::endorsement::{Rank, rank};
+use pilothouse_domain::negotiation::ProtocolVersion;
+use pilothouse_proto::store::{EndorsedList, EndorsedLists};
+use pilothouse_rpc::list_codec::{self, Publication, endorsement_from_wire};
+use pilothouse_tls::CredentialStore;
+use pilothouse_tls::endorsement::Endorsement;
+
+/// The encoding for the disk and for peers.
+pub(super) fn to_wire(publication: &Publication) -> EndorsedList {
+    let encoded = publication.encoding(ProtocolVersion::STRUCTURED);
+    EndorsedList {
+        list: encoded.bytes.to_vec(),
+        endorsements: encoded.endorsements.clone(),
+    }
+}
+
+/// The list and its endorsements; `None` if the bytes are not a list.
+fn from_wire(wire: &EndorsedList) -> Option<(ControllerList, Vec<Endorsement>)> {
+    let Content::Structured { list, .. } = list_codec::decode(ProtocolVersion::STRUCTURED.get(), &wire.list, None)
+    else {
+        return None;
+    };
+    let endorsements = wire.endorsements.iter().filter_map(endorsement_from_wire).collect();
+    let list = list_codec::with_services(ControllerList::try_from(*list).ok()?, &wire.list);
+    Some((list, endorsements))
+}
+
+impl Endorsing {
+    /// Publishes again what was published before the restart, as far as its endorsements are still valid.
+    pub(super) async fn restore(&self) {
+        let Some(store) = &self.store else { return };
+        let file = self.file.clone();
+        let payload = match blocking(move || file.load()).await {
+            Ok(Some(payload)) => payload,
+            Ok(None) => return,
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the endorsements of the published list; will collect them again");
+                return;
+            }
+        };
+        let lists = EndorsedLists::decode(payload.as_slice())
+            .map(|saved| saved.lists)
+            .unwrap_or_default();
+        self.publish_endorsed(store, &lists, Rank::Single);
+    }
+
+    /// Publishes the lists that lead to the newest one. Each is ranked after the one before it; the first with a rank
+    /// below `least` ends this.
+    pub(super) fn publish_endorsed(&self, store: &CredentialStore, lists: &[EndorsedList], least: Rank) {
+        let _turn = self.publishing.lock();
+        for (list, mut endorsements) in lists.iter().filter_map(from_wire) {
+            let newest = self.publisher.newest();
+            let held = newest.as_deref().map(Publication::held);
+            if held.is_some_and(|held| held.rank == Rank::Majority && held.list.version() >= list.version()) {
+                continue;
+            }
+            let bytes = list_codec::encode(&list, ProtocolVersion::STRUCTURED);
+            let (signers, _) = store.signers(&bytes, &endorsements);
+            endorsements.retain(|endorsement| signers.contains(&endorsement.controller));
+            // No rank is inherited here: a former sole voter may be the one that lies.
+            if rank(&list, held.map(|held| (&*held.list, Rank::Unsigned)), &signers) < least {
+                return;
+            }
+            self.publisher.publish(&list, &endorsements);
+        }
+    }
+
+    /// Saves the published list. If that fails, its endorsements are collected again after a restart.
+    pub(super) async fn save(&self) {
+        let Some(newest) = self.publisher.newest() else { return };
+        let version = newest.held().list.version();
+        let lists = newest
+            .bridge()
+            .iter()
+            .map(|before| to_wire(before))
+            .chain([to_wire(&newest)]);
+        let payload = EndorsedLists { lists: lists.collect() }.encode_to_vec();
+        if self.gathered.lock().is_saved(&payload) {
+            return;
+        }
+        let (file, written) = (self.file.clone(), payload.clone());
+        match blocking(move || file.save(&written)).await {
+            Ok(()) => {
+                self.gathered.lock().saved(payload);
+                self.saved.send_replace(Some(version));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot save the endorsements of the published list; will retry with the next");
+            }
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Endorsed publication: a controller signs the list that it derived from its own applied log, exchanges signatures
+//! with the other controllers, and publishes a list once a majority of its voters has signed it.
+//!
+//! ```text
+//! applied -> signed -> exchanged -> enough signatures -> published -> saved
+//! ```
+//!
+//! Below feature level 5, and without TLS, lists are published as they are applied. Endorsements are not part of the
+//! log.
+
+mod exchange;
+mod gathered;
+mod keeping;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use self::gathered::EndorsementSet;
+use super::serving::Serving;
+use crate::list_publisher::ListPublisher;
+use pilothouse_domain::controller_list::{ControllerList, ListState, ListVersion};
+use pilothouse_domain::endorsement::{is_enough, signers_needed};
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_ops::events::{Event, Events};
+use pilothouse_raft::Node;
+use pilothouse_storage::SideFile;
+use pilothouse_tls::CredentialStore;
+use pilothouse_tls::store::unix_now;
+
+/// How long a list may lack signatures before an operator is alerted: the other controllers sign within milliseconds.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// How often the feature level, the certificates and the waiting time are checked.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+pub(crate) struct Endorsing {
+    node: Node,
+    serving: Serving,
+    publisher: Arc<ListPublisher>,
+    events: Events,
+    store: Option<CredentialStore>,
+    file: SideFile,
+    gathered: Mutex<EndorsementSet>,
+    /// Held from the comparison with the published list until the next one replaces it: lists also come from peers.
+    publishing: Mutex<()>,
+    /// Increases whenever an endorsement was collected.
+    changes: watch::Sender<u64>,
+    /// The newest published list that is saved with its endorsements.
+    saved: watch::Sender<Option<ListVersion>>,
+}
+
+impl Endorsing {
+    /// `store` is the identity that signs; `None` without TLS.
+    pub(crate) fn new(
+        serving: Serving,
+        publisher: Arc<ListPublisher>,
+        events: Events,
+        (store, file): (Option<CredentialStore>, SideFile),
+    ) -> Self {
+        let (changes, saved) = (watch::Sender::new(0), watch::Sender::new(None));
+        let node = serving.node().clone();
+        Self {
+            node,
+            serving,
+            publisher,
+            events,
+            store,
+            file,
+            gathered: Mutex::default(),
+            publishing: Mutex::default(),
+            changes,
+            saved,
+        }
+    }
+
+    fn gathered_more(&self) {
+        self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    /// Signs the derived list with the certificate in use, unless that was done.
+    fn sign(&self, store: &CredentialStore, me: ControllerId) {
+        let material = store.current();
+        let mut gathered = self.gathered.lock();
+        let Some(derived) = gathered.derived() else { return };
+        let signed = gathered
+            .of(me)
+            .is_some_and(|own| own.chain.iter().map(Vec::as_slice).eq(material.chain()));
+        // Other controllers reject signatures of an expired certificate. Its expiry is an event of its own.
+        if signed || material.leaf().not_after <= unix_now() {
+            return;
+        }
+        match material.endorse(&derived.bytes) {
+            Ok(endorsement) => {
+                if gathered.take(Some(me), endorsement, store) {
+                    self.gathered_more();
+                }
+            }
+            Err(why) => tracing::error!(%why, "cannot endorse the controller list"),
+        }
+    }
+}
+
+/// What the task remembers between two lists.
+#[derive(Debug, Default)]
+struct EndorserState {
+    /// The list that waits for signatures, and since when.
+    waiting: Option<(ListVersion, Instant)>,
+    /// Whether a list named this controller.
+    was_member: bool,
+}
+
+impl EndorserState {
+    fn waits_long(&mut self, version: ListVersion) -> bool {
+        match self.waiting {
+            Some((waiting, since)) if waiting == version => since.elapsed() >= PATIENCE,
+            _ => {
+                self.waiting = Some((version, Instant::now()));
+                false
+            }
+        }
+    }
+
+    /// Whether a list shows that this controller was removed. A list from before it was added names it neither as a
+    /// member nor as retired.
+    fn is_removed_by(&mut self, list: &ControllerList, me: ControllerId) -> bool {
+        let listed = list.get(me).is_some();
+        self.was_member |= listed;
+        !listed && (self.was_member || list.retired().contains(&me))
+    }
+}
+
+impl Endorsing {
+    /// Publishes each applied list once it is endorsed. The latest one wins.
+    pub(crate) async fn follow(self: Arc<Self>) {
+        self.restore().await;
+        let mut lists = self.node.lists();
+        let mut changes = self.changes.subscribe();
+        let mut followed = EndorserState::default();
+        loop {
+            changes.borrow_and_update();
+            let list = lists.borrow_and_update().clone();
+            if let ListState::Known(list) = &*list {
+                self.publisher.committed(list);
+                self.applied(list, &mut followed).await;
+            }
+            tokio::select! {
+                changed = lists.changed() => if changed.is_err() { return },
+                _ = changes.changed() => {}
+                () = tokio::time::sleep(CHECK_EVERY), if self.store.is_some() => {}
+            }
+        }
+    }
+
+    /// Publishes an applied list. A controller serves only lists that contain it, or that are from before it was added.
+    async fn applied(&self, list: &ControllerList, followed: &mut EndorserState) {
+        let Some(me) = self.node.me().id else { return };
+        if followed.is_removed_by(list, me) {
+            return self.serving.remove();
+        }
+        if self.publish(list, me, followed) {
+            self.save().await;
+        }
+    }
+
+    /// Signs an applied list, and publishes it if it has enough signatures. Returns whether there are any to save.
+    fn publish(&self, list: &ControllerList, me: ControllerId, followed: &mut EndorserState) -> bool {
+        let _turn = self.publishing.lock();
+        let Some(store) = self.store.as_ref().filter(|_| self.endorses()) else {
+            self.publisher.publish(list, &[]);
+            return false;
+        };
+        let published = self.publisher.newest();
+        // The published list is newer if it came from a peer, or while the log is applied again after a restart.
+        if published
+            .as_ref()
+            .is_some_and(|published| published.held().list.version() > list.version())
+        {
+            return false;
+        }
+        // A controller that does not sign still has to ask the others for their signatures.
+        if self.gathered.lock().derive(list, store) {
+            // After a restart, the saved signature of a voter that has left cannot be collected again.
+            if let Some(saved) = published.as_ref().filter(|published| *published.held().list == *list) {
+                self.take(store, None, keeping::to_wire(saved).endorsements.iter());
+            }
+            self.gathered_more();
+        }
+        let held = published
+            .as_ref()
+            .map(|published| (&*published.held().list, published.held().rank));
+        // A leaving voter signs, too: a cluster that shrinks to one voter needs a second signature for that list.
+        if list.voters().contains(&me) || held.is_some_and(|(held, _)| held.voters().contains(&me)) {
+            self.sign(store, me);
+        }
+        let (signers, endorsements) = {
+            let gathered = self.gathered.lock();
+            (gathered.signers(), gathered.endorsements())
+        };
+        if is_enough(list, held, &signers) {
+            return self.publisher.publish(list, &endorsements);
+        }
+        if followed.waits_long(list.version()) {
+            let (signed, needed) = (signers.len(), signers_needed(list));
+            let message = format!(
+                "version {} has {signed} of {needed} required signatures",
+                list.version()
+            );
+            self.events.raise(Event::PublicationWithheld {
+                reason: "unendorsed",
+                message,
+            });
+        }
+        false
+    }
+
+    /// Whether lists are published with endorsements. Older routers accept both kinds, but older controllers cannot
+    /// sign.
+    fn endorses(&self) -> bool {
+        self.store.is_some() && self.node.read(|state| state.level >= Some(FeatureLevel::FIVE))
+    }
+
+    /// Waits until the newest applied list is published with its endorsements and saved. Returns a description if that
+    /// takes longer than `within`.
+    pub(crate) async fn until_endorsed(&self, within: Duration) -> Result<(), String> {
+        if !self.endorses() {
+            return Ok(());
+        }
+        let Some(version) = self.serving.committed() else {
+            return Ok(());
+        };
+        let mut saved = self.saved.subscribe();
+        let reached = saved.wait_for(|saved| *saved >= Some(version));
+        match tokio::time::timeout(within, reached).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(format!(
+                "version {version} of the controller list still lacks signatures or is not saved"
+            )),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Tasks that follow Raft: they report its leaders and what it applies, and notice when this controller has caught
+//! up.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::leader::Leader;
+use super::serving::{Serving, Stage};
+use crate::metrics::Metrics;
+use pilothouse_domain::retry::{Backoff, delay};
+use pilothouse_ops::events::{Event, Events};
+use pilothouse_raft::Node;
+
+/// Longest time to wait for the leader's applied index, and then to reach it. While this controller is far behind, the
+/// leader may change, and the next attempt asks the new one.
+const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
+
+/// Reports each applied membership that yields no valid list. The last valid list stays published until an operator
+/// acts.
+pub(crate) async fn defects(node: Node, events: Events, metrics: Metrics) {
+    let mut defects = node.list_defects();
+    loop {
+        if let Some(found) = defects.borrow_and_update().clone() {
+            metrics.withheld(found.defect.code());
+            let index = found.position.map_or(0, |position| position.index);
+            let message = format!("the membership at log index {index}: {}", found.defect);
+            events.raise(Event::PublicationWithheld {
+                reason: found.defect.code(),
+                message,
+            });
+        }
+        if defects.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Reports each leader. Every controller does, because one that is killed may not have had the time to do so itself.
+pub(crate) async fn leaders(serving: Serving, events: Events) {
+    let (node, mut last) = (serving.node(), None);
+    loop {
+        let raft = node
+            .await_status(|raft| raft.leader.is_some() && raft.leader == serving.leader().leader)
+            .await;
+        let (Some(leader), term) = (raft.leader, raft.term) else {
+            continue;
+        };
+        let before = last.replace(leader).filter(|last| *last != leader);
+        events.raise(Event::LeaderChanged { leader, before, term });
+        node.await_term_after(term).await;
+    }
+}
+
+/// Reports each change of members or feature level that is applied after this controller has caught up. Other
+/// controllers have already reported the earlier ones.
+pub(crate) async fn changes(serving: Serving, leader: Leader, events: Events) {
+    let mut changes = serving.node().changes();
+    let mut reported = catch_up(&serving, &leader).await;
+    loop {
+        let new: Vec<_> = changes
+            .borrow_and_update()
+            .iter()
+            .filter(|change| change.index > reported)
+            .cloned()
+            .collect();
+        reported = new.last().map_or(reported, |last| last.index);
+        for change in new {
+            events.raise(change.into());
+        }
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Waits until this controller has applied everything that its leader had applied when asked, and returns that index.
+async fn catch_up(serving: &Serving, leader: &Leader) -> u64 {
+    let mut attempt = 0;
+    loop {
+        let asked = serving.node().status().leader;
+        if let Ok(target) = leader.catch_up(CATCH_UP_WITHIN).await {
+            tracing::info!(applied = target, "caught up with the cluster");
+            serving.advance(Stage::CaughtUp);
+            return target;
+        }
+        // Retry at once when the leader changes, and after the pause in any case.
+        let pause = delay(Backoff::PEER, attempt, serving.node().random());
+        let _ = timeout(pause, leader.moved_from(asked)).await;
+        attempt = attempt.saturating_add(1);
+    }
+}

@@ -1,0 +1,224 @@
+//! Takes a controller out of service, and moves sessions between controllers, without stranding a router.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::all_sessions::{GATHER_WITHIN, RouterPresence, Sessions, members, those};
+use super::leader::{LIVE_WITHIN, Leader};
+use super::peers;
+use crate::list_publisher::send_away;
+use crate::transport::tasks::blocking;
+use pilothouse_domain::command::Change;
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership::Membership;
+use pilothouse_domain::membership_change::Refusal;
+use pilothouse_domain::placement::{self, RECENTLY_SEEN, strands};
+use pilothouse_domain::state::{ClusterState, RouterRecord};
+use pilothouse_domain::timing::millis;
+use pilothouse_proto::admin::{ChangePlan, DrainRequest, MoveSessionsResponse};
+use pilothouse_proto::router::{Outputs, Providers};
+use pilothouse_rpc::errors::AdminError;
+use pilothouse_rpc::fleet::EXAMPLES;
+use pilothouse_rpc::session::STAYS_AFTER_GOODBYE;
+
+/// How long a doubt about the reach of routers may last before it rejects a change. Within this time, a member that has
+/// just ended counts as down, and the routers that lost it have another session.
+const REACH_SETTLES_WITHIN: Duration = Duration::from_secs(3);
+const REACH_CHECKED_EVERY: Duration = Duration::from_millis(300);
+/// Time after a start of a controller within which routers that reach only it may still wait for their next attempt.
+const ROUTERS_RETURN_WITHIN: Duration = Duration::from_secs(15);
+
+pub(crate) fn membership(state: &ClusterState) -> Membership {
+    state
+        .membership
+        .as_ref()
+        .map(|applied| applied.membership.clone())
+        .unwrap_or_default()
+}
+
+pub(crate) fn tolerance(membership: &Membership, present: &BTreeSet<ControllerId>) -> u32 {
+    u32::try_from(membership.failure_tolerance(present)).unwrap_or(u32::MAX)
+}
+
+/// Checks, on the leader, that every service, and every recently seen router with its outputs, can do without `leaving`.
+pub(crate) async fn check_reach(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
+    if let Some(service) = sessions
+        .serving
+        .node()
+        .read(ClusterState::services)
+        .depending_on(leaving)
+    {
+        return Err(Refusal::LastAddress { service }.into());
+    }
+    let deadline = Instant::now() + REACH_SETTLES_WITHIN;
+    loop {
+        match check_reach_now(sessions, leaving).await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(REACH_CHECKED_EVERY).await,
+            checked => return checked,
+        }
+    }
+}
+
+async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
+    let (node, gathered) = (sessions.serving.node(), sessions.gather("").await);
+    let live: BTreeSet<_> = node.status().live(LIVE_WITHIN).collect();
+    if let Some(&silent) = gathered.unreachable.iter().find(|id| live.contains(id)) {
+        return Err(AdminError::ReachUnknown { silent });
+    }
+    let (serving, registered) = node.read(|state| (&live - &state.drained, state.routers.clone()));
+    if let Some(&Some(up_ms)) = gathered.remembers_ms.get(&leaving)
+        && up_ms < millis(ROUTERS_RETURN_WITHIN)
+    {
+        let started_ms = node.clock_ms().saturating_sub(up_ms);
+        if registered
+            .iter()
+            .any(|record| record.history.updated_ms < started_ms && !gathered.routers.contains_key(record.router))
+        {
+            return Err(AdminError::ReachUnknown { silent: leaving });
+        }
+    }
+    let those = |are_stranded: &dyn Fn(&RouterPresence) -> bool| {
+        let all = gathered.routers.iter();
+        let existing = all.filter(|(id, seen)| !seen.live.is_empty() || registered.contains(id));
+        let stranded: Vec<_> = existing
+            .filter(|(_, seen)| are_stranded(seen))
+            .map(|(id, _)| id.as_str())
+            .collect();
+        Some((stranded.len(), stranded.chunks(EXAMPLES).next()?.join(", ")))
+    };
+    if let Some((routers, examples)) = those(&|seen| strands(&seen.reached(RECENTLY_SEEN), leaving, &serving)) {
+        return Err(AdminError::StrandsRouters {
+            leaving,
+            routers,
+            examples,
+        });
+    }
+    // An application can serve while the controller on its host is down.
+    let in_service = node.read(|state| &members(state).into_iter().collect::<BTreeSet<_>>() - &state.drained);
+    match those(&|seen| {
+        seen.outputs()
+            .is_some_and(|outputs| strands_outputs(outputs, leaving, &in_service))
+    }) {
+        Some((routers, examples)) => Err(AdminError::StrandsOutputs {
+            leaving,
+            routers,
+            examples,
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Names the disconnected routers that may know no member but `leaving`; empty if there are none.
+pub(crate) async fn left_behind(sessions: &Sessions, leaving: ControllerId) -> String {
+    let (node, gathered) = (sessions.serving.node(), sessions.gather("").await);
+    let (registered, members) = node.read(|state| (state.routers.clone(), members(state)));
+    let oldest = members
+        .into_iter()
+        .find(|id| *id != leaving)
+        .map_or(0, ControllerId::get);
+    let is_behind = move |record: &RouterRecord<'_>| {
+        let seen = gathered.routers.get(record.router);
+        let has_reached =
+            |seen: &RouterPresence| seen.reached(Duration::MAX).last().is_some_and(|id| id.get() >= oldest);
+        record.notes.newest_controller < oldest && !seen.is_some_and(|seen| seen.is_connected() || has_reached(seen))
+    };
+    blocking(move || those(&registered, is_behind)).await.map_or_else(String::new, |(routers, examples)| {
+        format!(
+            "disconnected routers that may know none of the remaining controllers: {routers}, among them {examples}; \
+             they return only if one of their seeds or former addresses leads to a controller"
+        )
+    })
+}
+
+/// Outputs that have applied no list since the router's start may use any.
+fn strands_outputs(outputs: &Outputs, leaving: ControllerId, in_service: &BTreeSet<ControllerId>) -> bool {
+    let ids = |set: &Providers| set.ids.iter().copied().filter_map(ControllerId::new).collect();
+    outputs.applied.is_none()
+        || outputs
+            .providers
+            .iter()
+            .any(|set| strands(&ids(set), leaving, in_service))
+}
+
+/// Begins or ends the maintenance of a member, on the leader. `placement` then moves leadership and sessions.
+pub(crate) async fn drain(
+    leader: &Leader,
+    sessions: &Sessions,
+    id: ControllerId,
+    request: DrainRequest,
+) -> Result<ChangePlan, AdminError> {
+    let (
+        node,
+        DrainRequest {
+            lift,
+            dry_run,
+            accept_stranded_routers,
+            ..
+        },
+    ) = (leader.node(), request);
+    leader.confirm().await?;
+    leader.await_first_answers().await;
+    node.read(|state| state.require_level(FeatureLevel::SIX))?;
+    let members = node.read(membership);
+    members.member(id).ok_or(Refusal::NotAMember { id })?;
+    let before = leader.present();
+    let (step, after) = if lift {
+        let returning = node
+            .status()
+            .caught_up(LIVE_WITHIN)
+            .filter(|member| *member == id)
+            .collect();
+        (
+            format!("letting controller {id} serve routers again"),
+            &before | &returning,
+        )
+    } else {
+        (
+            format!("moving leadership and sessions away from controller {id}"),
+            placement::without(&members, &before, id)?,
+        )
+    };
+    if !lift && !accept_stranded_routers {
+        check_reach(sessions, id).await?;
+    }
+    if !dry_run {
+        leader.propose(Change::Drain { controller: id, lift }).await?;
+    }
+    Ok(ChangePlan {
+        steps: vec![step],
+        warning: String::new(),
+        failure_tolerance_before: tolerance(&members, &before),
+        failure_tolerance_after: tolerance(&members, &after),
+    })
+}
+
+/// Asks up to `count` routers of this controller to move to another one, with which they have no session yet.
+pub(crate) async fn move_sessions(
+    sessions: &Sessions,
+    to: ControllerId,
+    count: u64,
+) -> Result<MoveSessionsResponse, AdminError> {
+    let there = peers::sessions(sessions.serving.node(), to, false, "", GATHER_WITHIN).await;
+    let there = there.map_err(|why| AdminError::NotAsked {
+        whom: format!("controller {to}"),
+        reason: why.message().to_owned(),
+    })?;
+    let there: BTreeSet<_> = there
+        .sessions
+        .iter()
+        .map(|session| session.router_id.as_str())
+        .collect();
+    let mut moving = sessions.publisher.sessions();
+    moving.retain(|session| !there.contains(session.router.as_str()));
+    // Routers that could not move have returned with a new session. They come last.
+    moving.sort_by_key(|session| session.opened);
+    moving.truncate(usize::try_from(count).unwrap_or(usize::MAX));
+    let within = send_away(&moving, Some(to)) + STAYS_AFTER_GOODBYE;
+    Ok(MoveSessionsResponse {
+        sessions: moving.len() as u64,
+        within_ms: millis(within),
+    })
+}

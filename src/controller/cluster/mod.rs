@@ -1,0 +1,13 @@
+//! This controller as a member: its leader, its peers, and the lists that they sign together.
+
+pub(crate) mod all_sessions;
+pub(crate) mod certificates;
+pub(crate) mod decisions;
+pub(crate) mod endorsing;
+pub(crate) mod following;
+pub(crate) mod leader;
+pub(crate) mod maintenance;
+pub(crate) mod peers;
+pub(crate) mod removal;
+pub(crate) mod serving;
+pub(crate) mod view;

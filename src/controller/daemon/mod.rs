@@ -1,0 +1,293 @@
+//! Joins the services to their ports, and stops or recovers a controller.
+
+pub(crate) mod ports;
+pub mod recovering;
+pub(crate) mod relay;
+pub mod stopping;
+pub(crate) mod wiring;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus_client::registry::Registry;
+use tokio_util::sync::CancellationToken;
+
+use self::ports::Ports;
+use self::wiring::{Controller, Foundation};
+use crate::config::{Advertise, Bootstrap, ControllerConfig};
+use crate::error::ControllerError;
+use crate::events::store::Files;
+use crate::list_publisher::ListPublisher;
+use crate::metrics::Metrics;
+use crate::routers::SessionTimeouts;
+use crate::transport::dialer::Dialer;
+use crate::transport::listeners::Listeners;
+use crate::transport::tasks::Tasks;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::principal::Role;
+use pilothouse_ops::alerts::{AlertMetrics, AlertSender, AlertSource, POST_TIMEOUT, Reporter};
+use pilothouse_ops::config::AlertsConfig;
+use pilothouse_ops::events::Events;
+use pilothouse_ops::{HttpService, Liveness, ReadySignal, ServiceStatus, log_queue};
+use pilothouse_raft::{Node, Seams, StartError};
+use pilothouse_rpc::list_codec::{self, Codec};
+use pilothouse_storage::{Directory, OnFatal};
+use pilothouse_tls::certificate_monitor::{self, CertificateMetrics};
+use pilothouse_tls::enrol::EnrolmentAuthority;
+use pilothouse_tls::{Security, webhook_tls};
+
+/// Parts of a controller that tests and simulations replace.
+#[derive(Debug, Clone, Default)]
+pub struct ControllerParts {
+    /// Replaceable parts of Raft.
+    pub raft: Seams,
+    /// Called when the disk fails; `None` ends the process.
+    pub on_fatal: Option<OnFatal>,
+    pub codec: Codec,
+    pub session_timeouts: SessionTimeouts,
+    /// Replaces the connections to other controllers.
+    pub dialer: Option<Arc<dyn pilothouse_raft::Dial>>,
+    /// Signs certificates for routers and names the trusted authorities; `None` derives both from the certificates in
+    /// use.
+    pub enrolling: Option<EnrolmentAuthority>,
+    pub soak_intervals: crate::admin::upgrade::watching::SoakIntervals,
+    pub patience: crate::health::findings::Patience,
+}
+
+/// Runs a controller until `stop`, then drains it. The caller has bound its ports before any data is touched. The
+/// controller reports that it is ready once it can take part, with or without a leader: without a majority, a restart
+/// would not help.
+pub async fn run(
+    config: ControllerConfig,
+    listeners: Listeners,
+    ready: ReadySignal,
+    stop: CancellationToken,
+) -> Result<(), ControllerError> {
+    let running = RunningController::start(&config, listeners, ControllerParts::default()).await?;
+    ready.notify(running.service_status());
+    running.until(stop).await
+}
+
+pub struct RunningController {
+    controller: Arc<Controller>,
+    liveness: Liveness,
+    ports: Ports,
+    /// Longest time over which the farewells to sessions are spread at a stop.
+    drain: Duration,
+}
+
+impl RunningController {
+    /// Opens the data directory, then starts Raft and the services.
+    pub async fn start(
+        config: &ControllerConfig,
+        listeners: Listeners,
+        parts: ControllerParts,
+    ) -> Result<Self, ControllerError> {
+        let operators =
+            pilothouse_raft::Threads::start("operators", ports::OPERATOR_WORKERS).map_err(StartError::Runtime)?;
+        let advertise = listeners.advertise(&config.advertise, config.tls.scheme())?;
+        let security = config.tls.open_with_retry().await?;
+        let certified = certified(&security, &config.bootstrap)?;
+        let path = config.data_dir.clone();
+        let storage = pilothouse_storage::DirectoryOptions {
+            on_fatal: parts.on_fatal.unwrap_or_else(|| OnFatal::exit_after(log_queue::flush)),
+            expected_id: configured_id(&config.bootstrap).or(certified),
+            ..pilothouse_storage::DirectoryOptions::default()
+        };
+        let open = move || Directory::open_with(&path, storage).map(|directory| (directory, Files::of(&path).load()));
+        let (directory, saved) = crate::transport::tasks::blocking(open).await?;
+        let dialer = parts.dialer.unwrap_or_else(|| Arc::new(Dialer(security.clone())));
+        let seams = Seams {
+            check_list: Arc::new(|list| list_codec::judge(list, None)),
+            dialer,
+            ..parts.raft
+        };
+        let mut settings = settings(config, advertise, certified);
+        settings.checkpoint_every = parts.soak_intervals.hash_every;
+        let node = Node::start(settings, directory, seams).await?;
+
+        let mut registry = Registry::default();
+        pilothouse_ops::process::register(&mut registry);
+        let (events, tasks) = (Events::new(&mut registry), Tasks::default());
+        let certificates = CertificateMetrics::new(&mut registry);
+        let following =
+            certificate_monitor::follow(security.clone(), events.clone(), certificates, CancellationToken::new());
+        tasks.follow("certificates", following);
+        let alerts = send_alerts(config, &node, &events, &tasks, &mut registry);
+        let controller = Arc::new(Controller::start(Foundation {
+            node: node.clone(),
+            events,
+            metrics: Metrics::new(&mut registry),
+            tasks: tasks.clone(),
+            authority: parts.enrolling.unwrap_or_else(|| EnrolmentAuthority::of(&security)),
+            security,
+            codec: parts.codec,
+            config: Arc::new(config.clone()),
+            registry,
+            alerts,
+            saved,
+            soak_intervals: parts.soak_intervals,
+            patience: parts.patience,
+        }));
+
+        let liveness = follow_liveness(node, &tasks);
+        let surface = HttpService {
+            registry: controller.inspector.registry.clone(),
+            alive: Some(liveness.check()),
+            ..HttpService::default()
+        };
+        let ports = Ports::start(&controller, listeners, surface, parts.session_timeouts, operators);
+        tracing::info!(name = %config.name, data_dir = %config.data_dir.display(), "controller started");
+        Ok(Self {
+            controller,
+            liveness,
+            ports,
+            drain: config.drain,
+        })
+    }
+
+    pub fn node(&self) -> &Node {
+        &self.controller.node
+    }
+
+    pub fn publisher(&self) -> &Arc<ListPublisher> {
+        &self.controller.publisher
+    }
+
+    #[must_use]
+    pub fn serves(&self) -> bool {
+        self.controller.serving.check().is_ok()
+    }
+
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.controller.serving.is_removed()
+    }
+
+    pub fn events(&self) -> &Events {
+        &self.controller.events
+    }
+
+    /// Liveness and status line for the service manager.
+    #[must_use]
+    pub fn service_status(&self) -> ServiceStatus {
+        let (serving, publisher) = (self.controller.serving.clone(), self.controller.publisher.clone());
+        let status = Arc::new(move || crate::health::status_line::line(&serving, &publisher));
+        ServiceStatus {
+            alive: self.liveness.check(),
+            status,
+        }
+    }
+
+    /// Runs until `stop`, then shuts down in order. Returns early when it cannot continue.
+    ///
+    /// # Errors
+    /// [`ControllerError`] when Raft failed or a task panicked; the process must end then.
+    pub async fn until(self, stop: CancellationToken) -> Result<(), ControllerError> {
+        tokio::select! {
+            () = stop.cancelled() => {}
+            fatal = self.controller.node.fatal() => return Err(fatal.into()),
+            task = self.controller.tasks.panicked() => return Err(ControllerError::Panicked { task }),
+        }
+        let tasks = self.controller.tasks.clone();
+        tokio::select! {
+            () = self.stop() => Ok(()),
+            task = tasks.panicked() => Err(ControllerError::Panicked { task }),
+        }
+    }
+}
+
+impl Drop for RunningController {
+    /// A controller that is dropped without a stop ends at once and sends no farewells.
+    fn drop(&mut self) {
+        self.controller.tasks.stop();
+        self.controller.node.abort();
+    }
+}
+
+/// Asks Raft and the log again and again whether they respond.
+fn follow_liveness(node: Node, tasks: &Tasks) -> Liveness {
+    let liveness = Liveness::new("Raft or the log");
+    let asking = liveness.clone().poll(move || {
+        let node = node.clone();
+        async move { node.responds().await }
+    });
+    tasks.follow("liveness", asking);
+    liveness
+}
+
+/// Starts a task for each Alertmanager. Returns the inputs for the alerts of routers.
+fn send_alerts(
+    config: &ControllerConfig,
+    node: &Node,
+    events: &Events,
+    tasks: &Tasks,
+    registry: &mut Registry,
+) -> Vec<AlertSource> {
+    let (node, drawing) = (node.clone(), node.clone());
+    let cluster = Arc::new(move || node.me().cluster.map(|(cluster, _)| cluster.to_string()));
+    let reporter = Reporter {
+        instance: format!("controller {}", config.name),
+        cluster,
+    };
+    let (metrics, random) = (AlertMetrics::new(registry), Arc::new(move || drawing.random()));
+    let start = |alerts: &AlertsConfig| {
+        let (source, remote) = pilothouse_ops::alerts::remote_alerts(metrics.clone(), alerts.severity);
+        let sender = AlertSender {
+            config: alerts.clone(),
+            reporter: reporter.clone(),
+            events: events.clone(),
+            remote: Some(remote),
+            dial: webhook_tls::alert_dialer(alerts),
+            metrics: metrics.clone(),
+            random: random.clone(),
+            within: POST_TIMEOUT,
+        };
+        tasks.follow("alerts", sender.run());
+        source
+    };
+    config.alerts.iter().map(start).collect()
+}
+
+const fn configured_id(bootstrap: &Bootstrap) -> Option<ControllerId> {
+    match bootstrap {
+        Bootstrap::Found { id, .. } => Some(*id),
+        Bootstrap::Join => None,
+    }
+}
+
+/// The identity in this controller's certificate, if it has one.
+fn certified(security: &Security, bootstrap: &Bootstrap) -> Result<Option<ControllerId>, ControllerError> {
+    let Some(store) = security.store() else { return Ok(None) };
+    let certificate = store.current().leaf().principal.role.clone();
+    let certified = if let Role::Controller(id) = certificate {
+        Some(id)
+    } else {
+        None
+    };
+    match configured_id(bootstrap) {
+        Some(id) if certified != Some(id) => Err(ControllerError::OtherCertificate { certificate, id }),
+        _ => Ok(certified),
+    }
+}
+
+fn settings(
+    config: &ControllerConfig,
+    advertise: Advertise,
+    certified: Option<ControllerId>,
+) -> pilothouse_raft::NodeSettings {
+    let (id, bootstrap): (Option<ControllerId>, _) = match &config.bootstrap {
+        Bootstrap::Join => (certified, pilothouse_raft::Bootstrap::Join),
+        Bootstrap::Found { id, members } => (Some(*id), pilothouse_raft::Bootstrap::InitialMembers(members.clone())),
+    };
+    pilothouse_raft::NodeSettings {
+        peer: advertise.peer,
+        router: advertise.router,
+        admin: advertise.admin,
+        heartbeat_ms: config.raft.heartbeat_ms,
+        election_min_ms: config.raft.election_min_ms,
+        election_max_ms: config.raft.election_max_ms,
+        snapshot_every_entries: config.raft.snapshot_every_entries,
+        ..pilothouse_raft::NodeSettings::new(config.name.clone(), id, bootstrap)
+    }
+}

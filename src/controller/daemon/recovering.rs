@@ -1,0 +1,336 @@
+//! Recovery from a lost majority, on stopped controllers: shows what each of them still has, and lets one of them, or a
+//! new one with a snapshot, continue alone in a later epoch. The others are added again as new members.
+//!
+//! Nothing is written before a plan is carried out, and nothing is deleted then.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::config::{Advertise, Bootstrap, ControllerConfig};
+use crate::transport::dialer::Dialer;
+use pilothouse_domain::endpoint::{Endpoint, Scheme};
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::{ControllerId, Incarnation, RecoveryId};
+use pilothouse_domain::membership::{Member, next_id};
+use pilothouse_domain::recovery::{NotRecoverable, Survivor, recovered_state, without_stale_grants};
+use pilothouse_domain::state::ClusterState;
+use pilothouse_ops::events::since_1970;
+use pilothouse_raft::Dial;
+use pilothouse_raft::recovery::{self, answering, make_directory, salvaged_state, state_in, state_of};
+use pilothouse_storage::recovery::Stopped;
+use pilothouse_storage::{Marker, OpenError};
+use pilothouse_tls::CredentialsError;
+
+/// Why nothing was recovered. The data directory is unchanged.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    /// The existing data cannot be read, or the new data cannot be written.
+    #[error(transparent)]
+    Data(#[from] recovery::Error),
+    #[error(transparent)]
+    State(#[from] NotRecoverable),
+    #[error(transparent)]
+    Tls(#[from] CredentialsError),
+    #[error("{} is missing or belongs to no cluster: check the path, recover a controller that has data, or restore a snapshot", .0.display())]
+    Blank(PathBuf),
+    #[error("{} already belongs to controller {id}: restore into an empty data directory", path.display())]
+    NotBlank { path: PathBuf, id: ControllerId },
+    #[error(
+        "{} still respond{}: if the members that are left are a majority, start them all and remove the lost ones with \
+         `pilothouse cluster remove`; if not, stop them and compare their data with `pilothouse controller recover --survey`",
+        listed(.0), if .0.len() == 1 { "s" } else { "" }
+    )]
+    Answering(Vec<ControllerId>),
+    #[error("the configuration has no {0} address for others: set advertise.{0}, or a listen.{0} with a port")]
+    NoAddress(&'static str),
+    #[error("cannot replace the data directory {}: {source}", path.display())]
+    Replace { path: PathBuf, source: std::io::Error },
+}
+
+impl From<OpenError> for RecoveryError {
+    fn from(error: OpenError) -> Self {
+        Self::Data(error.into())
+    }
+}
+
+fn listed(ids: &[ControllerId]) -> String {
+    let names: Vec<_> = ids.iter().map(ToString::to_string).collect();
+    format!(
+        "controller{} {}",
+        if ids.len() == 1 { "" } else { "s" },
+        names.join(", ")
+    )
+}
+
+#[derive(Debug, Clone)]
+pub struct RecoveryOutcome {
+    /// The state with which the controller continues.
+    pub state: ClusterState,
+    pub id: ControllerId,
+    /// Path of its previous data directory, if that was kept.
+    pub kept: Option<PathBuf>,
+}
+
+/// A planned recovery. Nothing has been changed yet.
+#[derive(Debug)]
+pub struct Plan {
+    /// The state before the recovery.
+    pub from: ClusterState,
+    /// The controller that continues.
+    pub member: Member,
+    /// The state with which it continues.
+    pub recovered: ClusterState,
+    /// Holds the lock until the data is replaced.
+    directory: Stopped,
+    damage: Option<String>,
+}
+
+/// What an operator accepts to make a recovery possible.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Accepted {
+    /// A damaged log is used up to the damage. All later writes are lost.
+    pub loss: bool,
+    /// Other members may still respond. What only they have is lost.
+    pub answers: bool,
+}
+
+/// The data of a stopped controller.
+struct Found {
+    marker: Marker,
+    state: ClusterState,
+    /// Why it could only be salvaged.
+    damage: Option<String>,
+}
+
+fn read(directory: &Stopped, data_dir: &Path, accepted: Accepted) -> Result<Found, RecoveryError> {
+    if directory.is_blank() {
+        return Err(RecoveryError::Blank(data_dir.to_path_buf()));
+    }
+    let whole = directory.read(|copy| state_of(copy).map(|state| (copy.marker(), state)));
+    let ((marker, state), damage) = match whole.map_err(recovery::Error::from).flatten() {
+        Ok(whole) => (whole, None),
+        Err(damage) if accepted.loss && damage.is_damage() => {
+            let salvaged = directory.salvage(|remains| salvaged_state(&remains).map(|state| (remains.marker, state)));
+            let (marker, state) = salvaged??;
+            state.identity.ok_or(NotRecoverable::NotFounded)?;
+            ((marker, state), Some(damage.to_string()))
+        }
+        Err(error) => return Err(error.into()),
+    };
+    Ok(Found { marker, state, damage })
+}
+
+/// Reads the state in a data directory, and writes nothing to it. Its controller must not run.
+pub fn survey(data_dir: &Path) -> Result<(Option<ControllerId>, ClusterState), RecoveryError> {
+    survey_with(data_dir, Accepted::default())
+}
+
+/// The same; with [`Accepted::loss`], what a recovery would salvage of a damaged directory.
+pub fn survey_with(data_dir: &Path, accepted: Accepted) -> Result<(Option<ControllerId>, ClusterState), RecoveryError> {
+    let found = read(&Stopped::at(data_dir)?, data_dir, accepted)?;
+    Ok((found.marker.assignment.map(|assignment| assignment.id), found.state))
+}
+
+/// Plans to continue alone with everything that this controller has.
+///
+/// # Errors
+/// Among others, [`RecoveryError::Answering`] while any other member responds.
+pub async fn plan_recovery(config: &ControllerConfig) -> Result<Plan, RecoveryError> {
+    plan_recovery_with(config, Accepted::default()).await
+}
+
+/// The same, in spite of what is `accepted`.
+pub async fn plan_recovery_with(config: &ControllerConfig, accepted: Accepted) -> Result<Plan, RecoveryError> {
+    let directory = Stopped::at(&config.data_dir)?;
+    let Found {
+        marker,
+        state: from,
+        damage,
+    } = read(&directory, &config.data_dir, accepted)?;
+    let Some(assignment) = marker.assignment else {
+        return Err(RecoveryError::Blank(config.data_dir.clone()));
+    };
+    let known = from
+        .membership
+        .as_ref()
+        .and_then(|applied| applied.membership.member(assignment.id))
+        .cloned();
+    let member = member(config, assignment.id, known)?;
+    let live = others_that_answer(config, &from, assignment.id).await?;
+    if !live.is_empty() && !accepted.answers {
+        return Err(RecoveryError::Answering(live));
+    }
+    let start = if damage.is_some() {
+        without_stale_grants(from.clone())
+    } else {
+        from.clone()
+    };
+    let recovered = continued(start, survivor(member.clone(), Some(marker.incarnation)), config)?;
+    Ok(Plan {
+        from,
+        member,
+        recovered,
+        directory,
+        damage,
+    })
+}
+
+/// Plans to start a new epoch from a snapshot, on a controller without data. The snapshot may be a pipe. All join tokens
+/// are dropped, and new ids follow a gap.
+///
+/// # Errors
+/// Among others, [`RecoveryError::Answering`] while any member in the snapshot responds, unless `despite_answers`.
+pub async fn plan_restore(
+    config: &ControllerConfig,
+    snapshot: &Path,
+    despite_answers: bool,
+) -> Result<Plan, RecoveryError> {
+    let (_, from) = state_in(snapshot)?;
+    let directory = Stopped::at(&config.data_dir)?;
+    if !directory.is_blank()
+        && let Some(assignment) = directory.read(|copy| copy.marker().assignment)?
+    {
+        return Err(RecoveryError::NotBlank {
+            path: config.data_dir.clone(),
+            id: assignment.id,
+        });
+    }
+    let start = without_stale_grants(from.clone());
+    let id = own_id(config)?.unwrap_or_else(|| next_id(&start.used_ids));
+    let member = member(config, id, None)?;
+    let recovered = continued(start, survivor(member.clone(), None), config)?;
+    let live = others_that_answer(config, &from, id).await?;
+    if !live.is_empty() && !despite_answers {
+        return Err(RecoveryError::Answering(live));
+    }
+    Ok(Plan {
+        from,
+        member,
+        recovered,
+        directory,
+        damage: None,
+    })
+}
+
+impl Plan {
+    /// The damage at which the salvaged log ends; `None` if the data is whole.
+    #[must_use]
+    pub fn damage(&self) -> Option<&str> {
+        self.damage.as_deref()
+    }
+
+    /// Replaces the controller's data. The old data stays in a folder inside the data directory.
+    ///
+    /// # Errors
+    /// After an error, the directory has either the old data or the new.
+    pub async fn carry_out(mut self) -> Result<RecoveryOutcome, RecoveryError> {
+        let made = self.directory.stage()?;
+        let making = async {
+            make_directory(&made, self.member.incarnation, self.member.id, &self.recovered).await?;
+            let before = self.from.membership.as_ref();
+            before.map_or(Ok(()), |before| recovery::save_former(&made, &before.membership))
+        };
+        making.await.inspect_err(|_| self.directory.discard())?;
+        Ok(RecoveryOutcome {
+            id: self.member.id,
+            kept: self.directory.install()?,
+            state: self.recovered,
+        })
+    }
+}
+
+/// The recovered state. Its first list has the survivor's configured services, so that routers need not keep old ones.
+fn continued(
+    state: ClusterState,
+    survivor: Survivor,
+    config: &ControllerConfig,
+) -> Result<ClusterState, RecoveryError> {
+    let configured = [(survivor.member.id, config.services.clone())].into();
+    let mut state = recovered_state(state, survivor)?;
+    let (services, _) = state.services().configured(&configured);
+    if let Some(applied) = state
+        .membership
+        .as_mut()
+        .filter(|_| state.level >= Some(FeatureLevel::SEVEN))
+    {
+        applied.membership = applied.membership.clone().with_services(services);
+    }
+    Ok(state)
+}
+
+fn survivor(member: Member, before: Option<Incarnation>) -> Survivor {
+    Survivor {
+        member,
+        before,
+        now_s: since_1970().as_secs(),
+        recovery: RecoveryId::from_u128(rand::random()),
+    }
+}
+
+/// The id in this controller's certificate or configuration. Without TLS, a controller that joins has neither.
+fn own_id(config: &ControllerConfig) -> Result<Option<ControllerId>, RecoveryError> {
+    let security = config.tls.open()?;
+    let certified = super::certified(&security, &Bootstrap::Join).ok().flatten();
+    let configured = super::configured_id(&config.bootstrap);
+    Ok(certified.or(configured))
+}
+
+/// The member record of this controller, for a new data directory. Addresses that are not configured are taken from the
+/// known record.
+fn member(config: &ControllerConfig, id: ControllerId, known: Option<Member>) -> Result<Member, RecoveryError> {
+    let Advertise { peer, router, admin } = &config.advertise;
+    let scheme = config.tls.scheme();
+    let known = known.as_ref();
+    Ok(Member {
+        id,
+        name: config.name.clone(),
+        incarnation: Incarnation::from_u128(rand::random()),
+        peer: addresses("peer", peer, config.listen.peer, scheme, known.map(|known| &known.peer))?,
+        router: addresses(
+            "router",
+            router,
+            config.listen.router,
+            scheme,
+            known.map(|known| &known.router),
+        )?,
+        admin: addresses(
+            "admin",
+            admin,
+            config.listen.admin,
+            scheme,
+            known.map(|known| &known.admin),
+        )?,
+        keys: Vec::new(),
+        zone: None,
+    })
+}
+
+fn addresses(
+    kind: &'static str,
+    configured: &[Endpoint],
+    listen: std::net::SocketAddr,
+    scheme: Scheme,
+    known: Option<&Vec<Endpoint>>,
+) -> Result<Vec<Endpoint>, RecoveryError> {
+    if !configured.is_empty() {
+        return Ok(configured.to_vec());
+    }
+    let listened = format!("{}://{listen}", scheme.as_str()).parse();
+    match (listened, known) {
+        (Ok(endpoint), _) if listen.port() != 0 && !listen.ip().is_unspecified() => Ok(vec![endpoint]),
+        (_, Some(known)) => Ok(known.clone()),
+        _ => Err(RecoveryError::NoAddress(kind)),
+    }
+}
+
+async fn others_that_answer(
+    config: &ControllerConfig,
+    state: &ClusterState,
+    own: ControllerId,
+) -> Result<Vec<ControllerId>, RecoveryError> {
+    let dialer: Arc<dyn Dial> = Arc::new(Dialer(config.tls.open()?));
+    let members = state.membership.iter().flat_map(|applied| applied.membership.members());
+    let others: Vec<_> = members.filter(|member| member.id != own).cloned().collect();
+    Ok(answering(&dialer, state, &others).await)
+}

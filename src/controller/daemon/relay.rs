@@ -1,0 +1,231 @@
+//! What controllers ask each other outside Raft: forwarded registrations and token redemptions, live sessions, events,
+//! state hashes, endorsements, trials of a feature level, and notices of removal. Every caller is identified first.
+//! `peers` has the other side.
+
+use std::mem::take;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::Stream;
+use futures::future::join_all;
+use tonic::{Request, Response, Status, async_trait};
+
+use crate::admin::trust_resets;
+use crate::admin::upgrade::Upgrade;
+use crate::cluster::all_sessions::Sessions;
+use crate::cluster::endorsing::Endorsing;
+use crate::cluster::peers::RELAY_MESSAGE_BYTES_MAX;
+use crate::cluster::serving::Serving;
+use crate::events::cluster_events::ClusterEvents;
+use crate::routers::enrolment::Enroller;
+use crate::routers::registrar::{FORWARDED_MAX, Registrar};
+use crate::transport::guard::caller;
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::principal::Role;
+use pilothouse_proto::peer::Header;
+use pilothouse_proto::relay::relay_server::{Relay, RelayServer};
+use pilothouse_proto::relay::{
+    CheckpointsRequest, CheckpointsResponse, EndorseRequest, EndorseResponse, EventsRequest, EventsResponse,
+    MembershipRequest, MembershipResponse, RedeemTokenResponse, RelayRedeemToken, RelayRegister, RelayRegisterMany,
+    RelayRegisterManyResponse, RelayResetTrust, RelayResetTrustResponse, RemovedRequest, RemovedResponse,
+    SessionsRequest, SessionsResponse, TryLevelRequest, TryLevelResponse,
+};
+use pilothouse_proto::router::RegisterResponse;
+use pilothouse_raft::{Node, off_worker};
+use pilothouse_rpc::convert::{InvalidRequest, registration, token, upgrade};
+use pilothouse_rpc::errors::RegisterError;
+
+/// Sessions in one message: well below its size limit, even with the longest ids and texts.
+const SESSIONS_PER_MESSAGE: usize = 256;
+/// Longest wait for a majority to confirm that this controller leads.
+const CONFIRMED_WITHIN: Duration = Duration::from_millis(800);
+
+pub(crate) struct RelayService {
+    pub(crate) serving: Serving,
+    pub(crate) registrar: Registrar,
+    pub(crate) enroller: Enroller,
+    pub(crate) sessions: Sessions,
+    pub(crate) events: ClusterEvents,
+    pub(crate) endorsing: Arc<Endorsing>,
+    pub(crate) upgrade: Arc<Upgrade>,
+}
+
+impl RelayService {
+    /// The service with its message limits.
+    pub(crate) fn server(self) -> RelayServer<Self> {
+        RelayServer::new(self)
+            .max_decoding_message_size(RELAY_MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(RELAY_MESSAGE_BYTES_MAX)
+    }
+
+    fn node(&self) -> &Node {
+        self.serving.node()
+    }
+
+    /// Returns the request of a member, with its id. All others are rejected.
+    fn admit<T>(
+        &self,
+        request: Request<T>,
+        header: impl Fn(&T) -> Option<&Header>,
+    ) -> Result<(ControllerId, T), Status> {
+        let caller = caller(request.extensions());
+        let request = request.into_inner();
+        Ok((self.node().admit(&caller, header(&request))?, request))
+    }
+
+    /// Each page also describes this controller.
+    fn session_pages(&self, request: &SessionsRequest) -> Vec<SessionsResponse> {
+        let mut own = self.sessions.own(request.count_only, &request.only);
+        own.holders = (request.list_index > 0).then(|| self.sessions.publisher().holders(request.list_index));
+        let (mut live, mut ended) = (take(&mut own.sessions).into_iter(), take(&mut own.ended).into_iter());
+        let mut watching = take(&mut own.watching).into_iter();
+        let pages = live
+            .len()
+            .max(ended.len())
+            .max(watching.len())
+            .div_ceil(SESSIONS_PER_MESSAGE)
+            .max(1);
+        let page = |_| SessionsResponse {
+            sessions: live.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
+            ended: ended.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
+            watching: watching.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
+            ..own.clone()
+        };
+        (0..pages).map(page).collect()
+    }
+}
+
+#[async_trait]
+impl Relay for RelayService {
+    type SessionsStream = Pin<Box<dyn Stream<Item = Result<SessionsResponse, Status>> + Send>>;
+
+    async fn register(&self, request: Request<RelayRegister>) -> Result<Response<RegisterResponse>, Status> {
+        let (by, request) = self.admit(request, |request| request.header.as_ref())?;
+        let wire = request
+            .request
+            .ok_or_else(|| Status::invalid_argument("a relayed registration without content"))?;
+        let registration = registration::from_wire(wire)?;
+        // Zero hops is invalid: the forwarding controller counts itself.
+        let (registered, cluster) = self
+            .registrar
+            .register_forwarded(registration, by, request.hops.max(1))
+            .await?;
+        Ok(Response::new(registration::answer(registered, cluster)))
+    }
+
+    async fn register_many(
+        &self,
+        request: Request<RelayRegisterMany>,
+    ) -> Result<Response<RelayRegisterManyResponse>, Status> {
+        let (by, request) = self.admit(request, |request| request.header.as_ref())?;
+        let register = async |wire| {
+            let Ok(registration) = registration::from_wire(wire) else {
+                return Ok(None);
+            };
+            match self.registrar.register_forwarded(registration, by, 1).await {
+                // It may have been written. Only a failed call makes the sender remember that when it repeats it.
+                Err(undecided @ RegisterError::NoLeader { .. }) => Err(undecided),
+                decided => Ok(decided.ok().map(|(registered, _)| registration::effect(registered))),
+            }
+        };
+        if request.requests.len() > FORWARDED_MAX {
+            return Err(Status::invalid_argument(format!(
+                "more than {FORWARDED_MAX} registrations in one call"
+            )));
+        }
+        // Those without an effect are forwarded again, each alone, which gives the reason.
+        let effects = join_all(request.requests.into_iter().map(register)).await;
+        let effects = effects
+            .into_iter()
+            .map(|effect| Ok(effect?.unwrap_or_default().into()))
+            .collect::<Result<_, RegisterError>>()?;
+        Ok(Response::new(RelayRegisterManyResponse { effects }))
+    }
+
+    async fn redeem_token(&self, request: Request<RelayRedeemToken>) -> Result<Response<RedeemTokenResponse>, Status> {
+        let (_, request) = self.admit(request, |request| request.header.as_ref())?;
+        let hops = request.hops.max(1);
+        let judgement = self.enroller.redeem(&token::from_wire(request)?, hops).await;
+        let judgement = judgement.ok_or_else(|| Status::unavailable("no leader is available to check the token"))?;
+        Ok(Response::new(token::answer(judgement)))
+    }
+
+    async fn sessions(&self, request: Request<SessionsRequest>) -> Result<Response<Self::SessionsStream>, Status> {
+        let (_, request) = self.admit(request, |request| request.header.as_ref())?;
+        if request.confirm_leads {
+            // A deposed leader may not know about it, and its applied index would be out of date.
+            let confirmed = self.node().read_barrier(CONFIRMED_WITHIN).await;
+            confirmed.map_err(|why| Status::failed_precondition(format!("this controller does not lead: {why}")))?;
+        }
+        // To list thousands of sessions takes tens of milliseconds, and this is the worker of Raft.
+        let pages = || self.session_pages(&request);
+        let is_long = !request.count_only && request.only.is_empty() || request.list_index > 0;
+        let pages = if is_long { off_worker(pages) } else { pages() };
+        Ok(Response::new(Box::pin(futures::stream::iter(
+            pages.into_iter().map(Ok),
+        ))))
+    }
+
+    async fn checkpoints(&self, request: Request<CheckpointsRequest>) -> Result<Response<CheckpointsResponse>, Status> {
+        self.admit(request, |request| request.header.as_ref())?;
+        let answer = upgrade::checkpoints(&self.node().checkpoints().borrow());
+        Ok(Response::new(answer))
+    }
+
+    async fn try_level(&self, request: Request<TryLevelRequest>) -> Result<Response<TryLevelResponse>, Status> {
+        let (_, request) = self.admit(request, |request| request.header.as_ref())?;
+        let level = FeatureLevel::new(request.level).ok_or(InvalidRequest::Level)?;
+        Ok(Response::new(self.upgrade.try_level(level).await))
+    }
+
+    async fn events(&self, request: Request<EventsRequest>) -> Result<Response<EventsResponse>, Status> {
+        let (_, request) = self.admit(request, |request| request.header.as_ref())?;
+        Ok(Response::new(self.events.after(&request)))
+    }
+
+    async fn endorse(&self, request: Request<EndorseRequest>) -> Result<Response<EndorseResponse>, Status> {
+        let (by, request) = self.admit(request, |request| request.header.as_ref())?;
+        Ok(Response::new(off_worker(|| self.endorsing.endorse(by, request))))
+    }
+
+    async fn membership(&self, request: Request<MembershipRequest>) -> Result<Response<MembershipResponse>, Status> {
+        let request = request.into_inner();
+        let ours = self
+            .node()
+            .me()
+            .cluster
+            .is_some_and(|(own, _)| own.to_bytes()[..] == request.cluster_id);
+        let removed = |id| {
+            self.node()
+                .read(|state| state.identity_status(&Role::Controller(id), None).retired)
+        };
+        let removed = ours && ControllerId::new(request.id).is_some_and(removed);
+        Ok(Response::new(MembershipResponse { removed }))
+    }
+
+    async fn reset_trust(
+        &self,
+        request: Request<RelayResetTrust>,
+    ) -> Result<Response<RelayResetTrustResponse>, Status> {
+        let (_, request) = self.admit(request, |request| request.header.as_ref())?;
+        let ids = trust_resets::here(self.sessions.publisher(), &request.ids);
+        Ok(Response::new(RelayResetTrustResponse { ids }))
+    }
+
+    async fn removed(&self, request: Request<RemovedRequest>) -> Result<Response<RemovedResponse>, Status> {
+        let (by, _) = self.admit(request, |request| request.header.as_ref())?;
+        let own = self.node().me().id;
+        if !self.node().read(|state| state.accepts_removal_notice(own, by)) {
+            return Err(Status::permission_denied("only a member can report a removal"));
+        }
+        // If the report is true all the same, the leader falls silent, and `removal` asks the voters.
+        if self.node().live_leader().is_some_and(|leader| leader != by) {
+            return Err(Status::permission_denied("this controller follows another leader"));
+        }
+        tracing::info!(%by, "a peer reported that this controller was removed from the cluster");
+        self.serving.remove();
+        Ok(Response::new(RemovedResponse {}))
+    }
+}

@@ -1,0 +1,230 @@
+//! The audit trail. Every change that an operator requests is on the disk of the controller that decided it, with its
+//! outcome, before the response is sent.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::feed::EventFeed;
+use super::store::AuditFiles;
+use crate::cluster::leader::Origin;
+use crate::cluster::serving::own_source;
+use crate::transport::tasks::{Tasks, blocking};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::Request;
+use pilothouse_domain::rate_limit::{Bucket, Rate};
+use pilothouse_domain::timing::millis;
+use pilothouse_ops::events::{AUDIT, EventRecord, Phase, Section, Severity, since_1970};
+use pilothouse_raft::Node;
+use pilothouse_rpc::convert::change::RequestedChange;
+use pilothouse_rpc::errors::AdminError;
+
+/// Longest time that a response waits for the disk. The log contains the same entry.
+const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
+/// How often entries are appended. Those that arrive meanwhile are written together.
+const WRITES: Rate = Rate {
+    burst: 16,
+    every_ms: 20,
+};
+/// Time after which an appended entry moves to the file with all entries.
+const REWRITE_AFTER: Duration = Duration::from_secs(5);
+
+/// What an operator asked for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Action {
+    /// Stable name. Names may be added, but not changed.
+    pub(crate) name: &'static str,
+    /// The controller, router or other object that the action concerns.
+    pub(crate) subject: String,
+    /// Description, as it follows "asked to".
+    pub(crate) words: String,
+}
+
+impl Action {
+    pub(crate) fn new(name: &'static str, subject: impl ToString, words: impl Into<String>) -> Self {
+        Self {
+            name,
+            subject: subject.to_string(),
+            words: words.into(),
+        }
+    }
+
+    pub(crate) fn of(asked: &RequestedChange) -> Self {
+        let about = |name, id: &ControllerId, verb: &str| {
+            Self::new(name, format!("controller {id}"), format!("{verb} controller {id}"))
+        };
+        match asked {
+            RequestedChange::Add { peer } => Self::new("add_controller", peer, format!("add the controller at {peer}")),
+            RequestedChange::Change(request) => match request {
+                Request::Add(member) => about("add_controller", &member.id, "add"),
+                Request::Promote(id) => about("promote_controller", id, "promote"),
+                Request::PromoteAll(first, others) => {
+                    let others: String = others.iter().map(|id| format!(", {id}")).collect();
+                    Self::new(
+                        "promote_controller",
+                        format!("controller {first}"),
+                        format!("promote controllers {first}{others}"),
+                    )
+                }
+                Request::Demote(id) => about("demote_controller", id, "demote"),
+                Request::Remove(id) => about("remove_controller", id, "remove"),
+                Request::SetZone(id, _) => about("set_zone", id, "change the zone of"),
+                Request::SetServices(_) => Self::new("set_services", "cluster", "change the services"),
+                Request::Readdress { id, .. } => about("readdress_controller", id, "change the addresses of"),
+            },
+        }
+    }
+}
+
+/// Writes the audit trail of this controller. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Audit {
+    node: Node,
+    feed: Arc<EventFeed>,
+    tasks: Tasks,
+    entries: Arc<Entries>,
+}
+
+/// Entries on their way to the disk.
+#[derive(Debug)]
+struct Entries {
+    files: Mutex<AuditFiles>,
+    /// Identifies the entries of this start of the process, together with their numbers.
+    instance: u64,
+    numbers: AtomicU64,
+    /// How many entries were kept, and how many of them are on disk.
+    kept: watch::Sender<u64>,
+    written: watch::Sender<u64>,
+}
+
+impl Audit {
+    pub(crate) fn new(node: Node, feed: Arc<EventFeed>, tasks: Tasks, files: AuditFiles) -> Self {
+        let (kept, written) = (watch::Sender::new(0), watch::Sender::new(0));
+        let entries = Entries {
+            files: Mutex::new(files),
+            instance: rand::random(),
+            numbers: AtomicU64::new(1),
+            kept,
+            written,
+        };
+        Self {
+            node,
+            feed,
+            tasks,
+            entries: Arc::new(entries),
+        }
+    }
+
+    /// Writes entries until the controller stops.
+    pub(crate) async fn follow(self) {
+        let mut kept = self.entries.kept.subscribe();
+        // Entries may have been kept before this task began.
+        kept.mark_changed();
+        let (mut writes, began) = (Bucket::default(), Instant::now());
+        while kept.changed().await.is_ok() {
+            let due = Instant::now() + REWRITE_AFTER;
+            kept.mark_changed();
+            while Instant::now() < due && timeout_at(due, kept.changed()).await.is_ok() {
+                while let Err(soon) = writes.take(WRITES, millis(began.elapsed())) {
+                    sleep(Duration::from_millis(soon.retry_after_ms)).await;
+                }
+                let until = *kept.borrow_and_update();
+                // After a failed write, no response waits any longer: the next write contains its entries.
+                self.write(AuditFiles::append).await;
+                self.entries.written.send_replace(until);
+            }
+            if !self.rewrite().await {
+                kept.mark_changed();
+            }
+        }
+    }
+
+    /// Moves all entries to the file that every build reads, and returns whether it could.
+    pub(crate) async fn rewrite(&self) -> bool {
+        self.write(AuditFiles::rewrite).await
+    }
+
+    async fn write(&self, write: fn(&mut AuditFiles, &EventFeed, Option<ControllerId>) -> bool) -> bool {
+        let (entries, feed, me) = (self.entries.clone(), self.feed.clone(), self.node.me().id);
+        blocking(move || write(&mut entries.files.lock(), &feed, me)).await
+    }
+
+    /// Records an operator's action with its outcome, and returns once the entry is on disk.
+    pub(crate) async fn record(&self, origin: &Origin, action: Action, outcome: String) {
+        let through = origin
+            .through
+            .or(self.node.me().id)
+            .map_or_else(String::new, |id| id.to_string());
+        let Origin { operator, caller, .. } = origin;
+        let Action { name, subject, words } = action;
+        tracing::info!(
+            action = name,
+            operator,
+            through,
+            caller,
+            outcome,
+            "audit: {operator} asked to {words}"
+        );
+        let facts = [
+            ("action", name),
+            ("operator", operator),
+            ("through", &through),
+            ("outcome", &outcome),
+            ("caller", caller),
+        ];
+        let record = EventRecord {
+            instance: self.entries.instance,
+            number: self.entries.numbers.fetch_add(1, Ordering::Relaxed),
+            at: since_1970(),
+            phase: Phase::Occurred,
+            severity: Severity::Info,
+            code: AUDIT.to_owned(),
+            source: own_source(&self.node),
+            subject,
+            message: format!("{operator} asked to {words}: {outcome}"),
+            hint: String::new(),
+            facts: facts.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+        };
+        self.feed.keep(Section::Audit, record.bounded());
+        let mut until = 0;
+        self.entries.kept.send_modify(|kept| {
+            *kept += 1;
+            until = *kept;
+        });
+        let mut written = self.entries.written.subscribe();
+        let written = written.wait_for(|written| *written >= until);
+        if timeout(WRITTEN_WITHIN, written).await.is_err() {
+            tracing::warn!("an audit entry is not on disk yet; responding without waiting for it");
+        }
+    }
+
+    /// Runs an operator's request to its end, and records the outcome even if the operator disconnects meanwhile.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        origin: Origin,
+        action: Action,
+        request: impl Future<Output = Result<T, AdminError>> + Send + 'static,
+    ) -> Result<T, AdminError> {
+        let (this, (answer, answered)) = (self.clone(), oneshot::channel());
+        self.tasks.spawn("operator's request", async move {
+            let done = request.await;
+            this.record(&origin, action, outcome(&done)).await;
+            let _ = answer.send(done);
+        });
+        // Without a result, the task has panicked and the process ends.
+        let ended = |_| AdminError::StepFailed {
+            step: "the request".into(),
+            reason: "this controller ended before the outcome was known".into(),
+        };
+        answered.await.map_err(ended)?
+    }
+}
+
+pub(crate) fn outcome<T>(done: &Result<T, impl std::fmt::Display>) -> String {
+    done.as_ref()
+        .map_or_else(|why| format!("refused: {why}"), |_| "done".to_owned())
+}

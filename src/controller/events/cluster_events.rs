@@ -1,0 +1,255 @@
+//! Events of the whole cluster: those of this controller, of its routers, and of every other member. They are collected
+//! on request and never enter the log.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, mpsc};
+use tonic::Request;
+
+use super::feed::EventFeed;
+use crate::cluster::all_sessions::{GATHER_WITHIN, members};
+use crate::cluster::peers;
+use crate::cluster::serving::Serving;
+use crate::cluster::serving::own_source;
+use crate::transport::guard::caller;
+use crate::transport::tasks::Tasks;
+use pilothouse_domain::ids::{AdminId, ControllerId};
+use pilothouse_domain::principal::Role;
+use pilothouse_ops::events::{Archive, EventRecord, Events};
+use pilothouse_proto::admin;
+use pilothouse_proto::relay::{EventsRequest, EventsResponse};
+use pilothouse_raft::Node;
+use pilothouse_rpc::convert::events::to_admin;
+use pilothouse_rpc::errors::AdminError;
+
+/// Most events in one message to a controller or operator; with the longest texts it stays below 4 MiB.
+const EVENTS_PER_PAGE_MAX: usize = 128;
+/// Most pages requested in a row from the controllers: more than their buffers hold.
+const PAGES_MAX: usize = 20;
+/// How often every member is asked again while an operator follows.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Longest interval between two messages to a following operator; a longer silence means a fault.
+const SEND_EVERY: Duration = Duration::from_secs(10);
+/// Most operators that follow events on one controller at a time: for each, every member is asked once a second.
+const FOLLOWERS_MAX: usize = 16;
+/// Most of those places that one viewer takes.
+const FOLLOWERS_PER_VIEWER_MAX: usize = 4;
+
+/// The position up to which each controller was read.
+type Cursors = BTreeMap<ControllerId, EventsResponse>;
+
+/// Collects the events of all controllers. Clones share the limit of followers.
+#[derive(Clone)]
+pub(crate) struct ClusterEvents {
+    serving: Serving,
+    /// Events of this controller.
+    own: Events,
+    /// Events that it keeps besides.
+    feed: Arc<EventFeed>,
+    followers: Arc<Semaphore>,
+    /// The viewers among them, once for each request.
+    viewers: Arc<Mutex<Vec<Weak<AdminId>>>>,
+    tasks: Tasks,
+}
+
+impl ClusterEvents {
+    pub(crate) fn new(serving: Serving, own: Events, feed: Arc<EventFeed>, tasks: Tasks) -> Self {
+        Self {
+            serving,
+            own,
+            feed,
+            followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)),
+            viewers: Arc::default(),
+            tasks,
+        }
+    }
+
+    fn node(&self) -> &Node {
+        self.serving.node()
+    }
+
+    /// The next page of events after the positions in the request.
+    pub(crate) fn after(&self, request: &EventsRequest) -> EventsResponse {
+        let instance = self.own.instance();
+        let (own, arrival) = match request.instance == instance {
+            true => (request.own_after, request.reported_after),
+            // The positions are unset or belong to an earlier process: start from the beginning.
+            false => (0, 0),
+        };
+        let me = self.node().me().id.map_or(0, ControllerId::get);
+        let mut page = self.own.after(own);
+        let more_own = page.events.len() > EVENTS_PER_PAGE_MAX;
+        page.events.truncate(EVENTS_PER_PAGE_MAX);
+        let own_until = page.events.last().map_or(own + page.dropped, |last| last.number);
+        let source = own_source(self.node());
+        let mut records: Vec<EventRecord> = page
+            .events
+            .iter()
+            .map(|event| EventRecord::of(event, instance, &source))
+            .collect();
+        let room = EVENTS_PER_PAGE_MAX - records.len();
+        let after = |archive: &Archive| -> Vec<_> {
+            archive
+                .after(arrival, room + 1)
+                .map(|(number, record)| (number, record.clone()))
+                .collect()
+        };
+        let reported = self.feed.read(after);
+        let more = more_own || reported.len() > room;
+        let mut reported_until = arrival;
+        for (number, one) in reported.into_iter().take(room) {
+            reported_until = number;
+            records.push(one);
+        }
+        let events = records.into_iter().map(|record| to_admin(record, me)).collect();
+        EventsResponse {
+            instance,
+            events,
+            own_until,
+            reported_until,
+            dropped: page.dropped,
+            more,
+        }
+    }
+
+    /// Collects the events after the cursors from every member, in order of time. Lists the members that do not
+    /// respond.
+    async fn gather_events(&self, cursors: &mut Cursors) -> admin::EventsResponse {
+        let me = self.node().me().id;
+        let ids = self.node().read(members);
+        let others: Vec<_> = ids.into_iter().filter(|id| Some(*id) != me).collect();
+        cursors.retain(|id, _| others.contains(id) || Some(*id) == me);
+        let asked = others.into_iter().map(|id| {
+            let cursor = cursors.get(&id).cloned().unwrap_or_default();
+            async move {
+                (
+                    id,
+                    peers::events(self.node(), id, request_after(&cursor), GATHER_WITHIN).await,
+                )
+            }
+        });
+        let mut all = admin::EventsResponse::default();
+        for (id, answer) in join_all(asked).await {
+            match answer {
+                Ok(answer) => take_over(&mut all, cursors, id, answer),
+                Err(status) => {
+                    let why = match status.code() {
+                        tonic::Code::Unimplemented => "its build is older and does not report events".to_owned(),
+                        _ => status.message().to_owned(),
+                    };
+                    all.not_asked.push(admin::NotAsked {
+                        controller: id.get(),
+                        why,
+                    });
+                }
+            }
+        }
+        if let Some(me) = me {
+            let cursor = cursors.get(&me).cloned().unwrap_or_default();
+            take_over(&mut all, cursors, me, self.after(&request_after(&cursor)));
+        }
+        all.events
+            .sort_by_key(|event| event.told.as_ref().map_or(0, |record| record.at_ms));
+        all
+    }
+
+    /// Sends all events, and with `follow` also later ones, until the operator disconnects.
+    async fn stream(&self, follow: bool, to: mpsc::Sender<admin::EventsResponse>) {
+        let (mut cursors, mut pages) = (Cursors::new(), 0);
+        let (mut not_asked, mut sent) = (None, Instant::now());
+        loop {
+            let page = self.gather_events(&mut cursors).await;
+            pages += 1;
+            let more = cursors.values().any(|cursor| cursor.more) && pages < PAGES_MAX;
+            let news = !page.events.is_empty() || not_asked.as_ref() != Some(&page.not_asked);
+            if news || sent.elapsed() >= SEND_EVERY {
+                not_asked = Some(page.not_asked.clone());
+                sent = Instant::now();
+                if to.send(page).await.is_err() {
+                    return;
+                }
+            }
+            if !more && !follow {
+                return;
+            }
+            if !more {
+                pages = 0;
+                tokio::select! {
+                    () = tokio::time::sleep(CHECK_EVERY) => {}
+                    () = to.closed() => return,
+                }
+            }
+        }
+    }
+
+    /// Counts a request of a viewer until the result is dropped.
+    fn admit(&self, viewer: &AdminId) -> Result<Arc<AdminId>, AdminError> {
+        let (place, mut viewers) = (Arc::new(viewer.clone()), self.viewers.lock());
+        viewers.retain(|other| other.strong_count() > 0);
+        if viewers
+            .iter()
+            .filter(|other| other.upgrade().as_ref() == Some(&place))
+            .count()
+            >= FOLLOWERS_PER_VIEWER_MAX
+        {
+            return Err(AdminError::Invalid {
+                what: "the request",
+                reason: format!("this viewer already follows events {FOLLOWERS_PER_VIEWER_MAX} times here; end one"),
+            });
+        }
+        viewers.push(Arc::downgrade(&place));
+        Ok(place)
+    }
+
+    pub(crate) fn stream_to_operator(
+        &self,
+        request: &Request<admin::EventsRequest>,
+    ) -> Result<mpsc::Receiver<admin::EventsResponse>, AdminError> {
+        if self.node().me().cluster.is_none() || self.serving.is_removed() {
+            return Err(AdminError::NotMember);
+        }
+        let (follow, caller) = (request.get_ref().follow, caller(request.extensions()));
+        let viewer = match caller.role() {
+            Some(Role::Viewer(viewer)) => Some(self.admit(viewer)?),
+            _ => None,
+        };
+        let turn = self
+            .followers
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| AdminError::Invalid {
+                what: "the request",
+                reason: format!("{FOLLOWERS_MAX} operators already follow events here; ask another controller"),
+            })?;
+        let this = self.clone();
+        let (to, events) = mpsc::channel(1);
+        self.tasks.follow("events", async move {
+            this.stream(follow, to).await;
+            drop((turn, viewer));
+        });
+        Ok(events)
+    }
+}
+
+fn request_after(cursor: &EventsResponse) -> EventsRequest {
+    EventsRequest {
+        header: None,
+        instance: cursor.instance,
+        own_after: cursor.own_until,
+        reported_after: cursor.reported_until,
+    }
+}
+
+fn take_over(all: &mut admin::EventsResponse, cursors: &mut Cursors, of: ControllerId, mut answer: EventsResponse) {
+    all.dropped += answer.dropped;
+    // The reporter is the controller that sent the events, whatever the message claims.
+    all.events.extend(answer.events.drain(..).map(|event| admin::Event {
+        reported_by: of.get(),
+        ..event
+    }));
+    cursors.insert(of, answer);
+}

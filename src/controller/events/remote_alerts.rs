@@ -1,0 +1,86 @@
+//! Tracks where the routers are on whose behalf this controller sends alerts. A router that has a session on another
+//! controller is left to that one, so that the two do not contradict each other for long. For a router without a
+//! session, this controller keeps the alerts for a while.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::MissedTickBehavior;
+
+use super::feed::{EventFeed, router_of};
+use crate::cluster::all_sessions::Sessions;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_ops::alerts::{AlertSource, RouterLocation};
+use pilothouse_proto::relay::SessionsResponse;
+use pilothouse_raft::Node;
+
+/// How often the routers are located: several times before an alert is posted again.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
+/// Most routers that other members are asked about in one round; the next round continues with the others.
+const LOOK_UPS_MAX: usize = 16;
+
+/// Locates the routers at regular intervals; never returns.
+pub(crate) async fn follow(node: Node, sessions: Sessions, feed: Arc<EventFeed>) {
+    let mut again = tokio::time::interval(CHECK_EVERY);
+    again.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for round in 0.. {
+        again.tick().await;
+        for alerts in feed.alert_sources() {
+            locate(&node, &sessions, alerts, round).await;
+        }
+    }
+}
+
+/// Runs one round. Other members are asked only about routers without a session here.
+async fn locate(node: &Node, sessions: &Sessions, alerts: &AlertSource, round: usize) {
+    // Registered, and not banned.
+    let is_admitted =
+        |router: &RouterId| node.read(|state| state.routers.contains(router) && !state.banned.contains(router));
+    let mut missing = Vec::new();
+    for source in alerts.sources() {
+        match router_of(&source) {
+            Some(router) if sessions.publisher().has_session(&router) => {
+                alerts.set_location(&source, RouterLocation::Here);
+            }
+            Some(router) if is_admitted(&router) => missing.push((source, router)),
+            _ => alerts.set_location(&source, RouterLocation::Forgotten),
+        }
+    }
+    let asked = turn(&missing, round).map(|(source, router)| async move {
+        let answers = sessions.ask_members(false, router.as_str()).await;
+        let has_session = |answer: SessionsResponse| !answer.sessions.is_empty();
+        let elsewhere = answers.into_iter().any(|(_, answer)| answer.is_some_and(has_session));
+        (
+            source,
+            if elsewhere {
+                RouterLocation::Elsewhere
+            } else {
+                RouterLocation::Away
+            },
+        )
+    });
+    for (source, at) in join_all(asked).await {
+        alerts.set_location(source, at);
+    }
+}
+
+/// The routers to ask about in this round.
+fn turn<T>(missing: &[T], round: usize) -> impl Iterator<Item = &T> {
+    let chunks = missing.len().div_ceil(LOOK_UPS_MAX).max(1);
+    missing.chunks(LOOK_UPS_MAX).nth(round % chunks).into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn asks_about_every_router_in_bounded_rounds() {
+        let missing: Vec<_> = (0..2 * LOOK_UPS_MAX + 1).collect();
+        let turns: Vec<Vec<_>> = (0..6).map(|look| turn(&missing, look).copied().collect()).collect();
+        assert!(turns.iter().all(|turn| turn.len() <= LOOK_UPS_MAX));
+        assert_eq!((turns[..3].concat(), turns[3..].concat()), (missing.clone(), missing));
+        assert_eq!(turn::<u8>(&[], 7).count(), 0);
+    }
+}

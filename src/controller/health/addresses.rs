@@ -1,0 +1,191 @@
+//! Checks at intervals that this controller is reachable at its addresses in the membership.
+//!
+//! A controller that was restarted with other ports stays a member, but no peer or router can find it. A configured
+//! address that does not lead back here may still work for others, because some networks do not route a host to its own
+//! external address.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+
+use crate::cluster::serving::{Serving, Stage};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_ops::events::Finding;
+use pilothouse_raft::Node;
+use pilothouse_tls::Security;
+
+/// Delay of the first round: a start takes time, and the membership on disk may be out of date.
+const FIRST_AFTER: Duration = Duration::from_secs(5);
+/// Time between two rounds if every address responds.
+const TRY_EVERY: Duration = Duration::from_secs(60);
+/// Time until an address that did not respond is tried again. A problem is reported once two rounds in a row have found
+/// it.
+const AGAIN_AFTER: Duration = Duration::from_secs(3);
+/// Longest wait for the response of one address.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+
+/// Checks the addresses. Clones share the result of the last rounds.
+#[derive(Clone)]
+pub(crate) struct AddressCheck {
+    serving: Serving,
+    security: Security,
+    found: Arc<Mutex<Option<Finding>>>,
+}
+
+/// The addresses of one port.
+struct Kind {
+    name: &'static str,
+    /// Addresses in the membership that do not lead to this controller.
+    lost: Vec<Endpoint>,
+    /// Addresses in this controller's configuration.
+    own: Vec<Endpoint>,
+}
+
+impl AddressCheck {
+    pub(crate) fn new(serving: Serving, security: Security) -> Self {
+        Self {
+            serving,
+            security,
+            found: Arc::default(),
+        }
+    }
+
+    pub(crate) fn finding(&self) -> Option<Finding> {
+        self.found.lock().clone()
+    }
+
+    fn node(&self) -> &Node {
+        self.serving.node()
+    }
+
+    /// Checks the addresses until the controller stops.
+    pub(crate) async fn follow(self) {
+        tokio::time::sleep(FIRST_AFTER).await;
+        let (mut lists, mut before) = (self.node().lists(), None);
+        loop {
+            lists.borrow_and_update();
+            let found = if self.serving.stage() >= Stage::Draining {
+                None
+            } else {
+                self.try_addresses().await
+            };
+            let lasts = found.is_some() && found == before;
+            *self.found.lock() = found.clone().filter(|_| lasts);
+            let pause = if found.is_some() { AGAIN_AFTER } else { TRY_EVERY };
+            before = found;
+            // Check at once when the membership changes.
+            if let Ok(Err(_)) = tokio::time::timeout(pause, lists.changed()).await {
+                return;
+            }
+        }
+    }
+
+    async fn try_addresses(&self) -> Option<Finding> {
+        let me = self.node().me().id?;
+        let member = self
+            .node()
+            .read(|state| state.membership.as_ref()?.membership.member(me).cloned())?;
+        let own = self.node().settings();
+        let kinds = [
+            ("peer", member.peer, &own.peer),
+            ("router", member.router, &own.router),
+            ("admin", member.admin, &own.admin),
+        ];
+        let tried = kinds.into_iter().map(|(name, listed, own)| async move {
+            let leads_here = join_all(listed.iter().map(|at| self.leads_here(me, name, at))).await;
+            let lost = listed
+                .into_iter()
+                .zip(leads_here)
+                .filter(|(_, here)| !here)
+                .map(|(at, _)| at)
+                .collect();
+            Kind {
+                name,
+                lost,
+                own: own.clone(),
+            }
+        });
+        judge(me, &join_all(tried).await)
+    }
+
+    /// Whether an address leads to this controller. Without TLS, only the peer port reveals its identity.
+    async fn leads_here(&self, me: ControllerId, kind: &str, at: &Endpoint) -> bool {
+        if kind == "peer" {
+            let record = self.node().identify(at, Some(me)).await;
+            return record.is_ok_and(|record| record.incarnation == self.node().me().incarnation);
+        }
+        let dialed = self
+            .security
+            .dial_expecting(at, ANSWERS_WITHIN, pilothouse_tls::expect_controller(Some(me)));
+        tokio::time::timeout(ANSWERS_WITHIN, dialed)
+            .await
+            .is_ok_and(|dialed| dialed.is_ok())
+    }
+}
+
+fn judge(me: ControllerId, kinds: &[Kind]) -> Option<Finding> {
+    let texts = |all: &mut dyn Iterator<Item = &Endpoint>| all.map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let moved: Vec<_> = kinds
+        .iter()
+        .filter(|kind| kind.lost.iter().any(|at| !kind.own.contains(at)))
+        .collect();
+    if moved.is_empty() {
+        let lost = texts(&mut kinds.iter().flat_map(|kind| &kind.lost));
+        return (!lost.is_empty()).then_some(Finding::AddressSilent {
+            controller: me,
+            addresses: lost,
+        });
+    }
+    let flag = |kind: &&Kind| {
+        kind.own
+            .iter()
+            .map(|at| format!(" --{} {at}", kind.name))
+            .collect::<String>()
+    };
+    Some(Finding::AddressDiffers {
+        controller: me,
+        listed: texts(&mut moved.iter().flat_map(|kind| &kind.lost)),
+        own: texts(&mut moved.iter().flat_map(|kind| &kind.own)),
+        command: format!(
+            "pilothouse cluster set-address {me}{}",
+            moved.iter().map(flag).collect::<String>()
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_the_command_that_updates_moved_addresses() {
+        let at = |port: u16| format!("http://127.0.0.1:{port}").parse::<Endpoint>().unwrap();
+        let kind = |name, lost: &[u16], own: u16| Kind {
+            name,
+            lost: lost.iter().copied().map(at).collect(),
+            own: vec![at(own)],
+        };
+        let me = ControllerId::new(3).unwrap();
+        assert_eq!(judge(me, &[kind("peer", &[], 1), kind("router", &[], 2)]), None);
+        let Some(Finding::AddressDiffers { listed, command, .. }) = judge(
+            me,
+            &[kind("peer", &[7], 1), kind("router", &[8], 2), kind("admin", &[3], 3)],
+        ) else {
+            panic!("it moved")
+        };
+        assert_eq!(listed, "http://127.0.0.1:7, http://127.0.0.1:8");
+        let expected = "pilothouse cluster set-address 3 --peer http://127.0.0.1:1 --router http://127.0.0.1:2";
+        assert_eq!(command, expected);
+        let silent = judge(me, &[kind("router", &[2], 2)]);
+        assert_eq!(
+            silent,
+            Some(Finding::AddressSilent {
+                controller: me,
+                addresses: "http://127.0.0.1:2".into()
+            })
+        );
+    }
+}

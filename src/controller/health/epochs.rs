@@ -1,0 +1,99 @@
+//! Detects whether the same cluster also runs in another epoch. After a recovery or a restore the former members may
+//! return, or two operators may have recovered two of them.
+//!
+//! The two clusters never merge, and each router follows one of them. So each reports that the other exists, and an
+//! operator decides.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+
+use pilothouse_domain::access::Denial;
+use pilothouse_domain::controller_list::Epoch;
+use pilothouse_domain::ids::{ClusterId, ControllerId};
+use pilothouse_domain::membership::Member;
+use pilothouse_ops::events::Finding;
+use pilothouse_raft::{Node, PeerError, PeerRecord, recovery};
+
+/// Delay of the first round: all controllers of a host or a rack may start at the same time.
+const FIRST_AFTER: Duration = Duration::from_secs(5);
+/// Time between two rounds. What they find lasts until an operator decides.
+const ASK_EVERY: Duration = Duration::from_secs(60);
+
+/// The findings of the last round. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct OtherEpochs(Arc<Mutex<Vec<Finding>>>);
+
+impl OtherEpochs {
+    /// A finding for each controller that runs this cluster in another epoch.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        self.0.lock().clone()
+    }
+}
+
+/// Asks the members, and those from before a recovery, until the controller stops.
+pub(crate) async fn follow(node: Node, data_dir: PathBuf, found: OtherEpochs) {
+    let former = recovery::former(&data_dir);
+    tokio::time::sleep(FIRST_AFTER).await;
+    loop {
+        if let (Some(me), Some(cluster)) = (node.me().id, node.me().cluster) {
+            let members: Vec<_> = node.read(|state| {
+                let membership = state.membership.as_ref().map(|applied| &applied.membership);
+                membership
+                    .into_iter()
+                    .flat_map(|membership| membership.members())
+                    .cloned()
+                    .collect()
+            });
+            let members = members
+                .iter()
+                .map(|member| (member, false))
+                .chain(former.iter().map(|member| (member, true)));
+            let others = members.filter(|(member, _)| member.id != me);
+            let asked = others.map(|(member, former)| ask(&node, member, former, cluster));
+            let findings = join_all(asked).await.into_iter().flatten().collect();
+            *found.0.lock() = findings;
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+async fn ask(node: &Node, member: &Member, former: bool, own: (ClusterId, Epoch)) -> Option<Finding> {
+    for at in &member.peer {
+        let answer = node.identify(at, Some(member.id)).await;
+        if let Some(theirs) = other_epoch(answer, member.id, former, own) {
+            let own = own.1.get();
+            return Some(Finding::EpochsDiffer {
+                controller: member.id,
+                at: at.to_string(),
+                theirs,
+                own,
+            });
+        }
+    }
+    None
+}
+
+/// Whether a response comes from the same cluster in another epoch. The inner value is that epoch, if the response
+/// contains it.
+fn other_epoch(
+    answer: Result<PeerRecord, PeerError>,
+    id: ControllerId,
+    former: bool,
+    (cluster, own): (ClusterId, Epoch),
+) -> Option<Option<u32>> {
+    match answer {
+        Ok(record) => {
+            let (theirs, epoch) = record.cluster?;
+            // Two recoveries in the same second have the same epoch, but a former member can only be in the other
+            // cluster.
+            (theirs == cluster && record.id == Some(id) && (former || epoch != own)).then_some(Some(epoch.get()))
+        }
+        // A cluster that was recovered without this controller rejects its requests.
+        Err(PeerError::Refused { reason, .. }) => reason.contains(&Denial::Retired.to_string()).then_some(None),
+        Err(_) => None,
+    }
+}

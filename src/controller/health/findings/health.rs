@@ -1,0 +1,250 @@
+//! Finds members that do not respond, or lag far behind, as their leader sees them.
+//!
+//! The leader that has reported a member watches it until the condition ends, even if it no longer leads; then it asks
+//! the member itself. So a transfer of leadership neither ends an alert nor repeats one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::Patience;
+use crate::cluster::all_sessions::{GATHER_WITHIN, members};
+use crate::cluster::leader::LIVE_WITHIN;
+use crate::cluster::peers;
+use crate::cluster::serving::{Serving, Stage};
+use crate::events::store::member_of;
+use pilothouse_domain::debounce::{Debounce, DebounceDelays};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership::Role;
+use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
+use pilothouse_ops::events::{EventRecord, Finding, Severity};
+use pilothouse_raft::{Node, Status};
+
+/// The health of a member at one check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct HealthSample {
+    up: bool,
+    /// This member is down, and one more failure would stop all changes.
+    urgent: bool,
+    behind: bool,
+    receives: bool,
+}
+
+#[derive(Debug, Default)]
+struct MemberDebounces {
+    down: Debounce,
+    urgent: bool,
+    behind: Debounce,
+    receives: bool,
+}
+
+impl MemberDebounces {
+    fn look(&mut self, health: HealthSample, now: Duration, patience: &Patience) {
+        let bounds = |begins_after| DebounceDelays {
+            begins_after,
+            ends_after: patience.steady,
+        };
+        self.down.look(!health.up, now, bounds(patience.member_down));
+        self.behind
+            .look(health.up && health.behind, now, bounds(patience.member_behind));
+        // While a member recovers, it is reported as it was.
+        if !health.up {
+            self.urgent = health.urgent;
+        } else if health.behind {
+            self.receives = health.receives;
+        }
+    }
+
+    fn finding(&self, controller: ControllerId) -> Option<Finding> {
+        if self.down.lasts() {
+            return Some(Finding::MemberDown {
+                controller,
+                urgent: self.urgent,
+            });
+        }
+        self.behind.lasts().then_some(Finding::MemberBehind {
+            controller,
+            receives: self.receives,
+        })
+    }
+}
+
+/// The members that this controller watches.
+#[derive(Debug)]
+pub(super) struct Health(BTreeMap<ControllerId, MemberDebounces>);
+
+impl Health {
+    /// Resumes the conditions that this controller had reported before it restarted; they may have ended meanwhile.
+    pub(super) fn resuming(reported: &[EventRecord]) -> Self {
+        let watched = |record: &EventRecord| {
+            let (id, down) = member_of(record)?;
+            let mut watched = MemberDebounces {
+                urgent: record.severity == Severity::Error,
+                ..MemberDebounces::default()
+            };
+            *(if down { &mut watched.down } else { &mut watched.behind }) = Debounce::lasting();
+            Some((id, watched))
+        };
+        Self(reported.iter().filter_map(watched).collect())
+    }
+
+    pub(super) async fn look(&mut self, serving: &Serving, now: Duration, patience: &Patience) -> Vec<Finding> {
+        let node = serving.node();
+        let raft = node.status();
+        let seen = match raft.leads() {
+            // A controller that is cut off cannot tell which of the others are down.
+            true if serving.leader().leader.is_none() => return self.findings(),
+            true => see_members(node, &raft),
+            false => {
+                self.0.retain(|id, watched| watched.finding(*id).is_some());
+                ask_after(node, self.0.keys().copied()).await
+            }
+        };
+        // Until it has caught up, a controller does not know the current members.
+        if serving.stage() > Stage::CatchingUp {
+            let members = node.read(members);
+            self.0.retain(|id, _| members.contains(id));
+        }
+        for (id, health) in seen {
+            self.0.entry(id).or_default().look(health, now, patience);
+        }
+        self.findings()
+    }
+
+    fn findings(&self) -> Vec<Finding> {
+        self.0.iter().filter_map(|(id, watched)| watched.finding(*id)).collect()
+    }
+}
+
+/// The other members, as this leader sees them. A rejected member counts as up, because it has a finding of its
+/// own.
+fn see_members(node: &Node, raft: &Status) -> Vec<(ControllerId, HealthSample)> {
+    let kept_out: BTreeSet<_> = node
+        .rejected_members()
+        .into_iter()
+        .map(|member| member.controller)
+        .collect();
+    let live: BTreeSet<_> = raft.live(LIVE_WITHIN).collect();
+    let health = |id: ControllerId, urgent| {
+        let receives = node.links().transfers().to(id).is_some();
+        let lags = raft.lag_entries(id).is_some_and(|lag| lag > CAUGHT_UP_LAG_ENTRIES_MAX);
+        let up = live.contains(&id) || kept_out.contains(&id);
+        HealthSample {
+            up,
+            urgent,
+            behind: receives || lags,
+            receives,
+        }
+    };
+    node.read(|state| {
+        let Some(membership) = state.membership.as_ref().map(|applied| &applied.membership) else {
+            return Vec::new();
+        };
+        let all = membership.members().map(|member| member.id).collect();
+        let urgent = membership.failure_tolerance(&live) == 0 && membership.failure_tolerance(&all) > 0;
+        let others = all.into_iter().filter(|id| Some(*id) != raft.id);
+        others
+            .map(|id| (id, health(id, urgent && membership.role(id) == Role::Voter)))
+            .collect()
+    })
+}
+
+/// Some members, according to their responses to this controller, which does not lead.
+async fn ask_after(node: &Node, some: impl Iterator<Item = ControllerId>) -> Vec<(ControllerId, HealthSample)> {
+    let own = node.status().applied.map_or(0, |applied| applied.index);
+    join_all(some.map(|id| async move {
+        let answer = peers::sessions(node, id, true, "", GATHER_WITHIN).await;
+        let applied = answer.as_ref().map_or(0, |answer| answer.applied_index);
+        let behind = own.saturating_sub(applied) > CAUGHT_UP_LAG_ENTRIES_MAX;
+        (
+            id,
+            HealthSample {
+                up: answer.is_ok(),
+                urgent: false,
+                behind,
+                receives: false,
+            },
+        )
+    }))
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UP: HealthSample = HealthSample {
+        up: true,
+        urgent: false,
+        behind: false,
+        receives: false,
+    };
+    const DOWN: HealthSample = HealthSample {
+        up: false,
+        urgent: true,
+        ..UP
+    };
+
+    fn findings(looks: &[(u64, HealthSample)]) -> Vec<Option<Finding>> {
+        let (mut watched, id) = (MemberDebounces::default(), ControllerId::new(3).unwrap());
+        let look = |(second, health): &(u64, HealthSample)| {
+            watched.look(*health, Duration::from_secs(*second), &Patience::default());
+            watched.finding(id)
+        };
+        looks.iter().map(look).collect()
+    }
+
+    #[test]
+    fn reports_an_outage_but_not_a_short_restart() {
+        assert_eq!(
+            findings(&[(0, DOWN), (50, DOWN), (51, UP), (62, UP), (100, DOWN)]),
+            [const { None }; 5]
+        );
+        let down = |urgent| {
+            Some(Finding::MemberDown {
+                controller: ControllerId::new(3).unwrap(),
+                urgent,
+            })
+        };
+        let tolerable = HealthSample { urgent: false, ..DOWN };
+        let looks = [
+            (0, DOWN),
+            (60, DOWN),
+            (61, UP),
+            (65, DOWN),
+            (70, tolerable),
+            (71, UP),
+            (81, UP),
+        ];
+        assert_eq!(
+            findings(&looks),
+            [None, down(true), down(true), down(true), down(false), down(false), None]
+        );
+    }
+
+    #[test]
+    fn reports_a_member_that_lags_behind() {
+        let behind = HealthSample { behind: true, ..UP };
+        let found = findings(&[
+            (0, behind),
+            (60, behind),
+            (
+                61,
+                HealthSample {
+                    receives: true,
+                    ..behind
+                },
+            ),
+            (62, UP),
+            (72, UP),
+        ]);
+        let lags = |receives| {
+            Some(Finding::MemberBehind {
+                controller: ControllerId::new(3).unwrap(),
+                receives,
+            })
+        };
+        assert_eq!(found, [None, lags(false), lags(true), lags(true), None]);
+    }
+}

@@ -1,0 +1,56 @@
+//! Reports a missing leader: a follower without contact to a leader, or a leader without contact to a majority.
+
+use std::time::Duration;
+
+use super::Patience;
+use crate::cluster::all_sessions::Sessions;
+use crate::cluster::serving::Serving;
+use pilothouse_domain::debounce::{Debounce, DebounceDelays};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_ops::events::Finding;
+
+/// Whether a leader is missing.
+#[derive(Debug, Default)]
+pub(super) struct Leadership {
+    missing: Debounce,
+    /// Members that did not respond when the leader was found missing.
+    silent: Vec<ControllerId>,
+}
+
+impl Leadership {
+    pub(super) async fn look(
+        &mut self,
+        serving: &Serving,
+        sessions: &Sessions,
+        now: Duration,
+        patience: &Patience,
+    ) -> Option<Finding> {
+        let me = serving.node().me();
+        let by = me.id.filter(|_| me.cluster.is_some() && !serving.is_removed())?;
+        // A leader counts as heard by itself while a majority responds to it.
+        let missing = serving.leader().leader.is_none();
+        let bounds = DebounceDelays {
+            begins_after: patience.no_leader,
+            ends_after: Duration::ZERO,
+        };
+        let known = self.missing.lasts();
+        if !self.missing.look(missing, now, bounds) {
+            return None;
+        }
+        if !known {
+            let answers = sessions.ask_members(true, "").await;
+            self.silent = answers
+                .into_iter()
+                .filter(|(_, answer)| answer.is_none())
+                .map(|(id, _)| id)
+                .collect();
+        }
+        let silent = self.silent.clone();
+        let leads = serving.node().status().leads();
+        Some(if leads {
+            Finding::QuorumLost { silent }
+        } else {
+            Finding::NoLeader { by, silent }
+        })
+    }
+}

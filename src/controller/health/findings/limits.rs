@@ -1,0 +1,128 @@
+//! Finds numbers that approach their limits, and backups that are overdue.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::cluster::all_sessions::{Sessions, members};
+use crate::transport::connection_quotas::session_capacity;
+use pilothouse_domain::command::{BANNED_ADMINS_MAX, BANNED_ROUTERS_MAX};
+use pilothouse_domain::controller_list::{CONTROLLERS_MAX, LIST_BYTES_MAX};
+use pilothouse_domain::negotiation::ProtocolRange;
+use pilothouse_domain::placement::is_near_limit;
+use pilothouse_domain::state::ROUTERS_MAX;
+use pilothouse_domain::token::TOKENS_MAX;
+use pilothouse_ops::events::Finding;
+use pilothouse_raft::PINNED_BYTES_MAX;
+
+/// A backup is overdue after this many intervals.
+const BACKUPS_MISSED: u32 = 2;
+/// Most bytes that the files of the log should have beyond its entries. sled stops collecting garbage after one error,
+/// and reports it to no caller. Twice the largest log, whose space sled keeps for a while after a purge.
+const LOG_GARBAGE_BYTES_MAX: u64 = 2 * PINNED_BYTES_MAX;
+
+/// A name, the number in use, its limit, and the remedy.
+pub(crate) type Usage = (&'static str, u64, u64, &'static str);
+
+pub(crate) fn usage(sessions: &Sessions) -> Vec<Usage> {
+    cluster_usage(sessions).into_iter().chain(own_usage(sessions)).collect()
+}
+
+fn cluster_usage(sessions: &Sessions) -> [Usage; 6] {
+    let (node, publisher) = (sessions.serving.node(), &sessions.publisher);
+    let list_bytes = publisher
+        .newest()
+        .map_or(0, |newest| newest.encoding(ProtocolRange::SUPPORTED.max()).bytes.len());
+    let now_ms = node.clock_ms();
+    let replicated = node.read(|state| {
+        [
+            (
+                "routers",
+                state.routers.len(),
+                ROUTERS_MAX,
+                "delete those that are gone: `pilothouse routers forget`",
+            ),
+            (
+                "tokens",
+                state.token_uses(now_ms),
+                TOKENS_MAX,
+                "delete unused ones: `pilothouse token revoke`",
+            ),
+            (
+                "banned_routers",
+                state.banned.len(),
+                BANNED_ROUTERS_MAX,
+                "lift bans whose certificates have expired",
+            ),
+            (
+                "banned_admins",
+                state.banned_admins.len(),
+                BANNED_ADMINS_MAX,
+                "lift bans whose certificates have expired",
+            ),
+            (
+                "controllers",
+                members(state).len(),
+                CONTROLLERS_MAX,
+                "remove learners that are not needed",
+            ),
+            (
+                "list_bytes",
+                list_bytes,
+                LIST_BYTES_MAX,
+                "advertise fewer or shorter addresses",
+            ),
+        ]
+    });
+    replicated.map(|(what, used, limit, hint)| (what, used as u64, limit as u64, hint))
+}
+
+fn own_usage(sessions: &Sessions) -> [Usage; 3] {
+    let (node, publisher) = (sessions.serving.node(), &sessions.publisher);
+    [
+        (
+            "sessions",
+            publisher.occupied() as u64,
+            session_capacity(),
+            "add a learner, then run `pilothouse cluster rebalance`",
+        ),
+        (
+            "log_bytes",
+            node.log_bytes(),
+            PINNED_BYTES_MAX,
+            "a member lags, or snapshots fail: run `pilothouse check`",
+        ),
+        (
+            "log_garbage_bytes",
+            node.log_file_bytes().saturating_sub(node.log_bytes()),
+            LOG_GARBAGE_BYTES_MAX,
+            "if it keeps growing, garbage collection has stopped: restart this controller",
+        ),
+    ]
+}
+
+/// The limits that were near at the last check.
+#[derive(Debug, Default)]
+pub(super) struct NearLimits(BTreeSet<&'static str>);
+
+impl NearLimits {
+    pub(super) fn look(&mut self, sessions: &Sessions) -> Vec<Finding> {
+        let mut near = usage(sessions);
+        near.retain(|(what, used, limit, _)| is_near_limit(self.0.contains(what), *used, *limit));
+        self.0 = near.iter().map(|(what, ..)| *what).collect();
+        near.into_iter()
+            .map(|(what, used, limit, hint)| Finding::LimitNear {
+                what,
+                used,
+                limit,
+                hint,
+            })
+            .collect()
+    }
+}
+
+pub(super) fn overdue_backup(age: Duration, every: Duration) -> Option<Finding> {
+    (age > every * BACKUPS_MISSED).then_some(Finding::BackupOld {
+        age_s: age.as_secs(),
+        every_s: every.as_secs(),
+    })
+}

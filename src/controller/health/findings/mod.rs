@@ -1,0 +1,200 @@
+//! Conditions that this controller finds by checking its disk, its clock, its links, its leader and the other members.
+//!
+//! Each source returns what it finds now. A condition that is no longer found is resolved. Changes in the cluster that
+//! do not last are reported as events on the way.
+
+mod ahead;
+mod clocks;
+mod disk;
+mod health;
+mod leadership;
+mod limits;
+mod links;
+mod members;
+mod publication;
+mod routers;
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use tokio::time::MissedTickBehavior;
+
+pub use self::disk::ELECTION_PARTS;
+pub(crate) use self::limits::usage;
+pub(crate) use self::routers::Arrivals;
+use super::addresses::AddressCheck;
+use super::epochs::OtherEpochs;
+use crate::cluster::all_sessions::Sessions;
+use crate::cluster::serving::Serving;
+use crate::metrics::Metrics;
+use crate::transport::listeners::backlog_shortage;
+use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, Shortage};
+use pilothouse_ops::descriptors;
+use pilothouse_ops::events::{EventRecord, Events, Finding, Kind, Subject};
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a condition must last before it is reported. Tests use shorter times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Patience {
+    /// A missing leader: longer than several elections, or a start of all controllers at once.
+    pub no_leader: Duration,
+    /// A member that does not respond: longer than a restart of its process or its machine usually takes.
+    pub member_down: Duration,
+    /// A member that lags far behind.
+    pub member_behind: Duration,
+    /// How long a member must be healthy before its condition ends, and before its priority counts.
+    pub steady: Duration,
+    /// A router without a session: longer than a restart of its host usually takes.
+    pub router_lost: Duration,
+}
+
+impl Default for Patience {
+    fn default() -> Self {
+        let [no_leader, member_down, member_behind, steady, router_lost] =
+            [15, 60, 60, 10, 120].map(Duration::from_secs);
+        Self {
+            no_leader,
+            member_down,
+            member_behind,
+            steady,
+            router_lost,
+        }
+    }
+}
+
+/// The input of the checks.
+pub(crate) struct Checks {
+    pub(crate) serving: Serving,
+    pub(crate) sessions: Sessions,
+    pub(crate) events: Events,
+    pub(crate) metrics: Metrics,
+    pub(crate) addresses: AddressCheck,
+    pub(crate) other_epochs: OtherEpochs,
+    /// Members that this controller had reported as down or behind before it restarted.
+    pub(crate) reported: Vec<EventRecord>,
+    pub(crate) patience: Patience,
+    pub(crate) arrivals: Arrivals,
+}
+
+impl Checks {
+    /// Runs the checks until the controller stops.
+    pub(crate) async fn follow(self) {
+        let (node, publisher, began) = (self.serving.node(), self.sessions.publisher(), Instant::now());
+        let mut leadership = leadership::Leadership::default();
+        let mut health = health::Health::resuming(&self.reported);
+        let (mut publication, mut room) = (publication::LastPublication::default(), disk::Room::default());
+        let (mut limits, mut fleet) = (limits::NearLimits::default(), routers::FleetWatch::default());
+        let mut again = tokio::time::interval(CHECK_EVERY);
+        again.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut lasting, mut ahead) = (ActiveConditions::default(), ahead::Ahead::default());
+        loop {
+            again.tick().await;
+            let now = began.elapsed();
+            let mut found = self.findings();
+            found.extend(room.look(node));
+            found.extend(
+                leadership
+                    .look(&self.serving, &self.sessions, now, &self.patience)
+                    .await,
+            );
+            found.extend(health.look(&self.serving, now, &self.patience).await);
+            publication.look(node, publisher, &self.events, now).await;
+            found.extend(ahead.look(publisher, &self.metrics));
+            found.extend(limits.look(&self.sessions));
+            found.extend(fleet.look(&self.sessions, now, self.patience.router_lost).await);
+            if let Some(backup) = self
+                .sessions
+                .config
+                .backup
+                .as_ref()
+                .filter(|_| node.me().cluster.is_some())
+            {
+                found.extend(limits::overdue_backup(
+                    self.metrics.backup_age().unwrap_or(now),
+                    backup.every,
+                ));
+            }
+            if let Some(registered) = self.arrivals.take() {
+                self.events.raise(registered);
+            }
+
+            lasting.replace(found, &self.events);
+        }
+    }
+
+    /// The findings that do not depend on earlier checks.
+    fn findings(&self) -> Vec<Finding> {
+        let (node, mut found) = (self.serving.node(), Vec::new());
+        found.extend(descriptors::shortage());
+        found.extend(backlog_shortage());
+        found.extend(
+            node.disk_shortage()
+                .map(|Shortage { controller, free_mib }| Finding::DiskFull {
+                    controller,
+                    free_mib,
+                    needed_mib: ACCEPTED_FROM_BYTES / (1024 * 1024),
+                }),
+        );
+        found.extend(disk::findings(node));
+        found.extend(links::look(node));
+        found.extend(clocks::look(node));
+        found.extend(members::histories(node));
+        found.extend(self.addresses.finding());
+        let twins = self.sessions.publisher().twins().into_iter().map(String::from);
+        found.extend(twins.map(|router| Finding::RouterTwice { router }));
+        // The members reject a removed controller, too, and it knows why.
+        if !self.serving.is_removed() {
+            found.extend(self.other_epochs.findings());
+        }
+        found
+    }
+}
+
+/// The conditions that the last check found.
+#[derive(Debug, Default)]
+struct ActiveConditions(BTreeSet<(Kind, Subject)>);
+
+impl ActiveConditions {
+    /// Raises the conditions that are found now, and resolves those of the previous check that are gone.
+    fn replace(&mut self, found: Vec<Finding>, events: &Events) {
+        let now: BTreeSet<_> = found
+            .iter()
+            .map(|finding| (finding.kind(), finding.subject()))
+            .collect();
+        for (kind, subject) in self.0.difference(&now) {
+            events.resolve(*kind, subject);
+        }
+        for finding in found {
+            events.raise(finding);
+        }
+        self.0 = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_finding_lasts_until_a_check_misses_it() {
+        let (mut lasting, events) = (ActiveConditions::default(), Events::default());
+        let kinds = |events: &Events| {
+            events
+                .active_conditions()
+                .iter()
+                .map(|kept| kept.event.kind())
+                .collect::<Vec<_>>()
+        };
+        lasting.replace(vec![Finding::DiskHangs], &events);
+        lasting.replace(
+            vec![Finding::DiskHangs, Finding::DescriptorsShort { open: 9, limit: 10 }],
+            &events,
+        );
+        assert_eq!(kinds(&events), [Kind::DiskHangs, Kind::DescriptorsShort]);
+        lasting.replace(vec![Finding::DescriptorsShort { open: 9, limit: 10 }], &events);
+        assert_eq!(kinds(&events), [Kind::DescriptorsShort]);
+        lasting.replace(Vec::new(), &events);
+        assert_eq!(kinds(&events), []);
+    }
+}

@@ -1,0 +1,73 @@
+//! Reports whether the connected routers of the whole cluster have acknowledged the published list.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use crate::cluster::all_sessions::GATHER_WITHIN;
+use crate::cluster::leader::LIVE_WITHIN;
+use crate::cluster::peers;
+use crate::list_publisher::ListPublisher;
+use pilothouse_domain::controller_list::ListVersion;
+use pilothouse_ops::events::{Event, Events};
+use pilothouse_raft::Node;
+
+/// Routers that have not acknowledged a list by then are reported as behind. Most do so within a second.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(60);
+
+/// The list that was published last.
+#[derive(Debug, Default)]
+pub(super) struct LastPublication {
+    version: Option<ListVersion>,
+    since: Duration,
+    reported: bool,
+}
+
+impl LastPublication {
+    /// Reports each new list once, on the leader. The first list that is published after a start is not new.
+    pub(super) async fn look(&mut self, node: &Node, publisher: &ListPublisher, events: &Events, now: Duration) {
+        let Some(version) = publisher.newest().map(|newest| newest.held().list.version()) else {
+            return;
+        };
+        if self.version != Some(version) {
+            (self.reported, self.since) = (self.version.is_none(), now);
+            self.version = Some(version);
+        }
+        let late = now.saturating_sub(self.since) >= ACKNOWLEDGED_WITHIN;
+        let leads = node.status().leads();
+        if self.reported || !leads {
+            // A controller that leads later has nothing to add.
+            self.reported = self.reported || late;
+            return;
+        }
+        let (routers, holders, complete) = count_holders(node, publisher, version.index).await;
+        if (complete && holders >= routers) || late {
+            let behind = routers.saturating_sub(holders);
+            events.raise(Event::ListPublished {
+                version,
+                routers,
+                behind,
+            });
+            self.reported = true;
+        }
+    }
+}
+
+/// The connected routers of all controllers, how many of them hold a list, and whether each controller has
+/// responded: one that is silent for a moment still has its routers.
+async fn count_holders(node: &Node, publisher: &ListPublisher, index: u64) -> (u64, u64, bool) {
+    let raft = node.status();
+    let others = raft.live(LIVE_WITHIN).filter(|id| Some(*id) != raft.id);
+    let answers = join_all(others.map(|id| peers::holders(node, id, index, GATHER_WITHIN))).await;
+    let members = node.read(|state| {
+        state
+            .membership
+            .as_ref()
+            .map_or(0, |known| known.membership.members().count())
+    });
+    let complete = answers.iter().flatten().count() + 1 >= members;
+    let own = (publisher.session_count() as u64, publisher.holders(index));
+    let sum = |all: (u64, u64), (routers, holders)| (all.0 + routers, all.1 + holders);
+    let (routers, holders) = answers.into_iter().flatten().fold(own, sum);
+    (routers, holders, complete)
+}

@@ -1,0 +1,221 @@
+//! What this controller reports about itself: its readiness, and the response to `Inspect`. It needs no leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use prometheus_client::encoding::prometheus_text;
+use prometheus_client::registry::Registry;
+
+use super::addresses::AddressCheck;
+use super::status_line;
+use crate::cluster::all_sessions::Sessions;
+use crate::cluster::maintenance::membership;
+use crate::cluster::serving::{Serving, Stage};
+use crate::config::ControllerConfig;
+use crate::list_publisher::ListPublisher;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::{ControllerId, RouterId};
+use pilothouse_ops::events::Finding;
+use pilothouse_ops::{Check, log_filter, log_queue};
+use pilothouse_proto::admin::{Certificate, InspectRequest, Inspection, Probe};
+use pilothouse_proto::router::Diagnosis;
+use pilothouse_raft::RaftRole;
+use pilothouse_rpc::errors::AdminError;
+use pilothouse_rpc::session::LeaderView;
+use pilothouse_tls::{Security, expect_controller};
+
+/// Longest wait for an address of another member, or for a router.
+const RESPONDS_WITHIN: Duration = Duration::from_secs(3);
+
+#[derive(Clone)]
+pub(crate) struct Inspector {
+    serving: Serving,
+    publisher: Arc<ListPublisher>,
+    pub(crate) addresses: AddressCheck,
+    security: Security,
+    config: Arc<ControllerConfig>,
+    pub(crate) registry: Arc<Registry>,
+    /// Held while addresses are probed, so that viewers cannot use up this controller's places on other members.
+    probing: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Inspector {
+    pub(crate) fn new(
+        Sessions {
+            serving,
+            publisher,
+            config,
+            ..
+        }: Sessions,
+        security: Security,
+        registry: Registry,
+    ) -> Self {
+        let addresses = AddressCheck::new(serving.clone(), security.clone());
+        Self {
+            serving,
+            publisher,
+            addresses,
+            security,
+            config,
+            registry: registry.into(),
+            probing: Arc::default(),
+        }
+    }
+
+    pub(crate) async fn inspect(&self, request: InspectRequest) -> Inspection {
+        let (me, raft) = (self.serving.node().me(), self.serving.node().status());
+        let credentials = self.security.store().map(|store| store.current());
+        let certificates = credentials.iter().flat_map(|credentials| credentials.validities());
+        let mut inspection = Inspection {
+            id: me.id.map_or(0, ControllerId::get),
+            name: self.config.name.to_string(),
+            software_version: env!("CARGO_PKG_VERSION").to_owned(),
+            summary: status_line::line(&self.serving, &self.publisher),
+            cluster: me.cluster.map(|(cluster, _)| cluster.to_string()).unwrap_or_default(),
+            leader: self.serving.leader().leader.map_or(0, ControllerId::get),
+            term: raft.term,
+            applied_index: raft.applied.map_or(0, |applied| applied.index),
+            list: self
+                .publisher
+                .newest()
+                .map(|newest| newest.held().list.version().to_string())
+                .unwrap_or_default(),
+            readiness: checks(self)
+                .iter()
+                .map(|check| probe(check.name.to_owned(), (check.run)()))
+                .collect(),
+            conditions: self.serving.conditions(),
+            certificates: certificates
+                .map(|(name, validity)| Certificate {
+                    name: (*name).to_owned(),
+                    not_after_s: validity.not_after,
+                })
+                .collect(),
+            log_filter: log_filter::current().unwrap_or_default(),
+            ..Inspection::default()
+        };
+        if request.probe {
+            inspection.addresses = self.probe_members().await;
+        }
+        if request.details {
+            // Writing to a string cannot fail.
+            let _ = prometheus_text::encode(&mut inspection.metrics, &self.registry);
+            inspection.log = log_queue::tail();
+            inspection.configuration = self.config.without_secrets();
+        }
+        inspection
+    }
+
+    async fn probe_members(&self) -> Vec<Probe> {
+        let _turn = self.probing.lock().await;
+        let node = self.serving.node();
+        let members = node.read(membership);
+        let mut probes = Vec::new();
+        for member in members.members().filter(|member| Some(member.id) != node.me().id) {
+            for (port, endpoints) in [
+                ("peer", &member.peer),
+                ("router", &member.router),
+                ("admin", &member.admin),
+            ] {
+                probes.extend(endpoints.iter().map(|at| self.probe_address(member.id, port, at)));
+            }
+        }
+        join_all(probes).await
+    }
+
+    async fn probe_address(&self, id: ControllerId, port: &str, at: &Endpoint) -> Probe {
+        let dialing = self
+            .security
+            .dial_expecting(at, RESPONDS_WITHIN, expect_controller(Some(id)));
+        let outcome = match tokio::time::timeout(RESPONDS_WITHIN, dialing).await {
+            Ok(dialed) => dialed.map(drop).map_err(|why| why.to_string()),
+            Err(_) => Err("no response in time".to_owned()),
+        };
+        probe(format!("{port} port of controller {id} at {at}"), outcome)
+    }
+
+    pub(crate) async fn diagnose(&self, router: &RouterId) -> Result<Diagnosis, AdminError> {
+        let failed = |reason: &str| AdminError::NotAsked {
+            whom: format!("router {router}"),
+            reason: reason.into(),
+        };
+        let session = self
+            .publisher
+            .session_of(router)
+            .ok_or_else(|| failed("its session has ended"))?;
+        let diagnosis = tokio::time::timeout(RESPONDS_WITHIN, session.diagnose()).await;
+        diagnosis.map_err(|_| failed("it does not respond, or its version does not know the request"))
+    }
+}
+
+fn probe(name: String, outcome: Result<(), String>) -> Probe {
+    Probe {
+        name,
+        failure: outcome.err().unwrap_or_default(),
+    }
+}
+
+/// The checks of `/readyz`.
+pub(crate) fn checks(controller: &Inspector) -> Vec<Check> {
+    let check = |name, run: fn(&Inspector) -> Result<(), String>| {
+        let controller = controller.clone();
+        Check::new(name, move || run(&controller))
+    };
+    vec![
+        check("storage", |controller| match controller.serving.node().status().role {
+            RaftRole::Stopped => Err("Raft has stopped; see the log".into()),
+            _ => Ok(()),
+        }),
+        check("member", |controller| {
+            match (controller.serving.is_removed(), controller.serving.node().me().cluster) {
+                (true, _) => Err("this controller was removed from its cluster".into()),
+                (false, None) => Err("this controller belongs to no cluster yet".into()),
+                (false, Some(_)) => Ok(()),
+            }
+        }),
+        check("leader", |controller| match controller.serving.leader() {
+            LeaderView { leader: Some(_), .. } => Ok(()),
+            LeaderView {
+                contact_age: Some(age), ..
+            } => Err(format!("no contact to a leader for {} s", age.as_secs())),
+            LeaderView { contact_age: None, .. } => Err("no contact to a leader since the start".into()),
+        }),
+        check("caught-up", |controller| {
+            if controller.serving.stage() > Stage::CatchingUp {
+                Ok(())
+            } else {
+                Err("has not caught up with the cluster since the start".into())
+            }
+        }),
+        check("history", |controller| {
+            match controller.serving.node().conflicting_leader() {
+                None => Ok(()),
+                Some(leader) => Err(format!(
+                    "leader {leader} contradicts what is committed here; see `pilothouse events`"
+                )),
+            }
+        }),
+        check("list", |controller| {
+            controller
+                .publisher
+                .newest()
+                .map(|_| ())
+                .ok_or_else(|| "no list is known yet".into())
+        }),
+        check("addresses", |controller| match controller.addresses.finding() {
+            Some(moved @ Finding::AddressDiffers { .. }) => Err(moved.to_string()),
+            _ => Ok(()),
+        }),
+        check("maintenance", |controller| match controller.serving.is_drained() {
+            true => Err("this controller is drained; `pilothouse cluster undrain` ends that".into()),
+            false => Ok(()),
+        }),
+        check("draining", |controller| {
+            match controller.serving.stage() == Stage::Draining {
+                true => Err("this controller is stopping".into()),
+                false => Ok(()),
+            }
+        }),
+    ]
+}

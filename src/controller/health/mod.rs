@@ -1,0 +1,8 @@
+//! What this controller finds out about itself and its cluster.
+
+pub(crate) mod addresses;
+pub(crate) mod epochs;
+pub mod findings;
+pub(crate) mod gauges;
+pub(crate) mod inspection;
+pub(crate) mod status_line;

@@ -1,0 +1,61 @@
+//! Ends the sessions of banned routers.
+//!
+//! Bans are replicated, so each controller ends its own sessions as soon as it has applied a ban. Connections may
+//! outlive a session; the ports close them, and follow the same changes.
+
+use crate::list_publisher::ListPublisher;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_raft::Node;
+use pilothouse_rpc::errors::NotServing;
+use pilothouse_rpc::session::Farewell;
+
+/// Sessions that are compared in one read of the state. No entry can be applied meanwhile.
+const SESSIONS_PER_READ: usize = 256;
+
+/// Ends the sessions of banned routers, until the node stops.
+pub(crate) async fn follow(node: Node, publisher: std::sync::Arc<ListPublisher>) {
+    let mut changes = node.access_changes();
+    loop {
+        changes.borrow_and_update();
+        end_banned(&node, &publisher);
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+pub(crate) fn check(node: &Node, router: &RouterId) -> Result<(), NotServing> {
+    if node.read(|state| state.banned.contains(router)) {
+        Err(NotServing::Banned)
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns when this router is banned.
+pub(crate) async fn until_banned(node: &Node, router: &RouterId) {
+    let mut changes = node.access_changes();
+    if changes.wait_for(|_| check(node, router).is_err()).await.is_err() {
+        // The node has stopped, so no router can be banned any more.
+        std::future::pending::<()>().await;
+    }
+}
+
+fn end_banned(node: &Node, publisher: &ListPublisher) {
+    if node.read(|state| state.banned.is_empty()) {
+        return;
+    }
+    for some in publisher.sessions().chunks(SESSIONS_PER_READ) {
+        let banned: Vec<_> = node.read(|state| {
+            some.iter()
+                .filter(|session| state.banned.contains(&session.router))
+                .cloned()
+                .collect()
+        });
+        for session in banned {
+            if session.end(Farewell::Banned) {
+                tracing::info!(router = %session.router, "ended the session of a banned router");
+            }
+        }
+    }
+}

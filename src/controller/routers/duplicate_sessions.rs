@@ -1,0 +1,51 @@
+//! Finds two live routers with the same id on different controllers: the one that registered last keeps its session.
+//!
+//! Every controller sees every registration. Each one looks among its own sessions for one from an earlier start of the
+//! router's process. Within one controller, the publisher finds duplicates without registrations.
+
+use std::sync::Arc;
+
+use tokio::sync::broadcast::error::RecvError;
+
+use crate::list_publisher::ListPublisher;
+use pilothouse_domain::state::ClusterState;
+use pilothouse_raft::Node;
+use pilothouse_rpc::session::LiveSession;
+
+/// Sessions that are compared in one read of the state. No entry can be applied meanwhile.
+const SESSIONS_PER_READ: usize = 256;
+
+/// Ends the sessions that applied registrations supersede, until the node stops.
+pub(crate) async fn follow(node: Node, publisher: Arc<ListPublisher>) {
+    let mut registered = node.registrations();
+    loop {
+        let sessions = match registered.recv().await {
+            Ok(Some(router)) => publisher.session_of(&router).into_iter().collect(),
+            // Registrations were missed, or a whole state was installed: any session may be outdated.
+            Ok(None) | Err(RecvError::Lagged(_)) => publisher.sessions(),
+            Err(RecvError::Closed) => return,
+        };
+        end_outdated(&node, &publisher, &sessions);
+    }
+}
+
+/// Whether a session's router has registered from a later start of its process.
+pub(crate) fn is_outdated(state: &ClusterState, session: &LiveSession) -> bool {
+    let record = state.routers.get(&session.router);
+    session
+        .boot
+        .zip(record)
+        .is_some_and(|(boot, record)| record.history.superseded_boots.contains(&boot))
+}
+
+fn end_outdated(node: &Node, publisher: &ListPublisher, sessions: &[Arc<LiveSession>]) {
+    for some in sessions.chunks(SESSIONS_PER_READ) {
+        let outdated: Vec<_> = node.read(|state| {
+            some.iter()
+                .filter(|session| is_outdated(state, session))
+                .cloned()
+                .collect()
+        });
+        outdated.iter().for_each(|session| publisher.outdated(session));
+    }
+}

@@ -1,0 +1,104 @@
+//! What the router service and each of its sessions share.
+
+pub(crate) mod bans;
+pub(crate) mod duplicate_sessions;
+pub mod enrolment;
+pub(crate) mod registrar;
+pub mod service;
+pub(crate) mod session;
+pub(crate) mod traces;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::duplicate_sessions::is_outdated;
+use self::registrar::Registrar;
+use self::traces::Traces;
+use super::list_publisher::{ListPublisher, Subscription};
+use super::metrics::Metrics;
+use crate::cluster::certificates::Certificates;
+use crate::cluster::serving::Serving;
+use crate::events::feed::EventFeed;
+use crate::transport::rate_limits::RateLimits;
+use crate::transport::tasks::Tasks;
+use pilothouse_domain::negotiation::ProtocolSupport;
+use pilothouse_domain::rate_limit::RateLimited;
+use pilothouse_domain::state::ClusterState;
+use pilothouse_rpc::convert::events::CAPABILITY;
+use pilothouse_rpc::convert::session::PACED;
+use pilothouse_rpc::errors::NotServing;
+use pilothouse_rpc::session::{LiveSession, ServingInfo};
+
+/// Timeouts and intervals of sessions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SessionTimeouts {
+    /// Time limit for a session's first message.
+    pub hello: Duration,
+    /// Heartbeat interval of both sides.
+    pub heartbeat: Duration,
+    /// A stream is reset if the router accepts no message for this long.
+    pub send: Duration,
+    /// Time until a rejected list is offered again.
+    pub offer_again: Duration,
+}
+
+impl Default for SessionTimeouts {
+    fn default() -> Self {
+        Self {
+            hello: Duration::from_secs(5),
+            heartbeat: Duration::from_secs(1),
+            send: Duration::from_secs(10),
+            offer_again: Duration::from_secs(30),
+        }
+    }
+}
+
+/// The state that `Register`, `Session` and `Watch` share.
+pub(super) struct Routers {
+    pub(super) serving: Serving,
+    pub(super) registrar: Registrar,
+    pub(super) publisher: Arc<ListPublisher>,
+    pub(super) feed: Arc<EventFeed>,
+    pub(super) rate_limits: Arc<RateLimits>,
+    pub(super) metrics: Metrics,
+    pub(super) tasks: Tasks,
+    pub(super) traces: Traces,
+    pub(super) certificates: Certificates,
+    pub(super) timeouts: SessionTimeouts,
+}
+
+impl Routers {
+    /// The identity of this controller and the protocols of the cluster.
+    pub(super) fn info(&self) -> Result<ServingInfo, NotServing> {
+        let (cluster, me) = self.serving.check()?;
+        let protocols = self.serving.node().read(ClusterState::protocols);
+        let capabilities = [CAPABILITY, PACED].map(str::to_owned).into();
+        Ok(ServingInfo {
+            cluster,
+            me,
+            support: ProtocolSupport {
+                protocols,
+                capabilities,
+                needs: Default::default(),
+            },
+        })
+    }
+
+    /// Adds a session until the subscription is dropped, and ends an older session of the same router.
+    pub(super) fn subscribe(&self, session: Arc<LiveSession>) -> Result<Subscription, NotServing> {
+        let node = self.serving.node();
+        self.serving.check()?;
+        bans::check(node, &session.router)?;
+        let often = |why: RateLimited| NotServing::TooOften {
+            retry_after_ms: why.retry_after_ms,
+        };
+        self.rate_limits.session(&session.router).map_err(often)?;
+        if node.read(|state| is_outdated(state, &session)) {
+            return self.publisher.subscribe_outdated(session);
+        }
+        let subscription = self.publisher.subscribe(session.clone())?;
+        // A ban that was applied in the meantime may have missed this session.
+        bans::check(node, &session.router)?;
+        Ok(subscription)
+    }
+}

@@ -1,0 +1,92 @@
+//! Forwards registrations to the leader. All that wait share one call, because for the leader a call of its own costs
+//! more than the registration in it.
+
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tonic::{Code, Status};
+
+use super::{Decision, FORWARD_WITHIN, FORWARDED_MAX, decision};
+use crate::cluster::leader::{Leader, Location};
+use crate::cluster::peers;
+use pilothouse_domain::command::Registration;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_raft::Node;
+
+/// Largest registration that shares a call, so that a full call has half the size of the largest message.
+pub(super) const SHARED_BYTES_MAX: usize = peers::RELAY_MESSAGE_BYTES_MAX / 2 / FORWARDED_MAX;
+/// Most calls at the same time. While they run, the next one fills.
+const CALLS_MAX: usize = 2;
+
+/// A registration whose router called this controller, and waits for the leader's decision.
+pub(super) struct RegistrationToForward {
+    pub(super) registration: Arc<Registration>,
+    pub(super) answer: oneshot::Sender<Decision>,
+    pub(super) _place: OwnedSemaphorePermit,
+}
+
+/// Forwards registrations until the queue is closed.
+pub(super) async fn run(way: Leader, mut queue: mpsc::Receiver<RegistrationToForward>) {
+    let (mut batch, mut calls) = (Vec::<RegistrationToForward>::new(), FuturesUnordered::new());
+    let mut leader = None;
+    loop {
+        tokio::select! {
+            received = queue.recv_many(&mut batch, FORWARDED_MAX), if calls.len() < CALLS_MAX => {
+                if received == 0 {
+                    return;
+                }
+                // Lets ready tasks queue their registrations.
+                tokio::task::yield_now().await;
+                batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(FORWARDED_MAX - received));
+                // Registrations whose clients have given up are not forwarded.
+                batch.retain(|waiting| !waiting.answer.is_closed());
+                let batch = std::mem::take(&mut batch);
+                // Without another leader, the callers repeat them.
+                if let Location::At(at) = way.locate() {
+                    if leader.replace(at) != Some(at) {
+                        calls.clear();
+                    }
+                    calls.push(forward(way.node(), at, batch));
+                }
+            }
+            Some(()) = calls.next() => {}
+            // The old leader may hang. Its registrations are repeated at once, which is safe.
+            () = way.moved_from(leader), if !calls.is_empty() => calls.clear(),
+        }
+    }
+}
+
+/// Forwards registrations to this leader. Those that get no answer are repeated by their callers.
+async fn forward(node: &Node, leader: ControllerId, batch: Vec<RegistrationToForward>) {
+    let answers = match batch.as_slice() {
+        [] => return,
+        [_] => Ok(vec![None]),
+        _ => {
+            let registrations = batch.iter().map(|waiting| &*waiting.registration);
+            peers::register_many(node, leader, registrations, FORWARD_WITHIN).await
+        }
+    };
+    let answers = match answers {
+        Ok(answers) if answers.len() == batch.len() => answers,
+        Err(status) if !is_unknown(&status) => return,
+        // An older leader has no such call.
+        _ => vec![None; batch.len()],
+    };
+    let settle = |(waiting, answer): (RegistrationToForward, _)| async move {
+        let decided = match answer {
+            Some(registered) => Some(Ok(registered)),
+            // The leader explains a rejection only to a call for this registration alone.
+            None => decision(Box::pin(peers::register(node, leader, &waiting.registration, 1, FORWARD_WITHIN)).await),
+        };
+        // The receiver is gone if the client has given up.
+        let _ = waiting.answer.send(decided);
+    };
+    join_all(batch.into_iter().zip(answers).map(settle)).await;
+}
+
+fn is_unknown(status: &Status) -> bool {
+    status.code() == Code::Unimplemented
+}

@@ -1,0 +1,244 @@
+//! Registrations: every controller accepts them, the leader writes them, and the router waits for the outcome, for a
+//! limited time.
+//!
+//! A registration that finds no leader is repeated until its deadline. That is safe, because boot id and sequence make
+//! it idempotent. On the leader, `gather` writes many of them with one log entry; on the others,
+//! `forward` sends many of them with one call.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use self::gather::{BatchOutcome, QUEUE_BYTES_MAX, QUEUE_MAX, QueuedRegistration};
+use super::traces::{Parent, Traces};
+use crate::cluster::leader::{Leader, Location};
+use crate::cluster::peers;
+use crate::health::findings::Arrivals;
+use crate::metrics::Metrics;
+use crate::transport::tasks::Tasks;
+use pilothouse_domain::command::{Registration, RegistrationEffect, RegistrationRefusal};
+use pilothouse_domain::ids::{ClusterId, ControllerId};
+use pilothouse_raft::Node;
+use pilothouse_rpc::errors::{NotServing, RegisterError};
+use pilothouse_rpc::status::reason_of;
+
+mod forward;
+mod gather;
+
+/// Longest wait for a leader to confirm a registration: several elections.
+pub(crate) const REGISTRATION_WITHIN: Duration = Duration::from_secs(10);
+/// A registration is forwarded only once. A former leader may get it late, when the first controller has long repeated
+/// it elsewhere; if it passed that copy on, a router that was forgotten meanwhile would be registered again.
+pub(crate) const REGISTRATION_HOPS_MAX: u32 = 1;
+/// Most registrations that are forwarded in one call.
+pub(crate) const FORWARDED_MAX: usize = 128;
+/// Longest wait for one response of the leader. The end of its connection reveals a dead leader sooner.
+const FORWARD_WITHIN: Duration = Duration::from_secs(3);
+
+/// Accepts registrations. Clones share one queue.
+#[derive(Clone)]
+pub(crate) struct Registrar {
+    node: Node,
+    leader: Leader,
+    queue: mpsc::Sender<QueuedRegistration>,
+    to_leader: mpsc::Sender<forward::RegistrationToForward>,
+    /// Bytes that both queues can still hold.
+    room: Arc<Semaphore>,
+    traces: Traces,
+}
+
+/// The outcome of a registration; `None` if no leader has decided.
+type Decision = Option<Result<RegistrationEffect, RegisterError>>;
+
+impl Registrar {
+    /// Starts to batch registrations; ends when the last clone is dropped.
+    pub(crate) fn start(leader: Leader, metrics: Metrics, arrivals: Arrivals, traces: Traces, tasks: &Tasks) -> Self {
+        let node = leader.node().clone();
+        let (queue, waiting) = mpsc::channel(QUEUE_MAX);
+        // On Raft's runtime, a batch reaches the log without a change of threads.
+        let calls = tokio::runtime::Handle::current();
+        let entered = node.runtime().enter();
+        tasks.spawn(
+            "registrations",
+            gather::run(calls, node.clone(), metrics, arrivals, waiting),
+        );
+        drop(entered);
+        let (to_leader, waiting) = mpsc::channel(QUEUE_MAX);
+        tasks.spawn("forwarded registrations", forward::run(leader.clone(), waiting));
+        Self {
+            node,
+            leader,
+            queue,
+            to_leader,
+            traces,
+            room: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)),
+        }
+    }
+
+    /// Registers a router that called this controller.
+    pub(crate) async fn register(
+        &self,
+        registration: Registration,
+    ) -> Result<(RegistrationEffect, ClusterId), RegisterError> {
+        let (began, cluster, registration) = (Instant::now(), self.cluster()?, Arc::new(registration));
+        let trace = self.traces.of_registration(&registration, || self.node.me().id);
+        let _span = trace.clone().map(|place| place.begin("register"));
+        let unanswered = AtomicBool::new(false);
+        let attempt = || async {
+            let decision = self.attempt(&registration, 0, trace.as_ref()).await;
+            unanswered.fetch_or(decision.is_none(), Ordering::Relaxed);
+            decision
+        };
+        let decided = self.leader.decide(REGISTRATION_WITHIN, attempt).await;
+        // An attempt without an answer may have been written before the newer registration, and then it was not ignored.
+        let is_uncertain = |error| unanswered.load(Ordering::Relaxed) && is_stale(error, &registration);
+        let decided = match &decided {
+            Some(Err(error)) if is_uncertain(error) => None,
+            _ => decided,
+        };
+        Ok((
+            decided.unwrap_or_else(|| {
+                Err(RegisterError::NoLeader {
+                    waited: began.elapsed(),
+                })
+            })?,
+            cluster,
+        ))
+    }
+
+    /// Registers a router whose registration another controller forwarded. That one waits and tries again, so this one
+    /// does not.
+    pub(crate) async fn register_forwarded(
+        &self,
+        registration: Registration,
+        by: ControllerId,
+        hops: u32,
+    ) -> Result<(RegistrationEffect, ClusterId), RegisterError> {
+        let (began, cluster, registration) = (Instant::now(), self.cluster()?, Arc::new(registration));
+        let trace = self.traces.of_registration(&registration, || Some(by));
+        let decided = tokio::time::timeout(FORWARD_WITHIN, self.attempt(&registration, hops, trace.as_ref()))
+            .await
+            .ok()
+            .flatten();
+        Ok((
+            decided.unwrap_or_else(|| {
+                Err(RegisterError::NoLeader {
+                    waited: began.elapsed(),
+                })
+            })?,
+            cluster,
+        ))
+    }
+
+    fn cluster(&self) -> Result<ClusterId, NotServing> {
+        self.node
+            .me()
+            .cluster
+            .map(|(cluster, _)| cluster)
+            .ok_or(NotServing::NotMember)
+    }
+
+    async fn attempt(&self, registration: &Arc<Registration>, hops: u32, trace: Option<&Parent>) -> Decision {
+        match self.leader.locate() {
+            Location::Here => self.lead(registration.clone(), trace).await,
+            Location::At(leader) => self.forward(leader, registration, hops).await,
+            Location::Unknown => None,
+        }
+    }
+
+    async fn lead(&self, registration: Arc<Registration>, trace: Option<&Parent>) -> Decision {
+        let span = trace.map(|parent| parent.child("decide on the leader"));
+        let (answer, outcome) = oneshot::channel();
+        let bytes = gather::size(&registration);
+        let queued = self.place(bytes).and_then(|place| {
+            self.queue
+                .try_send(QueuedRegistration {
+                    registration,
+                    answer,
+                    bytes,
+                    span,
+                    _place: place,
+                })
+                .ok()
+        });
+        if queued.is_none() {
+            return Some(Err(RegisterError::Overloaded { limit: QUEUE_MAX }));
+        }
+        match outcome.await {
+            Ok(BatchOutcome::Judged(Ok(registered))) => Some(Ok(registered)),
+            Ok(BatchOutcome::Judged(Err(refusal))) => Some(Err(refusal.into())),
+            Ok(BatchOutcome::NoRoom(short)) => Some(Err(RegisterError::NoRoom(short))),
+            Ok(BatchOutcome::NotWritten) | Err(_) => None,
+        }
+    }
+
+    async fn forward(&self, leader: ControllerId, registration: &Arc<Registration>, hops: u32) -> Decision {
+        if hops >= REGISTRATION_HOPS_MAX {
+            return Some(Err(RegisterError::TooManyHops { hops }));
+        }
+        let bytes = gather::size(registration);
+        if bytes > forward::SHARED_BYTES_MAX {
+            // Boxed, because it is rare, and would make the future of each registration several times as large.
+            let alone = Box::pin(peers::register(
+                &self.node,
+                leader,
+                registration,
+                hops + 1,
+                FORWARD_WITHIN,
+            ));
+            return decision(alone.await);
+        }
+        let (answer, decided) = oneshot::channel();
+        let queued = self.place(bytes).and_then(|place| {
+            let waiting = forward::RegistrationToForward {
+                registration: registration.clone(),
+                answer,
+                _place: place,
+            };
+            self.to_leader.try_send(waiting).ok()
+        });
+        match queued {
+            Some(()) => decided.await.ok().flatten(),
+            None => Some(Err(RegisterError::Overloaded { limit: QUEUE_MAX })),
+        }
+    }
+
+    fn place(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        self.room.clone().try_acquire_many_owned(bytes).ok()
+    }
+}
+
+fn is_stale(error: &RegisterError, registration: &Registration) -> bool {
+    let stale = RegistrationRefusal::Stale {
+        router: registration.router.clone(),
+    };
+    reason_of(&error.clone().into()) == Some(stale.code())
+}
+
+/// What the leader's answer decides.
+fn decision(answer: Result<(RegistrationEffect, ClusterId), Status>) -> Decision {
+    match answer {
+        Ok((registered, _)) => Some(Ok(registered)),
+        // The leader has decided about the registration itself. Any other failure may be temporary.
+        Err(status) if is_final(&status) => Some(Err(RegisterError::passed(&status))),
+        Err(_) => None,
+    }
+}
+
+/// Whether the leader has decided about the registration itself, so that another attempt cannot help.
+/// `ResourceExhausted` may mean a full queue or a full cluster: the router decides whether to try again.
+fn is_final(status: &Status) -> bool {
+    let about_it = [
+        Code::AlreadyExists,
+        Code::FailedPrecondition,
+        Code::InvalidArgument,
+        Code::PermissionDenied,
+        Code::ResourceExhausted,
+    ];
+    reason_of(status).is_some() && about_it.contains(&status.code())
+}

@@ -1,0 +1,476 @@
+//! Serves the session of one router.
+//!
+//! Sessions do not wait for each other, and only the newest list waits to be sent. So a router that does not read delays no
+//! other one, and when it reads again it gets the newest list instead of a queue of old ones.
+
+mod offers;
+mod opening;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep_until;
+use tonic::{Code, Status, Streaming};
+
+use self::offers::{AnswerMatch, Offers};
+use self::opening::{Opened, open, unreadable};
+use super::Routers;
+use super::traces::Span;
+use crate::transport::server::{Replies, StreamEnded};
+use pilothouse_domain::acceptance::{HeldVersion, RefusalKind};
+use pilothouse_domain::access::Caller;
+use pilothouse_domain::certificates::{RouterNotes, Upkeep};
+use pilothouse_domain::controller_list::Digest;
+use pilothouse_domain::endorsement::Rank;
+use pilothouse_domain::ids::ClusterId;
+use pilothouse_domain::rate_limit::{Bucket, Rate};
+use pilothouse_domain::session_pacing::ack_after_ms;
+use pilothouse_domain::text::excerpt;
+use pilothouse_domain::timing::millis;
+use pilothouse_ops::events::since_1970;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_proto::router::{Ack, ControllerMessage, EventReport, EventsTaken, ListUpdate, Nack, RouterMessage};
+use pilothouse_rpc::convert::services::gravest;
+use pilothouse_rpc::convert::session::{self as convert, SessionIntervals};
+use pilothouse_rpc::list_codec::{Encoded, Publication, digest_from_wire, list_version_from_wire};
+use pilothouse_rpc::session::{
+    Farewell, LiveSession, MISSED_HEARTBEATS_MAX, Requests, STAYS_AFTER_GOODBYE, TEXT_CHARS_MAX,
+};
+use pilothouse_rpc::status::refusal;
+
+/// Messages of a router in one session: a burst of 200, then 20 per second. Routers answer lists and heartbeats, and
+/// report events.
+const MESSAGES_PER_SESSION: Rate = Rate {
+    burst: 200,
+    every_ms: 50,
+};
+
+/// Heartbeat intervals after which the controller stops waiting for that of the router, and sends its own.
+const LATE_AFTER_INTERVALS: f64 = 1.1;
+
+pub(crate) async fn run(
+    service: Arc<Routers>,
+    caller: Caller,
+    mut incoming: Box<Streaming<RouterMessage>>,
+    mut replies: Replies,
+) {
+    // Boxed, so that its memory is not reserved for the whole session.
+    let opened = match Box::pin(open(&service, &caller, &mut incoming)).await {
+        Ok(opened) => opened,
+        Err(Ok(refused)) => return send(&mut replies, refused, &service).await.unwrap_or(()),
+        Err(Err(error)) => return replies.fail(error),
+    };
+    let Opened {
+        cluster,
+        live,
+        subscription: _subscription,
+        intervals,
+        paced,
+        welcome,
+    } = opened;
+    if send(&mut replies, welcome, &service).await.is_err() {
+        return;
+    }
+    let first_list = live
+        .boot
+        .and_then(|boot| service.traces.of(&live.router, boot))
+        .map(|top| Box::new(top.child("deliver the list")));
+    let mut session = Session {
+        service,
+        cluster,
+        live,
+        replies,
+        sent: None,
+        offers: Offers::default(),
+        intervals,
+        paced,
+        first_list,
+        // Over plain text there is no certificate to look after.
+        upkeep: caller.role().map(|_| Upkeep::Unknown),
+    };
+    if let Err(SessionEnded(Some(error))) = session.serve(&mut incoming).await {
+        session.replies.fail(error);
+    }
+}
+
+fn send<'a>(
+    replies: &'a mut Replies,
+    kind: Kind,
+    service: &Routers,
+) -> impl Future<Output = Result<(), StreamEnded>> + use<'a> {
+    replies.send(&ControllerMessage { kind: Some(kind) }, service.timeouts.send)
+}
+
+/// The session ends; with an error for the router, if it can still get one.
+struct SessionEnded(Option<Status>);
+
+impl From<StreamEnded> for SessionEnded {
+    fn from(_: StreamEnded) -> Self {
+        Self(None)
+    }
+}
+
+fn mute() -> Status {
+    let message = format!("the router sent nothing for {MISSED_HEARTBEATS_MAX} heartbeat intervals");
+    refusal(
+        Code::DeadlineExceeded,
+        "mute",
+        message,
+        "send a heartbeat as often as Welcome says",
+    )
+}
+
+/// The latest list that was sent to the router.
+struct SentOffer {
+    nonce: u64,
+    digest: Digest,
+    rank: Rank,
+    at: Instant,
+    answer: Answer,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Answer {
+    None,
+    Ack,
+    Nack,
+}
+
+/// Why the controller sends a heartbeat.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Beat {
+    Answer,
+    Due,
+    Diagnose,
+}
+
+struct Session {
+    service: Arc<Routers>,
+    cluster: ClusterId,
+    live: Arc<LiveSession>,
+    replies: Replies,
+    sent: Option<SentOffer>,
+    offers: Offers,
+    /// Ends when the router has answered its first offer.
+    first_list: Option<Box<Span>>,
+    intervals: SessionIntervals,
+    paced: bool,
+    /// What the router has last said about that.
+    upkeep: Option<Upkeep>,
+}
+
+impl Session {
+    async fn serve(&mut self, incoming: &mut Streaming<RouterMessage>) -> Result<(), SessionEnded> {
+        let began = Instant::now();
+        let (mut messages, mut throttled, mut answered) = (Bucket::default(), false, began);
+        if let Some(newest) = self.service.publisher.newest() {
+            self.offer(&newest).await?;
+        }
+        // These outlive a round of the loop, because to register them again costs more than to handle a message.
+        let live = self.live.clone();
+        let mut requests = pin!(live.requests());
+        let (mut next_beat, mut next_read) = (pin!(sleep_until(began.into())), pin!(sleep_until(began.into())));
+        loop {
+            tokio::select! {
+                biased;
+                requested = &mut requests => {
+                    if let Some(farewell) = requested.farewell {
+                        return Box::pin(self.leave(farewell, incoming)).await;
+                    }
+                    requests.set(live.requests());
+                    self.serve_requests(requested).await?;
+                }
+                // A router that exceeds its limit is read more slowly, so that its messages wait on its side.
+                message = incoming.message(), if !throttled => {
+                    let message = message.map_err(|status| SessionEnded(Some(unreadable(&status))))?;
+                    let (Some(message), now) = (message, tokio::time::Instant::now()) else { return Ok(()) };
+                    if let Err(soon) = messages.take(MESSAGES_PER_SESSION, millis(began.elapsed())) {
+                        next_read.as_mut().reset(now + Duration::from_millis(soon.retry_after_ms));
+                        throttled = true;
+                    }
+                    let beats = matches!(message.kind, Some(FromRouter::Heartbeat(_)));
+                    Box::pin(self.handle(message)).await?;
+                    // An answer saves waking this session for its own heartbeat. Answers are spaced, because a router
+                    // that lacks the list answers them in turn.
+                    if beats && answered.elapsed() > self.intervals.heartbeat / 2 {
+                        answered = now.into_std();
+                        self.beat(Beat::Answer).await?;
+                        next_beat.as_mut().reset(now + self.intervals.heartbeat.mul_f64(LATE_AFTER_INTERVALS));
+                    }
+                }
+                () = self.replies.cancelled(), if throttled => return Ok(()),
+                () = &mut next_read, if throttled => throttled = false,
+                () = &mut next_beat => {
+                    if self.live.silence() > self.intervals.heartbeat * MISSED_HEARTBEATS_MAX {
+                        return Err(SessionEnded(Some(mute())));
+                    }
+                    self.beat(Beat::Due).await?;
+                    next_beat.as_mut().reset(tokio::time::Instant::now() + self.intervals.heartbeat);
+                }
+            }
+        }
+    }
+
+    fn send(&mut self, kind: Kind) -> impl Future<Output = Result<(), StreamEnded>> {
+        send(&mut self.replies, kind, &self.service)
+    }
+
+    /// Whether the newest published list was already sent. A list is published again when it gets more signatures.
+    fn is_offered(&self, newest: &Publication) -> bool {
+        let Some(sent) = &self.sent else { return false };
+        let same = sent.digest == newest.encoding(self.live.protocol).digest;
+        same && sent.rank >= newest.held().rank && sent.answer != Answer::Nack
+    }
+
+    /// Sends the newest list, unless the router holds a newer one than this controller knows. If the router does not
+    /// hold the preceding lists that it needs to accept the newest one, these are sent first.
+    async fn offer(&mut self, newest: &Publication) -> Result<(), StreamEnded> {
+        let held = self.live.held();
+        if let Some(held) = held.filter(|held| held.is_ahead_of(&newest.held().held_version())) {
+            let is_sent = self
+                .sent
+                .as_ref()
+                .is_some_and(|sent| sent.digest == newest.held().digest);
+            if is_sent || !newest.held().may_replace(&held, self.live.facts().signers.len()) {
+                return Ok(());
+            }
+        }
+        if self.live.protocol.has_versioned_lists() {
+            for before in newest.bridge() {
+                let version = before.held().held_version();
+                if held.is_none_or(|held| version.is_ahead_of(&held)) {
+                    self.send_list(before).await?;
+                }
+            }
+        }
+        self.send_list(newest).await
+    }
+
+    async fn serve_requests(&mut self, requests: Requests) -> Result<(), StreamEnded> {
+        if let Some(newest) = self.service.publisher.newest() {
+            if requests.offer && !self.is_offered(&newest) {
+                self.offer(&newest).await?;
+            }
+            if requests.reset_trust {
+                self.send_list_as(&newest, true).await?;
+            }
+        }
+        if requests.diagnose {
+            self.beat(Beat::Diagnose).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_list(&mut self, list: &Publication) -> Result<(), StreamEnded> {
+        self.send_list_as(list, false).await
+    }
+
+    async fn send_list_as(&mut self, list: &Publication, reset_trust: bool) -> Result<(), StreamEnded> {
+        let (encoded, rank) = (list.encoding(self.live.protocol), list.held().rank);
+        let (nonce, digest) = (self.offers.make(list.held().list.version()), encoded.digest);
+        // Only the first list of a session is not sent to all sessions at once.
+        let ack_after_ms = self
+            .sent
+            .as_ref()
+            .map_or(0, |_| ack_after_ms(self.service.publisher.occupied()));
+        self.send(Kind::Update(ListUpdate {
+            reset_trust,
+            ack_after_ms,
+            ..encoded.update(nonce)
+        }))
+        .await?;
+        self.sent = Some(SentOffer {
+            nonce,
+            digest,
+            rank,
+            at: Instant::now(),
+            answer: Answer::None,
+        });
+        Ok(())
+    }
+
+    /// Sends a heartbeat. The interval grows with the number of sessions, also for existing ones, because otherwise the
+    /// first thousand would keep the short interval.
+    fn beat(&mut self, why: Beat) -> impl Future<Output = Result<(), StreamEnded>> {
+        if self.paced {
+            self.intervals = SessionIntervals::of(self.service.publisher.occupied(), self.service.timeouts.heartbeat);
+            // A router restarts its interval at each change. If every heartbeat brought one, it might never send.
+            if why == Beat::Answer {
+                self.intervals = self.intervals.aligned(since_1970());
+            }
+        }
+        let newest = self.service.publisher.newest();
+        let digest = newest.as_ref().map(|newest| newest.encoding(self.live.protocol).digest);
+        let (serving, diagnose) = (&self.service.serving, why == Beat::Diagnose);
+        let mut heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), self.intervals, diagnose);
+        if let Kind::Heartbeat(heartbeat) = &mut heartbeat {
+            heartbeat.upkeep = self.service.certificates.upkeep();
+        }
+        self.send(heartbeat)
+    }
+
+    async fn handle(&mut self, message: RouterMessage) -> Result<(), SessionEnded> {
+        match message.kind {
+            Some(FromRouter::Ack(ack)) => self.acknowledged(&ack),
+            Some(FromRouter::Nack(nack)) => self.refused(&nack)?,
+            Some(FromRouter::Heartbeat(mut heartbeat)) => {
+                if let Some(conditions) = heartbeat.conditions.take() {
+                    self.live.hear(|facts| facts.conditions = gravest(&conditions));
+                    self.service.feed.set_conditions(&self.live.router, conditions);
+                }
+                let upkeep = heartbeat.anchors.map_or(Upkeep::Manual, Upkeep::Follows);
+                if self
+                    .upkeep
+                    .as_mut()
+                    .is_some_and(|said| std::mem::replace(said, upkeep) != upkeep)
+                {
+                    let notes = &self.service.certificates.notes;
+                    notes.observe(&self.live.router, RouterNotes::new(None, upkeep, 0));
+                }
+                convert::record_heartbeat(&self.live, heartbeat);
+                if let Some(newest) = self.service.publisher.newest().filter(|newest| self.missed(newest)) {
+                    self.offer(&newest).await?;
+                }
+            }
+            Some(FromRouter::Events(report)) => self.record_events(report).await?,
+            Some(FromRouter::Hello(_)) => {
+                let why = convert::invalid("the session already had a hello", "open a new session instead");
+                self.send(why).await?;
+                return Err(SessionEnded(None));
+            }
+            // A newer router may send a message that this build does not know. It can be ignored.
+            None => self.live.hear(|_| {}),
+        }
+        self.service.publisher.reported(&self.live);
+        Ok(())
+    }
+
+    fn acknowledged(&mut self, ack: &Ack) {
+        let cluster = self.cluster;
+        let digest = ack
+            .digest
+            .as_ref()
+            .and_then(|digest| digest_from_wire(digest).ok().flatten());
+        let said = ack.version.as_ref().and_then(list_version_from_wire);
+        // A router of protocol 1 does not state a version. It holds the list that it acknowledges.
+        let unversioned = !self.live.protocol.has_versioned_lists();
+        let version = match self.offers.answer(ack.nonce) {
+            AnswerMatch::Offer(offered) if unversioned => said.or(Some(offered)),
+            _ => said,
+        };
+
+        let is_news = |version: &_| self.live.held().is_none_or(|held| held.version < *version);
+        if let Some(version) = version.filter(is_news) {
+            self.service.publisher.acknowledged(version, self.live.opened);
+        }
+        self.live.hear(|facts| {
+            if let Some(version) = version {
+                facts.held = Some(HeldVersion {
+                    cluster,
+                    version,
+                    digest,
+                    rank: Rank::from_wire(ack.rank),
+                });
+            }
+            facts.last_refusal.clear();
+        });
+        self.answered(ack.nonce, Answer::Ack);
+    }
+
+    /// Handles a rejected list. Each rejection is an event, so only one is accepted for each offer.
+    fn refused(&mut self, nack: &Nack) -> Result<(), SessionEnded> {
+        match self.offers.answer(nack.nonce) {
+            AnswerMatch::Offer(_) => {}
+            AnswerMatch::Late => {
+                self.live.hear(|_| {});
+                return Ok(());
+            }
+            AnswerMatch::Unexpected => {
+                let message = "the rejection belongs to no offer, or to one that was already answered";
+                let hint = "answer each offer once, with its nonce";
+                return Err(SessionEnded(Some(refusal(
+                    Code::InvalidArgument,
+                    "invalid",
+                    message,
+                    hint,
+                ))));
+            }
+        }
+        let (reason, message) = (
+            excerpt(&nack.reason, TEXT_CHARS_MAX),
+            excerpt(&nack.message, TEXT_CHARS_MAX),
+        );
+        self.live.hear(|facts| facts.last_refusal.clone_from(&reason));
+        // Only a list that is too old can be late, so the flag is ignored for other reasons.
+        let late = nack.late && reason.parse() == Ok(RefusalKind::Stale);
+        self.service
+            .publisher
+            .refused_by_router(&self.live.router, &reason, &message, late);
+        self.answered(nack.nonce, Answer::Nack);
+        Ok(())
+    }
+
+    /// Records events that the router reports. The router repeats events that are not accepted.
+    async fn record_events(&mut self, report: EventReport) -> Result<(), StreamEnded> {
+        self.live.hear(|_| {});
+        let instance = report.instance;
+        match self.service.feed.take(&self.live.router, report) {
+            Some(number) => self.send(Kind::EventsTaken(EventsTaken { instance, number })).await,
+            None => Ok(()),
+        }
+    }
+
+    fn answered(&mut self, nonce: u64, answer: Answer) {
+        self.first_list = None;
+        if let Some(sent) = self.sent.as_mut().filter(|sent| sent.nonce == nonce) {
+            sent.answer = answer;
+        }
+    }
+
+    /// Whether the router's heartbeat shows that it did not get the newest list.
+    fn missed(&self, newest: &Publication) -> bool {
+        let Some(sent) = &self.sent else { return true };
+        let encoded: &Encoded = newest.encoding(self.live.protocol);
+        let held = self.live.held();
+        // A router that cannot verify the signatures holds the list with a lower rank, however often it is sent.
+        let unverified = held.is_some_and(|held| held.version == newest.held().list.version());
+        let seldom = sent.answer == Answer::Nack || unverified;
+        if sent.at.elapsed()
+            < if seldom {
+                self.service.timeouts.offer_again
+            } else {
+                self.service.timeouts.heartbeat / 2
+            }
+        {
+            return false;
+        }
+        if !encoded.protocol.has_versioned_lists() {
+            // The held list of such a router cannot be compared, so only its answer counts.
+            return sent.answer != Answer::Ack || sent.digest != encoded.digest;
+        }
+        let list = &newest.held().list;
+        held.is_none_or(|held| {
+            let same = held.digest.and_then(|digest| digest.same_content(&encoded.digest));
+            let lower = held.rank.is_some_and(|rank| rank < newest.held().rank);
+            held.version != list.version() || same == Some(false) || lower
+        })
+    }
+
+    async fn leave(&mut self, farewell: Farewell, incoming: &mut Streaming<RouterMessage>) -> Result<(), SessionEnded> {
+        let draining = matches!(farewell, Farewell::Draining { .. } | Farewell::Move { .. });
+        if let Farewell::Draining { spread } | Farewell::Move { spread, .. } = farewell {
+            let share = f64::from(self.service.serving.node().random()) / f64::from(u32::MAX);
+            tokio::time::sleep(spread.mul_f64(share)).await;
+        }
+        self.send(convert::goodbye(farewell)).await?;
+        tracing::debug!(router = %self.live.router, "sent goodbye to the router");
+        if draining {
+            // The router closes the session after it has opened another one.
+            let closed = async { while let Ok(Some(_)) = incoming.message().await {} };
+            let _ = tokio::time::timeout(STAYS_AFTER_GOODBYE, closed).await;
+        }
+        Ok(())
+    }
+}

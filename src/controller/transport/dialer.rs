@@ -1,0 +1,26 @@
+//! Connects Raft to other controllers, with the same TLS as all other connections, and only if the certificate belongs
+//! to the expected controller.
+
+use std::time::Duration;
+
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_raft::network::dial::DIAL_MS_MAX;
+use pilothouse_raft::{Dial, DialFuture, Io};
+use pilothouse_tls::Security;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Dialer(pub(crate) Security);
+
+impl Dial for Dialer {
+    fn dial(&self, to: &Endpoint, whom: Option<ControllerId>) -> DialFuture {
+        let (security, to) = (self.0.clone(), to.clone());
+        Box::pin(async move {
+            let within = Duration::from_millis(DIAL_MS_MAX);
+            let dialed = security
+                .dial_expecting(&to, within, pilothouse_tls::expect_controller(whom))
+                .await?;
+            Ok(Box::new(dialed.stream) as Box<dyn Io>)
+        })
+    }
+}

@@ -1,0 +1,11 @@
+//! Ports and connections with their limits. Nothing here knows the services.
+
+pub mod accept;
+pub mod call_limits;
+pub(crate) mod connection_quotas;
+pub(crate) mod dialer;
+pub(crate) mod guard;
+pub mod listeners;
+pub mod rate_limits;
+pub(crate) mod server;
+pub mod tasks;

@@ -1,0 +1,476 @@
+//! Safe changes of the membership. [`plan`] turns a request into steps, or rejects it with the reason.
+//!
+//! `plan` derives the controller list of every membership that the steps would commit, including the joint ones, and
+//! checks these lists before anything is proposed. The caller carries out the steps.
+
+mod founding;
+mod refusal;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use self::founding::{Unfoundable, found};
+pub use self::refusal::Refusal;
+use crate::identity::endpoint::Endpoint;
+use crate::identity::ids::{ControllerId, Incarnation, Zone};
+use crate::list::acceptance;
+use crate::list::controller_list::{
+    AppliedFacts, CONTROLLERS_MAX, ClusterIdentity, ControllerList, Defect, ENDPOINTS_PER_CONTROLLER_MAX, ListState,
+};
+use crate::list::membership::{MEMBER_ID_MAX, Member, Membership, Role, shortfall};
+use crate::list::services::{RETIRED_SERVICES_MAX, Services};
+use crate::replicated::state::LogPosition;
+
+/// A learner can be promoted when it lags behind the leader by at most this many log entries.
+pub const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 128;
+
+/// A membership change that an operator requests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Request {
+    /// Adds a controller as a learner. The record comes from the controller itself (`Identify`), and its id must be
+    /// unused.
+    Add(Member),
+    /// Makes a learner a voter. It must have caught up with the log.
+    Promote(ControllerId),
+    /// Makes a learner and further ones voters in one change, so that one voter becomes three without being two.
+    PromoteAll(ControllerId, BTreeSet<ControllerId>),
+    /// Makes a voter a learner.
+    Demote(ControllerId),
+    /// Removes a member. Its id is never used again.
+    Remove(ControllerId),
+    /// Changes a member's addresses. Addresses that are `None` stay.
+    Readdress {
+        /// The member whose addresses change.
+        id: ControllerId,
+        /// New peer addresses.
+        peer: Option<Vec<Endpoint>>,
+        /// New router addresses.
+        router: Option<Vec<Endpoint>>,
+        /// New admin addresses.
+        admin: Option<Vec<Endpoint>>,
+    },
+    /// Changes the zone of a member.
+    SetZone(ControllerId, Option<Zone>),
+    /// Replaces the services of all members. Only a retired service may lose its last address.
+    SetServices(Services),
+}
+
+/// One step of a plan. The memberships that it commits were already checked by [`plan`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Transfer the leadership to this voter, which is live and has caught up.
+    HandOver {
+        /// The voter that becomes the leader.
+        to: ControllerId,
+    },
+    /// Add this learner with one membership entry.
+    AddLearner(Member),
+    /// Change the voters with a joint entry and a final one. Members that are no voters any more stay as learners.
+    SetVoters(BTreeSet<ControllerId>),
+    /// Wait until this member has applied all committed entries. The step ends after a time limit, in case the member
+    /// is offline.
+    AwaitApplied(ControllerId),
+    /// Replace this member's record with one membership entry.
+    ReplaceMember(Member),
+    /// Check that the member responds at all of these addresses, before the ones that they replace are removed. If it
+    /// does not, the plan ends here, and the record keeps the old and the new addresses.
+    ConfirmAddresses {
+        /// The member that must respond.
+        id: ControllerId,
+        /// Incarnation that must respond.
+        incarnation: Incarnation,
+        /// Peer addresses, at which this member must identify itself.
+        peer: Vec<Endpoint>,
+        /// Router and admin addresses, which must accept a connection.
+        services: Vec<Endpoint>,
+    },
+    /// Remove this learner with one membership entry.
+    RemoveLearner(ControllerId),
+    /// Notify this controller that it was removed, if it is online.
+    NotifyRemoved(Member),
+    /// Replace the services of all members with one membership entry.
+    SetServices(Services),
+}
+
+/// The steps of a membership change. They are carried out in order, and each only if the previous one succeeded. There
+/// is at least one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Plan {
+    /// The steps in the order of execution; never empty.
+    pub steps: Vec<Step>,
+    /// Position of the current membership entry. If there is a later one when the plan starts, nothing is proposed.
+    pub precondition: LogPosition,
+    /// All memberships that the steps commit, in order and including joint ones.
+    pub memberships: Vec<Membership>,
+}
+
+/// The current state of the cluster as the leader knows it.
+#[derive(Debug, Clone)]
+pub struct Current<'a> {
+    /// The latest membership, which must be committed and applied.
+    pub membership: &'a Membership,
+    /// Position of its entry in the log.
+    pub position: LogPosition,
+    /// The cluster's identity.
+    pub identity: &'a ClusterIdentity,
+    /// Ids of all present and former members.
+    pub used_ids: &'a BTreeSet<ControllerId>,
+    /// The current leader, which makes the plan.
+    pub leader: ControllerId,
+    /// Members that the leader recently had contact with, including itself.
+    pub live: &'a BTreeSet<ControllerId>,
+    /// Number of log entries by which each member lags behind the leader. Members with an unknown lag are missing.
+    pub lag_entries: &'a BTreeMap<ControllerId, u64>,
+}
+
+/// Checks a controller list before it is published: the caller encodes it in every protocol version, decodes it, and
+/// passes it to [`acceptance::decide`].
+pub type Judge<'a> = dyn Fn(&ControllerList) -> Result<(), acceptance::Refusal> + 'a;
+
+/// Plans a membership change without proposing anything.
+///
+/// # Errors
+/// Returns [`Refusal`] if the change would lose the quorum, remove the last voter, reuse an id, duplicate an endpoint
+/// or a name, exceed a limit, or produce a list that routers reject.
+pub fn plan(current: &Current<'_>, request: &Request, judge: &Judge<'_>) -> Result<Plan, Refusal> {
+    if current.membership.is_joint() {
+        return Err(Refusal::ChangeInProgress);
+    }
+    let (steps, memberships) = match request {
+        Request::Add(member) => add(current, member)?,
+        Request::Promote(id) => promote(current, [id])?,
+        Request::PromoteAll(first, others) => promote(current, [first].into_iter().chain(others))?,
+        Request::Demote(id) => demote(current, *id)?,
+        Request::Remove(id) => remove(current, *id)?,
+        Request::SetZone(id, zone) => {
+            let known = current.membership.member(*id).ok_or(Refusal::NotAMember { id: *id })?;
+            let member = Member {
+                zone: zone.clone(),
+                ..known.clone()
+            };
+            (
+                vec![Step::ReplaceMember(member.clone())],
+                vec![current.membership.with_member(member)],
+            )
+        }
+        Request::SetServices(services) => set_services(current, services)?,
+        Request::Readdress {
+            id,
+            peer,
+            router,
+            admin,
+        } => readdress(current, *id, [peer.as_ref(), router.as_ref(), admin.as_ref()])?,
+    };
+    for (nth, membership) in (1..).zip(&memberships) {
+        vet(current, membership, nth, judge)?;
+    }
+    Ok(Plan {
+        steps,
+        precondition: current.position,
+        memberships,
+    })
+}
+
+type Steps = (Vec<Step>, Vec<Membership>);
+
+fn add(current: &Current<'_>, member: &Member) -> Result<Steps, Refusal> {
+    let same_directory = |known: &&Member| known.incarnation == member.incarnation;
+    if let Some(known) = current.membership.members().find(same_directory) {
+        return Err(Refusal::AlreadyMember { id: known.id });
+    }
+    if current.used_ids.contains(&member.id) || current.membership.member(member.id).is_some() {
+        return Err(Refusal::IdUsed { id: member.id });
+    }
+    if member.id.get() > MEMBER_ID_MAX {
+        return Err(Refusal::IdTooHigh { id: member.id });
+    }
+    if current.membership.members().count() >= CONTROLLERS_MAX {
+        return Err(Refusal::TooManyControllers);
+    }
+    check_record(current.membership, member)?;
+    Ok((
+        vec![Step::AddLearner(member.clone())],
+        vec![current.membership.with_member(member.clone())],
+    ))
+}
+
+fn promote<'a>(current: &Current<'_>, ids: impl IntoIterator<Item = &'a ControllerId>) -> Result<Steps, Refusal> {
+    let mut voters = current.membership.voters();
+    for &id in ids {
+        current.membership.member(id).ok_or(Refusal::NotAMember { id })?;
+        if !voters.insert(id) {
+            return Err(Refusal::AlreadyVoter { id });
+        }
+        let lag_entries = current.lag_entries.get(&id).copied();
+        if !current.live.contains(&id) || lag_entries.is_none_or(|lag| lag > CAUGHT_UP_LAG_ENTRIES_MAX) {
+            return Err(Refusal::NotCaughtUp { id, lag_entries });
+        }
+    }
+    let memberships = change_voters(current, &voters);
+    Ok((vec![Step::SetVoters(voters)], memberships))
+}
+
+fn demote(current: &Current<'_>, id: ControllerId) -> Result<Steps, Refusal> {
+    let mut voters = voters_of(current, id)?;
+    if !voters.remove(&id) {
+        return Err(Refusal::AlreadyLearner { id });
+    }
+    if voters.is_empty() {
+        return Err(Refusal::LastVoter { id });
+    }
+    let mut steps = Vec::new();
+    if current.leader == id {
+        steps.push(Step::HandOver {
+            to: successor(current, id)?,
+        });
+    }
+    let memberships = change_voters(current, &voters);
+    steps.push(Step::SetVoters(voters));
+    Ok((steps, memberships))
+}
+
+/// Transfers the leadership if needed, makes the member a learner, waits until it has applied that, removes it, and
+/// notifies it.
+fn remove(current: &Current<'_>, id: ControllerId) -> Result<Steps, Refusal> {
+    let member = current.membership.member(id).ok_or(Refusal::NotAMember { id })?.clone();
+    let (mut steps, mut memberships) = match current.membership.role(id) {
+        Role::Voter => demote(current, id)?,
+        Role::Learner => Steps::default(),
+    };
+    steps.extend([
+        Step::AwaitApplied(id),
+        Step::RemoveLearner(id),
+        Step::NotifyRemoved(member),
+    ]);
+    memberships.push(memberships.last().unwrap_or(current.membership).without_member(id));
+    Ok((steps, memberships))
+}
+
+fn set_services(current: &Current<'_>, services: &Services) -> Result<Steps, Refusal> {
+    let next = current.membership.clone().with_services(services.clone());
+    if let Some(service) = current.membership.services().lost_in(next.services()).pop_first() {
+        return Err(Refusal::LastAddress { service });
+    }
+    if services.retired().len() > RETIRED_SERVICES_MAX {
+        return Err(Refusal::TooManyRetiredServices);
+    }
+    Ok((vec![Step::SetServices(next.services().clone())], vec![next]))
+}
+
+fn readdress(current: &Current<'_>, id: ControllerId, kinds: [Option<&Vec<Endpoint>>; 3]) -> Result<Steps, Refusal> {
+    let known = current.membership.member(id).ok_or(Refusal::NotAMember { id })?;
+    let mut target = known.clone();
+    for (held, asked) in [&mut target.peer, &mut target.router, &mut target.admin]
+        .into_iter()
+        .zip(kinds)
+    {
+        if let Some(asked) = asked {
+            held.clone_from(asked);
+        }
+    }
+    if target == *known {
+        return Err(Refusal::NothingToChange { id });
+    }
+    let both = beside(known, &target);
+    check_record(current.membership, &target)?;
+    check_record(current.membership, &both)?;
+    let (mut steps, mut memberships) = Steps::default();
+    let mut replace = |member: Member, steps: &mut Vec<Step>| {
+        memberships.push(current.membership.with_member(member.clone()));
+        steps.push(Step::ReplaceMember(member));
+    };
+    if let Some(confirmed) = confirm(known, &target) {
+        // If a previous change stopped halfway, the record already contains both.
+        if both != *known {
+            replace(both, &mut steps);
+        }
+        steps.extend([Step::AwaitApplied(id), confirmed]);
+    }
+    replace(target, &mut steps);
+    Ok((steps, memberships))
+}
+
+/// Adds the new addresses to the old ones, so that clients which only know the old addresses can still connect. The new
+/// ones come last, because they are not confirmed yet.
+fn beside(known: &Member, target: &Member) -> Member {
+    let mut both = known.clone();
+    for (both, target) in [
+        (&mut both.peer, &target.peer),
+        (&mut both.router, &target.router),
+        (&mut both.admin, &target.admin),
+    ] {
+        let new = target
+            .iter()
+            .filter(|endpoint| !both.contains(endpoint))
+            .cloned()
+            .collect::<Vec<_>>();
+        both.extend(new);
+    }
+    both
+}
+
+/// The addresses to confirm before others are removed, because a mistyped address would cut the member off. For every
+/// kind that loses an address, these are all remaining ones. `None` if no address is removed.
+fn confirm(known: &Member, target: &Member) -> Option<Step> {
+    let stay = |known: &[Endpoint], target: &[Endpoint]| {
+        let drops = known.iter().any(|endpoint| !target.contains(endpoint));
+        if drops { target.to_vec() } else { Vec::new() }
+    };
+    let peer = stay(&known.peer, &target.peer);
+    let services = [stay(&known.router, &target.router), stay(&known.admin, &target.admin)].concat();
+    let Member { id, incarnation, .. } = *target;
+    let nothing = peer.is_empty() && services.is_empty();
+    (!nothing).then_some(Step::ConfirmAddresses {
+        id,
+        incarnation,
+        peer,
+        services,
+    })
+}
+
+fn voters_of(current: &Current<'_>, id: ControllerId) -> Result<BTreeSet<ControllerId>, Refusal> {
+    current.membership.member(id).ok_or(Refusal::NotAMember { id })?;
+    Ok(current.membership.voters())
+}
+
+fn change_voters(current: &Current<'_>, voters: &BTreeSet<ControllerId>) -> Vec<Membership> {
+    let joint = vec![current.membership.voters(), voters.clone()];
+    [joint, vec![voters.clone()]]
+        .map(|sets| current.membership.with_voter_sets(sets))
+        .into()
+}
+
+fn successor(current: &Current<'_>, leaving: ControllerId) -> Result<ControllerId, Refusal> {
+    let lag = |id: &ControllerId| current.lag_entries.get(id).copied().unwrap_or(u64::MAX);
+    let fit = |id: &ControllerId| *id != leaving && current.live.contains(id) && lag(id) <= CAUGHT_UP_LAG_ENTRIES_MAX;
+    current
+        .membership
+        .voters()
+        .into_iter()
+        .filter(fit)
+        .min_by_key(lag)
+        .ok_or(Refusal::NoSuccessor { id: leaving })
+}
+
+fn check_record(beside: &Membership, member: &Member) -> Result<(), Refusal> {
+    let id = member.id;
+    let others = || beside.members().filter(|other| other.id != id);
+    if let Some(other) = others().find(|other| other.name == member.name) {
+        return Err(Refusal::NameTaken {
+            name: member.name.clone(),
+            by: other.id,
+        });
+    }
+    for (kind, endpoints) in [
+        ("peer", &member.peer),
+        ("router", &member.router),
+        ("admin", &member.admin),
+    ] {
+        if endpoints.is_empty() {
+            return Err(Refusal::NoEndpoint { id, kind });
+        }
+        if endpoints.len() > ENDPOINTS_PER_CONTROLLER_MAX {
+            return Err(Refusal::TooManyEndpoints {
+                id,
+                kind,
+                count: endpoints.len(),
+            });
+        }
+    }
+    let mut own = BTreeSet::new();
+    for endpoint in member.endpoints() {
+        let by = others()
+            .find(|other| other.endpoints().any(|theirs| theirs.place() == endpoint.place()))
+            .map(|other| other.id);
+        if let Some(by) = by.or_else(|| (!own.insert(endpoint.place())).then_some(id)) {
+            return Err(Refusal::EndpointTaken {
+                endpoint: endpoint.clone(),
+                by,
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Live members that lag by at most [`CAUGHT_UP_LAG_ENTRIES_MAX`] entries.
+fn caught_up(current: &Current<'_>) -> BTreeSet<ControllerId> {
+    let lag = |id: &ControllerId| current.lag_entries.get(id).copied().unwrap_or(u64::MAX);
+    let fit = |id: &&ControllerId| **id == current.leader || lag(id) <= CAUGHT_UP_LAG_ENTRIES_MAX;
+    current.live.iter().filter(fit).copied().collect()
+}
+
+/// Checks the quorum and the controller list of the membership that the plan would commit as its `nth` entry.
+fn vet(current: &Current<'_>, membership: &Membership, nth: u64, judge: &Judge<'_>) -> Result<(), Refusal> {
+    // A voter that lags could not confirm the change in time.
+    let counted = caught_up(current);
+    for set in membership.voter_sets() {
+        if let Some((needed, live)) = shortfall(set, &counted) {
+            return Err(Refusal::LosesQuorum { needed, live });
+        }
+    }
+    let used_ids = current
+        .used_ids
+        .iter()
+        .copied()
+        .chain(membership.members().map(|m| m.id))
+        .collect();
+    let applied = AppliedFacts {
+        identity: Some(current.identity),
+        term: current.position.term,
+        log_index: current.position.index.saturating_add(nth),
+        used_ids: &used_ids,
+        previous_log_index: Some(current.position.index.saturating_add(nth - 1)),
+    };
+    judged(membership, applied, judge)
+}
+
+/// Checks that routers would accept the list of this membership.
+fn judged(membership: &Membership, applied: AppliedFacts<'_>, judge: &Judge<'_>) -> Result<(), Refusal> {
+    match ControllerList::derive(membership, applied)? {
+        ListState::Known(list) => judge(&list).map_err(Refusal::RefusedList),
+        ListState::Unknown => Err(Defect::Empty.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{id, identity, ids, member, membership};
+
+    #[test]
+    fn setting_a_zone_changes_nothing_else() {
+        let current = Current {
+            membership: &membership(&[&[1]], &[]),
+            position: LogPosition { term: 1, index: 9 },
+            identity: &identity(),
+            used_ids: &ids(&[1]),
+            leader: id(1),
+            live: &ids(&[1]),
+            lag_entries: &BTreeMap::new(),
+        };
+        let zone = Some(Zone::new("north").unwrap());
+        let made = plan(&current, &Request::SetZone(id(1), zone.clone()), &|_| Ok(())).unwrap();
+        assert_eq!(made.steps, [Step::ReplaceMember(Member { zone, ..member(1) })]);
+    }
+
+    #[test]
+    fn promotes_several_learners_in_one_change_or_none() {
+        let current = Current {
+            membership: &membership(&[&[1]], &[2, 3, 4]),
+            position: LogPosition { term: 1, index: 9 },
+            identity: &identity(),
+            used_ids: &ids(&[1, 2, 3, 4]),
+            leader: id(1),
+            live: &ids(&[1, 2, 3]),
+            lag_entries: &[(id(2), 0), (id(3), 0)].into(),
+        };
+        let with = |other| plan(&current, &Request::PromoteAll(id(2), ids(&[other])), &|_| Ok(()));
+        assert_eq!(with(3).unwrap().steps, [Step::SetVoters(ids(&[1, 2, 3]))]);
+        assert_eq!(
+            with(4),
+            Err(Refusal::NotCaughtUp {
+                id: id(4),
+                lag_entries: None
+            })
+        );
+    }
+}

@@ -1,0 +1,200 @@
+//! Recovers a cluster that lost its majority for good, from the data of one controller or from a snapshot.
+//!
+//! That controller continues alone in a later epoch, which routers prefer. All other former members stay removed, so
+//! that none of them can act for the cluster if it returns.
+
+use std::collections::BTreeSet;
+
+use crate::identity::ids::{ControllerId, Incarnation, RecoveryId};
+use crate::list::controller_list::{ClusterIdentity, Epoch};
+use crate::list::membership::{Member, Membership};
+use crate::replicated::state::{ClusterState, LogPosition};
+
+/// The controller that continues alone.
+#[derive(Debug, Clone)]
+pub struct Survivor {
+    /// Its new membership entry.
+    pub member: Member,
+    /// The incarnation of the data directory that the state comes from; `None` if it comes from a snapshot alone.
+    pub before: Option<Incarnation>,
+    /// Current time in seconds since 1970.
+    pub now_s: u64,
+    /// Random id that distinguishes two recoveries of one epoch.
+    pub recovery: RecoveryId,
+}
+
+/// Why a state cannot be recovered.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NotRecoverable {
+    /// The cluster had not been founded yet.
+    #[error("no state of a cluster is left in this data: recover another member, or restore a snapshot")]
+    NotFounded,
+    /// The id belonged to a member with another data directory.
+    #[error(
+        "controller id {id} belonged to a member whose data is not here: ids are never reused; \
+         give this controller the id {next}, and a certificate for it"
+    )]
+    IdUsed {
+        /// The id that the survivor asked for.
+        id: ControllerId,
+        /// An unused id that the survivor can take instead.
+        next: ControllerId,
+    },
+    /// The epoch, term or log index has reached its maximum.
+    #[error("its epoch, term or log index has reached the maximum")]
+    NoRoom,
+}
+
+/// The state with which the survivor continues alone. It keeps routers, bans, tokens and its own services.
+pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<ClusterState, NotRecoverable> {
+    let Survivor {
+        member,
+        before,
+        now_s,
+        recovery,
+    } = survivor;
+    let (Some(identity), Some(applied)) = (state.identity, state.applied) else {
+        return Err(NotRecoverable::NotFounded);
+    };
+    let known = state
+        .membership
+        .as_ref()
+        .and_then(|applied| applied.membership.member(member.id));
+    let same = known.is_some_and(|known| Some(known.incarnation) == before);
+    if state.used_ids.contains(&member.id) && !same {
+        return Err(NotRecoverable::IdUsed {
+            id: member.id,
+            next: state.next_id(),
+        });
+    }
+    let later = identity.epoch.get().checked_add(1).ok_or(NotRecoverable::NoRoom)?;
+    let epoch = Epoch::new(later.max(u32::try_from(now_s).unwrap_or(0))).ok_or(NotRecoverable::NoRoom)?;
+    let next = |number: u64| number.checked_add(1).ok_or(NotRecoverable::NoRoom);
+    let position = LogPosition {
+        term: next(applied.term)?,
+        index: next(applied.index)?,
+    };
+    let mut state = state;
+    state.identity = Some(ClusterIdentity {
+        cluster: identity.cluster,
+        epoch,
+        recovery: Some(recovery),
+    });
+    // The announced builds and starts belong to the previous epoch.
+    state.announcements.clear();
+    state.drained.clear();
+    let services = state.services().with_drained(BTreeSet::new());
+    let alone = Membership::new(vec![BTreeSet::from([member.id])], [member]);
+    state.apply_membership(position, alone.with_services(services));
+    if let Some(membership) = &mut state.membership {
+        // The previous list belongs to the previous epoch.
+        membership.previous_log_index = None;
+    }
+    Ok(state)
+}
+
+/// Fewest ids that are skipped after a state that may be old.
+const SKIPPED_IDS_MIN: u64 = 50;
+
+/// Prepares a state that may be old, such as that of a snapshot. It cannot know which tokens were used or revoked since,
+/// so it drops all. Nor can it know which ids were used since, so the next one follows a gap: 101 for a small cluster.
+#[must_use]
+pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
+    state.tokens = Default::default();
+    let last_skipped = (state.next_id().get() + SKIPPED_IDS_MIN).next_multiple_of(100);
+    state.invitations.clear();
+    state.used_ids.extend(ControllerId::new(last_skipped));
+    state
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+    use crate::identity::ids::ClusterId;
+    use crate::list::controller_list::ListState;
+    use crate::list::membership::next_id;
+
+    fn member(n: u64, incarnation: u128) -> Member {
+        Member {
+            incarnation: Incarnation::from_u128(incarnation),
+            ..fixtures::member(n)
+        }
+    }
+
+    fn survivor(n: u64, before: Option<u128>, now_s: u64) -> Survivor {
+        let recovery = RecoveryId::from_u128(9);
+        Survivor {
+            member: member(n, 77),
+            before: before.map(Incarnation::from_u128),
+            now_s,
+            recovery,
+        }
+    }
+
+    fn state() -> ClusterState {
+        let cluster = ClusterId::from_u128(7);
+        let members: Vec<_> = (1..=3).map(|n| member(n, n.into())).collect();
+        let voters = members.iter().map(|member| member.id).collect();
+        let mut state = ClusterState {
+            identity: Some(ClusterIdentity {
+                cluster,
+                epoch: Epoch::new(5).unwrap(),
+                recovery: None,
+            }),
+            ..ClusterState::default()
+        };
+        state.apply_membership(
+            LogPosition { term: 3, index: 40 },
+            Membership::new(vec![voters], members),
+        );
+        state
+    }
+
+    #[test]
+    fn survivor_continues_in_a_later_epoch_without_the_other_members() {
+        for (now_s, epoch) in [(0, 6), (1_800_000_000, 1_800_000_000)] {
+            let recovered = recovered_state(state(), survivor(2, Some(2), now_s)).unwrap();
+            let ListState::Known(list) = recovered.list().unwrap() else {
+                panic!("it has a list")
+            };
+            assert_eq!(list.version().to_string(), format!("{epoch}.42"));
+            assert_eq!(
+                list.controllers().iter().map(|one| one.id.get()).collect::<Vec<_>>(),
+                [2]
+            );
+            assert_eq!(list.retired().iter().map(|id| id.get()).collect::<Vec<_>>(), [1, 3]);
+            assert_eq!(
+                (list.predecessor(), recovered.applied),
+                (None, Some(LogPosition { term: 4, index: 41 }))
+            );
+        }
+    }
+
+    #[test]
+    fn ids_continue_after_a_gap_if_the_state_may_be_old() {
+        let once = without_stale_grants(state());
+        assert_eq!(next_id(&once.used_ids).get(), 101);
+        assert_eq!(next_id(&without_stale_grants(once).used_ids).get(), 201);
+    }
+
+    #[test]
+    fn survivor_keeps_its_id_only_with_its_own_data() {
+        let next = ControllerId::new(4).unwrap();
+        for before in [None, Some(9)] {
+            let refused = recovered_state(state(), survivor(2, before, 0)).unwrap_err();
+            assert_eq!(
+                refused,
+                NotRecoverable::IdUsed {
+                    id: ControllerId::new(2).unwrap(),
+                    next
+                }
+            );
+        }
+        assert!(recovered_state(state(), survivor(4, None, 0)).is_ok());
+        assert_eq!(
+            recovered_state(ClusterState::default(), survivor(4, None, 0)),
+            Err(NotRecoverable::NotFounded)
+        );
+    }
+}

@@ -1,0 +1,8 @@
+//! Who is who: names, addresses and versions.
+
+pub mod endpoint;
+pub mod ids;
+pub mod labels;
+pub mod negotiation;
+pub mod principal;
+pub mod text;

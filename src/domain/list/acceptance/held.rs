@@ -1,0 +1,233 @@
+//! What a router holds: the list in use, the floor below which it rejects lists, and what it reports about both.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::identity::endpoint::Endpoint;
+use crate::identity::ids::{ClusterId, ControllerId, RecoveryId};
+use crate::list::controller_list::{ControllerList, Digest, ListVersion};
+use crate::list::endorsement::{Rank, SIGNERS_MIN};
+
+/// The highest rank and version that were ever adopted. It is stored in its own file, so that it survives the loss of
+/// the list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Floor {
+    /// Lists of a lower rank are rejected, whatever their version.
+    pub rank: Rank,
+    /// Lists of the same rank with a lower version are rejected.
+    pub version: ListVersion,
+    /// The only voter of the list at the floor, if it had only one. Its signature alone is enough for the next list.
+    pub sole_voter: Option<ControllerId>,
+    /// The recovery that began the epoch of the floor.
+    pub recovery: Option<RecoveryId>,
+    /// Digest of the list at the floor.
+    pub digest: Digest,
+}
+
+/// The state that an offer is compared with.
+#[derive(Debug, Clone, Default)]
+pub struct Held {
+    /// The cluster that the router belongs to; `None` before the first list, or after `router trust`.
+    pub cluster: Option<ClusterId>,
+    /// The highest rank and version that were ever adopted.
+    pub floor: Option<Floor>,
+    /// The list in use.
+    pub list: Option<HeldList>,
+    /// Whether a member of the held list currently responds.
+    pub member_answers: bool,
+    /// Controllers that the router considers removed from the cluster. The held list alone may not prove a removal.
+    pub retired: BTreeSet<ControllerId>,
+    /// Additional addresses from protocol 1 offers.
+    pub hints: BTreeSet<Endpoint>,
+    /// The latest time that the router knows from its clock and its disk, in seconds since 1970. Lists with a much
+    /// later epoch are rejected. `None` disables this check.
+    pub latest_time_s: Option<u64>,
+    /// The last list that two controllers signed; `None` if there was none.
+    pub cosigned: Option<Cosigned>,
+}
+
+/// What a router keeps of the last list that two controllers signed. A sole voter's signature continues that list, but
+/// changes none of this: the voter may be lying, after it has replayed how the cluster once shrank.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Cosigned {
+    /// A later list that two signed replaces any that one signed alone.
+    pub version: ListVersion,
+    /// Removed controllers. Their signatures do not count.
+    pub retired: BTreeSet<ControllerId>,
+}
+
+impl Cosigned {
+    /// The arguments are the fields, in their order.
+    #[must_use]
+    pub const fn new(version: ListVersion, retired: BTreeSet<ControllerId>) -> Self {
+        Self { version, retired }
+    }
+
+    /// The state after a list was adopted. If the state was lost, a list of the highest rank stands in for it.
+    #[must_use]
+    pub fn after(before: Option<Self>, adopted: &HeldList) -> Option<Self> {
+        if adopted.rank < Rank::Majority || before.is_some() && !adopted.is_cosigned() {
+            return before;
+        }
+        let mut retired = before.map(|before| before.retired).unwrap_or_default();
+        retired.retain(|id| adopted.list.get(*id).is_none());
+        retired.extend(adopted.list.retired());
+        Some(Self::new(adopted.list.version(), retired))
+    }
+
+    /// Whether `list` replaces the one at this floor, whatever their versions.
+    #[must_use]
+    pub fn overrules(&self, floor: &Floor, list: &HeldList) -> bool {
+        floor.version > self.version && list.is_cosigned() && list.list.version() > self.version
+    }
+}
+
+impl Floor {
+    /// The order of floors and lists.
+    #[must_use]
+    pub const fn place(&self) -> (Rank, ListVersion) {
+        (self.rank, self.version)
+    }
+}
+
+impl Held {
+    /// The state after this list was adopted as the first one.
+    #[must_use]
+    pub fn of(list: HeldList) -> Self {
+        let (cluster, retired) = (Some(list.list.identity().cluster), list.list.retired().clone());
+        Self {
+            cluster,
+            floor: Some(list.floor()),
+            list: Some(list),
+            retired,
+            ..Self::default()
+        }
+    }
+}
+
+/// A valid list with its digest and its signers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeldList {
+    /// The decoded list, which has passed validation.
+    pub list: Arc<ControllerList>,
+    /// Digest of its canonical bytes.
+    pub digest: Digest,
+    /// How well it is signed.
+    pub rank: Rank,
+    /// Controllers whose signatures were verified when it was adopted.
+    pub signers: BTreeSet<ControllerId>,
+}
+
+impl HeldList {
+    /// A list without signatures.
+    #[must_use]
+    pub fn unsigned(list: Arc<ControllerList>, digest: Digest) -> Self {
+        Self {
+            list,
+            digest,
+            rank: Rank::Unsigned,
+            signers: BTreeSet::new(),
+        }
+    }
+
+    /// Whether two controllers signed it, and it has not only inherited that rank.
+    #[must_use]
+    pub fn is_cosigned(&self) -> bool {
+        self.rank == Rank::Majority && (self.list.sole_voter().is_none() || self.signers.len() >= SIGNERS_MIN)
+    }
+
+    /// Whether a router may adopt this list although its own, of that many `signers`, seems to be ahead. That depends on
+    /// what only the router knows: whether this sole voter has a higher rank with it, or when two last signed its list.
+    #[must_use]
+    pub fn may_replace(&self, theirs: &HeldVersion, signers: usize) -> bool {
+        let continues = self.list.sole_voter().is_some() && self.list.version() > theirs.version;
+        continues || signers == 1 && self.is_cosigned()
+    }
+
+    /// The floor that adopting this list sets.
+    #[must_use]
+    pub fn floor(&self) -> Floor {
+        let identity = self.list.identity();
+        Floor {
+            rank: self.rank,
+            version: self.list.version(),
+            sole_voter: self.list.sole_voter(),
+            recovery: identity.recovery,
+            digest: self.digest,
+        }
+    }
+
+    /// Identifies this list to others.
+    #[must_use]
+    pub fn held_version(&self) -> HeldVersion {
+        let (cluster, version) = (self.list.identity().cluster, self.list.version());
+        HeldVersion {
+            cluster,
+            version,
+            digest: Some(self.digest),
+            rank: Some(self.rank),
+        }
+    }
+}
+
+/// Identifies a held list in messages from routers to controllers and from controllers to operators.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct HeldVersion {
+    /// The cluster of the list.
+    pub cluster: ClusterId,
+    /// The version of the list.
+    pub version: ListVersion,
+    /// Digest of the received bytes; `None` if the holder did not state it.
+    pub digest: Option<Digest>,
+    /// How well the list is signed; `None` if the holder did not state it, as older builds do.
+    pub rank: Option<Rank>,
+}
+
+impl HeldVersion {
+    /// Whether the holder would reject the other list as too old. Without ranks, only the versions are compared.
+    #[must_use]
+    pub fn is_ahead_of(&self, other: &Self) -> bool {
+        let ranks = self.rank.zip(other.rank);
+        let by_rank = ranks.map_or(Ordering::Equal, |(own, theirs)| own.cmp(&theirs));
+        // A sole voter loses the rank of its list when the signatures of those who left expire. Its routers keep it.
+        let is_same = self.digest.zip(other.digest).is_some_and(|(own, theirs)| own == theirs);
+        self.cluster == other.cluster && !is_same && by_rank.then(self.version.cmp(&other.version)).is_gt()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::list::controller_list::Epoch;
+
+    #[test]
+    fn rank_is_compared_before_version() {
+        let held = |rank, index| HeldVersion {
+            cluster: ClusterId::from_u128(1),
+            version: ListVersion {
+                epoch: Epoch::FIRST,
+                index,
+            },
+            digest: None,
+            rank,
+        };
+        let committed = held(Some(Rank::Majority), 7);
+        assert!(held(Some(Rank::Majority), 8).is_ahead_of(&committed));
+        assert!(
+            !held(Some(Rank::Unsigned), 8).is_ahead_of(&committed),
+            "it accepts the signed list"
+        );
+        assert!(
+            held(None, 8).is_ahead_of(&committed),
+            "an older build does not know ranks"
+        );
+        assert!(!held(None, 7).is_ahead_of(&committed));
+        let foreign = HeldVersion {
+            cluster: ClusterId::from_u128(2),
+            ..held(None, 8)
+        };
+        assert!(!foreign.is_ahead_of(&committed));
+    }
+}

@@ -1,0 +1,136 @@
+//! The services that a router gives its data plane: those of its list, and the last addresses of those that it lacks.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::ControllerList;
+use crate::identity::ids::{ControllerId, ControllerName, Zone};
+use crate::list::services::{Address, ServiceName};
+
+/// Most services that a router keeps although its list lacks them.
+pub const KEPT_SERVICES_MAX: usize = 64;
+/// Most addresses that it keeps of each, so that they fit into the file of the list.
+pub const KEPT_ADDRESSES_MAX: usize = 16;
+
+/// One address of a service, with the member that it belongs to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Backend {
+    /// Where the application listens.
+    pub address: Address,
+    /// Id of the member.
+    pub controller: ControllerId,
+    /// Name of the member.
+    pub name: ControllerName,
+    /// Zone of the member.
+    pub zone: Option<Zone>,
+    /// Whether the member is in maintenance, so that new connections should avoid it.
+    pub drained: bool,
+}
+
+impl Backend {
+    /// An address on a member that has no zone and is not drained.
+    #[must_use]
+    pub const fn new(address: Address, controller: ControllerId, name: ControllerName) -> Self {
+        Self {
+            address,
+            controller,
+            name,
+            zone: None,
+            drained: false,
+        }
+    }
+
+    /// Orders addresses for a router in `zone`, the best first: its own zone, the others, and drained members last.
+    #[must_use]
+    pub fn rank(&self, zone: Option<&Zone>) -> impl Ord + Copy + use<> {
+        (self.drained, zone.is_some() && self.zone.as_ref() != zone)
+    }
+}
+
+/// Services with their addresses. Each service has at least one, and no address twice.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Catalog(BTreeMap<ServiceName, Vec<Backend>>);
+
+impl Catalog {
+    /// The services of a list, and those that the router has kept beside it.
+    #[must_use]
+    pub fn of(list: &ControllerList) -> Self {
+        let services = list.services();
+        let listed = list.controllers().iter().flat_map(|controller| {
+            let backend = |address: &Address| Backend {
+                zone: controller.zone.clone(),
+                drained: services.drained().contains(&controller.id),
+                ..Backend::new(address.clone(), controller.id, controller.name.clone())
+            };
+            let own = services.of(controller.id);
+            let each = own
+                .iter()
+                .flat_map(|(name, addresses)| addresses.iter().map(move |at| (name.clone(), backend(at))));
+            each.collect::<Vec<_>>()
+        });
+        let mut catalog: Self = listed.collect();
+        catalog.0.extend(list.kept_services().0.clone());
+        catalog
+    }
+
+    /// The part that a router keeps when it adopts `next`: the services which that list neither has nor retires.
+    #[must_use]
+    pub fn missing_in(self, next: &ControllerList) -> Self {
+        let (services, listed) = (next.services(), next.services().providers());
+        let missing = self
+            .0
+            .into_iter()
+            .filter(|(name, _)| !listed.contains_key(name) && !services.retired().contains(name));
+        let mut kept: BTreeMap<_, _> = missing.take(KEPT_SERVICES_MAX).collect();
+        for backends in kept.values_mut() {
+            backends.truncate(KEPT_ADDRESSES_MAX);
+        }
+        Self(kept)
+    }
+
+    /// The addresses of a service, ordered by member; `None` if there is no such service.
+    #[must_use]
+    pub fn get(&self, name: &ServiceName) -> Option<&[Backend]> {
+        self.0.get(name).map(Vec::as_slice)
+    }
+
+    /// All services, ordered by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&ServiceName, &[Backend])> {
+        self.0.iter().map(|(name, backends)| (name, backends.as_slice()))
+    }
+
+    /// The names of the services, for a message: `api, web`, or `none`.
+    #[must_use]
+    pub fn names(&self) -> String {
+        let names: Vec<_> = self.0.keys().map(ServiceName::as_str).collect();
+        if names.is_empty() {
+            "none".to_owned()
+        } else {
+            names.join(", ")
+        }
+    }
+
+    /// Whether there is no service.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl FromIterator<(ServiceName, Backend)> for Catalog {
+    fn from_iter<T: IntoIterator<Item = (ServiceName, Backend)>>(backends: T) -> Self {
+        let mut catalog = BTreeMap::<_, Vec<Backend>>::new();
+        for (name, backend) in backends {
+            let known = catalog.entry(name).or_default();
+            // An address that several members share serves as long as one of them does.
+            match known.iter_mut().find(|known| known.address == backend.address) {
+                Some(same) if same.drained && !backend.drained => *same = backend,
+                Some(_) => {}
+                None => known.push(backend),
+            }
+        }
+        Self(catalog)
+    }
+}

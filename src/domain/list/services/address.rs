@@ -1,0 +1,165 @@
+//! Names and addresses of services. Their characters mean nothing to a shell or in a configuration file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
+
+use serde::Serialize;
+
+use crate::identity::endpoint::{Endpoint, InvalidEndpoint};
+use crate::identity::ids::NAME_BYTES_MAX;
+
+/// Most services of one controller.
+pub const SERVICES_PER_CONTROLLER_MAX: usize = 16;
+/// Most addresses of all services of one controller.
+pub const ADDRESSES_PER_CONTROLLER_MAX: usize = 32;
+/// Most bytes in the names and addresses of one controller, so that the services of 64 fit into a list.
+pub const SERVICE_BYTES_PER_CONTROLLER_MAX: usize = 2 * 1024;
+
+/// Why a name, an address or the services of a controller are invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidService {
+    /// The name is malformed.
+    #[error("is not a service name: use a letter of a-z, then up to 62 of a-z 0-9 _ -")]
+    Name,
+    /// The address has a scheme or a path, or lacks the host or the port.
+    #[error("is not HOST:PORT with a port from 1 to 65535")]
+    Form,
+    /// The host of the address is malformed.
+    #[error(transparent)]
+    Host(InvalidEndpoint),
+    /// The services of a controller exceed a limit.
+    #[error(
+        "exceeds a limit: {SERVICES_PER_CONTROLLER_MAX} services with {ADDRESSES_PER_CONTROLLER_MAX} addresses and \
+         {SERVICE_BYTES_PER_CONTROLLER_MAX} bytes in all"
+    )]
+    TooLarge,
+}
+
+/// The name of a service: `[a-z][a-z0-9_-]{0,62}`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+pub struct ServiceName(String);
+
+impl ServiceName {
+    /// The name as text.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for ServiceName {
+    type Err = InvalidService;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-');
+        let begins_well = text.starts_with(|first: char| first.is_ascii_lowercase());
+        let is_valid = begins_well && text.len() <= NAME_BYTES_MAX && text.bytes().all(is_allowed);
+        is_valid.then(|| Self(text.to_owned())).ok_or(InvalidService::Name)
+    }
+}
+
+impl fmt::Display for ServiceName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Where an application accepts TCP connections: `HOST:PORT`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Address(Endpoint);
+
+impl Address {
+    /// Its host and port. The scheme has no meaning.
+    #[must_use]
+    pub const fn endpoint(&self) -> &Endpoint {
+        &self.0
+    }
+}
+
+impl FromStr for Address {
+    type Err = InvalidService;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match format!("http://{text}").parse::<Endpoint>() {
+            Ok(endpoint) => Ok(Self(endpoint)),
+            Err(InvalidEndpoint::NoHost | InvalidEndpoint::Port) => Err(InvalidService::Form),
+            Err(_) if text.contains('/') => Err(InvalidService::Form),
+            Err(why) => Err(InvalidService::Host(why)),
+        }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.authority())
+    }
+}
+
+impl Serialize for Address {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+/// The services of one controller, within the limits. Each has at least one address.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct ServiceAddresses(BTreeMap<ServiceName, Vec<Address>>);
+
+impl ServiceAddresses {
+    /// Leaves out services without addresses.
+    ///
+    /// # Errors
+    /// [`InvalidService::TooLarge`] if the others exceed a limit.
+    pub fn new(mut services: BTreeMap<ServiceName, Vec<Address>>) -> Result<Self, InvalidService> {
+        services.retain(|_, addresses| !addresses.is_empty());
+        let addresses = || services.values().flatten();
+        let names = services.keys().map(|name| name.0.len());
+        let fits = services.len() <= SERVICES_PER_CONTROLLER_MAX
+            && addresses().count() <= ADDRESSES_PER_CONTROLLER_MAX
+            && names.chain(addresses().map(|at| at.to_string().len())).sum::<usize>()
+                <= SERVICE_BYTES_PER_CONTROLLER_MAX;
+        fits.then_some(Self(services)).ok_or(InvalidService::TooLarge)
+    }
+
+    /// Parses received names and addresses. Malformed ones are left out, and all if they exceed a limit: they must not
+    /// cost a router its list.
+    #[must_use]
+    pub fn lenient<'a>(services: impl IntoIterator<Item = (&'a str, &'a [String])>) -> Self {
+        let parse = |(name, addresses): (&str, &[String])| {
+            let addresses = addresses.iter().filter_map(|address| address.parse().ok());
+            Some((name.parse().ok()?, addresses.collect()))
+        };
+        Self::new(services.into_iter().filter_map(parse).collect()).unwrap_or_default()
+    }
+
+    /// The services, ordered by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&ServiceName, &[Address])> {
+        self.0.iter().map(|(name, addresses)| (name, addresses.as_slice()))
+    }
+
+    /// The names with their addresses as text, ordered by name.
+    pub fn texts(&self) -> impl Iterator<Item = (String, Vec<String>)> {
+        self.iter()
+            .map(|(name, addresses)| (name.to_string(), addresses.iter().map(Address::to_string).collect()))
+    }
+
+    /// Whether the controller has no service.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn without(&self, names: &BTreeSet<ServiceName>) -> Self {
+        let mut rest = self.clone();
+        rest.0.retain(|name, _| !names.contains(name));
+        rest
+    }
+
+    /// Adds a service of `other`; `None` if there is no room.
+    pub(super) fn with_service_of(mut self, other: &Self, name: &ServiceName) -> Option<Self> {
+        self.0.insert(name.clone(), other.0.get(name)?.clone());
+        Self::new(self.0).ok()
+    }
+}

@@ -1,0 +1,220 @@
+//! Tests of the rules for services.
+
+use std::time::Duration;
+
+use proptest::prelude::*;
+
+use super::forwarding::{Attempt, Health, Observations, Standing, order};
+use super::*;
+use crate::change::membership_change::{Current, Refusal, Request, plan};
+use crate::fixtures::{self, id, identity, ids, membership};
+use crate::list::controller_list::{Backend, Catalog, ControllerList, KEPT_ADDRESSES_MAX, KEPT_SERVICES_MAX};
+use crate::replicated::state::LogPosition;
+
+fn name(text: &str) -> ServiceName {
+    text.parse().unwrap()
+}
+
+/// The named services, each at one address of this member.
+fn on(member: u64, names: &[&str]) -> ServiceAddresses {
+    let at = [format!("10.0.0.{member}:80")];
+    ServiceAddresses::lenient(names.iter().map(|name| (*name, &at[..])))
+}
+
+fn services(members: &[(u64, &[&str])]) -> Services {
+    members.iter().fold(Services::default(), |all, (member, names)| {
+        all.with_addresses(id(*member), on(*member, names))
+    })
+}
+
+fn list(services: &Services) -> ControllerList {
+    fixtures::Draft::new(&[&[1, 2, 3]], &[]).list().with_services(services)
+}
+
+#[test]
+fn names_and_addresses_cannot_become_syntax() {
+    for bad in ["", "Api", "1a", "a b", "a;", "a.b", "a\n", "$(x)", &"a".repeat(64)] {
+        assert_eq!(bad.parse::<ServiceName>(), Err(InvalidService::Name), "{bad:?}");
+    }
+    for bad in [
+        "h",
+        "h:0",
+        ":1",
+        "tcp://h:1",
+        "h:1/",
+        "h;x:1",
+        "h\n:1",
+        "0.0.0.0:1",
+        "-h:1",
+        "::1:1",
+        "`h`:1",
+    ] {
+        assert!(bad.parse::<Address>().is_err(), "{bad:?}");
+    }
+    assert_eq!("[0::1]:80".parse::<Address>().unwrap().to_string(), "[::1]:80");
+}
+
+#[test]
+fn services_of_a_controller_have_limits() {
+    let made = |services: usize, addresses: usize, host: &str| {
+        let at = vec![format!("{host}:1").parse::<Address>().unwrap(); addresses];
+        ServiceAddresses::new((0..services).map(|n| (name(&format!("s{n}")), at.clone())).collect())
+    };
+    assert!(made(16, 2, "h").is_ok() && made(3, 0, "h").unwrap().is_empty());
+    for too_large in [made(17, 1, "h"), made(1, 33, "h"), made(1, 32, &"h".repeat(62))] {
+        assert_eq!(too_large, Err(InvalidService::TooLarge));
+    }
+}
+
+#[test]
+fn last_address_is_held_back_until_the_service_is_retired() {
+    let before = services(&[(1, &["api"]), (2, &["api", "web"])]);
+    let (first, held_back) = before.configured(&[(id(1), on(1, &[]))].into());
+    assert_eq!((&first, held_back.len()), (&services(&[(2, &["api", "web"])]), 0));
+    let lost = [(id(2), on(2, &["new", "web"]))].into();
+    let (second, held_back) = first.configured(&lost);
+    assert_eq!(second, services(&[(2, &["api", "new", "web"])]));
+    assert_eq!(held_back, [name("api")].into());
+    let (third, held_back) = second.with_retired([name("api")].into()).configured(&lost);
+    assert_eq!((third.of(id(2)), held_back.len()), (on(2, &["new", "web"]), 0));
+}
+
+proptest! {
+    #[test]
+    fn no_configuration_costs_a_service(masks in prop::collection::vec(any::<[u32; 2]>(), 1..4)) {
+        let of = |member, mask: u32| {
+            let names: Vec<_> = (0..32).filter(|bit| mask >> bit & 1 == 1).map(|bit| format!("s{bit}")).collect();
+            (id(member), on(member, &names.iter().take(16).map(String::as_str).collect::<Vec<_>>()))
+        };
+        let round = |nth: usize| (1..).zip(&masks).map(|(member, masks)| of(member, masks[nth])).collect();
+        let before = Services::default().configured(&round(0)).0;
+        prop_assert_eq!(before.lost_in(&before.configured(&round(1)).0), BTreeSet::new());
+    }
+}
+
+#[test]
+fn plan_refuses_to_take_the_last_address() {
+    let before = services(&[(1, &["api"])]);
+    let current = Current {
+        membership: &membership(&[&[1]], &[]).with_services(before.clone()),
+        position: LogPosition { term: 1, index: 9 },
+        identity: &identity(),
+        used_ids: &ids(&[1]),
+        leader: id(1),
+        live: &ids(&[1]),
+        lag_entries: &BTreeMap::new(),
+    };
+    let planned = |next| plan(&current, &Request::SetServices(next), &|_| Ok(())).map(drop);
+    assert_eq!(
+        planned(Services::default()),
+        Err(Refusal::LastAddress { service: name("api") })
+    );
+    assert_eq!(planned(before.with_retired([name("api")].into())), Ok(()));
+}
+
+#[test]
+fn a_service_depends_on_its_last_member_in_service() {
+    let both = services(&[(1, &["api"]), (2, &["api"])]);
+    assert_eq!(both.depending_on(id(1)), None);
+    let drained = both.with_drained(ids(&[2]));
+    assert_eq!(
+        [1, 2, 3].map(|n| drained.depending_on(id(n))),
+        [Some(name("api")), None, None]
+    );
+    assert_eq!(drained.with_retired([name("api")].into()).depending_on(id(1)), None);
+}
+
+#[test]
+fn router_keeps_a_missing_service_until_it_returns_or_is_retired() {
+    let first = list(&services(&[(1, &["api", "web"])]));
+    let web = services(&[(2, &["web"])]);
+    let second = list(&web).after(&first);
+    let third = list(&web).after(&second);
+    assert_eq!(third.kept_services().names(), "api");
+    assert_eq!(
+        Catalog::of(&third).get(&name("api")),
+        Catalog::of(&first).get(&name("api"))
+    );
+    assert_eq!(Catalog::of(&third).get(&name("web")).unwrap()[0].controller, id(2));
+    let returned = list(&services(&[(3, &["api", "web"])])).after(&third);
+    let retired = list(&web.with_retired([name("api")].into())).after(&third);
+    assert!(returned.kept_services().is_empty());
+    assert_eq!(Catalog::of(&retired).names(), "web");
+}
+
+#[test]
+fn kept_services_are_bounded() {
+    let backend = |port| Backend::new(format!("h:{port}").parse().unwrap(), id(1), "c".parse().unwrap());
+    let many = (0..70).flat_map(|n| (1..20).map(move |port| (name(&format!("s{n}")), backend(port))));
+    let kept = many.collect::<Catalog>().missing_in(&list(&Services::default()));
+    let sizes: Vec<_> = kept.iter().map(|(_, backends)| backends.len()).collect();
+    assert_eq!(sizes, [KEPT_ADDRESSES_MAX; KEPT_SERVICES_MAX]);
+}
+
+#[test]
+fn connections_prefer_health_then_service_then_zone_and_take_turns() {
+    let north = "north".parse().ok();
+    let rank = |zone: &str, drained| {
+        let plain = Backend::new("h:1".parse().unwrap(), id(1), "c".parse().unwrap());
+        let zone = zone.parse().ok();
+        Backend { zone, drained, ..plain }.rank(north.as_ref())
+    };
+    let all = [
+        ("down", Health::Down, rank("north", false)),
+        ("mute", Health::Mute, rank("north", false)),
+        ("drained", Health::Up, rank("north", true)),
+        ("far", Health::Up, rank("south", false)),
+        ("a", Health::Up, rank("north", false)),
+        ("b", Health::Up, rank("north", false)),
+    ];
+    assert_eq!(order(all.into_iter(), 0), ["a", "b", "far", "drained", "mute", "down"]);
+    assert_eq!(order(all.into_iter(), 7)[..3], ["b", "a", "far"]);
+    assert_eq!(order(all.into_iter().take(0), 7), [""; 0]);
+}
+
+#[test]
+fn only_a_host_that_answers_nothing_is_dead() {
+    let mut seen = Observations::default();
+    (0..5).for_each(|_| seen.checked(false, false));
+    assert!(seen.needs_probe(true) && !seen.needs_probe(false));
+    (0..9).for_each(|_| seen.attempted(Attempt::Failed));
+    assert!(!seen.is_dead() && seen.needs_probe(false), "it only refuses");
+    seen.attempted(Attempt::Unanswered);
+    seen.checked(true, false);
+    seen.attempted(Attempt::Unanswered);
+    assert!(!seen.is_dead(), "its queue is full, but it serves");
+    seen.attempted(Attempt::Unanswered);
+    assert!(seen.is_dead());
+    seen.attempted(Attempt::Connected);
+    assert_eq!((seen.is_dead(), seen.health()), (false, Health::Up));
+}
+
+#[test]
+fn an_application_that_stops_answering_is_avoided_for_a_while() {
+    let mut seen = Observations::default();
+    (0..9).for_each(|_| seen.checked(false, true));
+    assert_eq!(seen.health(), Health::Up, "it has never answered");
+    let mut beside_others = seen;
+    beside_others.expect_answers();
+    (0..3).for_each(|_| beside_others.checked(false, true));
+    assert_eq!(beside_others.health(), Health::Mute);
+    seen.checked(true, true);
+    let healths = [(); 29].map(|()| {
+        seen.checked(false, false);
+        seen.health()
+    });
+    assert_eq!(
+        [0, 1, 27, 28].map(|nth| healths[nth]),
+        [Health::Up, Health::Mute, Health::Mute, Health::Up]
+    );
+}
+
+#[test]
+fn connections_to_a_drained_member_end_only_if_they_can_move() {
+    let ends = |standing: Standing, since_s, has_alternative| {
+        standing.ends_connections(Duration::from_secs(since_s), Duration::from_secs(30), has_alternative)
+    };
+    assert!(ends(Standing::Drained, 30, true) && ends(Standing::Withdrawn, 30, false));
+    assert!(!ends(Standing::Drained, 29, true) && !ends(Standing::Drained, 99, false));
+    assert!(ends(Standing::Removed, 0, false) && !ends(Standing::Serving, 99, true));
+}

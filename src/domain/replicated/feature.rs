@@ -1,0 +1,111 @@
+//! Feature levels: which formats the cluster may write, given what each controller's build can read.
+//!
+//! A new cluster starts at the newest level that all its first members can read. The level is raised when an operator
+//! finalizes an upgrade, which requires that every member has announced a build that can read the new level.
+//! Level 2 is also reached by the first entry that needs it, unless a member has announced a build that cannot read it.
+//! Older builds can return until the level is raised; after that they stop with an error.
+
+use std::fmt;
+use std::num::NonZeroU32;
+
+use serde::{Deserialize, Serialize};
+
+use super::starts::Start;
+use crate::identity::ids::{ControllerId, Incarnation};
+use crate::identity::negotiation::ProtocolRange;
+
+/// The formats that log entries and snapshots may use. The level is replicated, never decreases, and is at most what
+/// every member can read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct FeatureLevel(NonZeroU32);
+
+impl FeatureLevel {
+    /// The formats that every build can read.
+    pub const ONE: Self = Self(NonZeroU32::MIN);
+    /// Bans and join tokens. The first ban or token raises the cluster to this level, once all members can read it.
+    pub const TWO: Self = Self(NonZeroU32::MIN.saturating_add(1));
+    /// The level is raised by its own log entry, and builds that cannot read the current level are rejected.
+    pub const THREE: Self = Self(NonZeroU32::MIN.saturating_add(2));
+    /// Announcements contain the start of the controller's process, and the replicated time can be set back.
+    pub const FOUR: Self = Self(NonZeroU32::MIN.saturating_add(3));
+    /// Controllers sign the lists that they publish. A router that holds a signed list accepts no unsigned one.
+    pub const FIVE: Self = Self(NonZeroU32::MIN.saturating_add(4));
+    /// Zones and maintenance of controllers; join tokens for several routers, and their revocation.
+    pub const SIX: Self = Self(NonZeroU32::MIN.saturating_add(5));
+    /// Membership entries and lists state the members' services, and which members are drained. The records of
+    /// routers have notes on their certificates.
+    pub const SEVEN: Self = Self(NonZeroU32::MIN.saturating_add(6));
+    /// The newest level that this build can read.
+    pub const SUPPORTED: Self = Self::SEVEN;
+
+    /// Returns `None` for 0, which means "absent" on the wire.
+    #[must_use]
+    pub const fn new(level: u32) -> Option<Self> {
+        match NonZeroU32::new(level) {
+            Some(level) => Some(Self(level)),
+            None => None,
+        }
+    }
+
+    /// The level as a number.
+    #[must_use]
+    pub const fn get(self) -> u32 {
+        self.0.get()
+    }
+
+    /// The level that every member must read before the cluster can be raised to this one. It is at least
+    /// [`FeatureLevel::THREE`], which introduced the entry that raises the level.
+    #[must_use]
+    pub fn raised_by(self) -> Self {
+        self.max(Self::THREE)
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A controller's announcement at its start: its build, and what that build can read and write.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Announcement {
+    /// The controller that runs the build.
+    pub controller: ControllerId,
+    /// Incarnation of its data directory.
+    pub incarnation: Incarnation,
+    /// Version of its build, such as `0.1.0`; at most [`SOFTWARE_VERSION_BYTES_MAX`] bytes.
+    pub software_version: String,
+    /// Oldest feature level that the build can read.
+    pub level_min: FeatureLevel,
+    /// Newest feature level that the build can read and write.
+    pub level_max: FeatureLevel,
+    /// Router protocols that the build serves.
+    pub protocols: ProtocolRange,
+    /// The current start on its data directory; `None` below [`FeatureLevel::FOUR`].
+    pub start: Option<Start>,
+}
+
+impl Announcement {
+    /// Whether both announce the same build, even if from different starts.
+    #[must_use]
+    pub fn is_same_build(&self, other: &Self) -> bool {
+        Self {
+            start: None,
+            ..self.clone()
+        } == Self {
+            start: None,
+            ..other.clone()
+        }
+    }
+
+    /// Whether the build can read what a cluster of this level writes.
+    #[must_use]
+    pub fn reads(&self, level: FeatureLevel) -> bool {
+        self.level_min <= level && level <= self.level_max
+    }
+}
+
+/// Longest software version that a controller or router may announce, in bytes.
+pub const SOFTWARE_VERSION_BYTES_MAX: usize = 64;

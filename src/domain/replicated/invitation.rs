@@ -1,0 +1,100 @@
+//! Invitations, which let a new controller open its key and join without a further command.
+//!
+//! The operator signs the certificate and seals its key. The cluster keeps what opens that key, and releases it to one
+//! host. The leader then adds that controller, and promotes it when the number of voters stays odd.
+
+use std::fmt;
+
+use super::token::{Redemption, RedemptionKind, Sha256, TokenRefusal, same};
+use crate::identity::endpoint::Endpoint;
+use crate::identity::ids::ControllerId;
+
+/// Most invitations that have not expired.
+pub const INVITATIONS_MAX: usize = 64;
+/// Shortest time between the use of an invitation and its end, in which the controller must start.
+const JOINS_WITHIN_MS: u64 = 60 * 60 * 1000;
+
+/// What opens the key in an invitation file. Its `Debug` output hides the bytes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Opener(pub [u8; 32]);
+
+/// An invitation as the cluster stores it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Invitation {
+    /// The id in its certificate. No other invitation gets it, even if this one is never used.
+    pub controller: ControllerId,
+    /// Where the controller will listen for its peers.
+    pub peer: Endpoint,
+    /// Hash of the secret in the file.
+    pub secret_sha256: Sha256,
+    /// What opens the key in the file.
+    pub opener: Opener,
+    /// Expiry in milliseconds since 1970 of applied time; 0 if it was revoked.
+    pub expires_ms: u64,
+    /// Whether the controller is still to be promoted. That ends with its first vote.
+    pub is_promoted: bool,
+    /// Hash of the random number of the host that has used it.
+    pub used_by: Option<Sha256>,
+}
+
+impl fmt::Debug for Opener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(not shown)")
+    }
+}
+
+impl Invitation {
+    /// An unused invitation for a voter.
+    #[must_use]
+    pub const fn new(
+        controller: ControllerId,
+        peer: Endpoint,
+        secret_sha256: Sha256,
+        opener: Opener,
+        expires_ms: u64,
+    ) -> Self {
+        Self {
+            controller,
+            peer,
+            secret_sha256,
+            opener,
+            expires_ms,
+            is_promoted: true,
+            used_by: None,
+        }
+    }
+
+    /// Checks whether a host may use it at this time. The same host may ask again, because a response may get lost.
+    pub fn judge(&self, redemption: &Redemption, now_ms: u64) -> Result<RedemptionKind, TokenRefusal> {
+        match self.used_by {
+            _ if !same(&self.secret_sha256, &redemption.secret_sha256) => Err(TokenRefusal::WrongSecret),
+            Some(host) if !same(&host, &redemption.key_sha256) => Err(TokenRefusal::Used),
+            _ if self.expires_ms <= now_ms => Err(TokenRefusal::Expired),
+            Some(_) => Ok(RedemptionKind::Again),
+            None => Ok(RedemptionKind::First),
+        }
+    }
+
+    pub(crate) fn redeem(&mut self, host: Sha256, now_ms: u64) {
+        self.used_by = Some(host);
+        self.expires_ms = self.expires_ms.max(now_ms.saturating_add(JOINS_WITHIN_MS));
+    }
+
+    pub(crate) const fn revoke(&mut self) {
+        (self.expires_ms, self.is_promoted, self.opener) = (0, false, Opener([0; 32]));
+    }
+}
+
+/// Those of the `ready` learners that are promoted now. An even number of voters tolerates no more failures than the odd
+/// one below it.
+#[must_use]
+pub fn promoted(voters: usize, ready: &[ControllerId]) -> &[ControllerId] {
+    ready.get(..1 + voters % 2).unwrap_or_default()
+}
+
+/// Whether controllers with these peer addresses collide, if each also takes the next three ports.
+#[must_use]
+pub fn shares_ports(one: &Endpoint, other: &Endpoint) -> bool {
+    one.host() == other.host() && one.port().abs_diff(other.port()) < 4
+}

@@ -1,0 +1,146 @@
+//! The invitations of the cluster: when one is created, and which controllers are still to be added or promoted.
+
+use super::ClusterState;
+use crate::identity::ids::{ControllerId, TokenId};
+use crate::list::membership::next_id;
+use crate::replicated::invitation::{INVITATIONS_MAX, Invitation};
+use crate::replicated::token::TokenRefusal;
+
+impl ClusterState {
+    /// The lowest id that neither a member nor an invitation has had.
+    #[must_use]
+    pub fn next_id(&self) -> ControllerId {
+        let invited = self.invitations.values().map(|one| one.controller);
+        next_id(&invited.chain(self.used_ids.iter().copied()).collect())
+    }
+
+    /// The invitations that have not expired, and whose controllers have not been members yet.
+    pub fn open_invitations(&self, now_ms: u64) -> impl Iterator<Item = (&TokenId, &Invitation)> {
+        let is_open = move |one: &Invitation| one.expires_ms > now_ms && !self.used_ids.contains(&one.controller);
+        self.invitations.iter().filter(move |(_, one)| is_open(one))
+    }
+
+    /// The learners that were invited as voters and have never voted, in the order of their ids.
+    #[must_use]
+    pub fn invited_learners(&self) -> Vec<ControllerId> {
+        let waiting = self.invitations.values().filter(|one| self.awaits_promotion(one));
+        let mut ids: Vec<_> = waiting.map(|one| one.controller).collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    fn awaits_promotion(&self, one: &Invitation) -> bool {
+        let applied = self.membership.as_ref();
+        let is_member = applied.is_some_and(|applied| applied.membership.member(one.controller).is_some());
+        one.is_promoted && one.used_by.is_some() && is_member
+    }
+
+    pub(super) fn invite(&mut self, id: TokenId, invitation: &Invitation) -> Result<u64, TokenRefusal> {
+        // Another invitation was made at the same time.
+        if invitation.controller != self.next_id() || self.invitations.contains_key(&id) {
+            return Err(TokenRefusal::Exists);
+        }
+        if self.open_invitations(self.time_ms).count() >= INVITATIONS_MAX {
+            return Err(TokenRefusal::Full);
+        }
+        // The new one has the highest id, so the others need not be remembered for theirs.
+        let all = std::mem::take(&mut self.invitations).into_iter();
+        let kept = all.filter(|(_, one)| one.expires_ms > self.time_ms || self.awaits_promotion(one));
+        self.invitations = kept.chain([(id, invitation.clone())]).collect();
+        Ok(invitation.expires_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{id, membership};
+    use crate::replicated::command::{Change, Command, Outcome};
+    use crate::replicated::invitation::{Opener, promoted};
+    use crate::replicated::state::LogPosition;
+    use crate::replicated::token::{Redemption, RedemptionKind};
+
+    const AT: LogPosition = LogPosition { term: 1, index: 1 };
+
+    fn apply(state: &mut ClusterState, time_ms: u64, change: Change) -> Outcome {
+        state.apply(AT, &Command { time_ms, change })
+    }
+
+    fn invite(state: &mut ClusterState, time_ms: u64, controller: u64) -> Result<u64, TokenRefusal> {
+        let peer = "https://10.0.0.4:7001".parse().unwrap();
+        let invitation = Invitation::new(id(controller), peer, [1; 32], Opener([2; 32]), time_ms + 100);
+        let token = TokenId::from_u128(controller.into());
+        match apply(state, time_ms, Change::Invite(token, invitation.into())) {
+            Outcome::TokenCreated(created) => created,
+            other => panic!("{other}"),
+        }
+    }
+
+    fn redeem(state: &mut ClusterState, time_ms: u64, controller: u128, secret: u8, host: u8) -> Outcome {
+        let redemption = Redemption {
+            id: TokenId::from_u128(controller),
+            secret_sha256: [secret; 32],
+            subject: "any".parse().unwrap(),
+            key_sha256: [host; 32],
+        };
+        apply(state, time_ms, Change::RedeemToken(redemption))
+    }
+
+    fn of_three() -> ClusterState {
+        let mut state = ClusterState::default();
+        state.apply_membership(AT, membership(&[&[1, 2, 3]], &[]));
+        state
+    }
+
+    #[test]
+    fn invitation_works_for_one_host_until_it_expires_or_is_revoked() {
+        let mut state = of_three();
+        (4..=6).for_each(|controller| _ = invite(&mut state, 0, controller).unwrap());
+        apply(&mut state, 0, Change::RevokeToken(TokenId::from_u128(6)));
+        for (time_ms, controller, secret, host, expected) in [
+            (0, 6, 1, 1, Err(TokenRefusal::Expired)),
+            (0, 4, 9, 1, Err(TokenRefusal::WrongSecret)),
+            (99, 4, 1, 1, Ok(RedemptionKind::First)),
+            (100, 5, 1, 1, Err(TokenRefusal::Expired)),
+            (100, 4, 1, 2, Err(TokenRefusal::Used)),
+            (3_600_098, 4, 1, 1, Ok(RedemptionKind::Again)),
+            (3_600_099, 4, 1, 1, Err(TokenRefusal::Expired)),
+        ] {
+            let outcome = redeem(&mut state, time_ms, controller, secret, host);
+            assert_eq!(outcome, Outcome::TokenRedeemed(expected), "{controller} at {time_ms}");
+        }
+    }
+
+    #[test]
+    fn no_id_is_invited_twice_and_few_at_a_time() {
+        let (mut state, beyond) = (of_three(), 4 + INVITATIONS_MAX as u64);
+        (4..beyond).for_each(|controller| _ = invite(&mut state, 0, controller).unwrap());
+        assert_eq!(invite(&mut state, 99, beyond), Err(TokenRefusal::Full));
+        assert_eq!(invite(&mut state, 100, 4), Err(TokenRefusal::Exists));
+        assert_eq!(invite(&mut state, 100, beyond), Ok(200));
+        assert_eq!((state.invitations.len(), state.next_id()), (1, id(beyond + 1)));
+    }
+
+    #[test]
+    fn demoted_member_is_not_promoted_again() {
+        let mut state = of_three();
+        for controller in 4..=6 {
+            invite(&mut state, 0, controller).unwrap();
+        }
+        _ = [4, 5].map(|controller| redeem(&mut state, 0, controller, 1, 1));
+        state.apply_membership(AT, membership(&[&[1, 2, 3]], &[4, 5, 6]));
+        assert_eq!(state.open_invitations(0).count(), 0);
+        invite(&mut state, u64::MAX / 2, 7).unwrap();
+        assert_eq!(state.invited_learners(), [4, 5].map(id));
+        state.apply_membership(AT, membership(&[&[1, 2, 3, 4]], &[5, 6]));
+        state.apply_membership(AT, membership(&[&[1, 2, 3]], &[4, 5, 6]));
+        assert_eq!(state.invited_learners(), [id(5)]);
+    }
+
+    #[test]
+    fn promotions_end_at_an_odd_number_of_voters() {
+        let ready = [4, 5, 6].map(id);
+        let counts = [(2, 0), (2, 3), (3, 1), (3, 3)].map(|(voters, count)| promoted(voters, &ready[..count]).len());
+        assert_eq!(counts, [0, 1, 0, 2]);
+    }
+}

@@ -1,0 +1,139 @@
+//! Which registrations of routers are accepted: delayed and repeated ones must not replace a newer one.
+
+use super::{ClusterState, ROUTERS_MAX, RouterHistory, RouterRecord, SUPERSEDED_BOOTS_MAX};
+use crate::identity::ids::BootId;
+use crate::list::controller_list::{KEY_BYTES_MAX, KEYS_PER_CONTROLLER_MAX};
+use crate::replicated::command::{LABEL_BYTES_MAX, LABELS_MAX, Registration, RegistrationEffect, RegistrationRefusal};
+use crate::replicated::feature::{FeatureLevel, SOFTWARE_VERSION_BYTES_MAX};
+
+/// The first sequence number of a router with a new data directory.
+const FIRST_SEQUENCE: u64 = 1;
+
+impl ClusterState {
+    /// Checks whether [`Change::Register`](crate::command::Change::Register) would accept this registration now. The leader checks this before it
+    /// proposes an entry, so that a repeated registration does not need one.
+    ///
+    /// # Errors
+    /// Returns the [`RegistrationRefusal`] that applying the command would return.
+    pub fn judge(&self, registration: &Registration) -> Result<RegistrationEffect, RegistrationRefusal> {
+        self.judge_within(registration, ROUTERS_MAX)
+    }
+
+    /// Like [`ClusterState::judge`], with another limit for the number of routers.
+    pub(crate) fn judge_within(
+        &self,
+        registration: &Registration,
+        routers_max: usize,
+    ) -> Result<RegistrationEffect, RegistrationRefusal> {
+        self.judge_against(
+            registration,
+            self.routers.get(&registration.router).as_ref(),
+            routers_max,
+        )
+    }
+
+    /// `known` is the record of the same router.
+    fn judge_against(
+        &self,
+        registration: &Registration,
+        known: Option<&RouterRecord<'_>>,
+        routers_max: usize,
+    ) -> Result<RegistrationEffect, RegistrationRefusal> {
+        let router = || registration.router.clone();
+        if self.banned.contains(&registration.router) {
+            return Err(RegistrationRefusal::Banned { router: router() });
+        }
+        check_limits(registration)?;
+        if self.level >= Some(FeatureLevel::FOUR) && registration.labels.len() > LABELS_MAX {
+            return Err(RegistrationRefusal::OverLimit {
+                router: router(),
+                what: "the number of labels",
+                limit: LABELS_MAX,
+            });
+        }
+        let Some(known) = known else {
+            let full = self.routers.len() >= routers_max;
+            return if full {
+                Err(RegistrationRefusal::Full { limit: routers_max })
+            } else {
+                Ok(RegistrationEffect::New)
+            };
+        };
+        if known.history.superseded_boots.contains(&registration.boot) {
+            return Err(RegistrationRefusal::Stale { router: router() });
+        }
+        // A router stores its sequence number and continues with it after a restart. So a registration with another
+        // boot id and no higher number is a delayed one. Only a router with a new data directory starts at 1 again.
+        let restarted = known.boot != registration.boot && registration.sequence == FIRST_SEQUENCE;
+        if restarted || known.sequence < registration.sequence {
+            return Ok(RegistrationEffect::Updated);
+        }
+        if known.boot != registration.boot {
+            return Err(RegistrationRefusal::Stale { router: router() });
+        }
+        if known.sequence > registration.sequence {
+            return Err(RegistrationRefusal::Stale { router: router() });
+        }
+        if known.registration() == *registration {
+            Ok(RegistrationEffect::Unchanged)
+        } else {
+            Err(RegistrationRefusal::Conflict { router: router() })
+        }
+    }
+
+    pub(super) fn register(&mut self, registration: &Registration) -> Result<RegistrationEffect, RegistrationRefusal> {
+        let before = self.routers.get(&registration.router);
+        let registered = self.judge_against(registration, before.as_ref(), ROUTERS_MAX)?;
+        if registered == RegistrationEffect::Unchanged {
+            return Ok(registered);
+        }
+        let mut notes = before.as_ref().map(|before| before.notes).unwrap_or_default();
+        if self.takes_notes() {
+            notes.newest_controller = self.newest_controller();
+        }
+        let history = RouterHistory {
+            registered_ms: before
+                .as_ref()
+                .map_or(self.time_ms, |before| before.history.registered_ms),
+            updated_ms: self.time_ms,
+            superseded_boots: before.map_or_else(Vec::new, |before| superseded(before, registration.boot)),
+        };
+        self.routers.insert_with(registration, &history, &notes);
+        Ok(registered)
+    }
+}
+
+fn superseded(record: RouterRecord<'_>, boot: BootId) -> Vec<BootId> {
+    let mut boots = record.history.superseded_boots;
+    if record.boot != boot {
+        boots.push(record.boot);
+    }
+    let excess = boots.len().saturating_sub(SUPERSEDED_BOOTS_MAX);
+    boots.split_off(excess)
+}
+
+fn check_limits(registration: &Registration) -> Result<(), RegistrationRefusal> {
+    let over = |what, limit| RegistrationRefusal::OverLimit {
+        router: registration.router.clone(),
+        what,
+        limit,
+    };
+    let label_bytes: usize = registration
+        .labels
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
+    if label_bytes > LABEL_BYTES_MAX {
+        return Err(over("the size of the labels", LABEL_BYTES_MAX));
+    }
+    if registration.keys.len() > KEYS_PER_CONTROLLER_MAX {
+        return Err(over("the number of public keys", KEYS_PER_CONTROLLER_MAX));
+    }
+    if registration.keys.iter().any(|key| key.bytes.len() > KEY_BYTES_MAX) {
+        return Err(over("the size of a public key", KEY_BYTES_MAX));
+    }
+    if registration.software_version.len() > SOFTWARE_VERSION_BYTES_MAX {
+        return Err(over("the software version", SOFTWARE_VERSION_BYTES_MAX));
+    }
+    Ok(())
+}

@@ -1,0 +1,304 @@
+//! Join tokens, which let a router without a certificate request one.
+//!
+//! The cluster stores only a hash of a token's secret. A token belongs to the first key that is presented with it. The
+//! same key may be presented again until the token expires, because a response may get lost; other keys are rejected.
+//! The text form of tokens and the issuing of certificates are defined elsewhere.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+use strum::{EnumString, IntoStaticStr, VariantNames};
+
+use crate::identity::ids::{RouterId, TokenId};
+use crate::identity::principal::RoleKind;
+
+/// Most tokens that a cluster stores, including used ones that have not expired. A token for several routers counts once
+/// for each of them.
+pub const TOKENS_MAX: usize = 10_000;
+/// Shortest lifetime of a token in milliseconds, which leaves time to copy it to a host.
+pub const TOKEN_TTL_MS_MIN: u64 = 60 * 1000;
+/// Longest lifetime of a token in milliseconds: 30 days.
+pub const TOKEN_TTL_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
+
+/// A SHA-256 hash.
+pub type Sha256 = [u8; 32];
+
+/// A join token that is to be created.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Token {
+    /// Identifies the token when it is redeemed or revoked.
+    pub id: TokenId,
+    /// Hash of its secret.
+    pub secret_sha256: Sha256,
+    /// Role in the certificate that the token is for.
+    pub role: RoleKind,
+    /// Router that the certificate is for.
+    pub subject: RouterId,
+    /// Lifetime in milliseconds of applied time.
+    pub ttl_ms: u64,
+    /// Makes it a token for this many new routers whose ids begin with `subject`.
+    pub uses: Option<NonZeroU32>,
+}
+
+/// A token as the cluster stores it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TokenRecord {
+    /// Hash of its secret.
+    pub secret_sha256: Sha256,
+    /// Role in the certificate that the token is for.
+    pub role: RoleKind,
+    /// Router that the certificate is for.
+    pub subject: RouterId,
+    /// Expiry in milliseconds since 1970 of applied time.
+    pub expires_ms: u64,
+    /// Hash of the public key that the token was first used with.
+    pub used_by: Option<Sha256>,
+    /// Replaces `used_by` if the token is for several routers. `subject` is then the beginning of their ids.
+    pub shared: Option<SharedUse>,
+}
+
+/// The use of a token for several routers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SharedUse {
+    /// Maximum number of routers that can redeem the token.
+    pub uses: NonZeroU32,
+    /// Hash of the public key with which each router used the token.
+    pub users: BTreeMap<RouterId, Sha256>,
+}
+
+/// A request for a certificate with a token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Redemption {
+    /// The token that the router presents.
+    pub id: TokenId,
+    /// Hash of the presented secret.
+    pub secret_sha256: Sha256,
+    /// The id that the router claims.
+    pub subject: RouterId,
+    /// Hash of the public key that the certificate is for.
+    pub key_sha256: Sha256,
+}
+
+/// Whether a token was redeemed before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RedemptionKind {
+    /// The token was redeemed for the first time, and now belongs to this key.
+    First,
+    /// The token was redeemed by the same key before.
+    Again,
+}
+
+/// Why a token cannot be created or redeemed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, EnumString, IntoStaticStr, VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub enum TokenRefusal {
+    /// No token has this id, or it was deleted.
+    #[error("unknown token")]
+    #[strum(serialize = "token_unknown")]
+    Unknown,
+    /// The token has expired.
+    #[error("the token has expired")]
+    #[strum(serialize = "token_expired")]
+    Expired,
+    /// The token belongs to another key.
+    #[error("the token was used by another key")]
+    #[strum(serialize = "token_used")]
+    Used,
+    /// The token is for another router.
+    #[error("the token is for another router")]
+    #[strum(serialize = "token_wrong_subject")]
+    WrongSubject,
+    /// The token is for another role. Tokens are only created for routers.
+    #[error("tokens are for routers, not for this role")]
+    #[strum(serialize = "token_wrong_role")]
+    WrongRole,
+    /// The secret is wrong.
+    #[error("the secret of the token is wrong")]
+    #[strum(serialize = "token_wrong_secret")]
+    WrongSecret,
+    /// The cluster has the maximum number of tokens.
+    #[error("the cluster has {TOKENS_MAX} tokens that have not expired, which is its limit")]
+    #[strum(serialize = "tokens_full")]
+    Full,
+    /// The router is banned.
+    #[error("the router is banned from the cluster")]
+    Banned,
+    /// The lifetime is too short or too long.
+    #[error("the lifetime of a token must be between 1 minute and 30 days")]
+    #[strum(serialize = "token_lifetime")]
+    Lifetime,
+    /// Another token has this id. Ids are random, so this does not happen by chance.
+    #[error("a token with this id already exists")]
+    #[strum(serialize = "token_exists")]
+    Exists,
+    /// A member runs a build that cannot read tokens.
+    #[error("a member of the cluster runs a version that does not support tokens")]
+    NotAllUpgraded,
+    /// A token for several routers was used as often as it allows.
+    #[error("the token was used as often as it allows")]
+    #[strum(serialize = "token_exhausted")]
+    Exhausted,
+    /// A token for several routers must not give access to the identity of an existing one.
+    #[error("a router with this id exists, and this token is only for new ones")]
+    #[strum(serialize = "token_id_taken")]
+    IdTaken,
+}
+
+impl TokenRefusal {
+    /// Stable code for logs, events, metrics, and messages between controllers. New ones are added; existing ones never
+    /// change.
+    #[must_use]
+    pub fn code(self) -> &'static str {
+        self.into()
+    }
+
+    /// The refusal with this code.
+    #[must_use]
+    pub fn from_code(code: &str) -> Option<Self> {
+        code.parse().ok()
+    }
+
+    /// The code that the client receives. It reveals nothing, not even whether the token exists, unless the secret
+    /// matched.
+    #[must_use]
+    pub fn public_code(self) -> &'static str {
+        match self {
+            Self::Unknown | Self::WrongSecret => "token_refused",
+            other => other.code(),
+        }
+    }
+
+    /// The refusal that a client can infer from a [`Self::public_code`].
+    #[must_use]
+    pub fn from_public_code(code: &str) -> Option<Self> {
+        Self::from_code(code).or_else(|| (code == Self::Unknown.public_code()).then_some(Self::Unknown))
+    }
+
+    /// Whether another attempt with the same token is refused too, by every controller.
+    #[must_use]
+    pub const fn is_final(self) -> bool {
+        !matches!(self, Self::Full | Self::NotAllUpgraded)
+    }
+
+    /// The message that the client receives.
+    #[must_use]
+    pub fn public_message(self) -> String {
+        match self {
+            Self::Unknown | Self::WrongSecret => "the token is not accepted".to_owned(),
+            other => other.to_string(),
+        }
+    }
+
+    /// What the client or the operator can do.
+    #[must_use]
+    pub const fn hint(self) -> &'static str {
+        match self {
+            Self::Unknown | Self::WrongSecret => {
+                "check that the whole token was copied, or ask an operator for a new one"
+            }
+            Self::IdTaken => {
+                "choose another id, forget the old router, or create a token for this one: `pilothouse token create --id`"
+            }
+            Self::Expired | Self::Exhausted => "ask an operator for a new one: `pilothouse token create`",
+            Self::Used => {
+                "if this host was installed again, run `pilothouse routers forget ID`, or get a new token with \
+                 `pilothouse token create --id`; if you did not use it, it was stolen: ban the router"
+            }
+            Self::WrongSubject => "use the id that the token was created for, or one that begins with its prefix",
+            Self::WrongRole => {
+                "use --role router; for controllers there is `cluster invite`, for admins `pilothouse pki`"
+            }
+            Self::Full => "wait until some expire, and create tokens only when they are needed",
+            Self::Banned => "lift the ban first: `pilothouse routers unban`",
+            Self::Lifetime => "use a --ttl between 1m and 30d",
+            Self::Exists => "repeat the command",
+            Self::NotAllUpgraded => "upgrade every controller first: `pilothouse cluster status` shows their versions",
+        }
+    }
+}
+
+/// The tokens of a cluster, by id.
+pub type Tokens = BTreeMap<TokenId, TokenRecord>;
+
+impl TokenRecord {
+    /// Number of routers that may use the token.
+    #[must_use]
+    pub fn uses(&self) -> usize {
+        self.shared.as_ref().map_or(1, |shared| shared.uses.get() as usize)
+    }
+
+    /// The routers that have used it.
+    pub fn users(&self) -> impl Iterator<Item = &RouterId> {
+        self.shared
+            .iter()
+            .flat_map(|shared| shared.users.keys())
+            .chain(self.used_by.map(|_| &self.subject))
+    }
+
+    /// Hash of the key with which this router has used the token.
+    #[must_use]
+    pub fn key_of(&self, router: &RouterId) -> Option<&Sha256> {
+        match &self.shared {
+            Some(shared) => shared.users.get(router),
+            None => self.used_by.as_ref().filter(|_| self.subject == *router),
+        }
+    }
+
+    /// Checks whether the token can be redeemed at this time. The secret is checked first, so that the result reveals
+    /// nothing without it.
+    pub fn judge(&self, redemption: &Redemption, now_ms: u64) -> Result<RedemptionKind, TokenRefusal> {
+        if !same(&self.secret_sha256, &redemption.secret_sha256) {
+            return Err(TokenRefusal::WrongSecret);
+        }
+        if self.role != RoleKind::Router {
+            return Err(TokenRefusal::WrongRole);
+        }
+        let fits = match self.shared {
+            Some(_) => redemption.subject.as_str().starts_with(self.subject.as_str()),
+            None => redemption.subject == self.subject,
+        };
+        if !fits {
+            return Err(TokenRefusal::WrongSubject);
+        }
+        if self.expires_ms <= now_ms {
+            return Err(TokenRefusal::Expired);
+        }
+        match self.key_of(&redemption.subject) {
+            None if self.users().count() >= self.uses() => Err(TokenRefusal::Exhausted),
+            None => Ok(RedemptionKind::First),
+            Some(key) if same(key, &redemption.key_sha256) => Ok(RedemptionKind::Again),
+            Some(_) => Err(TokenRefusal::Used),
+        }
+    }
+}
+
+/// Compares two hashes in constant time.
+pub(crate) fn same(one: &Sha256, other: &Sha256) -> bool {
+    let difference = one
+        .iter()
+        .zip(other)
+        .fold(0, |difference, (a, b)| std::hint::black_box(difference | (a ^ b)));
+    std::hint::black_box(difference) == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_token_refusal_has_a_code_and_a_hint() {
+        for code in TokenRefusal::VARIANTS {
+            let refusal = TokenRefusal::from_code(code).unwrap();
+            assert_eq!(refusal.code(), *code);
+            assert!(!refusal.hint().is_empty() && !refusal.to_string().is_empty());
+        }
+        assert_eq!(TokenRefusal::from_code("anything"), None);
+    }
+
+    #[test]
+    fn client_gives_up_only_after_a_final_refusal() {
+        let codes = ["token_refused", TokenRefusal::Full.code(), "no_leader"];
+        let is_final = codes.map(|code| TokenRefusal::from_public_code(code).map(TokenRefusal::is_final));
+        assert_eq!(is_final, [Some(true), Some(false), None]);
+    }
+}

@@ -1,0 +1,455 @@
+//! The Raft log on [`pilothouse_storage`]: entries and votes in our own encoding, acknowledged once they are synced.
+//!
+//! An append is readable when the call returns; only its sync is deferred. Votes and truncations are synced behind it
+//! in the same order. This module does not know the storage engine.
+
+use std::cmp::Ordering;
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt as _, stream};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::{OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
+use prost::Message as _;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::bounds::{BaseTerm, TermAndIndexBounds};
+use super::pace::CatchUp;
+use super::recent_entries::RecentEntries;
+use super::sizes::LogSizes;
+use super::threads::off_worker;
+use crate::codec;
+use crate::codec::CodecError;
+use crate::types::{Entry, LogId, TypeConfig, Vote};
+use pilothouse_proto::store;
+use pilothouse_storage::{Directory, Flusher, Log, LogError, MetaKey, Record};
+
+/// Most bytes of entries that are read at once for a peer: a quarter of the largest peer message, so that one more
+/// entry of the largest size still fits.
+pub const REPLICATED_BYTES_MAX: usize = 1024 * 1024;
+/// The same for a peer that is so far behind that its entries come from the disk: about a millisecond of work.
+const CATCH_UP_BYTES_MAX: usize = 128 * 1024;
+
+#[derive(Debug, Clone)]
+pub struct LogStore {
+    shared: Arc<Shared>,
+    /// openraft has a clone for each member that it replicates to.
+    catch_up: CatchUp,
+}
+
+#[derive(Debug)]
+struct Shared {
+    flusher: Flusher,
+    cache: Mutex<Cache>,
+    durable: watch::Sender<Durable>,
+    appended: watch::Sender<Option<LogId>>,
+    sizes: LogSizes,
+    /// Keeps the data directory locked while the log is in use.
+    _directory: Option<Directory>,
+}
+
+/// Values that openraft reads often.
+#[derive(Debug, Default)]
+struct Cache {
+    vote: Option<Vote>,
+    voted: Option<(Instant, Duration)>,
+    last: Option<LogId>,
+    committed: Option<LogId>,
+    recent: RecentEntries,
+    base_term: BaseTerm,
+}
+
+/// Which part of the log is on this controller's disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Durable {
+    /// All entries below this index are durable.
+    pub below: u64,
+}
+
+impl LogStore {
+    pub fn open(directory: &Directory) -> Result<Self, LogError> {
+        Self::start(directory.flusher(), Some(directory.clone()))
+    }
+
+    /// Opens the log of a flusher, without a data directory.
+    pub fn on(flusher: Flusher) -> Result<Self, LogError> {
+        Self::start(flusher, None)
+    }
+
+    fn start(flusher: Flusher, directory: Option<Directory>) -> Result<Self, LogError> {
+        let log = flusher.log();
+        let sizes = LogSizes::default();
+        let last = read_through(log.as_ref(), &sizes)?.or(log.purged().map(codec::log_id_at));
+        let vote = load::<store::Vote>(log.as_ref(), MetaKey::Vote)?;
+        let committed = load::<store::LogId>(log.as_ref(), MetaKey::Committed)?;
+        // The committed position is saved without a sync, so it can survive a crash that lost the end of the log.
+        // openraft does not start if it is ahead of the log.
+        let committed = committed.map(|id| codec::decode_log_id(&id)).min(last);
+        let cache = Cache {
+            vote: vote.map(|vote| codec::decode_vote(&vote)),
+            voted: None,
+            last,
+            committed,
+            recent: RecentEntries::default(),
+            base_term: BaseTerm::new(vote.map_or(0, |vote| vote.term)),
+        };
+        let durable = Durable {
+            below: last.map_or(0, |last| last.index.saturating_add(1)),
+        };
+        let shared = Shared {
+            flusher,
+            cache: Mutex::new(cache),
+            durable: watch::Sender::new(durable),
+            appended: watch::Sender::new(last),
+            sizes,
+            _directory: directory,
+        };
+        Ok(Self {
+            shared: Arc::new(shared),
+            catch_up: CatchUp::default(),
+        })
+    }
+
+    pub fn durable(&self) -> watch::Receiver<Durable> {
+        self.shared.durable.subscribe()
+    }
+
+    /// The entry that was appended last. It may have been truncated since.
+    pub(crate) fn appended(&self) -> watch::Receiver<Option<LogId>> {
+        self.shared.appended.subscribe()
+    }
+
+    /// The last entry of the log, or else the last purged one.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.cache(|cache| cache.last)
+    }
+
+    pub(crate) fn sizes(&self) -> &LogSizes {
+        &self.shared.sizes
+    }
+
+    /// Limits of the terms and indexes in messages from peers.
+    pub(crate) fn bounds(&self) -> TermAndIndexBounds {
+        self.bounds_for(None)
+    }
+
+    /// The same for a message with this vote, which may raise them.
+    pub(crate) fn bounds_for(&self, claimed: Option<&store::Vote>) -> TermAndIndexBounds {
+        self.cache(|cache| {
+            let (own, claimed) = (
+                cache.vote.map_or(0, |vote| vote.leader_id.term),
+                claimed.map_or(0, |vote| vote.term),
+            );
+            TermAndIndexBounds::new(
+                cache.base_term.follow(own, claimed, std::time::Instant::now()),
+                cache.last.map(|id| id.index),
+            )
+        })
+    }
+
+    /// The vote on disk. No peer has heard of a newer one.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.cache(|cache| cache.vote)
+    }
+
+    /// When this process last saved a vote, and how long that took.
+    pub(crate) fn voted(&self) -> Option<(Instant, Duration)> {
+        self.cache(|cache| cache.voted)
+    }
+
+    /// The newest known term, and the index of the last entry known to be committed.
+    pub(crate) fn progress(&self) -> (u64, Option<u64>) {
+        self.cache(|cache| {
+            (
+                cache.vote.map_or(0, |vote| vote.leader_id.term),
+                cache.committed.map(|id| id.index),
+            )
+        })
+    }
+
+    /// Whether another entry is committed at the index of this one.
+    pub(crate) fn contradicts(&self, entry: &LogId) -> bool {
+        let Some(committed) = self.cache(|cache| cache.committed) else {
+            return false;
+        };
+        match entry.index.cmp(&committed.index) {
+            Ordering::Greater => false,
+            Ordering::Equal => *entry != committed,
+            // Purged entries can no longer be compared.
+            Ordering::Less => self
+                .entries(entry.index, entry.index + 1, REPLICATED_BYTES_MAX)
+                .is_ok_and(|held| held.first().is_some_and(|held| held.log_id != *entry)),
+        }
+    }
+
+    /// Entries from `start` up to `end`, which is excluded. Stops before `bytes_max` is exceeded, but returns at least
+    /// one entry if there is one.
+    fn entries(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
+        match self.cache(|cache| cache.recent.range(start, end, bytes_max)) {
+            Some(recent) => Ok(recent),
+            None => off_worker(|| read(self.log(), start, end, bytes_max)),
+        }
+    }
+
+    fn log(&self) -> &dyn Log {
+        self.shared.flusher.log().as_ref()
+    }
+
+    /// Reports a failed write, which ends the process.
+    fn check_written(&self, result: Result<(), LogError>) -> Result<(), LogError> {
+        result.map_err(|error| self.shared.flusher.fail(error))
+    }
+
+    fn cache<T>(&self, f: impl FnOnce(&mut Cache) -> T) -> T {
+        f(&mut self.shared.cache.lock())
+    }
+}
+
+impl RaftLogReader<TypeConfig> for LogStore {
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, io::Error>
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (start, end) = bounds(&range);
+        Ok(self.entries(start, end, usize::MAX)?)
+    }
+
+    /// Used by the state machine to apply entries. Reads the log in parts, however long it is.
+    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let ((start, end), store) = (bounds(&range), self.clone());
+        let parts = stream::unfold(start, move |next| {
+            let part = if next < end {
+                store.entries(next, end, REPLICATED_BYTES_MAX)
+            } else {
+                Ok(Vec::new())
+            };
+            std::future::ready(match part {
+                Ok(entries) => entries
+                    .last()
+                    .map(|last| last.log_id.index.saturating_add(1))
+                    .map(|after| (entries.into_iter().map(Ok).collect::<Vec<_>>(), after)),
+                // The stream ends after an error.
+                Err(error) => Some((vec![Err(error.into())], u64::MAX)),
+            })
+        });
+        parts.flat_map(stream::iter)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+        if let Some(recent) = self.cache(|cache| cache.recent.range(start, end, REPLICATED_BYTES_MAX)) {
+            return Ok(recent);
+        }
+        let old = self.entries(start, end, CATCH_UP_BYTES_MAX)?;
+        let appended = self.appended();
+        self.catch_up.after_read(old.len() as u64, appended).await;
+        Ok(old)
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
+        Ok(self.vote())
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for LogStore {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
+        let last_purged_log_id = self.log().purged().map(codec::log_id_at);
+        Ok(LogState {
+            last_purged_log_id,
+            last_log_id: self.cache(|cache| cache.last),
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> Self::LogReader {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let began = Instant::now();
+        let saved = self
+            .log()
+            .save(MetaKey::Vote, &codec::encode_vote(vote).encode_to_vec());
+        self.check_written(saved)?;
+        self.shared.flusher.sync().await?;
+        self.cache(|cache| cache.vote = Some(*vote));
+        self.cache(|cache| cache.voted = Some((Instant::now(), began.elapsed())));
+        Ok(())
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        // Not synced, because openraft calls this before each apply. After a crash, the next leader sends the position
+        // again.
+        if let Some(committed) = &committed {
+            let saved = self
+                .log()
+                .save(MetaKey::Committed, &codec::encode_log_id(committed).encode_to_vec());
+            self.check_written(saved)?;
+        }
+        self.cache(|cache| cache.committed = committed);
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+        Ok(self.cache(|cache| cache.committed))
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries: Vec<Entry> = entries.into_iter().collect();
+        let record = |entry: &Entry| Record {
+            index: entry.log_id.index,
+            bytes: codec::encode_entry(entry),
+        };
+        let records: Vec<Record> = entries.iter().map(record).collect();
+        self.check_written(self.log().append(&records))?;
+        let below = records.last().map(|last| last.index.saturating_add(1));
+        self.cache(|cache| {
+            for (entry, record) in entries.into_iter().zip(&records) {
+                self.shared.sizes.appended(record.index, record.bytes.len());
+                cache.last = Some(entry.log_id);
+                cache.recent.append(entry, record.bytes.len());
+            }
+        });
+        self.shared.appended.send_replace(self.cache(|cache| cache.last));
+        let durable = self.shared.durable.clone();
+        let flushed = Box::new(move |result: Result<(), LogError>| {
+            if let (Ok(()), Some(below)) = (&result, below) {
+                durable.send_if_modified(|durable| raise(durable, below));
+            }
+            callback.io_completed(result.map_err(Into::into));
+        });
+        Ok(self.shared.flusher.request_sync(flushed).await?)
+    }
+
+    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
+        let index = last_log_id.map(|id| id.index);
+        self.check_written(self.log().truncate_after(index))?;
+        self.cache(|cache| cache.recent.truncate_after(last_log_id));
+        self.shared.flusher.sync().await?;
+        let purged = self.log().purged().map(codec::log_id_at);
+        let last = self.cache(|cache| {
+            cache.last = cache.last.min(last_log_id).max(purged);
+            cache.last
+        });
+        let below = last.map_or(0, |last| last.index.saturating_add(1));
+        self.shared
+            .durable
+            .send_modify(|durable| durable.below = durable.below.min(below));
+        Ok(())
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
+        self.check_written(self.log().purge_to(codec::position(&log_id)))?;
+        self.cache(|cache| {
+            cache.last = cache.last.max(Some(log_id));
+            cache.recent.purge_to(log_id);
+        });
+        self.shared
+            .durable
+            .send_if_modified(|durable| raise(durable, log_id.index.saturating_add(1)));
+        Ok(())
+    }
+}
+
+fn raise(durable: &mut Durable, below: u64) -> bool {
+    let raised = durable.below < below;
+    durable.below = durable.below.max(below);
+    raised
+}
+
+/// Start and exclusive end of a range of indexes.
+fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(start) => start.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(end) => end.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    (start, end)
+}
+
+pub(crate) fn read(log: &dyn Log, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
+    log.range(start, end, bytes_max)?.iter().map(decode).collect()
+}
+
+/// Calls `each` for every entry from `start` on, in order.
+pub(crate) fn each_from(log: &dyn Log, start: u64, mut each: impl FnMut(Entry)) -> Result<(), LogError> {
+    let mut next = start;
+    loop {
+        let entries = read(log, next, u64::MAX, REPLICATED_BYTES_MAX)?;
+        let Some(last) = entries.last() else { return Ok(()) };
+        next = last.log_id.index.saturating_add(1);
+        entries.into_iter().for_each(&mut each);
+    }
+}
+
+/// Reads every entry once, so that an entry that needs a newer build is detected at the start.
+fn read_through(log: &dyn Log, sizes: &LogSizes) -> Result<Option<LogId>, LogError> {
+    let mut last = None;
+    let mut next = log.purged().map_or(0, |purged| purged.index.saturating_add(1));
+    loop {
+        let records = log.range(next, u64::MAX, REPLICATED_BYTES_MAX)?;
+        if records.is_empty() {
+            return Ok(last);
+        }
+        for record in records {
+            sizes.appended(record.index, record.bytes.len());
+            last = Some(checked(&record, codec::decode_entry_id, |id| id.index)?);
+            next = record.index.saturating_add(1);
+        }
+    }
+}
+
+fn decode(record: &Record) -> Result<Entry, LogError> {
+    checked(record, codec::decode_entry, |entry| entry.log_id.index)
+}
+
+/// Decodes a record, which must be stored under its own index.
+fn checked<T>(
+    record: &Record,
+    decode: fn(bytes::Bytes) -> Result<T, CodecError>,
+    index: fn(&T) -> u64,
+) -> Result<T, LogError> {
+    let unreadable = |error: CodecError| LogError::Unreadable {
+        what: format!("log entry {}", record.index),
+        reason: error.to_string(),
+    };
+    let entry = decode(record.bytes.clone()).map_err(unreadable)?;
+    let found = index(&entry);
+    if found != record.index {
+        return Err(LogError::Gap {
+            expected: record.index,
+            found,
+        });
+    }
+    Ok(entry)
+}
+
+fn load<M: prost::Message + Default>(log: &dyn Log, key: MetaKey) -> Result<Option<M>, LogError> {
+    let damaged = |error: prost::DecodeError| LogError::Damaged {
+        what: key.to_string(),
+        reason: error.to_string(),
+    };
+    log.load(key)?
+        .map(|bytes| M::decode(bytes.as_slice()).map_err(damaged))
+        .transpose()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,212 @@
+//! [`PeerRecord`]: how a controller identifies itself to its peers.
+
+use crate::peers::identity::{earlier_boots, parse_start};
+use crate::peers::links::{timing_from_wire, timing_to_wire};
+use crate::settings::InitialMember;
+use pilothouse_domain::controller_list::Epoch;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::feature::{Announcement, FeatureLevel};
+use pilothouse_domain::ids::{ClusterId, ControllerId, ControllerName, Incarnation};
+use pilothouse_domain::membership::{Member, PublicKey};
+use pilothouse_domain::negotiation::{ProtocolRange, ProtocolVersion};
+use pilothouse_domain::starts::Lineage;
+use pilothouse_domain::timing::Timing;
+use pilothouse_proto::peer::{self, IdentifyResponse};
+
+const MIB: u64 = 1024 * 1024;
+
+/// The response to `Identify`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerRecord {
+    pub incarnation: Incarnation,
+    /// Id of the controller; `None` until one is assigned.
+    pub id: Option<ControllerId>,
+    /// Cluster and epoch; `None` while the controller is blank.
+    pub cluster: Option<(ClusterId, Epoch)>,
+    pub name: ControllerName,
+    /// Addresses for other controllers.
+    pub peer: Vec<Endpoint>,
+    pub router: Vec<Endpoint>,
+    pub admin: Vec<Endpoint>,
+    /// Whether the controller is configured to wait until a cluster adds it.
+    pub joins: bool,
+    pub software_version: String,
+    /// Oldest feature level that the build reads.
+    pub level_min: FeatureLevel,
+    /// Newest feature level that the build reads and writes.
+    pub level_max: FeatureLevel,
+    /// Router protocols that the build serves.
+    pub protocols: ProtocolRange,
+    /// Reserved for endorsed lists.
+    pub keys: Vec<PublicKey>,
+    pub last_log: Option<u64>,
+    pub applied: Option<u64>,
+    /// Free space on the disk of the data directory, rounded down to MiB; `None` if not reported.
+    pub free_bytes: Option<u64>,
+    /// Heartbeat and election times; `None` for older builds.
+    pub timing: Option<Timing>,
+    /// This start and all earlier ones; `None` for builds that do not count starts.
+    pub start: Option<Lineage>,
+    /// The configured initial members; empty if the controller joins, or has an older build.
+    pub initial_members: Vec<InitialMember>,
+}
+
+impl PeerRecord {
+    pub const fn is_blank(&self) -> bool {
+        self.cluster.is_none()
+    }
+
+    #[must_use]
+    pub fn member(&self, id: ControllerId) -> Member {
+        Member {
+            id,
+            name: self.name.clone(),
+            incarnation: self.incarnation,
+            peer: self.peer.clone(),
+            router: self.router.clone(),
+            admin: self.admin.clone(),
+            keys: self.keys.clone(),
+            zone: None,
+        }
+    }
+
+    #[must_use]
+    pub fn announcement(&self, controller: ControllerId) -> Announcement {
+        Announcement {
+            controller,
+            incarnation: self.incarnation,
+            software_version: self.software_version.clone(),
+            level_min: self.level_min,
+            level_max: self.level_max,
+            protocols: self.protocols,
+            start: None,
+        }
+    }
+
+    /// The announcement in a cluster at this feature level. From [`FeatureLevel::FOUR`] on it includes the start.
+    #[must_use]
+    pub fn announcement_at(&self, controller: ControllerId, level: Option<FeatureLevel>) -> Announcement {
+        let start = self
+            .start
+            .as_ref()
+            .map(|lineage| lineage.start)
+            .filter(|_| level >= Some(FeatureLevel::FOUR));
+        Announcement {
+            start,
+            ..self.announcement(controller)
+        }
+    }
+
+    pub(crate) fn to_wire(&self) -> IdentifyResponse {
+        let texts = |endpoints: &[Endpoint]| endpoints.iter().map(ToString::to_string).collect();
+        let key = |key: &PublicKey| pilothouse_proto::store::PublicKey {
+            scheme: key.scheme,
+            value: key.bytes.clone(),
+        };
+        let next = |index: Option<u64>| index.map_or(0, |index| index.saturating_add(1));
+        IdentifyResponse {
+            incarnation: self.incarnation.to_bytes().to_vec(),
+            id: self.id.map_or(0, ControllerId::get),
+            cluster_id: self
+                .cluster
+                .map_or_else(Vec::new, |(cluster, _)| cluster.to_bytes().to_vec()),
+            epoch: self.cluster.map_or(0, |(_, epoch)| epoch.get()),
+            name: self.name.as_str().to_owned(),
+            peer: texts(&self.peer),
+            router: texts(&self.router),
+            admin: texts(&self.admin),
+            joins: self.joins,
+            software_version: self.software_version.clone(),
+            level_min: self.level_min.get(),
+            level_max: self.level_max.get(),
+            protocol_min: self.protocols.min().get(),
+            protocol_max: self.protocols.max().get(),
+            keys: self.keys.iter().map(key).collect(),
+            last_log_index: next(self.last_log),
+            applied_index: next(self.applied),
+            free_mib: next(self.free_bytes.map(|free| free / MIB)),
+            timing: self.timing.map(timing_to_wire),
+            start: self.start.as_ref().map_or(0, |start| start.start.number),
+            boot: self
+                .start
+                .as_ref()
+                .map_or_else(Vec::new, |start| start.start.boot.to_bytes().to_vec()),
+            earlier_boots: self.start.as_ref().map_or_else(Vec::new, earlier_boots),
+            initial_members: self.initial_members.iter().map(InitialMember::to_wire).collect(),
+        }
+    }
+
+    /// The error is the name of the missing or malformed field.
+    pub(crate) fn from_wire(wire: IdentifyResponse) -> Result<Self, &'static str> {
+        let cluster = match (
+            wire.cluster_id.is_empty(),
+            ClusterId::from_slice(&wire.cluster_id),
+            Epoch::new(wire.epoch),
+        ) {
+            (true, ..) => None,
+            (false, Some(cluster), Some(epoch)) => Some((cluster, epoch)),
+            (false, ..) => return Err("cluster id"),
+        };
+        let endpoints = |texts: Vec<String>, what| {
+            texts
+                .iter()
+                .map(|text| text.parse())
+                .collect::<Result<Vec<Endpoint>, _>>()
+                .map_err(|_| what)
+        };
+        let protocol = |number| ProtocolVersion::new(number).ok_or("protocol range");
+        Ok(Self {
+            incarnation: Incarnation::from_slice(&wire.incarnation).ok_or("incarnation")?,
+            id: ControllerId::new(wire.id),
+            cluster,
+            name: ControllerName::new(wire.name).map_err(|_| "name")?,
+            peer: endpoints(wire.peer, "peer address")?,
+            router: endpoints(wire.router, "router address")?,
+            admin: endpoints(wire.admin, "admin address")?,
+            joins: wire.joins,
+            software_version: wire.software_version,
+            level_min: FeatureLevel::new(wire.level_min).ok_or("feature level")?,
+            level_max: FeatureLevel::new(wire.level_max).ok_or("feature level")?,
+            protocols: ProtocolRange::new(protocol(wire.protocol_min)?, protocol(wire.protocol_max)?)
+                .ok_or("protocol range")?,
+            keys: wire
+                .keys
+                .into_iter()
+                .map(|key| PublicKey {
+                    scheme: key.scheme,
+                    bytes: key.value,
+                })
+                .collect(),
+            last_log: wire.last_log_index.checked_sub(1),
+            applied: wire.applied_index.checked_sub(1),
+            free_bytes: wire.free_mib.checked_sub(1).map(|free| free.saturating_mul(MIB)),
+            timing: timing_from_wire(wire.timing.as_ref()),
+            start: parse_start(wire.start, &wire.boot, &wire.earlier_boots).map_err(|_| "boot id")?,
+            initial_members: wire
+                .initial_members
+                .into_iter()
+                .map(InitialMember::from_wire)
+                .collect::<Option<_>>()
+                .ok_or("initial members")?,
+        })
+    }
+}
+
+impl InitialMember {
+    fn to_wire(&self) -> peer::InitialMember {
+        peer::InitialMember {
+            id: self.id.get(),
+            name: self.name.to_string(),
+            peer: self.peer.to_string(),
+        }
+    }
+
+    fn from_wire(wire: peer::InitialMember) -> Option<Self> {
+        let (name, peer) = (ControllerName::new(wire.name).ok()?, wire.peer.parse().ok()?);
+        Some(Self {
+            id: ControllerId::new(wire.id)?,
+            name,
+            peer,
+        })
+    }
+}

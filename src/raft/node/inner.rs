@@ -1,0 +1,126 @@
+//! The state that all clones of a `Node` share. It does not know the tasks that act on it.
+
+use std::borrow::Borrow;
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock};
+
+use openraft::Raft;
+use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::status::{LeaderContact, Status};
+use crate::errors::{Fatal, StartError};
+use crate::log::store::LogStore;
+use crate::log::threads::{RAFT_WORKERS, Threads};
+use crate::network::peer_channel::ChannelPool;
+use crate::peers::disk_space::MemberDisks;
+use crate::peers::identity::PeerRejected;
+use crate::peers::links::Links;
+use crate::peers::timekeeping::Timekeeper;
+use crate::peers::tracker::PeerTracker;
+use crate::settings::{NodeSettings, Seams};
+use crate::state::machine::{AppliedState, StateMachine};
+use crate::types::TypeConfig;
+use pilothouse_ops::{KeyedLogThrottle, Latency};
+use pilothouse_storage::Directory;
+
+/// Largest number of concurrent trials of a feature level: each writes the whole state to disk.
+pub(crate) const TRIALS_MAX: usize = 1;
+
+/// openraft's handle with our types.
+pub(crate) type RaftHandle = Raft<TypeConfig, StateMachine>;
+
+/// [`NodeInner`] behind a trait object, which is `Send` by its type. Otherwise the compiler proves that through all of
+/// openraft's types, again for each future that holds a node. For the same reason, a node boxes its futures that use
+/// openraft.
+#[derive(Clone)]
+pub(crate) struct SharedInner(Arc<dyn Borrow<NodeInner> + Send + Sync>);
+
+impl From<NodeInner> for SharedInner {
+    fn from(inner: NodeInner) -> Self {
+        Self(Arc::new(inner))
+    }
+}
+
+impl Deref for SharedInner {
+    type Target = NodeInner;
+
+    fn deref(&self) -> &NodeInner {
+        (*self.0).borrow()
+    }
+}
+
+pub(crate) struct NodeInner {
+    pub(crate) settings: NodeSettings,
+    pub(crate) seams: Seams,
+    pub(crate) directory: Directory,
+    pub(crate) applied: Arc<AppliedState>,
+    pub(crate) log: LogStore,
+    pub(crate) peers: Arc<PeerTracker>,
+    pub(crate) status: watch::Sender<Arc<Status>>,
+    /// The term of the status, for tasks that each heartbeat should not wake.
+    pub(crate) term: watch::Sender<u64>,
+    pub(crate) contact: LeaderContact,
+    /// The last term in which this controller began to transfer leadership, and when.
+    pub(crate) resigned: parking_lot::Mutex<Option<(u64, tokio::time::Instant)>>,
+    rejections: KeyedLogThrottle,
+    pub(crate) links: Arc<Links>,
+    pub(crate) clocks: Arc<Timekeeper>,
+    pub(crate) disk_space: MemberDisks,
+    pub(crate) proposal_latency: Latency,
+    pub(crate) trials: Arc<Semaphore>,
+    /// Held for reading by each caller that waits for a membership change, and for writing by a transfer of leadership.
+    pub(crate) changing: tokio::sync::RwLock<()>,
+    /// Log and state machine, until Raft starts and takes them.
+    pub(crate) parts: tokio::sync::Mutex<Option<(LogStore, StateMachine)>>,
+    pub(crate) raft: OnceLock<(RaftHandle, Arc<ChannelPool>)>,
+    pub(crate) fatal: watch::Sender<Option<Fatal>>,
+    pub(crate) stop: CancellationToken,
+    pub(crate) threads: Threads,
+}
+
+impl NodeInner {
+    pub(crate) fn new(settings: NodeSettings, directory: Directory, seams: Seams) -> Result<Self, StartError> {
+        let unusable = |reason: String| StartError::Storage { reason };
+        let log = LogStore::open(&directory).map_err(|error| unusable(error.to_string()))?;
+        let machine = StateMachine::open(&directory, &log).map_err(|error| unusable(error.to_string()))?;
+        let applied = machine.applied();
+        let lineage = directory.lineage().clone();
+        let threads = match seams.runtime.clone() {
+            Some(given) => Threads::borrowed(given),
+            None => Threads::start("raft", RAFT_WORKERS).map_err(StartError::Runtime)?,
+        };
+        let clocks = Arc::new(Timekeeper::new(Arc::clone(&seams.clock)));
+        Ok(Self {
+            settings,
+            seams,
+            directory,
+            applied,
+            log: log.clone(),
+            peers: Arc::new(PeerTracker::new(lineage)),
+            status: watch::Sender::default(),
+            term: watch::Sender::default(),
+            contact: LeaderContact::default(),
+            resigned: parking_lot::Mutex::default(),
+            rejections: KeyedLogThrottle::new(),
+            links: Arc::default(),
+            clocks,
+            disk_space: MemberDisks::default(),
+            proposal_latency: Latency::default(),
+            trials: Arc::new(Semaphore::new(TRIALS_MAX)),
+            changing: tokio::sync::RwLock::default(),
+            parts: tokio::sync::Mutex::new(Some((log, machine))),
+            raft: OnceLock::new(),
+            fatal: watch::Sender::default(),
+            stop: CancellationToken::new(),
+            threads,
+        })
+    }
+
+    /// Logs a rejected peer message. A misconfigured peer repeats it ten times a second.
+    pub(crate) fn log_rejection(&self, rejection: &PeerRejected) {
+        if let Some(count) = self.rejections.allow(rejection.into()) {
+            tracing::warn!(reason = %rejection, count, "rejected a message from another controller");
+        }
+    }
+}

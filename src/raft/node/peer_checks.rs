@@ -1,0 +1,128 @@
+//! Checks that a peer is the member that it claims to be, and that a leader's log agrees with what is committed here.
+
+use openraft::raft::AppendEntriesRequest;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::Node;
+use crate::network::peer_record::PeerRecord;
+use crate::peers::identity;
+use crate::peers::identity::{MembershipView, PeerRejected};
+use crate::peers::links::timing_from_wire;
+use crate::peers::tracker::RejectedMember;
+use crate::types::TypeConfig;
+use pilothouse_domain::access::Caller;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership::Member;
+use pilothouse_proto::peer::{AppendRequest, Header, Party};
+
+impl Node {
+    /// Checks that a peer message is meant for this controller, and that its sender is the member that it claims to be.
+    /// Every service for controllers calls this first.
+    #[allow(clippy::result_large_err, reason = "tonic's error type")]
+    pub fn admit(&self, caller: &Caller, header: Option<&Header>) -> Result<ControllerId, Status> {
+        let (me, live_leader) = (self.me(), self.live_leader());
+        let admitted = self.read(|state| {
+            let sender = identity::admit(&me, MembershipView::new(state, live_leader), caller, header)?;
+            Ok::<_, PeerRejected>((sender.id, state.started(sender.id)))
+        });
+        let checked = admitted.and_then(|(id, announced)| {
+            let start = identity::start_of(header.and_then(|header| header.sender.as_ref()))?;
+            self.inner
+                .peers
+                .check_request(id, start.as_ref(), announced, Instant::now())
+                .map(|()| id)
+        });
+        match checked {
+            Ok(id) => {
+                let timing = header.and_then(|header| header.timing.as_ref());
+                self.links().record_timing(id, timing_from_wire(timing));
+                Ok(id)
+            }
+            Err(rejection) => {
+                self.inner.log_rejection(&rejection);
+                Err(rejection.into())
+            }
+        }
+    }
+
+    /// Members whose messages are rejected because they run on an older copy of their data directory, or lost
+    /// entries that they had acknowledged.
+    #[must_use]
+    pub fn rejected_members(&self) -> Vec<RejectedMember> {
+        self.inner.peers.rejected(Instant::now())
+    }
+
+    /// A leader whose log contradicts entries that are committed here. It is unknown which of the two is right.
+    #[must_use]
+    pub fn conflicting_leader(&self) -> Option<ControllerId> {
+        self.inner.peers.conflicting_leader(Instant::now())
+    }
+
+    /// This controller as the sender of a response.
+    pub(crate) fn party(&self) -> Party {
+        self.me().party(self.inner.peers.own())
+    }
+
+    /// Checks the record of the process that responded at a member's address.
+    pub(crate) fn check_record(&self, member: &Member, record: &PeerRecord) -> Result<(), PeerRejected> {
+        let (id, meant, own) = (member.id, member.incarnation, record.incarnation);
+        if record.id.is_some_and(|other| other != id) {
+            return Err(PeerRejected::WrongResponder { asked: id });
+        }
+        if own != meant {
+            return Err(PeerRejected::WrongIncarnation { id, meant, own });
+        }
+        let announced = self.read(|state| state.started(member.id));
+        self.inner
+            .peers
+            .check_answer(member.id, record.start.as_ref(), announced, Instant::now())
+    }
+
+    /// Rejects entries that contradict what is committed here. openraft does not compare them, and would continue as if
+    /// they were equal. Checking the last comparable entry is enough: logs that agree there also agree before it.
+    #[allow(clippy::result_large_err, reason = "tonic's error type")]
+    pub(crate) fn check_history(
+        &self,
+        leader: ControllerId,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<(), Status> {
+        let (term, committed) = self.inner.log.progress();
+        if request.vote.leader_id.term < term {
+            // A deposed leader may still send entries that were never committed. openraft tells it about the newer
+            // term.
+            return Ok(());
+        }
+        let comparable = |at: &&crate::types::LogId| committed.is_some_and(|committed| at.index <= committed);
+        let entries = request.entries.iter().map(|entry| &entry.log_id);
+        let Some(last) = request.prev_log_id.iter().chain(entries).take_while(comparable).last() else {
+            return Ok(());
+        };
+        if !self.inner.log.contradicts(last) {
+            return Ok(());
+        }
+        self.inner.peers.set_conflicting_leader(leader, Instant::now());
+        let rejection = PeerRejected::DivergentLog {
+            leader,
+            index: last.index,
+        };
+        self.inner.log_rejection(&rejection);
+        Err(rejection.into())
+    }
+
+    /// Called when the sender of log entries was rejected. If it leads all the same, a majority has lost the same
+    /// entries.
+    pub(crate) fn note_rejected_leader(&self, message: &AppendRequest) {
+        let sender = message
+            .header
+            .as_ref()
+            .and_then(|header| identity::parse(header.sender.as_ref()));
+        let (Some((leader, _)), Some(vote)) = (sender, &message.vote) else {
+            return;
+        };
+        let leads = vote.committed && vote.voted_for == leader.get() && vote.term >= self.status().term;
+        if leads && self.inner.peers.is_rejected(leader, Instant::now()) {
+            self.inner.peers.set_conflicting_leader(leader, Instant::now());
+        }
+    }
+}

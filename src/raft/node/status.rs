@@ -1,0 +1,246 @@
+//! [`Status`]: Raft's condition in domain types, for `cluster status`, metrics and health checks.
+//!
+//! It does not determine the list of the routers, which follows only from the applied membership: see `Node::lists`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use openraft::{Instant as _, RaftMetrics, ServerState};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::codec::position;
+use crate::peers::links::Links;
+use crate::types::{LogId, TypeConfig, Vote};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
+use pilothouse_domain::state::LogPosition;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
+pub enum RaftRole {
+    /// Belongs to no cluster yet: Raft does not run.
+    #[default]
+    Blank,
+    /// Receives the log, but has no vote.
+    Learner,
+    /// Follows a leader, or waits for one.
+    Follower,
+    Candidate,
+    Leader,
+    Stopped,
+}
+
+impl RaftRole {
+    /// Stable name, part of the JSON output: never change one.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
+}
+
+/// What the leader knows about a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Progress {
+    /// Last entry known to be on the member's disk.
+    pub matched: Option<LogPosition>,
+    /// When the member last responded.
+    pub contact: Option<Instant>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Status {
+    /// Id of this controller; `None` while it is blank.
+    pub id: Option<ControllerId>,
+    pub leader: Option<ControllerId>,
+    pub term: u64,
+    pub role: RaftRole,
+    pub last_log: Option<u64>,
+    pub committed: Option<LogPosition>,
+    pub applied: Option<LogPosition>,
+    /// Last entry in the newest snapshot.
+    pub snapshot: Option<LogPosition>,
+    /// Last purged entry: the log begins after it.
+    pub purged: Option<LogPosition>,
+    /// On a leader: progress of each member, including itself.
+    pub members: BTreeMap<ControllerId, Progress>,
+    /// On a follower or learner: when it last heard from a leader. On a leader: when a majority last responded.
+    pub leader_contact: Option<Instant>,
+    pub is_sole_voter: bool,
+}
+
+impl Status {
+    pub fn leads(&self) -> bool {
+        self.role == RaftRole::Leader
+    }
+
+    /// Time since this controller last heard from a leader, or as a leader from a majority. `None` if it never has
+    /// since its start.
+    #[must_use]
+    pub fn leader_contact_age(&self) -> Option<Duration> {
+        // A sole voter needs no response.
+        if self.leads() && self.is_sole_voter {
+            return Some(Duration::ZERO);
+        }
+        self.leader_contact.map(|at| at.elapsed())
+    }
+
+    /// Whether this controller leads, but no majority has responded to it yet.
+    #[must_use]
+    pub fn leads_without_answers(&self) -> bool {
+        self.leads() && self.leader_contact_age().is_none()
+    }
+
+    /// How many entries a member lags behind this leader; `None` if this controller does not lead, or does not know.
+    #[must_use]
+    pub fn lag_entries(&self, member: ControllerId) -> Option<u64> {
+        let matched = self.members.get(&member)?.matched?;
+        Some(self.last_log?.saturating_sub(matched.index))
+    }
+
+    /// Members that responded to this leader within `timeout`, including itself.
+    pub fn live(&self, timeout: Duration) -> impl Iterator<Item = ControllerId> {
+        let recent = move |progress: &Progress| progress.contact.is_some_and(|at| at.elapsed() <= timeout);
+        self.members
+            .iter()
+            .filter(move |(id, progress)| Some(**id) == self.id || recent(progress))
+            .map(|(id, _)| *id)
+    }
+
+    /// Live members that can confirm the next entry quickly, because they lack only a few entries.
+    pub fn caught_up(&self, timeout: Duration) -> impl Iterator<Item = ControllerId> {
+        let near = |id: &ControllerId| {
+            self.lag_entries(*id)
+                .is_some_and(|lag| lag <= CAUGHT_UP_LAG_ENTRIES_MAX)
+        };
+        self.live(timeout).filter(move |id| Some(*id) == self.id || near(id))
+    }
+
+    /// Converts openraft's metrics.
+    pub(crate) fn new(metrics: &RaftMetrics<TypeConfig>, contact: &LeaderContact, links: &Links) -> Self {
+        let mut status = Self {
+            id: ControllerId::new(metrics.id),
+            leader: metrics.current_leader.and_then(ControllerId::new),
+            term: metrics.current_term,
+            role: role(metrics.state),
+            last_log: metrics.last_log_index,
+            committed: metrics.local_committed.as_ref().map(position),
+            applied: metrics.last_applied.as_ref().map(position),
+            snapshot: metrics.snapshot.as_ref().map(position),
+            purged: metrics.purged.as_ref().map(position),
+            members: BTreeMap::new(),
+            leader_contact: contact.at(),
+            is_sole_voter: metrics.membership_config.voter_ids().eq([metrics.id]),
+        };
+        // The metrics stand still while a vote is saved. Requests must find a new leader without waiting for this disk.
+        if let Some(vote) = contact.vote().filter(|vote| *vote > metrics.vote) {
+            (status.leader, status.term) = (ControllerId::new(vote.leader_id.voted_for), vote.leader_id.term);
+            if matches!(status.role, RaftRole::Leader | RaftRole::Candidate) {
+                status.role = RaftRole::Follower;
+            }
+        } else if status.leads() {
+            status.members = progress(metrics, links);
+            status.leader_contact = metrics.last_quorum_acked.and_then(|_| status.majority_contact(metrics));
+        }
+        status
+    }
+
+    /// When a majority of each set of voters had last responded to this leader.
+    fn majority_contact(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<Instant> {
+        let contact = |id: &u64| match ControllerId::new(*id) {
+            id if id == self.id => Some(Instant::now()),
+            id => self.members.get(&id?)?.contact,
+        };
+        let of_majority = |voters: &BTreeSet<u64>| {
+            let mut contacts: Vec<_> = voters.iter().map(contact).collect();
+            contacts.sort_unstable();
+            *contacts.get(contacts.len().checked_sub(1)? / 2)?
+        };
+        metrics
+            .membership_config
+            .get_joint_config()
+            .iter()
+            .map(of_majority)
+            .min()?
+    }
+}
+
+/// openraft wraps its instants in a type that only reveals the elapsed time.
+fn instant(at: &openraft::metrics::SerdeInstant<openraft::TokioInstant>) -> Instant {
+    Instant::now().checked_sub(at.elapsed()).unwrap_or_else(Instant::now)
+}
+
+fn role(state: ServerState) -> RaftRole {
+    match state {
+        ServerState::Learner => RaftRole::Learner,
+        ServerState::Follower => RaftRole::Follower,
+        ServerState::Candidate => RaftRole::Candidate,
+        ServerState::Leader => RaftRole::Leader,
+        ServerState::Shutdown => RaftRole::Stopped,
+    }
+}
+
+fn progress(metrics: &RaftMetrics<TypeConfig>, links: &Links) -> BTreeMap<ControllerId, Progress> {
+    let Some(replication) = &metrics.replication else {
+        return BTreeMap::new();
+    };
+    // openraft knows when the answered request was sent, which on a slow link is much earlier.
+    let contact = |id: &u64| {
+        let sent = instant(metrics.heartbeat.as_ref()?.get(id)?.as_ref()?);
+        Some(sent).max(links.answered(ControllerId::new(*id)?))
+    };
+    let known = |(id, matched): (&u64, &Option<LogId>)| {
+        let progress = Progress {
+            matched: matched.as_ref().map(position),
+            contact: contact(id),
+        };
+        Some((ControllerId::new(*id)?, progress))
+    };
+    replication.iter().filter_map(known).collect()
+}
+
+/// When a leader last sent a message, which openraft's metrics do not include.
+#[derive(Debug, Default)]
+pub(crate) struct LeaderContact {
+    at: Mutex<Option<Instant>>,
+    vote: Mutex<Option<Vote>>,
+    heard: Notify,
+    lost: Notify,
+}
+
+impl LeaderContact {
+    pub(crate) fn heard(&self) {
+        *self.at.lock() = Some(Instant::now());
+        self.heard.notify_waiters();
+    }
+
+    /// A message of the leader with this vote has arrived, which openraft has yet to process.
+    pub(crate) fn received(&self, vote: Vote) {
+        *self.vote.lock() = Some(vote);
+        self.heard();
+    }
+
+    fn vote(&self) -> Option<Vote> {
+        *self.vote.lock()
+    }
+
+    pub(crate) fn at(&self) -> Option<Instant> {
+        *self.at.lock()
+    }
+
+    /// The connection over which a leader sent its messages has ended.
+    pub(crate) fn lose(&self) {
+        self.lost.notify_one();
+    }
+
+    /// Waits until the connection to a leader ends.
+    pub(crate) async fn lost(&self) {
+        self.lost.notified().await;
+    }
+
+    /// Waits for the next message of a leader.
+    pub(crate) async fn next(&self) {
+        self.heard.notified().await;
+    }
+}

@@ -1,0 +1,205 @@
+//! Transfers leadership to another voter.
+//!
+//! openraft sends one request to the successor, and from then on neither writes nor sends heartbeats. So the request is
+//! repeated until the leader changes, and goes to the next voter if one does not take over. `handover` takes back
+//! a transfer that no voter accepts.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::time::{Instant, timeout};
+
+use super::status::Status;
+use crate::errors::ChangeError;
+use crate::node::{Node, STOPPED};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
+
+/// Longest wait until a voter is fit to take over: a busy one responds late, and a new leader has not heard from any.
+const FIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Requests to one successor, a heartbeat apart, before the next one is asked.
+const REQUESTS_PER_SUCCESSOR: usize = 4;
+
+impl Node {
+    /// Transfers leadership to a live, caught-up voter, and waits until it leads.
+    pub fn transfer_leadership(&self, to: ControllerId) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let unfit = |reason| ChangeError::UnfitSuccessor { to, reason };
+            if self.leading()?.id == Some(to) {
+                return Ok(());
+            }
+            if !self.voters().contains(&to) {
+                return Err(unfit("does not vote"));
+            }
+            let status = self
+                .leading_when(|now| check_fit(now, to, self.lease()).is_ok())
+                .await?;
+            check_fit(&status, to, self.lease()).map_err(unfit)?;
+            if self.transfer(&[to]).await? == to {
+                Ok(())
+            } else {
+                Err(unfit("was not elected, but another voter was"))
+            }
+        })
+    }
+
+    /// Transfers leadership to any live, caught-up voter but those in `except`, and returns the new leader. A drained
+    /// voter is asked last.
+    ///
+    /// # Errors
+    /// [`ChangeError::NoSuccessor`] if no voter is fit within a second; this controller then leads as before.
+    pub fn hand_over(&self, except: BTreeSet<ControllerId>) -> BoxFuture<'_, Result<ControllerId, ChangeError>> {
+        Box::pin(async move {
+            let wanted = |status: &Status| {
+                let mut successors = self.successors(status);
+                successors.retain(|id| !except.contains(id));
+                successors
+            };
+            let status = self
+                .leading_when(|now| now.is_sole_voter || !wanted(now).is_empty())
+                .await?;
+            match wanted(&status).as_slice() {
+                [] => Err(ChangeError::NoSuccessor),
+                successors => self.transfer(successors).await,
+            }
+        })
+    }
+
+    /// The voters that can take over from this leader, the best first.
+    pub(crate) fn successors(&self, status: &Status) -> Vec<ControllerId> {
+        let drained = self.read(|state| state.drained.clone());
+        ranked(status, &self.voters(), &drained, self.lease())
+    }
+
+    pub(crate) fn voters(&self) -> BTreeSet<ControllerId> {
+        let voters = self.read(|state| Some(state.membership.as_ref()?.membership.voters()));
+        voters.unwrap_or_default()
+    }
+
+    /// When this controller first asked another one to take over in this term.
+    pub(crate) fn resigned(&self, term: u64) -> Option<Instant> {
+        let resigned = *self.inner.resigned.lock();
+        resigned.filter(|(led, _)| *led == term).map(|(_, at)| at)
+    }
+
+    pub(crate) fn lease(&self) -> Duration {
+        Duration::from_millis(self.settings().election_max_ms)
+    }
+
+    fn leading(&self) -> Result<Arc<Status>, ChangeError> {
+        self.running().map_err(|reason| ChangeError::NotRunning { reason })?;
+        let status = self.status();
+        if status.leads() {
+            Ok(status)
+        } else {
+            Err(ChangeError::NotLeader { leader: status.leader })
+        }
+    }
+
+    /// The status of this leader once it is `wanted`, or after [`FIT_TIMEOUT`].
+    async fn leading_when(&self, wanted: impl Fn(&Status) -> bool) -> Result<Arc<Status>, ChangeError> {
+        let _ = timeout(FIT_TIMEOUT, self.await_status(|now| !now.leads() || wanted(now))).await;
+        self.leading()
+    }
+
+    /// Asks the successors in turn until another controller leads, and returns that controller.
+    async fn transfer(&self, successors: &[ControllerId]) -> Result<ControllerId, ChangeError> {
+        let raft = self.running().map_err(|reason| ChangeError::NotRunning { reason })?;
+        // Between the two entries of a change, its caller would be left without an outcome. One that takes longer may
+        // be stuck on this leader.
+        let _unchanged = timeout(FIT_TIMEOUT, self.inner.changing.write()).await;
+        let term = self.leading()?.term;
+        let since = self.resigned(term).unwrap_or_else(Instant::now);
+        *self.inner.resigned.lock() = Some((term, since));
+        let (me, heartbeat) = (self.me().id, Duration::from_millis(self.settings().heartbeat_ms));
+        let other_leader = |status: &Status| status.leader.filter(|leader| Some(*leader) != me);
+        let transferred = async {
+            for request in 0.. {
+                let to = successors[request / REQUESTS_PER_SUCCESSOR % successors.len()];
+                // After a failed transfer, this controller may be elected again.
+                if self.status().term == term && raft.trigger().transfer_leader(to.get()).await.is_err() {
+                    break;
+                }
+                let moved = timeout(heartbeat, self.await_status(|now| other_leader(now).is_some())).await;
+                if let Some(leader) = moved.ok().and_then(|status| other_leader(&status)) {
+                    return Ok(leader);
+                }
+            }
+            Err(ChangeError::NotRunning { reason: STOPPED })
+        };
+        let deadline = self.settings().leader_change_timeout();
+        let outcome = timeout(deadline, transferred).await;
+        outcome.unwrap_or(Err(ChangeError::Deadline { deadline }))
+    }
+}
+
+/// Fails with what a member lacks to take over.
+fn check_fit(status: &Status, member: ControllerId, lease: Duration) -> Result<(), &'static str> {
+    if !status.live(lease).any(|live| live == member) {
+        return Err("does not answer");
+    }
+    match status.lag_entries(member) {
+        Some(..=CAUGHT_UP_LAG_ENTRIES_MAX) => Ok(()),
+        _ => Err("is not caught up"),
+    }
+}
+
+fn ranked(
+    status: &Status,
+    voters: &BTreeSet<ControllerId>,
+    drained: &BTreeSet<ControllerId>,
+    lease: Duration,
+) -> Vec<ControllerId> {
+    let is_fit = |id: &ControllerId| status.leads() && Some(*id) != status.id && check_fit(status, *id, lease).is_ok();
+    let mut fit: Vec<_> = voters.iter().copied().filter(is_fit).collect();
+    // Without writes, a voter that has just crashed lags no more than the others.
+    let contact = |id| status.members.get(&id).and_then(|progress| progress.contact);
+    fit.sort_by_key(|id| (drained.contains(id), status.lag_entries(*id), Reverse(contact(*id))));
+    fit
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Progress, RaftRole};
+    use pilothouse_domain::state::LogPosition;
+
+    #[test]
+    fn ranks_live_voters_by_drain_lag_and_last_response() {
+        let (id, now) = (|id| ControllerId::new(id).unwrap(), Instant::now());
+        let at = |index, later_ms| Progress {
+            matched: Some(LogPosition { term: 1, index }),
+            contact: Some(now + Duration::from_millis(later_ms)),
+        };
+        let silent = Progress {
+            contact: None,
+            ..at(100, 0)
+        };
+        let members = [
+            at(100, 0),
+            at(100, 0),
+            at(98, 9),
+            at(99, 1),
+            at(99, 2),
+            silent,
+            at(100, 0),
+        ];
+        let mut status = Status {
+            id: Some(id(1)),
+            role: RaftRole::Leader,
+            last_log: Some(100),
+            members: (1..).map(id).zip(members).collect(),
+            ..Status::default()
+        };
+        let (voters, drained) = ((1..=6).map(id).collect(), [id(2)].into());
+        let ranked = |status: &Status| ranked(status, &voters, &drained, Duration::MAX);
+        assert_eq!(ranked(&status), [5, 4, 3, 2].map(id));
+        status.last_log = Some(1_000_000);
+        assert_eq!(ranked(&status), [], "none of them is caught up");
+        (status.last_log, status.role) = (Some(100), RaftRole::Follower);
+        assert_eq!(ranked(&status), [], "it does not lead");
+    }
+}

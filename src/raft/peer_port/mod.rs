@@ -1,0 +1,6 @@
+//! The receiving side of the peer protocol.
+
+pub(crate) mod server;
+pub mod service;
+pub(crate) mod snapshot_pieces;
+pub(crate) mod snapshot_stream;

@@ -1,0 +1,169 @@
+//! The peer port: one HTTP/2 server with all its limits, for Raft and for the other requests between controllers.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::Sleep;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::service::Routes;
+use tonic::transport::Server;
+use tonic::transport::server::Connected;
+
+use super::service::PeerService;
+use crate::network::PEER_MESSAGE_BYTES_MAX;
+use crate::node::Node;
+use crate::peers::dial::{Io, KEEPALIVE_MS, KEEPALIVE_TIMEOUT_MS};
+use pilothouse_domain::access::Caller;
+use pilothouse_proto::peer::raft_peer_server::RaftPeerServer;
+
+/// Largest number of connections: a full cluster has five for each member.
+const CONNECTIONS_MAX: usize = 512;
+const CALLS_PER_CONNECTION_MAX: u32 = 64;
+/// A new connection is closed if the peer sends nothing for this long.
+const FIRST_BYTE_TIMEOUT_MS: u64 = 5_000;
+/// Flow control window of a stream: an append message, or several chunks of a snapshot.
+const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
+const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+const HEADER_BYTES_MAX: u32 = 16 * 1024;
+/// Largest number of streams that a peer may open and reset before they are accepted.
+const PENDING_RESETS_MAX: usize = 32;
+
+impl Node {
+    /// The peer service with its message limits. [`Node::serve_peers`] serves it.
+    #[must_use]
+    pub fn peer_service(&self) -> RaftPeerServer<PeerService> {
+        RaftPeerServer::new(PeerService::new(self.clone()))
+            .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+    }
+
+    /// Serves the peer protocol without TLS until `stop` completes.
+    pub async fn serve_peers(
+        &self,
+        listener: TcpListener,
+        stop: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), tonic::transport::Error> {
+        let prepare =
+            |stream: io::Result<TcpStream>| stream.and_then(|s| s.set_nodelay(true).map(|()| (s, Caller::Plain)));
+        let incoming = TcpListenerStream::new(listener).map(prepare);
+        self.serve_peers_on(incoming, Routes::new(self.peer_service()), stop)
+            .await
+    }
+
+    /// Serves `routes`, which must include [`Node::peer_service`], on connections that the caller accepted. Otherwise
+    /// like [`Node::serve_peers`].
+    pub async fn serve_peers_on<S: Io>(
+        &self,
+        incoming: impl Stream<Item = io::Result<(S, Caller)>> + Send + 'static,
+        routes: Routes,
+        stop: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), tonic::transport::Error> {
+        let (done, ended) = oneshot::channel();
+        self.spawn("peer port", async move {
+            // The caller may be gone; the server ends with `stop` all the same.
+            let _ = done.send(serve(incoming, routes, stop).await);
+        });
+        // Without a result the runtime has stopped, and the server with it.
+        ended.await.unwrap_or(Ok(()))
+    }
+}
+
+async fn serve<S: Io>(
+    incoming: impl Stream<Item = io::Result<(S, Caller)>> + Send + 'static,
+    routes: Routes,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> Result<(), tonic::transport::Error> {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let admitted = incoming.filter_map(move |stream| {
+        let permit = Arc::clone(&permits).try_acquire_owned();
+        std::future::ready(match (stream, permit) {
+            (Ok((stream, caller)), Ok(permit)) => Some(Ok::<_, io::Error>(Connection::new(stream, caller, permit))),
+            (Ok(_), Err(_)) => {
+                tracing::warn!(
+                    limit = CONNECTIONS_MAX,
+                    "closed a connection: too many connections to the peer port"
+                );
+                None
+            }
+            (Err(error), _) => {
+                tracing::warn!(%error, "cannot accept a connection to the peer port");
+                None
+            }
+        })
+    });
+    Server::builder()
+        .max_concurrent_streams(CALLS_PER_CONNECTION_MAX)
+        .concurrency_limit_per_connection(CALLS_PER_CONNECTION_MAX as usize)
+        .http2_keepalive_interval(Some(Duration::from_millis(KEEPALIVE_MS)))
+        .http2_keepalive_timeout(Some(Duration::from_millis(KEEPALIVE_TIMEOUT_MS)))
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .add_routes(routes)
+        .serve_with_incoming_shutdown(admitted, stop)
+        .await
+}
+
+/// A connection that counts against [`CONNECTIONS_MAX`], and times out if the peer sends nothing.
+struct Connection<S> {
+    stream: S,
+    caller: Caller,
+    first_byte_timeout: Option<Pin<Box<Sleep>>>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl<S> Connection<S> {
+    fn new(stream: S, caller: Caller, permit: OwnedSemaphorePermit) -> Self {
+        let timeout = tokio::time::sleep(Duration::from_millis(FIRST_BYTE_TIMEOUT_MS));
+        Self {
+            stream,
+            caller,
+            first_byte_timeout: Some(Box::pin(timeout)),
+            _permit: permit,
+        }
+    }
+}
+
+impl<S: Io> Connected for Connection<S> {
+    type ConnectInfo = Caller;
+
+    fn connect_info(&self) -> Caller {
+        self.caller.clone()
+    }
+}
+
+impl<S: Io> AsyncRead for Connection<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        if read.is_ready() {
+            self.first_byte_timeout = None;
+        } else if let Some(timeout) = &mut self.first_byte_timeout
+            && timeout.as_mut().poll(cx).is_ready()
+        {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        read
+    }
+}
+
+impl<S: Io> AsyncWrite for Connection<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,275 @@
+//! The server side of the peer protocol. A message reaches openraft only after [`crate::identity`] has accepted
+//! its sender.
+
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use tokio::sync::watch;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::snapshot_pieces;
+use super::snapshot_pieces::IncomingSnapshot;
+use super::snapshot_stream;
+use crate::log::bounds::TermAndIndexBounds;
+use crate::network::convert;
+use crate::network::convert::MalformedMessage;
+use crate::node::Node;
+use crate::node::inner::RaftHandle;
+use crate::peers::identity::PeerRejected;
+use crate::types::{TypeConfig, Vote};
+use pilothouse_domain::access::Caller;
+use pilothouse_proto::peer::raft_peer_server::RaftPeer;
+use pilothouse_proto::peer::{
+    AppendRequest, AppendResponse, EnlistRequest, EnlistResponse, Header, IdentifyRequest, IdentifyResponse, Party,
+    SnapshotChunk, SnapshotPieceRequest, SnapshotPieceResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+
+/// An append stream is closed when it is idle for this long. The leader opens another one when it needs it.
+const APPEND_IDLE_MS_MAX: u64 = 60_000;
+/// Longest time to wait for openraft's response.
+const RESPONSE_MS_MAX: u64 = 5_000;
+
+pub struct PeerService {
+    node: Node,
+    incoming: IncomingSnapshot,
+    /// Number of the newest stream with a snapshot.
+    newest_stream: watch::Sender<u64>,
+}
+
+impl PeerService {
+    pub(crate) fn new(node: Node) -> Self {
+        let incoming = IncomingSnapshot::default();
+        node.spawn(
+            "partial snapshots",
+            snapshot_pieces::remove_abandoned(Arc::clone(&incoming)),
+        );
+        Self {
+            node,
+            incoming,
+            newest_stream: watch::Sender::new(0),
+        }
+    }
+
+    /// Checks the sender of a request and its vote. Returns openraft's handle, the vote, and the limits for the rest of
+    /// the request.
+    #[allow(clippy::result_large_err, reason = "tonic's error type")]
+    fn admitted(
+        &self,
+        caller: &Caller,
+        header: Option<&Header>,
+        vote: Option<&pilothouse_proto::store::Vote>,
+    ) -> Result<(RaftHandle, Vote, TermAndIndexBounds), Status> {
+        let sender = self.node.admit(caller, header)?;
+        let bounds = self.node.inner.log.bounds_for(vote);
+        let vote = convert::parse_vote(vote, &bounds)?;
+        own_vote(sender.get(), &vote)?;
+        if let Some(pool) = self.node.pool() {
+            pool.reset_backoff(sender);
+        }
+        Ok((self.running()?, vote, bounds))
+    }
+
+    /// openraft's handle. A blank controller returns an error with its incarnation, so that the leader's log
+    /// distinguishes a wiped data directory from a wrong address.
+    #[allow(clippy::result_large_err, reason = "tonic's error type")]
+    fn running(&self) -> Result<RaftHandle, Status> {
+        let incarnation = self.node.me().incarnation;
+        self.node
+            .running()
+            .map_err(|_| PeerRejected::Blank { incarnation }.into())
+    }
+}
+
+/// Splits a request into the caller that the transport verified, and the message.
+fn split<T>(request: Request<T>) -> (Caller, T) {
+    // The accept loop always sets a caller. If it did not, the request would count as unauthenticated.
+    let caller = request
+        .extensions()
+        .get::<Caller>()
+        .cloned()
+        .unwrap_or(Caller::Anonymous);
+    (caller, request.into_inner())
+}
+
+/// Checks that the sender of a vote is its candidate.
+#[allow(clippy::result_large_err, reason = "tonic's error type")]
+fn own_vote(sender: u64, vote: &Vote) -> Result<(), Status> {
+    if vote.leader_id.voted_for == sender {
+        return Ok(());
+    }
+    let candidate = vote.leader_id.voted_for;
+    Err(Status::permission_denied(format!(
+        "controller {sender} sent the vote of controller {candidate}"
+    )))
+}
+
+#[tonic::async_trait]
+impl RaftPeer for PeerService {
+    type AppendStream = Pin<Box<dyn Stream<Item = Result<AppendResponse, Status>> + Send>>;
+
+    async fn identify(&self, _: Request<IdentifyRequest>) -> Result<Response<IdentifyResponse>, Status> {
+        Ok(Response::new(self.node.record().to_wire()))
+    }
+
+    async fn enlist(&self, request: Request<EnlistRequest>) -> Result<Response<EnlistResponse>, Status> {
+        let (caller, message) = split(request);
+        self.node.accept_enlistment(&caller, message.header.as_ref()).await?;
+        Ok(Response::new(EnlistResponse {}))
+    }
+
+    async fn append(&self, request: Request<Streaming<AppendRequest>>) -> Result<Response<Self::AppendStream>, Status> {
+        let raft = self.running()?;
+        let refusal = Arc::new(OnceLock::new());
+        let (caller, messages) = split(request);
+        let input = Input {
+            node: self.node.clone(),
+            caller,
+            messages,
+            refusal: Arc::clone(&refusal),
+            sender: Party::default(),
+        };
+        let requests = futures::stream::unfold(Some(input), |input| async { input?.next().await });
+        let node = self.node.clone();
+        let mut from = Some(node.party());
+        let answers = raft.stream_append(requests).map(move |answer| match answer {
+            Ok(result) => {
+                if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+                    node.inner.contact.heard();
+                }
+                let time_ms = node.clocks().shown_ms();
+                Ok(AppendResponse {
+                    time_ms,
+                    ..convert::append_result(&result, from.take())
+                })
+            }
+            Err(fatal) => Err(Status::unavailable(fatal.to_string())),
+        });
+        // A rejection is sent after the responses to all earlier messages; then the stream ends.
+        let refused =
+            futures::stream::once(async move { refusal.get().cloned().map(Err) }).filter_map(std::future::ready);
+        Ok(Response::new(Box::pin(answers.chain(refused))))
+    }
+
+    async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
+        let (caller, message) = split(request);
+        let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
+        let request = convert::parse_vote_request(&message, &bounds)?;
+        self.node.end_lapsed_lease(&raft).await;
+        let answer = answered(raft.vote(request)).await?;
+        Ok(Response::new(convert::vote_response(&answer, self.node.party())))
+    }
+
+    async fn pre_vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
+        let (caller, message) = split(request);
+        let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
+        let request = convert::parse_vote_request(&message, &bounds)?;
+        self.node.end_lapsed_lease(&raft).await;
+        let answer = answered(raft.pre_vote(request)).await?;
+        Ok(Response::new(convert::vote_response(&answer, self.node.party())))
+    }
+
+    async fn snapshot(&self, request: Request<Streaming<SnapshotChunk>>) -> Result<Response<SnapshotResponse>, Status> {
+        let (caller, mut chunks) = split(request);
+        let first = snapshot_stream::next_chunk(&mut chunks).await?;
+        let (raft, vote, _) = self.admitted(&caller, first.header.as_ref(), first.vote.as_ref())?;
+        let answer = snapshot_stream::receive(&self.node, &raft, &self.newest_stream, vote, first, chunks).await?;
+        Ok(Response::new(convert::snapshot_response(&answer, self.node.party())))
+    }
+
+    async fn snapshot_piece(
+        &self,
+        request: Request<SnapshotPieceRequest>,
+    ) -> Result<Response<SnapshotPieceResponse>, Status> {
+        let (caller, piece) = split(request);
+        let (raft, vote, _) = self.admitted(&caller, piece.header.as_ref(), piece.vote.as_ref())?;
+        Ok(Response::new(
+            snapshot_pieces::receive(&self.node, &raft, &self.incoming, vote, piece).await?,
+        ))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<TransferLeaderRequest>,
+    ) -> Result<Response<TransferLeaderResponse>, Status> {
+        let (caller, message) = split(request);
+        let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.from.as_ref())?;
+        let answer = answered(raft.handle_transfer_leader(convert::parse_transfer(&message, &bounds)?)).await?;
+        Ok(Response::new(convert::transfer_response(&answer, self.node.party())))
+    }
+}
+
+/// The messages of an append stream, as openraft's input. Ends with the first message that is rejected or malformed.
+struct Input {
+    node: Node,
+    caller: Caller,
+    messages: Streaming<AppendRequest>,
+    refusal: Arc<OnceLock<Status>>,
+    /// Sender of the previous message. Only the first message of a stream has the sender's earlier boot ids.
+    sender: Party,
+}
+
+impl Input {
+    async fn next(mut self) -> Option<(AppendEntriesRequest<TypeConfig>, Option<Self>)> {
+        let idle = Duration::from_millis(APPEND_IDLE_MS_MAX);
+        let message = tokio::time::timeout(idle, self.messages.message()).await.ok()?;
+        let parsed = match message {
+            Ok(Some(message)) => self.parse(message),
+            ended => {
+                self.node.inner.contact.lose();
+                Err(ended.err()?)
+            }
+        };
+        match parsed {
+            Ok(request) => Some((request, Some(self))),
+            Err(status) => {
+                let _ = self.refusal.set(status);
+                None
+            }
+        }
+    }
+
+    #[allow(clippy::result_large_err, reason = "tonic's error type")]
+    fn parse(&mut self, mut message: AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+        if let Some(sender) = sender_of(&mut message)
+            && sender.earlier_boots.is_empty()
+            && sender.boot == self.sender.boot
+        {
+            sender.earlier_boots = std::mem::take(&mut self.sender.earlier_boots);
+        }
+        let admitted = self.node.admit(&self.caller, message.header.as_ref());
+        let sender = admitted.inspect_err(|_| self.node.note_rejected_leader(&message))?;
+        self.sender = sender_of(&mut message).map(std::mem::take).unwrap_or_default();
+        let bounds = self.node.inner.log.bounds_for(message.vote.as_ref());
+        let vote = convert::parse_vote(message.vote.as_ref(), &bounds)?;
+        own_vote(sender.get(), &vote)?;
+        self.node.clocks().record_request(sender, message.leader_time_ms);
+        let request = convert::parse_append(&message, &bounds);
+        if let Err(newer @ MalformedMessage::NewerLevel { .. }) = &request {
+            self.node.report_outdated(&vote, newer.to_string());
+        }
+        let request = request?;
+        self.node.check_history(sender, &request)?;
+        if vote.committed && Some(vote) >= self.node.inner.log.vote() {
+            self.node.inner.contact.received(vote);
+        }
+        Ok(request)
+    }
+}
+
+fn sender_of(message: &mut AppendRequest) -> Option<&mut Party> {
+    message.header.as_mut()?.sender.as_mut()
+}
+
+async fn answered<T, E: std::fmt::Display>(response: impl Future<Output = Result<T, E>>) -> Result<T, Status> {
+    match tokio::time::timeout(Duration::from_millis(RESPONSE_MS_MAX), response).await {
+        Ok(Ok(answer)) => Ok(answer),
+        Ok(Err(error)) => Err(Status::unavailable(error.to_string())),
+        Err(_) => Err(Status::deadline_exceeded(format!(
+            "Raft did not answer within {RESPONSE_MS_MAX} ms"
+        ))),
+    }
+}

@@ -1,0 +1,340 @@
+//! Identification of peers. Every peer message names its sender and its target, and reaches Raft only after the checks
+//! here.
+//!
+//! Pure functions. This controller's own membership can only *reject* a sender: one that was removed, or that has
+//! another incarnation. It cannot require that the sender is known, because a controller that was away must accept a
+//! leader that was added meanwhile. Only while a controller hears from a leader that it knows, its membership is
+//! current, and unknown senders are rejected.
+
+use std::collections::BTreeSet;
+
+use pilothouse_domain::access::Caller;
+use pilothouse_domain::controller_list::Epoch;
+use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, Incarnation};
+use pilothouse_domain::membership::{Member, Membership};
+use pilothouse_domain::starts::{EARLIER_BOOTS_MAX, Lineage, Start};
+use pilothouse_domain::state::ClusterState;
+use pilothouse_proto::peer::{Header, Party};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Identity {
+    /// Its id; `None` until one is assigned.
+    pub id: Option<ControllerId>,
+    pub incarnation: Incarnation,
+    /// Its cluster and epoch; `None` while the controller is blank.
+    pub cluster: Option<(ClusterId, Epoch)>,
+}
+
+impl Identity {
+    pub const fn is_blank(&self) -> bool {
+        self.cluster.is_none()
+    }
+
+    /// Header of a message from this start of the controller to a member.
+    pub(crate) fn header_to(&self, start: &Lineage, member: &Member) -> Header {
+        let (cluster, epoch) = self.cluster.map_or((Vec::new(), 0), |(cluster, epoch)| {
+            (cluster.to_bytes().to_vec(), epoch.get())
+        });
+        Header {
+            cluster_id: cluster,
+            epoch,
+            sender: Some(self.party(start)),
+            target: Some(Party {
+                id: member.id.get(),
+                incarnation: member.incarnation.to_bytes().to_vec(),
+                ..Party::default()
+            }),
+            ..Header::default()
+        }
+    }
+
+    /// This controller as the sender of a request or response.
+    pub(crate) fn party(&self, start: &Lineage) -> Party {
+        Party {
+            id: self.id.map_or(0, ControllerId::get),
+            incarnation: self.incarnation.to_bytes().to_vec(),
+            start: start.start.number,
+            boot: start.start.boot.to_bytes().to_vec(),
+            earlier_boots: earlier_boots(start),
+        }
+    }
+}
+
+/// What this controller knows about the membership.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MembershipView<'a> {
+    /// The applied membership; `None` before the first.
+    pub(crate) membership: Option<&'a Membership>,
+    /// Ids of all current and former members.
+    pub(crate) used_ids: &'a BTreeSet<ControllerId>,
+    /// The leader that this controller hears from, possibly itself.
+    pub(crate) live_leader: Option<ControllerId>,
+}
+
+impl<'a> MembershipView<'a> {
+    pub(crate) fn new(state: &'a ClusterState, live_leader: Option<ControllerId>) -> Self {
+        let membership = state.membership.as_ref().map(|applied| &applied.membership);
+        Self {
+            membership,
+            used_ids: &state.used_ids,
+            live_leader,
+        }
+    }
+}
+
+/// Why a peer message is rejected before Raft sees it. Both sides log the text.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
+pub enum PeerRejected {
+    #[error("a peer message without a usable {what}: is the sender really a controller?")]
+    Incomplete { what: &'static str },
+    #[error("{caller} may not speak for controller {id}: give each controller the certificate of its own id")]
+    WrongCertificate { caller: String, id: ControllerId },
+    #[error(
+        "the controller there is blank (incarnation {incarnation}), it belongs to no cluster: if it was a member, its \
+         data directory was wiped; remove its old id with `pilothouse cluster remove`, then add it again with \
+         `join = true` and `pilothouse cluster add`"
+    )]
+    Blank { incarnation: Incarnation },
+    #[error("the message is for cluster {theirs}, this controller belongs to cluster {own}: check the peer addresses")]
+    WrongCluster { theirs: ClusterId, own: ClusterId },
+    #[error(
+        "the message is of epoch {theirs}, this controller is in epoch {own}: the one of the lower epoch missed a \
+         recovery; wipe its data directory and add it again"
+    )]
+    WrongEpoch { theirs: Epoch, own: Epoch },
+    #[error("the message is for controller {meant}, this is controller {own}: two members have the same peer address")]
+    WrongTarget { meant: ControllerId, own: ControllerId },
+    #[error(
+        "the message is for incarnation {meant} of controller {id}, this is incarnation {own}: its data directory was \
+         replaced, and it may not return under its old id; remove controller {id} and add it again as a new one"
+    )]
+    WrongIncarnation {
+        id: ControllerId,
+        meant: Incarnation,
+        own: Incarnation,
+    },
+    #[error(
+        "the sender calls itself controller {id}, which is this controller's own id: give every controller its own"
+    )]
+    DuplicateId { id: ControllerId },
+    #[error(
+        "controller {id} was removed from the cluster, and its id is never used again: stop it, or wipe its data \
+         directory and add it as a new controller"
+    )]
+    Removed { id: ControllerId },
+    #[error(
+        "controller {id} is not a member of the cluster, which controller {leader} leads: an operator adds it with \
+         `pilothouse cluster add`"
+    )]
+    NotAMember { id: ControllerId, leader: ControllerId },
+    #[error(
+        "controller {id} runs on an older copy of its data directory, and has forgotten what it acknowledged: remove \
+         controller {id}, wipe that directory and add it again; if it is a second process beside the original, stop it"
+    )]
+    OlderCopy { id: ControllerId },
+    #[error(
+        "controller {id} acknowledged log entry {index} and does not have it any more: its disk went back in time; \
+         remove controller {id}, wipe its data directory and add it again"
+    )]
+    LostEntries { id: ControllerId, index: u64 },
+    #[error("controller {asked} was asked, and another process answered: two members have the same peer address")]
+    WrongResponder { asked: ControllerId },
+    #[error(
+        "leader {leader} has another entry than the one that is committed here at index {index}: a majority of the \
+         members runs on older copies of their data directories; stop them, and compare all directories before you \
+         wipe any"
+    )]
+    DivergentLog { leader: ControllerId, index: u64 },
+    #[error(
+        "the sender is incarnation {theirs} of controller {id}, the member is incarnation {known}: its data directory \
+         was replaced; remove controller {id} and add it again as a new one"
+    )]
+    ReplacedDirectory {
+        id: ControllerId,
+        theirs: Incarnation,
+        known: Incarnation,
+    },
+}
+
+impl From<PeerRejected> for tonic::Status {
+    fn from(rejection: PeerRejected) -> Self {
+        match rejection {
+            PeerRejected::Incomplete { .. } => Self::invalid_argument(rejection.to_string()),
+            PeerRejected::Blank { .. } => Self::failed_precondition(rejection.to_string()),
+            _ => Self::permission_denied(rejection.to_string()),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Sender {
+    pub(crate) id: ControllerId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) cluster: (ClusterId, Epoch),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ParsedHeader {
+    pub(crate) sender: Sender,
+    pub(crate) target: (ControllerId, Incarnation),
+}
+
+impl ParsedHeader {
+    pub(crate) fn new(header: Option<&Header>) -> Result<Self, PeerRejected> {
+        let missing = |what| PeerRejected::Incomplete { what };
+        let header = header.ok_or(missing("header"))?;
+        let cluster = ClusterId::from_slice(&header.cluster_id).ok_or(missing("cluster id"))?;
+        let epoch = Epoch::new(header.epoch).ok_or(missing("epoch"))?;
+        let (id, incarnation) = parse(header.sender.as_ref()).ok_or(missing("sender"))?;
+        let target = parse(header.target.as_ref()).ok_or(missing("target"))?;
+        Ok(Self {
+            sender: Sender {
+                id,
+                incarnation,
+                cluster: (cluster, epoch),
+            },
+            target,
+        })
+    }
+}
+
+/// Checks the header of a message against this controller's identity and membership.
+pub(crate) fn admit(
+    own: &Identity,
+    view: MembershipView<'_>,
+    caller: &Caller,
+    header: Option<&Header>,
+) -> Result<Sender, PeerRejected> {
+    let ParsedHeader {
+        sender,
+        target: (meant, meant_incarnation),
+    } = ParsedHeader::new(header)?;
+    if !caller.may_speak_for_controller(sender.id) {
+        return Err(PeerRejected::WrongCertificate {
+            caller: caller.to_string(),
+            id: sender.id,
+        });
+    }
+    let (Some((cluster, epoch)), Some(id)) = (own.cluster, own.id) else {
+        return Err(PeerRejected::Blank {
+            incarnation: own.incarnation,
+        });
+    };
+    if sender.cluster.0 != cluster {
+        return Err(PeerRejected::WrongCluster {
+            theirs: sender.cluster.0,
+            own: cluster,
+        });
+    }
+    if sender.cluster.1 != epoch {
+        return Err(PeerRejected::WrongEpoch {
+            theirs: sender.cluster.1,
+            own: epoch,
+        });
+    }
+    if meant != id {
+        return Err(PeerRejected::WrongTarget { meant, own: id });
+    }
+    if meant_incarnation != own.incarnation {
+        return Err(PeerRejected::WrongIncarnation {
+            id,
+            meant: meant_incarnation,
+            own: own.incarnation,
+        });
+    }
+    if sender.id == id {
+        return Err(PeerRejected::DuplicateId { id });
+    }
+    check_membership(view, &sender).map_or(Ok(sender), Err)
+}
+
+/// Why the membership excludes a sender; `None` if it does not.
+fn check_membership(view: MembershipView<'_>, sender: &Sender) -> Option<PeerRejected> {
+    let id = sender.id;
+    match view.membership?.member(id) {
+        Some(member) if member.incarnation != sender.incarnation => Some(PeerRejected::ReplacedDirectory {
+            id,
+            theirs: sender.incarnation,
+            known: member.incarnation,
+        }),
+        Some(_) => None,
+        None if view.used_ids.contains(&id) => Some(PeerRejected::Removed { id }),
+        // Hearing from a known leader means that this controller's membership is current.
+        None => {
+            let leader = view.live_leader.filter(|leader| *leader != id)?;
+            view.membership?
+                .member(leader)
+                .map(|_| PeerRejected::NotAMember { id, leader })
+        }
+    }
+}
+
+pub(crate) fn earlier_boots(start: &Lineage) -> Vec<Vec<u8>> {
+    start.earlier.iter().map(|boot| boot.to_bytes().to_vec()).collect()
+}
+
+/// Parses a start; `None` for 0, which builds without start counting send.
+pub(crate) fn parse_start(number: u64, boot: &[u8], earlier: &[Vec<u8>]) -> Result<Option<Lineage>, PeerRejected> {
+    if number == 0 {
+        return Ok(None);
+    }
+    let parse = |boot: &[u8]| BootId::from_slice(boot).ok_or(PeerRejected::Incomplete { what: "boot id" });
+    let from = earlier.len().saturating_sub(EARLIER_BOOTS_MAX);
+    let earlier = earlier[from..]
+        .iter()
+        .map(|boot| parse(boot))
+        .collect::<Result<_, _>>()?;
+    Ok(Some(Lineage {
+        start: Start {
+            number,
+            boot: parse(boot)?,
+        },
+        earlier,
+    }))
+}
+
+pub(crate) fn start_of(party: Option<&Party>) -> Result<Option<Lineage>, PeerRejected> {
+    party.map_or(Ok(None), |party| {
+        parse_start(party.start, &party.boot, &party.earlier_boots)
+    })
+}
+
+pub(crate) fn parse(party: Option<&Party>) -> Option<(ControllerId, Incarnation)> {
+    let party = party?;
+    Some((
+        ControllerId::new(party.id)?,
+        Incarnation::from_slice(&party.incarnation)?,
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_id_is_rejected_even_without_a_live_leader() {
+        let id = |id| ControllerId::new(id).unwrap();
+        let membership = Membership::new(Vec::new(), []);
+        let used_ids = BTreeSet::from([id(1), id(4)]);
+        let view = MembershipView {
+            membership: Some(&membership),
+            used_ids: &used_ids,
+            live_leader: None,
+        };
+        let cluster = (ClusterId::from_u128(1), Epoch::FIRST);
+        let sender = |id| Sender {
+            id,
+            incarnation: Incarnation::from_u128(1),
+            cluster,
+        };
+        assert_eq!(
+            check_membership(view, &sender(id(4))),
+            Some(PeerRejected::Removed { id: id(4) })
+        );
+        assert_eq!(
+            check_membership(view, &sender(id(5))),
+            None,
+            "it may have been added meanwhile"
+        );
+    }
+}

@@ -1,0 +1,231 @@
+//! Measured round trips to the other members, and their timing settings. Other modules draw the conclusions.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::snapshot_transfers::SnapshotTransfers;
+use pilothouse_domain::controller_list::CONTROLLERS_MAX;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::timing::{Timing, median, millis, steady};
+use pilothouse_proto::peer;
+
+/// Round trips that are kept for each member, to take their median.
+const ROUND_TRIPS_KEPT: usize = 16;
+/// Fewer give no median: the first ones after an election are slow on every network.
+const ROUND_TRIPS_MIN: usize = 8;
+/// Older observations are ignored. Longer than several elections, during which nothing is measured.
+const OBSERVATION_MAX_AGE: Duration = Duration::from_secs(30);
+/// Largest number of members: a full cluster, and as many former members.
+const LINKS_MAX: usize = 2 * CONTROLLERS_MAX;
+
+#[derive(Debug, Default)]
+pub struct Links {
+    pub(crate) transfers: SnapshotTransfers,
+    observed: Mutex<BTreeMap<ControllerId, Link>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RoundTrip {
+    pub member: ControllerId,
+    /// Median round trip, in milliseconds.
+    pub typical_ms: u64,
+}
+
+#[derive(Debug, Default)]
+struct Link {
+    round_trips: VecDeque<(Instant, u64)>,
+    answered: Option<Instant>,
+    reported_ms: Option<i64>,
+    timing: Option<(Instant, Timing)>,
+}
+
+impl Links {
+    /// Records that a member has accepted a message of this leader.
+    pub(crate) fn record_answer(&self, member: ControllerId) {
+        let now = Instant::now();
+        self.observe(now, member, |link| link.answered = Some(now));
+    }
+
+    /// When a member last did so.
+    pub(crate) fn answered(&self, member: ControllerId) -> Option<Instant> {
+        self.observed.lock().get(&member)?.answered
+    }
+
+    /// Records the round trip of a heartbeat.
+    pub(crate) fn record_round_trip(&self, member: ControllerId, round_trip: Duration) {
+        self.record_round_trip_at(Instant::now(), member, round_trip);
+    }
+
+    fn record_round_trip_at(&self, now: Instant, member: ControllerId, round_trip: Duration) {
+        self.observe(now, member, |link| {
+            if link.round_trips.len() >= ROUND_TRIPS_KEPT {
+                link.round_trips.pop_front();
+            }
+            link.round_trips.push_back((now, millis(round_trip)));
+        });
+    }
+
+    /// Records a member's timing settings; `None` for older builds.
+    pub(crate) fn record_timing(&self, member: ControllerId, timing: Option<Timing>) {
+        self.record_timing_at(Instant::now(), member, timing);
+    }
+
+    fn record_timing_at(&self, now: Instant, member: ControllerId, timing: Option<Timing>) {
+        if let Some(timing) = timing {
+            self.observe(now, member, |link| link.timing = Some((now, timing)));
+        }
+    }
+
+    pub const fn transfers(&self) -> &SnapshotTransfers {
+        &self.transfers
+    }
+
+    /// Typical round trips to all members that answered enough heartbeats recently.
+    #[must_use]
+    pub fn round_trips(&self) -> Vec<RoundTrip> {
+        self.round_trips_at(Instant::now())
+    }
+
+    fn round_trips_at(&self, now: Instant) -> Vec<RoundTrip> {
+        let typical = |(member, link): (&ControllerId, &mut Link)| {
+            Some(RoundTrip {
+                member: *member,
+                typical_ms: link.typical_ms(now)?,
+            })
+        };
+        self.observed.lock().iter_mut().filter_map(typical).collect()
+    }
+
+    /// Timing settings of all members that sent them recently.
+    #[must_use]
+    pub fn timings(&self) -> Vec<(ControllerId, Timing)> {
+        self.timings_at(Instant::now())
+    }
+
+    fn timings_at(&self, now: Instant) -> Vec<(ControllerId, Timing)> {
+        let stated = |(member, link): (&ControllerId, &Link)| {
+            let (at, timing) = link.timing?;
+            is_recent(at, now).then_some((*member, timing))
+        };
+        self.observed.lock().iter().filter_map(stated).collect()
+    }
+
+    fn observe(&self, now: Instant, member: ControllerId, what: impl FnOnce(&mut Link)) {
+        let mut links = self.observed.lock();
+        if links.len() >= LINKS_MAX && !links.contains_key(&member) {
+            links.retain(|_, link| link.is_recent(now));
+        }
+        // A cluster never has this many recent links, so additional ones are ignored.
+        if links.len() < LINKS_MAX || links.contains_key(&member) {
+            what(links.entry(member).or_default());
+        }
+    }
+}
+
+impl Link {
+    fn typical_ms(&mut self, now: Instant) -> Option<u64> {
+        let recent = self
+            .round_trips
+            .iter()
+            .filter(|(at, _)| is_recent(*at, now))
+            .map(|(_, ms)| *ms);
+        let recent: Vec<u64> = recent.collect();
+        let measured = if recent.len() < ROUND_TRIPS_MIN {
+            None
+        } else {
+            median(recent)
+        };
+        let reported = measured.map(|ms| steady(self.reported_ms, i64::try_from(ms).unwrap_or(i64::MAX)));
+        self.reported_ms = reported;
+        reported.map(i64::unsigned_abs)
+    }
+
+    fn is_recent(&self, now: Instant) -> bool {
+        let answered = self.round_trips.back().is_some_and(|(at, _)| is_recent(*at, now));
+        answered || self.timing.is_some_and(|(at, _)| is_recent(at, now))
+    }
+}
+
+fn is_recent(at: Instant, now: Instant) -> bool {
+    now.saturating_duration_since(at) < OBSERVATION_MAX_AGE
+}
+
+pub(crate) fn timing_to_wire(timing: Timing) -> peer::Timing {
+    let Timing {
+        heartbeat_ms,
+        election_min_ms,
+        election_max_ms,
+    } = timing.announced();
+    peer::Timing {
+        heartbeat_ms,
+        election_min_ms,
+        election_max_ms,
+    }
+}
+
+/// Decodes timing settings; `None` if the sender has an older build, or a value is 0.
+pub(crate) fn timing_from_wire(timing: Option<&peer::Timing>) -> Option<Timing> {
+    let &peer::Timing {
+        heartbeat_ms,
+        election_min_ms,
+        election_max_ms,
+    } = timing?;
+    let whole = heartbeat_ms > 0 && election_min_ms > 0 && election_max_ms > 0;
+    whole.then_some(Timing {
+        heartbeat_ms,
+        election_min_ms,
+        election_max_ms,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pilothouse_domain::fixtures::id;
+    use pilothouse_domain::timing::Profile;
+
+    #[test]
+    fn the_typical_round_trip_needs_several_recent_answers() {
+        let (links, now) = (Links::default(), Instant::now());
+        let answer = |milliseconds| links.record_round_trip_at(now, id(2), Duration::from_millis(milliseconds));
+        (1..ROUND_TRIPS_MIN).for_each(|_| answer(130));
+        assert_eq!(links.round_trips_at(now), []);
+        answer(900);
+        assert_eq!(
+            links.round_trips_at(now),
+            [RoundTrip {
+                member: id(2),
+                typical_ms: 130
+            }]
+        );
+        assert_eq!(links.round_trips_at(now + OBSERVATION_MAX_AGE), []);
+    }
+
+    #[test]
+    fn links_to_former_members_are_replaced_by_new_ones() {
+        let (links, now, timing) = (Links::default(), Instant::now(), Profile::Far.timing());
+        (1..=LINKS_MAX as u64 + 1).for_each(|member| links.record_timing_at(now, id(member), Some(timing)));
+        assert_eq!(links.timings_at(now).len(), LINKS_MAX);
+        let later = now + OBSERVATION_MAX_AGE;
+        links.record_timing_at(later, id(999), Some(timing));
+        assert_eq!(links.timings_at(later), [(id(999), timing)]);
+    }
+
+    #[test]
+    fn timing_survives_a_round_trip_and_is_absent_for_older_builds() {
+        let timing = Profile::Far.timing();
+        let wire = timing_to_wire(timing);
+        assert_eq!(timing_from_wire(Some(&wire)), Some(timing));
+        assert_eq!(timing_from_wire(None), None);
+        assert_eq!(
+            timing_from_wire(Some(&peer::Timing {
+                heartbeat_ms: 0,
+                ..wire
+            })),
+            None
+        );
+    }
+}

@@ -1,0 +1,156 @@
+//! Hashes of the applied state, which reveal replicas that have diverged.
+//!
+//! Every controller hashes its state when it applies an announcement. All builds can read that entry, so the hashes
+//! belong to the same log positions even while versions are mixed. Hashing runs beside the state machine, on a copy
+//! that shares its records.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use sha2::{Digest as _, Sha256};
+use tokio::sync::watch;
+
+use crate::codec::encode_snapshot;
+use crate::log::pace;
+use pilothouse_domain::state::{ClusterState, LogPosition};
+use pilothouse_domain::state_digest::{Checkpoint, Checkpoints, StateHash};
+use pilothouse_storage::IoMode;
+
+/// Version of the hashed bytes, which are the records of a snapshot. Must change with them: hashes of different schemes
+/// are not compared.
+pub const STATE_HASH_SCHEME: u32 = 1;
+/// Largest number of states that are hashed concurrently. Announcements beyond it get no hash on this controller.
+const HASHING_MAX: usize = 2;
+
+#[must_use]
+pub fn hash(state: &ClusterState) -> StateHash {
+    hash_in_steps(state, || ())
+}
+
+fn hash_in_steps(state: &ClusterState, mut after_step: impl FnMut()) -> StateHash {
+    let mut hash = Sha256::new();
+    for record in encode_snapshot(state) {
+        hash.update(record);
+        after_step();
+    }
+    StateHash {
+        scheme: STATE_HASH_SCHEME,
+        sha256: hash.finalize().into(),
+    }
+}
+
+/// Hashes states in the background, and keeps the newest hashes.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StateHasher(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    checkpoints: watch::Sender<Checkpoints>,
+    running: AtomicUsize,
+}
+
+impl StateHasher {
+    pub(crate) fn checkpoints(&self) -> watch::Receiver<Checkpoints> {
+        self.0.checkpoints.subscribe()
+    }
+
+    /// Hashes the state that `state` returns, unless [`HASHING_MAX`] states are being hashed already. It pauses
+    /// while `applied` advances.
+    pub(crate) fn hash(
+        &self,
+        io_mode: IoMode,
+        state: impl FnOnce() -> ClusterState,
+        applied: impl Fn() -> Option<LogPosition> + Send + 'static,
+    ) {
+        let Some(permit) = self.permit() else { return };
+        let state = state();
+        let Some(position) = state.applied else { return };
+        let shared = self.0.clone();
+        let job = move || {
+            // Without a free permit it hurries, so that the next announcement gets its hash.
+            let writes = || (shared.running.load(Ordering::Relaxed) < HASHING_MAX).then(&applied);
+            let checkpoint = Checkpoint {
+                position,
+                hash: hash_in_steps(&state, pace::beside(writes, pace::HASH_PACED_MAX)),
+            };
+            shared.checkpoints.send_modify(|kept| kept.keep(checkpoint));
+            drop(permit);
+        };
+        match io_mode {
+            IoMode::Inline => job(),
+            // Not awaited. After a failure the hash is missing, which operators can see.
+            IoMode::Threads => drop(tokio::task::spawn_blocking(job)),
+        }
+    }
+
+    fn permit(&self) -> Option<Permit> {
+        let running = self.0.running.fetch_add(1, Ordering::Relaxed);
+        let permit = Permit(self.0.clone());
+        (running < HASHING_MAX).then_some(permit)
+    }
+}
+
+struct Permit(Arc<Shared>);
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.0.running.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn state(index: u64) -> ClusterState {
+        ClusterState {
+            applied: Some(LogPosition { term: 1, index }),
+            ..ClusterState::default()
+        }
+    }
+
+    #[test]
+    fn a_hash_is_kept_with_its_log_position() {
+        let hasher = StateHasher::default();
+        hasher.hash(IoMode::Inline, || state(7), || None);
+        hasher.hash(IoMode::Inline, || state(9), || None);
+        let kept: Vec<_> = hasher.checkpoints().borrow().since(None).copied().collect();
+        assert_eq!(kept.iter().map(|kept| kept.position.index).collect::<Vec<_>>(), [7, 9]);
+        assert_eq!(kept[0].hash, hash(&state(7)));
+        assert_ne!(kept[0].hash, kept[1].hash, "the position is part of the state");
+    }
+
+    #[test]
+    fn a_long_hash_watches_the_applied_entries() {
+        let (hasher, looks, mut large) = (StateHasher::default(), Arc::new(AtomicUsize::new(0)), state(7));
+        large
+            .banned
+            .extend((0..50_000).map(|number| format!("edge-{number}").parse().unwrap()));
+        let counted = looks.clone();
+        let applied = move || {
+            counted.fetch_add(1, Ordering::Relaxed);
+            None
+        };
+        hasher.hash(IoMode::Inline, || large, applied);
+        assert!(looks.load(Ordering::Relaxed) > 1);
+    }
+
+    #[test]
+    fn a_hash_with_the_last_permit_ignores_the_applied_entries() {
+        let hasher = StateHasher::default();
+        let _others: Vec<_> = (1..HASHING_MAX).map(|_| hasher.permit().unwrap()).collect();
+        hasher.hash(IoMode::Inline, || state(7), || unreachable!("it would pause for them"));
+        assert_eq!(hasher.checkpoints().borrow().since(None).count(), 1);
+    }
+
+    #[test]
+    fn at_most_two_states_are_hashed_concurrently() {
+        let hasher = StateHasher::default();
+        let permits: Vec<_> = (0..HASHING_MAX).map(|_| hasher.permit().unwrap()).collect();
+        hasher.hash(IoMode::Inline, || unreachable!("the state is not even copied"), || None);
+        assert_eq!(hasher.checkpoints().borrow().since(None).count(), 0);
+        drop(permits);
+        hasher.hash(IoMode::Inline, || state(7), || None);
+        assert_eq!(hasher.checkpoints().borrow().since(None).count(), 1);
+    }
+}

@@ -1,0 +1,220 @@
+//! The duties of a leader, carried out by one task that watches leadership:
+//!
+//! - finish a joint membership change that an earlier leader left behind, which openraft never does by itself
+//! - write the identity and first feature level of a new cluster to the log
+//! - write to the log what each member's build can read and write. The leader asks the members (`Identify`) at the
+//!   start of its term and every few seconds, so that members need no way to propose.
+//! - write to the log that a member has lost entries
+//! - have all controllers hash their state at the same log position from time to time, to detect diverged replicas
+
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::ChangeMembershipRequest;
+use openraft::{ChangeMembers, Precondition, ServerState};
+use tokio::time::Instant;
+
+use crate::network::discovery;
+use crate::node::Node;
+use crate::node::inner::RaftHandle;
+use crate::types::TypeConfig;
+use pilothouse_domain::command::Change;
+use pilothouse_domain::controller_list::ClusterIdentity;
+use pilothouse_domain::feature::{Announcement, FeatureLevel};
+use pilothouse_domain::ids::BootId;
+use pilothouse_domain::membership::Member;
+use pilothouse_domain::starts::Start;
+
+/// Interval between two rounds of duties.
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the leader asks all members what their builds support.
+const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a new cluster waits for initial members that do not respond, before it starts at the oldest feature level.
+const INITIAL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest time to commit one entry.
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Progress within one term as leader.
+#[derive(Default)]
+struct Term {
+    number: u64,
+    founding_since: Option<Instant>,
+    announced_at: Option<Instant>,
+    checkpoint_at: Option<Instant>,
+}
+
+/// Runs until the node stops.
+pub(crate) async fn run(node: Node, raft: RaftHandle) {
+    let mut metrics = raft.server_metrics();
+    let mut term = Term::default();
+    loop {
+        let leads = {
+            let now = metrics.borrow_and_update();
+            (now.state == ServerState::Leader).then_some(now.vote.leader_id.term)
+        };
+        match leads {
+            Some(number) => {
+                if number != term.number {
+                    term = Term {
+                        number,
+                        ..Term::default()
+                    };
+                }
+                round(&node, &raft, &mut term).await;
+                tokio::time::sleep(ROUND_INTERVAL).await;
+            }
+            None => {
+                if metrics.changed().await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+async fn round(node: &Node, raft: &RaftHandle, term: &mut Term) {
+    finish_joint(node, raft, term).await;
+    // From here on, the applied state includes everything that earlier leaders committed.
+    if node.read_barrier(ENTRY_TIMEOUT).await.is_err() {
+        return;
+    }
+    write_identity(node, term).await;
+    announce_losses(node).await;
+    if term.announced_at.is_none_or(|at| at.elapsed() >= ANNOUNCEMENT_INTERVAL) {
+        term.announced_at = Some(Instant::now());
+        announce(node).await;
+    }
+    // The interval starts with the term, because the previous leader had the state hashed. Announcements do so too.
+    let since = *term.checkpoint_at.get_or_insert_with(Instant::now);
+    if since.elapsed() >= node.settings().checkpoint_every && node.read(|state| state.level.is_some()) {
+        term.checkpoint_at = Some(Instant::now());
+        // On failure the next attempt follows after the interval. Raising the feature level takes its own checkpoint.
+        let _ = node.take_checkpoint().await;
+    }
+}
+
+/// Finishes a joint change unless a caller still waits for it, whose own second entry would then fail.
+async fn finish_joint(node: &Node, raft: &RaftHandle, term: &Term) {
+    let membership = raft.metrics().borrow_watched().membership_config.clone();
+    if membership.get_joint_config().len() < 2 || node.inner.changing.try_write().is_err() {
+        return;
+    }
+    tracing::warn!(
+        term = term.number,
+        "finishing a membership change that was left in its joint phase"
+    );
+    // The metrics may lag behind a change that has just ended.
+    let guard = Precondition::LastMembershipLogId {
+        last_membership_log_id: *membership.log_id(),
+    };
+    let request = ChangeMembershipRequest::<TypeConfig>::new(ChangeMembers::AddVoterIds([].into()), true);
+    let change = raft.change_membership_with_payload(request.with_preconditions([guard]));
+    match tokio::time::timeout(ENTRY_TIMEOUT, change).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => tracing::warn!(%error, "cannot finish the membership change yet; retrying"),
+        Err(_) => tracing::warn!("the membership change did not finish in time; retrying"),
+    }
+}
+
+async fn write_identity(node: &Node, term: &mut Term) {
+    let Some((cluster, epoch)) = node.me().cluster else {
+        return;
+    };
+    if node.read(|state| state.identity.is_some()) {
+        return;
+    }
+    let since = *term.founding_since.get_or_insert_with(Instant::now);
+    let level = match common_level(node).await {
+        Some(level) => level,
+        None if since.elapsed() < INITIAL_MEMBERS_TIMEOUT => return,
+        None => {
+            tracing::warn!(
+                "an initial member does not respond, so its build is unknown: the cluster starts at the oldest feature \
+                 level; when all members are up, run `pilothouse cluster upgrade finalize`"
+            );
+            FeatureLevel::ONE
+        }
+    };
+    let identity = ClusterIdentity {
+        cluster,
+        epoch,
+        recovery: None,
+    };
+    match node.propose(Change::Found { identity, level }).await {
+        Ok(_) => tracing::info!(%cluster, %epoch, %level, "wrote the identity of the new cluster"),
+        Err(error) => tracing::warn!(%error, "cannot write the identity of the new cluster yet; retrying"),
+    }
+}
+
+/// The newest feature level that all initial members support; `None` while one does not respond.
+async fn common_level(node: &Node) -> Option<FeatureLevel> {
+    let own = node.me().id;
+    let others = members(node).into_iter().filter(|member| Some(member.id) != own);
+    let levels = others.map(async |member| Some(node.build_of(&member).await?.level_max));
+    let levels: Option<Vec<_>> = futures::future::join_all(levels).await.into_iter().collect();
+    let newest = FeatureLevel::SUPPORTED.min(node.inner.seams.initial_level);
+    Some(levels?.into_iter().fold(newest, FeatureLevel::min))
+}
+
+fn members(node: &Node) -> Vec<Member> {
+    node.read(|state| {
+        state
+            .membership
+            .as_ref()
+            .map_or_else(Vec::new, |applied| applied.membership.members().cloned().collect())
+    })
+}
+
+/// Announces a start that no process continues for each member that has lost entries, so that later leaders keep it out.
+async fn announce_losses(node: &Node) {
+    let start = Some(Start {
+        number: u64::MAX,
+        boot: BootId::from_u128(u128::MAX),
+    });
+    for id in node.inner.peers.with_lost_entries() {
+        let known = node.read(|state| state.announcements.get(&id).cloned());
+        if let Some(known) = known.filter(|known| known.start.is_some() && known.start != start) {
+            // The next round tries again.
+            let _ = node.propose(Change::Announce(Announcement { start, ..known })).await;
+        }
+    }
+}
+
+/// Asks all members at once, so that the timeouts of unreachable ones do not add up.
+async fn announce(node: &Node) {
+    futures::future::join_all(members(node).into_iter().map(|member| announce_member(node, member))).await;
+}
+
+async fn announce_member(node: &Node, member: Member) {
+    let own = node.me().id == Some(member.id);
+    let record = if own {
+        Ok(node.record())
+    } else {
+        discovery::identify_any(node.dialer(), member.id, &member.peer).await
+    };
+    node.inner
+        .disk_space
+        .record(member.id, record.as_ref().ok().and_then(|record| record.free_bytes));
+    // The next round asks again.
+    let Ok(record) = record else { return };
+    // Neither a copy of the member's directory nor an outdated start may be announced.
+    if !own && node.check_record(&member, &record).is_err() {
+        return;
+    }
+    if !own {
+        node.links().record_timing(member.id, record.timing);
+    }
+    let announcement = record.announcement_at(member.id, node.read(|state| state.level));
+    let known = node.read(|state| state.announcements.get(&member.id) == Some(&announcement));
+    if known || record.incarnation != member.incarnation {
+        return;
+    }
+    // The state machine would reject it as well, at the cost of one log entry per round.
+    if let Err(refusal) = node.read(|state| state.judge_announcement(&announcement)) {
+        tracing::warn!(%refusal, controller = member.id.get(), "cannot announce the build of a controller");
+        return;
+    }
+    if let Err(error) = node.propose(Change::Announce(announcement)).await {
+        tracing::debug!(%error, controller = member.id.get(), "cannot announce the build of a controller yet");
+    }
+}

@@ -1,0 +1,161 @@
+//! Starts Raft with the tasks beside it, and stops them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::Raft;
+use openraft::async_runtime::WatchReceiver as _;
+use tokio::time::Instant;
+
+use super::{election, handover};
+use super::{identify_members, leader_loop, log_retention};
+use crate::errors::StartError;
+use crate::network::client::Network;
+use crate::network::peer_channel::{ChannelContext, ChannelPool};
+use crate::node::Node;
+use crate::node::inner::RaftHandle;
+use crate::node::status::{RaftRole, Status};
+use pilothouse_storage::Assignment;
+
+/// Shortest interval between two status updates, unless role, leader or membership change.
+const STATUS_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a shutdown waits for Raft's tasks. The log is closed afterwards, within the time limit that both share.
+pub const RAFT_STOP_MS_MAX: u64 = 1_500;
+
+impl Node {
+    /// Writes the assignment to disk and starts Raft. Idempotent. Runs in a separate task that continues if the caller is
+    /// cancelled: a directory with an identity but without a running Raft would stay so until the next start.
+    pub(crate) async fn assign(&self, assignment: Assignment) -> Result<(), String> {
+        let node = self.clone();
+        let assigning = self.runtime().spawn(async move {
+            let directory = node.inner.directory.clone();
+            let assigned = node
+                .runtime()
+                .spawn_blocking(move || directory.assign(assignment))
+                .await;
+            assigned
+                .map_err(|error| error.to_string())?
+                .map_err(|error| error.to_string())?;
+            node.start_raft().await.map_err(|error| error.to_string())
+        });
+        assigning.await.map_err(|error| error.to_string())?
+    }
+
+    /// Starts Raft on its runtime, unless it runs already or the controller is blank.
+    pub(crate) async fn start_raft(&self) -> Result<(), StartError> {
+        let inner = &self.inner;
+        let mut parts = inner.parts.lock().await;
+        let (Some((log, machine)), Some(id)) = (parts.take(), self.me().id) else {
+            return Ok(());
+        };
+        let unusable = |reason: String| StartError::Storage { reason };
+        let config = Arc::new(
+            inner
+                .settings
+                .raft(id)
+                .validate()
+                .map_err(|error| unusable(error.to_string()))?,
+        );
+        let local = (Arc::clone(&inner.applied), log.clone(), Arc::clone(&inner.peers));
+        let context = ChannelContext {
+            timing: inner.settings.timing(),
+            links: Arc::clone(&inner.links),
+            clocks: Arc::clone(&inner.clocks),
+        };
+        let pool = Arc::new(ChannelPool::new(self.me(), inner.seams.clone(), local, context));
+        let network = Network::new(Arc::clone(&pool));
+        let start = async move { Raft::new(id.get(), config, network, log, machine).await };
+        let started = self.runtime().spawn(start).await.map_err(|error| error.to_string());
+        let raft = match started.and_then(|raft| raft.map_err(|error| error.to_string())) {
+            Ok(raft) => raft,
+            Err(reason) => {
+                // Raft took the log with it: this process cannot retry, and must not continue without Raft.
+                self.fail(format!("it did not start: {reason}"));
+                return Err(unusable(reason));
+            }
+        };
+        let _ = inner.raft.set((raft.clone(), pool));
+        self.spawn("status", watch_status(self.clone(), raft.clone()));
+        self.spawn("log retention", log_retention::run(self.clone(), id, raft.clone()));
+        self.spawn("leader loop", leader_loop::run(self.clone(), raft.clone()));
+        self.spawn("election", election::run(self.clone(), raft.clone()));
+        self.spawn("handover", handover::run(self.clone(), raft));
+        self.spawn("peer checks", identify_members::run(self.clone()));
+        Ok(())
+    }
+
+    /// Stops all tasks without waiting for them, like a crash. Acknowledged writes are on disk. The tasks keep the node
+    /// alive, so a caller that drops it without [`Node::shutdown`] must call this.
+    pub fn abort(&self) {
+        self.inner.stop.cancel();
+        if let Ok(raft) = self.running() {
+            // If the runtime ends first, it drops this task.
+            drop(self.runtime().spawn(async move { drop(raft.shutdown().await) }));
+        }
+    }
+
+    /// Stops Raft and closes the log in order.
+    pub async fn shutdown(&self) {
+        self.inner.stop.cancel();
+        // Waits for a start of Raft that is in progress.
+        let parts = self.inner.parts.lock().await.take();
+        drop(parts);
+        if let Ok(raft) = self.running() {
+            // In a task that outlives the deadline: once openraft's shutdown is cancelled, every other call to it panics.
+            let stopping = self.runtime().spawn(async move { raft.shutdown().await });
+            let ended = tokio::time::timeout(Duration::from_millis(RAFT_STOP_MS_MAX), stopping).await;
+            if ended.is_err() {
+                tracing::warn!("Raft's tasks did not end within {RAFT_STOP_MS_MAX} ms");
+            }
+        }
+        tracing::info!("stopping: Raft stopped");
+        let directory = self.inner.directory.clone();
+        match self.runtime().spawn_blocking(move || directory.close()).await {
+            Ok(Ok(())) => tracing::info!("stopping: the log is flushed"),
+            Ok(Err(error)) => {
+                tracing::error!(%error, "cannot close the log in order; nothing that was acknowledged is lost")
+            }
+            Err(error) => tracing::error!(%error, "cannot close the log in order"),
+        }
+        self.inner
+            .status
+            .send_modify(|status| Arc::make_mut(status).role = RaftRole::Stopped);
+    }
+}
+
+/// Publishes the status, and reports when Raft stops although the node does not.
+async fn watch_status(node: Node, raft: RaftHandle) {
+    let inner = &node.inner;
+    let stopped = |reason| {
+        if !inner.stop.is_cancelled() {
+            node.fail(reason);
+        }
+    };
+    let (mut metrics, mut leadership) = (raft.metrics(), raft.server_metrics());
+    drop(raft);
+    loop {
+        let (status, ended) = {
+            let now = metrics.borrow_and_update();
+            (
+                Status::new(&now, &inner.contact, &inner.links),
+                now.running_state.as_ref().err().map(ToString::to_string),
+            )
+        };
+        let (term, next) = (status.term, Instant::now() + STATUS_INTERVAL);
+        inner.status.send_replace(Arc::new(status));
+        inner
+            .term
+            .send_if_modified(|known| std::mem::replace(known, term) != term);
+        if let Some(reason) = ended {
+            return stopped(reason);
+        }
+        tokio::select! {
+            changed = metrics.changed() => if changed.is_err() {
+                return stopped("Raft's core task panicked".to_owned());
+            },
+            () = inner.contact.next() => {}
+        }
+        // Only after a change, so that an idle controller is not woken by this timer too.
+        let _ = tokio::time::timeout_at(next, leadership.changed()).await;
+    }
+}

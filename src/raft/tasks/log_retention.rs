@@ -1,0 +1,87 @@
+//! How much of the log is kept.
+//!
+//! openraft would purge everything up to the newest snapshot. Here the log is kept from the *second newest* snapshot
+//! on, which replaces a damaged newest one, and from the end of each snapshot that is being sent, so that its receiver
+//! can continue with the log. A log that grows too large gets its snapshot early.
+
+use std::time::Duration;
+
+use crate::node::Node;
+use crate::node::inner::RaftHandle;
+use crate::node::status::Status;
+use crate::settings::staggered;
+use pilothouse_domain::ids::ControllerId;
+
+/// Interval between two checks of the log.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A log with more bytes behind its newest snapshot gets a new one, however few entries these are.
+const SNAPSHOT_EVERY_BYTES: u64 = 256 * 1024 * 1024;
+/// Size up to which the log is kept for slow members. Beyond it, they need another snapshot.
+pub const PINNED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// The log is kept only for members that responded within this time.
+const LIVE_WITHIN: Duration = Duration::from_secs(5);
+
+/// Index up to which the log may be purged: the end of the older snapshot, or the lowest pin while the log is small
+/// enough.
+fn purge_target(older_snapshot: Option<u64>, pinned: Option<u64>, pinned_bytes: u64) -> Option<u64> {
+    match pinned {
+        Some(pinned) if pinned_bytes <= PINNED_BYTES_MAX => older_snapshot.map(|older| older.min(pinned)),
+        _ => older_snapshot,
+    }
+}
+
+/// Last entry of the slowest live member that can still continue with this log, if this controller leads.
+fn slowest(status: &Status, purged: Option<u64>) -> Option<u64> {
+    let matched = |id| status.members.get(&id)?.matched.map(|position| position.index);
+    status
+        .live(LIVE_WITHIN)
+        .filter_map(matched)
+        .filter(|matched| Some(*matched) >= purged)
+        .min()
+}
+
+/// Purges the log and requests snapshots until the node stops.
+pub(crate) async fn run(node: Node, id: ControllerId, raft: RaftHandle) {
+    let (log, files) = (node.inner.directory.log(), node.inner.directory.snapshots());
+    let (sizes, transfers) = (node.inner.log.sizes(), node.links().transfers());
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let purged = log.purged().map(|position| position.index);
+        let pinned = transfers
+            .pinned()
+            .into_iter()
+            .chain(slowest(&node.status(), purged))
+            .min();
+        let pinned_bytes = pinned.map_or(0, |pinned| sizes.after(pinned, purged));
+        let target = purge_target(files.fallback().map(|position| position.index), pinned, pinned_bytes);
+        if let Some(target) = target.filter(|target| Some(*target) > purged)
+            && raft.trigger().purge_log(target).await.is_err()
+        {
+            return;
+        }
+        let covered = files.newest().map(|file| file.position().index);
+        let grown = sizes.after(covered.unwrap_or(0), purged) > staggered(SNAPSHOT_EVERY_BYTES, id);
+        // openraft ignores this while it builds a snapshot.
+        if grown && raft.trigger().snapshot().await.is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pins_keep_the_log_up_to_a_size_limit() {
+        assert_eq!(
+            purge_target(None, None, 0),
+            None,
+            "without an older snapshot, only the log can replace the newest"
+        );
+        assert_eq!(purge_target(Some(50), None, 0), Some(50));
+        assert_eq!(purge_target(Some(50), Some(20), 1), Some(20));
+        assert_eq!(purge_target(Some(50), Some(70), 1), Some(50));
+        assert_eq!(purge_target(Some(50), Some(20), PINNED_BYTES_MAX + 1), Some(50));
+    }
+}

@@ -1,0 +1,57 @@
+//! The type parameters of openraft: domain values, and standard leader ids (one leader per term).
+
+pub(crate) mod encoded_command;
+
+use self::encoded_command::EncodedCommand;
+use pilothouse_domain::command::Outcome;
+use pilothouse_domain::membership::{Member, Membership};
+use pilothouse_domain::services::Services;
+
+/// What openraft stores about a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeRecord {
+    pub(crate) member: Member,
+    /// Its own services. Every record repeats the retired ones, because openraft's membership has no other place.
+    pub(crate) services: Services,
+}
+
+impl NodeRecord {
+    /// The record of a member, with the services that it has in this membership.
+    pub(crate) fn of(member: &Member, membership: &Membership) -> Self {
+        Self {
+            member: member.clone(),
+            services: membership.services().clone().among(|id| id == member.id),
+        }
+    }
+}
+
+impl From<Member> for NodeRecord {
+    fn from(member: Member) -> Self {
+        let services = Services::default();
+        Self { member, services }
+    }
+}
+
+impl std::ops::Deref for NodeRecord {
+    type Target = Member;
+
+    fn deref(&self) -> &Member {
+        &self.member
+    }
+}
+
+openraft::declare_raft_types!(
+    /// openraft's configuration: applies [`EncodedCommand`]s, returns [`Outcome`]s, and describes nodes by [`NodeRecord`]s.
+    pub TypeConfig:
+        D = EncodedCommand,
+        R = Outcome,
+        NodeId = u64,
+        Node = NodeRecord,
+        LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
+);
+
+/// A vote: term, candidate, and whether the candidate leads.
+pub type Vote = openraft::alias::VoteOf<TypeConfig>;
+/// Term and index of a log entry.
+pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
+pub type Entry = openraft::alias::EntryOf<TypeConfig>;

@@ -1,0 +1,407 @@
+//! Opens a data directory: locks it, identifies it, rejects one that does not fit, and only then writes to it.
+
+pub mod format;
+pub(crate) mod names;
+pub(crate) mod recovery_moves;
+pub(crate) mod starts;
+
+use std::fs::{File, TryLockError};
+use std::io::{ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use self::format::{Assignment, MARKER_BYTES_MAX, Marker};
+use self::names::{LOCK_FILE, LOG_DIRECTORY, MARKER_FILE, SNAPSHOT_DIRECTORY};
+use super::error::{explained, failed};
+use crate::error::{LogError, OpenError, SnapshotError};
+use crate::fatal::OnFatal;
+use crate::files::disk;
+use crate::files::free_space::DISK_RESERVE_BYTES;
+use crate::files::free_space::{FreeSpace, SyncDelay};
+use crate::log::flusher::{Flusher, IoMode};
+use crate::log::journaled_log::{JournalSettings, JournaledLog};
+use crate::log::sled_log::SledLog;
+use crate::log::{Log, MetaKey};
+use crate::snapshots::snapshot_files::SnapshotFiles;
+use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, Incarnation};
+use pilothouse_domain::starts::Lineage;
+use pilothouse_ops::files;
+
+#[derive(Debug, Clone)]
+pub struct DirectoryOptions {
+    pub on_fatal: OnFatal,
+    pub io_mode: IoMode,
+    /// Incarnation of the directory if this start formats it.
+    pub new_incarnation: Incarnation,
+    pub boot: BootId,
+    /// The controller that must own the directory, unless it is unassigned. Checked before the log is opened, because
+    /// opening writes.
+    pub expected_id: Option<ControllerId>,
+    pub free_space: FreeSpace,
+    pub sync_delay: SyncDelay,
+}
+
+impl Default for DirectoryOptions {
+    /// For production: a disk failure ends the process, and ids are random.
+    fn default() -> Self {
+        let (new_incarnation, boot) = (
+            Incarnation::from_u128(rand::random()),
+            BootId::from_u128(rand::random()),
+        );
+        let (on_fatal, io_mode, free_space, sync_delay) = (
+            OnFatal::exit(),
+            IoMode::Threads,
+            FreeSpace::of_disk(),
+            SyncDelay::none(),
+        );
+        Self {
+            on_fatal,
+            io_mode,
+            new_incarnation,
+            boot,
+            expected_id: None,
+            free_space,
+            sync_delay,
+        }
+    }
+}
+
+/// An open and locked data directory. The lock is released with the last clone.
+#[derive(Debug, Clone)]
+pub struct Directory {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    path: PathBuf,
+    marker: Mutex<Marker>,
+    lineage: Lineage,
+    // In this order: the log is closed before the lock is released.
+    flusher: Flusher,
+    journaled_log: Arc<JournaledLog>,
+    snapshots: SnapshotFiles,
+    settings: DirectoryOptions,
+    _lock: File,
+}
+
+impl Directory {
+    /// Opens the directory at `path` with default settings. Creates and formats it if it is missing or empty.
+    pub fn open(path: &Path) -> Result<Self, OpenError> {
+        Self::open_with(path, DirectoryOptions::default())
+    }
+
+    pub fn open_with(path: &Path, settings: DirectoryOptions) -> Result<Self, OpenError> {
+        Self::lock_and_open(path, settings).map_err(|error| explained(path, error))
+    }
+
+    fn lock_and_open(path: &Path, settings: DirectoryOptions) -> Result<Self, OpenError> {
+        // It contains the name of every router and the hashes of join tokens.
+        files::make_private(path).map_err(failed(path, "create", path))?;
+        let lock = lock(path)?;
+        recovery_moves::finish(path).map_err(failed(path, "finish the recovery of", path))?;
+        let marker = match read_marker(path)? {
+            Some(marker) => marker,
+            None => format(path, settings.new_incarnation)?,
+        };
+        check_owner(path, &marker, settings.expected_id, None)?;
+        check_free_space(path)?;
+        let log_path = path.join(LOG_DIRECTORY);
+        let in_log = |source| in_log(path, source);
+        if marker.assignment.is_some() && !log_path.join("db").exists() {
+            return Err(OpenError::LogLost {
+                path: path.to_path_buf(),
+            });
+        }
+        let store = SledLog::open(&log_path).map_err(in_log)?;
+        check_header(path, &store, &marker)?;
+        let orderly = !marker.needs_replay;
+        let DirectoryOptions {
+            io_mode,
+            free_space,
+            sync_delay,
+            ..
+        } = settings.clone();
+        let journal = JournalSettings {
+            io_mode,
+            free_space,
+            sync_delay,
+            ..JournalSettings::default()
+        };
+        let log = JournaledLog::open(&log_path, Arc::new(store), orderly, journal);
+        let log = Arc::new(log.map_err(in_log)?);
+        // Before the first write to the journal, and only once the log was found complete: otherwise a retry after a
+        // failed start would skip that check.
+        let marker = Marker {
+            needs_replay: true,
+            ..marker
+        };
+        if orderly {
+            write_marker(path, &marker)?;
+        }
+        let snapshots = open_snapshots(path)?;
+        let flusher = Flusher::start(log.clone(), settings.io_mode, settings.on_fatal.clone());
+        let flusher = flusher.map_err(failed(path, "start the flusher of", path))?;
+        files::write_lock_holder(&lock);
+        // Last, so that only a successful start counts.
+        let lineage = starts::begin(path, settings.boot)?;
+        let (path, marker) = (path.to_path_buf(), Mutex::new(marker));
+        let inner = Inner {
+            path,
+            marker,
+            lineage,
+            flusher,
+            journaled_log: log,
+            snapshots,
+            settings,
+            _lock: lock,
+        };
+        Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Closes the log in order: its store is then complete without the journal, and builds that know no journal can
+    /// open the directory. Nothing is lost without this call, or if it fails: the next start replays the journal.
+    pub fn close(&self) -> Result<(), OpenError> {
+        let path = &self.inner.path;
+        if !self.marker().needs_replay {
+            return Ok(());
+        }
+        self.inner.flusher.stop();
+        self.inner
+            .journaled_log
+            .close()
+            .map_err(|source| in_log(path, source))?;
+        let mut marker = self.inner.marker.lock();
+        let closed = Marker {
+            needs_replay: false,
+            ..*marker
+        };
+        write_marker(path, &closed)?;
+        *marker = closed;
+        Ok(())
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.inner.path
+    }
+
+    /// Bytes that the files of the log take on the disk, including those of purged entries that sled has not reused yet.
+    pub fn log_file_bytes(&self) -> u64 {
+        allocated_bytes(&self.path().join(LOG_DIRECTORY))
+    }
+
+    pub fn marker(&self) -> Marker {
+        *self.inner.marker.lock()
+    }
+
+    pub fn lineage(&self) -> &Lineage {
+        &self.inner.lineage
+    }
+
+    pub fn log(&self) -> Arc<dyn Log> {
+        Arc::clone(self.inner.flusher.log())
+    }
+
+    pub fn flusher(&self) -> Flusher {
+        self.inner.flusher.clone()
+    }
+
+    pub fn snapshots(&self) -> SnapshotFiles {
+        self.inner.snapshots.clone()
+    }
+
+    pub fn on_fatal(&self) -> OnFatal {
+        self.inner.settings.on_fatal.clone()
+    }
+
+    pub fn io_mode(&self) -> IoMode {
+        self.inner.settings.io_mode
+    }
+
+    /// Checks that the directory belongs to the configured controller and cluster. An unassigned directory always
+    /// passes.
+    pub fn check_owner(&self, id: Option<ControllerId>, cluster: Option<ClusterId>) -> Result<(), OpenError> {
+        check_owner(&self.inner.path, &self.marker(), id, cluster)
+    }
+
+    /// Assigns the directory durably to a controller of a cluster. A repeated or rejected assignment changes nothing.
+    pub fn assign(&self, assignment: Assignment) -> Result<(), OpenError> {
+        self.check_owner(Some(assignment.id), Some(assignment.cluster))?;
+        let mut marker = self.inner.marker.lock();
+        if marker.assignment.is_some() {
+            return Ok(());
+        }
+        let assigned = Marker {
+            assignment: Some(assignment),
+            ..*marker
+        };
+        write_marker(&self.inner.path, &assigned)?;
+        *marker = assigned;
+        Ok(())
+    }
+}
+
+pub(super) fn lock(directory: &Path) -> Result<File, OpenError> {
+    let path = directory.join(LOCK_FILE);
+    let file = File::options().create(true).truncate(false).write(true).open(&path);
+    hold(directory, file.map_err(failed(directory, "open", &path))?)
+}
+
+/// Locks the open lock file of a directory.
+pub(super) fn hold(directory: &Path, file: File) -> Result<File, OpenError> {
+    let path = directory.join(LOCK_FILE);
+    match files::lock(&file) {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(OpenError::Locked {
+            path: directory.to_path_buf(),
+            holder: files::lock_holder(&path),
+        }),
+        Err(TryLockError::Error(source)) => Err(failed(directory, "lock", &path)(source)),
+    }
+}
+
+fn check_owner(
+    directory: &Path,
+    marker: &Marker,
+    id: Option<ControllerId>,
+    cluster: Option<ClusterId>,
+) -> Result<(), OpenError> {
+    let Some(held) = marker.assignment else { return Ok(()) };
+    let path = || directory.to_path_buf();
+    if let Some(expected) = cluster.filter(|expected| *expected != held.cluster) {
+        return Err(OpenError::OtherCluster {
+            path: path(),
+            held: held.cluster,
+            expected,
+        });
+    }
+    if let Some(expected) = id.filter(|expected| *expected != held.id) {
+        return Err(OpenError::OtherController {
+            path: path(),
+            held: held.id,
+            expected,
+        });
+    }
+    Ok(())
+}
+
+pub(super) fn read_marker(directory: &Path) -> Result<Option<Marker>, OpenError> {
+    let path = directory.join(MARKER_FILE);
+    let mut content = Vec::new();
+    match File::open(&path).and_then(|file| file.take(MARKER_BYTES_MAX).read_to_end(&mut content)) {
+        Ok(_) => Marker::decode(directory, &path, &content).map(Some),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(failed(directory, "read", &path)(source)),
+    }
+}
+
+fn write_marker(directory: &Path, marker: &Marker) -> Result<(), OpenError> {
+    let path = directory.join(MARKER_FILE);
+    disk::replace(&path, marker.encode().as_bytes()).map_err(failed(directory, "write", &path))
+}
+
+/// Formats a directory without a marker. One that has a log or snapshots is rejected instead.
+fn format(directory: &Path, incarnation: Incarnation) -> Result<Marker, OpenError> {
+    if [LOG_DIRECTORY, SNAPSHOT_DIRECTORY]
+        .iter()
+        .any(|name| directory.join(name).exists())
+    {
+        return Err(OpenError::NoMarker {
+            path: directory.to_path_buf(),
+        });
+    }
+    check_free_space(directory)?;
+    let marker = Marker {
+        incarnation,
+        assignment: None,
+        needs_replay: false,
+    };
+    write_marker(directory, &marker)?;
+    disk::sync_parent(directory).map_err(failed(directory, "sync the parent of", directory))?;
+    Ok(marker)
+}
+
+fn check_free_space(directory: &Path) -> Result<(), OpenError> {
+    let free_bytes =
+        disk::free_bytes(directory).map_err(failed(directory, "determine the free space of", directory))?;
+    if free_bytes < DISK_RESERVE_BYTES {
+        let path = directory.to_path_buf();
+        return Err(OpenError::DiskFull {
+            path,
+            free_bytes,
+            needed_bytes: DISK_RESERVE_BYTES,
+        });
+    }
+    Ok(())
+}
+
+/// Checks that the log belongs to the marker. A log without a header is new, which an assigned directory must not have.
+fn check_header(directory: &Path, log: &SledLog, marker: &Marker) -> Result<(), OpenError> {
+    let path = || directory.to_path_buf();
+    let in_log = |source| in_log(directory, source);
+    let Some(header) = log.load(MetaKey::Header).map_err(in_log)? else {
+        let blank = log.last_index().is_none() && log.purged().is_none();
+        if marker.assignment.is_some() || !blank {
+            return Err(OpenError::LogLost { path: path() });
+        }
+        log.save(MetaKey::Header, &marker.incarnation.to_bytes())
+            .map_err(in_log)?;
+        return log.sync().map_err(in_log);
+    };
+    let found = Incarnation::from_slice(&header).ok_or_else(|| {
+        in_log(LogError::Damaged {
+            what: MetaKey::Header.to_string(),
+            reason: "it is not an incarnation".into(),
+        })
+    })?;
+    if found != marker.incarnation {
+        return Err(OpenError::ForeignLog {
+            path: path(),
+            found,
+            expected: marker.incarnation,
+        });
+    }
+    Ok(())
+}
+
+fn in_log(directory: &Path, source: LogError) -> OpenError {
+    let path = directory.to_path_buf();
+    match source {
+        LogError::DiskFull {
+            free_bytes,
+            needed_bytes,
+        } => OpenError::DiskFull {
+            path,
+            free_bytes,
+            needed_bytes,
+        },
+        source => OpenError::Log { path, source },
+    }
+}
+
+pub(super) fn open_snapshots(path: &Path) -> Result<SnapshotFiles, OpenError> {
+    SnapshotFiles::open(&path.join(SNAPSHOT_DIRECTORY)).map_err(|error| match error {
+        SnapshotError::Io {
+            operation,
+            path: file,
+            source,
+        } => failed(path, operation, &file)(source),
+        source => OpenError::Snapshot {
+            path: path.to_path_buf(),
+            source,
+        },
+    })
+}
+
+fn allocated_bytes(directory: &Path) -> u64 {
+    const BLOCK_BYTES: u64 = 512;
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let sizes = entries.map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => allocated_bytes(&entry.path()),
+        metadata => metadata.map_or(0, |metadata| metadata.blocks() * BLOCK_BYTES),
+    });
+    sizes.sum()
+}

@@ -1,0 +1,45 @@
+//! Replaces a whole data directory atomically: after a power loss either the old or the new one is in its place.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use nix::unistd::syncfs;
+
+use crate::files::disk;
+
+/// A sibling path of `directory` with `ending` appended to its name: where the replacement is prepared.
+#[must_use]
+pub fn beside(directory: &Path, ending: &str) -> PathBuf {
+    let mut name = directory.file_name().unwrap_or_default().to_os_string();
+    name.push(ending);
+    directory.with_file_name(name)
+}
+
+/// Moves `made` to `directory`. The previous directory is kept at `kept`, or deleted if that is `None`.
+///
+/// Everything in `made` is on the disk before it takes the place, and one rename moves both directories: at no moment is the
+/// former one under a name by which a later attempt would remove it. After an error, `directory` is either the old or the
+/// new one, complete.
+pub fn replace(made: &Path, directory: &Path, kept: Option<&Path>) -> io::Result<()> {
+    syncfs(File::open(made)?)?;
+    if !directory.exists() {
+        fs::rename(made, directory)?;
+        return disk::sync_parent(directory);
+    }
+    let aside = kept.unwrap_or(made);
+    if aside != made {
+        fs::rename(made, aside)?;
+    }
+    if let Err(error) = renameat2(AT_FDCWD, aside, AT_FDCWD, directory, RenameFlags::RENAME_EXCHANGE) {
+        fs::rename(aside, made)?;
+        return Err(error.into());
+    }
+    disk::sync_parent(directory)?;
+    if kept.is_none() {
+        fs::remove_dir_all(made)
+    } else {
+        Ok(())
+    }
+}
