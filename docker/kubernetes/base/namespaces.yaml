@@ -15,4 +15,3 @@ metadata:
   labels:
     app.kubernetes.io/name: pilothouse
     pod-security.kubernetes.io/enforce: privileged
-    pod-security.kubernetes.io/warn: restricted
