@@ -102,6 +102,16 @@ fn server_config(
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+    // rustls chooses P-384 whenever it can, at several times the cost of a handshake. Only a key of that strength needs it.
+    if key
+        .key
+        .choose_scheme(&[rustls::SignatureScheme::ECDSA_NISTP384_SHA384])
+        .is_none()
+    {
+        provider
+            .kx_groups
+            .retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+    }
     let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(Arc::new(clients))

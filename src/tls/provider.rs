@@ -9,5 +9,10 @@ use rustls::crypto::CryptoProvider;
     reason = "ring has no post-quantum algorithms; src/guide/security.md says why it stays"
 )]
 pub(crate) fn ring() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    use rustls::crypto::ring::{default_provider, kx_group};
+    Arc::new(CryptoProvider {
+        // A client sends a share for the first. The order of rustls differs between its versions.
+        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
+        ..default_provider()
+    })
 }
