@@ -50,11 +50,13 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
         Ok(arguments) => arguments,
         Err(error) => {
             // clap prints help and version to stdout and usage errors to stderr.
-            let _ = error.print();
-            return if error.use_stderr() {
-                ExitStatus::Usage
-            } else {
-                ExitStatus::Done
+            return match error.print() {
+                _ if error.use_stderr() => ExitStatus::Usage,
+                Err(why) if why.kind() != std::io::ErrorKind::BrokenPipe => {
+                    console.note(&format!("error: {why}"));
+                    ExitStatus::Failed
+                }
+                _ => ExitStatus::Done,
             };
         }
     };

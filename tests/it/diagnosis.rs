@@ -192,3 +192,21 @@ async fn a_bundle_has_what_the_live_controllers_know_and_no_secret() {
     assert!(!fs::read_to_string(&file).unwrap().contains("hunter2"));
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
 }
+
+#[tokio::test]
+async fn endless_commands_end_with_their_output() {
+    let fleet = Fleet::found(1).await;
+    for (line, code) in [
+        ("events --follow --config $1 | head -n 1; exit ${PIPESTATUS[0]}", 0),
+        ("routers list --watch --config $1 >/dev/full", 1),
+        ("--help >/dev/full", 1),
+    ] {
+        let mut shell = command("bash".as_ref());
+        shell
+            .args(["-c", &format!("$0 {line}"), PROGRAM])
+            .arg(&fleet.controllers[0].1.config);
+        let ended = tokio::process::Command::from(shell).kill_on_drop(true).output();
+        let ended = tokio::time::timeout(SOON, ended).await.expect(line).unwrap();
+        assert_eq!(ended.status.code(), Some(code), "{line}: {ended:?}");
+    }
+}

@@ -83,7 +83,11 @@ async fn follow(mut stream: Stream, arguments: &EventsArguments, console: Consol
     let (mut shown, mut gaps) = (PrintedEvents::default(), None);
     loop {
         let ended = loop {
-            match stream.next().await {
+            let next = tokio::select! {
+                next = stream.next() => next,
+                () = console.closed() => return Ok(ExitStatus::Done),
+            };
+            match next {
                 Ok(Some(response)) => {
                     let mut merged = merge(vec![response], arguments.severity.into());
                     merged

@@ -78,7 +78,7 @@ pub enum RoutersCommand {
         #[arg(required_unless_present = "selector")]
         ids: Vec<RouterId>,
         /// All routers whose labels match, as in site=north,rack!=a7 (repeatable)
-        #[arg(long, value_name = "LABEL=VALUE", conflicts_with = "ids", value_parser = label)]
+        #[arg(short = 'l', long, value_name = "LABEL=VALUE", conflicts_with = "ids", value_parser = label)]
         selector: Vec<(String, String)>,
         /// How to reach the cluster.
         #[command(flatten)]

@@ -13,6 +13,10 @@ use super::output::failure::Failure;
 pub(crate) fn absolute(path: &Path) -> Result<PathBuf, Failure> {
     let absolute =
         std::path::absolute(path).map_err(|why| Failure::from(why).doing("cannot determine the current directory"))?;
+    // The way back from the working directory ends when that directory is deleted.
+    let back = absolute.ancestors().find(|part| part.ends_with(".."));
+    let resolved = back.and_then(|back| Some(back.canonicalize().ok()?.join(absolute.strip_prefix(back).ok()?)));
+    let absolute = resolved.unwrap_or(absolute);
     if absolute.to_str().is_none() {
         return Err(Failure::usage(format!("{} is not valid UTF-8", path.display())).hint("use a path in UTF-8"));
     }
@@ -76,4 +80,17 @@ pub(crate) fn write_new(path: &Path, text: &str) -> Result<(), Failure> {
             .doing(format!("cannot write the configuration {}", path.display()))
             .hint("choose a writable file with --config-out; the earlier steps are complete and are not repeated")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn absolute_path_does_not_lead_through_another_directory() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("else")).unwrap();
+        let found = absolute(&folder.path().join("else/../new/home")).unwrap();
+        assert_eq!(found, folder.path().canonicalize().unwrap().join("new/home"));
+    }
 }

@@ -161,8 +161,10 @@ pub(crate) async fn repeat(
         return show().await;
     }
     while console.more_data(if console.style().colour { CLEAR_SCREEN } else { "" })? {
-        if let Err(failure) = show().await {
-            console.note(failure.rendered(str::to_owned).trim_end());
+        match show().await {
+            Err(failure) if console.has_failed() => return Err(failure),
+            Err(failure) => console.note(failure.rendered(str::to_owned).trim_end()),
+            Ok(_) => {}
         }
         tokio::time::sleep(REPEAT_EVERY).await;
     }

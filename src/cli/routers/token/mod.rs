@@ -69,7 +69,10 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
     }
     let [id, prefix] = [id, prefix].map(|name| name.map(String::from).unwrap_or_default());
     let (shown, certificates) = match uses {
-        Some(uses) => (format!("{prefix}*"), format!("{uses} certificates")),
+        Some(uses) => (
+            format!("{prefix}*"),
+            pilothouse_domain::text::counted(u32::from(uses), "certificate"),
+        ),
         None => (id.clone(), "one certificate".to_owned()),
     };
     let asked = CreateTokenRequest {

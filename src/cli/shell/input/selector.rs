@@ -1,7 +1,8 @@
-//! Selectors of labels, as kubectl writes them: `site=north,rack!=a7,tier in (1,2),gpu,!spare`.
+//! Selectors of labels, as kubectl writes them: `site=north,rack!=a7,tier in (1,2),slot>4,gpu,!spare`.
 //!
 //! Our labels can have any value, so the whole text also counts as one `KEY=VALUE`.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 /// One `--selector`.
@@ -18,14 +19,23 @@ struct Term {
     /// `None` stands for any value.
     values: Option<Vec<String>>,
     is_negated: bool,
+    /// The value must be a whole number that compares so to this one.
+    bound: Option<(Ordering, i64)>,
 }
 
 fn is_word(text: &str) -> bool {
-    !text.contains(|c: char| c.is_whitespace() || "=!(),".contains(c))
+    !text.contains(|c: char| c.is_whitespace() || "=!(),;<>\"'`".contains(c))
 }
 
 fn term(text: &str) -> Option<Term> {
     let text = text.trim();
+    for (sign, order) in [('<', Ordering::Less), ('>', Ordering::Greater)] {
+        if let Some((key, number)) = text.split_once(sign) {
+            let exists = term(key).filter(|term| term.values.is_none() && !term.is_negated && term.bound.is_none())?;
+            let bound = Some((order, number.trim().parse().ok()?));
+            return Some(Term { bound, ..exists });
+        }
+    }
     let (key, values, is_negated) = if let Some((before, set)) = text.split_once('(') {
         let (key, operator) = before.trim().rsplit_once(char::is_whitespace)?;
         let values = set.strip_suffix(')').filter(|_| matches!(operator, "in" | "notin"))?;
@@ -48,6 +58,7 @@ fn term(text: &str) -> Option<Term> {
         key,
         values,
         is_negated,
+        bound: None,
     })
 }
 
@@ -82,7 +93,11 @@ impl Selector {
     pub(crate) fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         let holds = |term: &Term| {
             let is_wanted = |value| term.values.as_ref().is_none_or(|wanted| wanted.contains(value));
-            labels.get(&term.key).is_some_and(is_wanted) != term.is_negated
+            let is_within = |value: &&String| {
+                let compared = |(order, bound)| value.parse().is_ok_and(|value: i64| value.cmp(&bound) == order);
+                term.bound.is_none_or(compared)
+            };
+            labels.get(&term.key).filter(is_within).is_some_and(is_wanted) != term.is_negated
         };
         let is_label = |(key, value): &(String, String)| labels.get(key) == Some(value);
         self.whole.as_ref().is_some_and(is_label) || self.terms.as_ref().is_some_and(|all| all.iter().all(holds))
@@ -95,19 +110,24 @@ mod tests {
 
     #[test]
     fn selects_as_kubectl_does_and_by_whole_values() {
-        let labels = [("site", "north"), ("rack", "a7"), ("note", "a,b (c)")];
+        let labels = [("site", "north"), ("rack", "a7"), ("tier", "2"), ("note", "a,b (c)")];
         let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         let selects = |text| Selector::parse(text).map(|selector| selector.matches(&labels));
         let all = "site=north,rack=a7; site = north; site==north; site!=south; gpu!=1; rack in (a6, a7),site; !gpu; \
-                   site notin (x); note=a,b (c)";
+                   site notin (x); tier>1; tier < 3; note=a,b (c)";
         all.split("; ")
             .for_each(|text| assert_eq!(selects(text), Some(true), "{text}"));
-        let none = "site=north,rack=a8; site!=north; gpu; !site; rack notin (a7); site=north,rack in (a7; site=";
+        let none = "site=north,rack=a8; site!=north; gpu; !site; rack notin (a7); tier>2; site<1; site=north,rack in (a7; site=";
         none.split("; ")
             .for_each(|text| assert_eq!(selects(text), Some(false), "{text}"));
         assert_eq!(
             ["", ",", "!", "=x", "a b", "rack on (a7)", "site,"].map(selects),
             [None; 7]
+        );
+        // As negations of labels that no router has, these would select the whole fleet.
+        assert_eq!(
+            [r#"site!="north""#, "site notin ('north')", "!spare;", "!tier>1"].map(selects),
+            [None; 4]
         );
     }
 }

@@ -2,8 +2,14 @@
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Global, because stdout is.
+static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
 /// Emphasis of a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +87,22 @@ impl Console {
             // Writing an empty text does not fail.
             Ok(()) => Ok(!is_closed(out.as_fd())),
             Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
-            Err(error) => Err(error),
+            Err(error) => {
+                HAS_FAILED.store(true, Ordering::Relaxed);
+                Err(error)
+            }
+        }
+    }
+
+    /// Whether a write to stdout has failed, as on a full disk.
+    pub(crate) fn has_failed(&self) -> bool {
+        HAS_FAILED.load(Ordering::Relaxed)
+    }
+
+    /// Returns once the reader of stdout is gone.
+    pub(crate) async fn closed(&self) {
+        while !is_closed(io::stdout().as_fd()) {
+            tokio::time::sleep(CLOSED_CHECK_INTERVAL).await;
         }
     }
 
