@@ -10,6 +10,9 @@
 
 use std::fmt;
 use std::io;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -208,9 +211,15 @@ impl ServiceManager {
 }
 
 fn connect(path: &Path) -> io::Result<UnixDatagram> {
-    let socket = UnixDatagram::unbound()?;
-    socket.connect(path)?;
-    Ok(socket)
+    let address = match path.as_os_str().as_bytes() {
+        // A name in the abstract namespace (sd_notify(3)).
+        [b'@', name @ ..] => net::SocketAddr::from_abstract_name(name)?,
+        _ => net::SocketAddr::from_pathname(path)?,
+    };
+    let socket = net::UnixDatagram::unbound()?;
+    socket.connect_addr(&address)?;
+    socket.set_nonblocking(true)?;
+    UnixDatagram::from_std(socket)
 }
 
 /// Half the watchdog timeout, so that one notification may be late.

@@ -37,7 +37,9 @@ impl TracesFile {
                 "as in \"http://127.0.0.1:4318\"",
             )
         };
-        let to: Endpoint = url.parse().map_err(invalid).ok()?;
+        // The variables of OpenTelemetry name a collector with or without this path.
+        let base = url.trim_end_matches('/').trim_end_matches("/v1/traces");
+        let to: Endpoint = base.parse().map_err(invalid).ok()?;
         if to.scheme() == Scheme::Tls && self.ca.is_none() {
             problems.add(
                 "traces.ca",

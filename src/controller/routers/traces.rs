@@ -125,7 +125,7 @@ fn attribute(key: &str, value: &str) -> Value {
     json!({ "key": key, "value": { "stringValue": value } })
 }
 
-/// How often spans are posted again after a status that asks for that.
+/// How often spans are posted again after a failed connection, or a status that asks for that.
 const RETRIES_MAX: u32 = 2;
 
 /// Posts spans in the JSON encoding of OTLP. Those that the collector does not take are dropped.
@@ -147,9 +147,8 @@ async fn export(config: TracesConfig, controller: String, mut waiting: mpsc::Rec
             let posted = tokio::time::timeout(EXPORT_WITHIN, post)
                 .await
                 .unwrap_or_else(|late| Err(late.into()));
-            let is_busy = posted
-                .as_ref()
-                .is_ok_and(|status| matches!(status.as_u16(), 429 | 502..=504));
+            let is_final = |status: &http::StatusCode| !matches!(status.as_u16(), 429 | 502..=504);
+            let is_busy = !posted.as_ref().is_ok_and(is_final);
             failure = match posted {
                 Ok(status) => (!status.is_success()).then(|| status.to_string()),
                 Err(error) => Some(error.to_string()),

@@ -153,8 +153,8 @@ async fn authorization(path: PathBuf) -> Result<HeaderValue, PostError> {
     let text = tokio::fs::read_to_string(&path)
         .await
         .map_err(|why| failed(why.to_string()))?;
-    let mut value =
-        HeaderValue::from_str(text.trim()).map_err(|_| failed("it is not a valid header value".to_owned()))?;
+    let mut value = HeaderValue::from_str(text.trim_start_matches('\u{feff}').trim())
+        .map_err(|_| failed("it is not a valid header value".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)
 }
