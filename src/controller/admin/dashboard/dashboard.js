@@ -102,11 +102,11 @@ function figures({ members }, problems) {
     h("div", "", h("dt", "", name), h("dd", number ? tone : "", text));
   return [
     figure("controllers up", 1, up < members.length ? "fail" : "ok", `${up} of ${members.length}`),
-    figure("routers applied", of("current"), "ok"),
+    figure("routers applied", of("current"), fleet?.unreachable.length ? "warn" : "ok"),
     figure("behind", of("behind"), "warn"),
     figure("failing", Math.max(of("refusing"), failing().reduce((most, group) => Math.max(most, group.count), 0)), "fail"),
     figure("disconnected", of("disconnected"), "warn"),
-    figure("problems", problems.length, "fail"),
+    figure(problems.length === 1 ? "problem" : "problems", problems.length, "fail"),
   ];
 }
 
@@ -198,7 +198,7 @@ function controller(member, status) {
     h("p", "quiet", `id ${member.id} · version ${member.software_version || "unknown"}`),
     h("p", "", replication(member, status)),
     h("div", "bar", groups.map(share)),
-    h("p", "", groups.length ? groups.map((group) => tag(`${count(group.count, "router")} with ${group.name}`, tone(group))) : "No routers"));
+    h("p", "", groups.length ? groups.map((group) => tag(`${count(group.count, "router")} with ${group.name}`, tone(group))) : fleet?.unreachable.includes(member.id) ? "Routers unknown" : "No routers"));
 }
 
 function replication(member, { leader, members, term }) {

@@ -61,7 +61,9 @@ impl ServiceCopier {
         let answered = answers.iter().filter_map(|(id, answer)| Some((*id, answer.as_ref()?)));
         let mut configured: Configured = answered.map(|(id, answer)| (id, from_wire(&answer.services))).collect();
         if !node.read(has_services) {
-            let is_wanted = configured.values().any(|services| !services.is_empty());
+            // A new cluster has no level until its leader has written one.
+            let has_level = node.read(|state| state.level.is_some());
+            let is_wanted = has_level && configured.values().any(|services| !services.is_empty());
             return self.report(is_wanted.then(|| ("they need feature level 7".to_owned(), BELOW_LEVEL)));
         }
         let current = node.read(ClusterState::services);
