@@ -48,6 +48,7 @@
 //! |---|---|
 //! | [`membership_change`] | Is this membership change safe, and which steps does it take? |
 //! | [`placement`] | Which controller should lead, where should sessions be, and which routers depend on one controller? |
+//! | [`crowding`] | When does a controller send routers on, and to which others? |
 //! | [`state_change`] | Which effects of a log entry do operators want to know? |
 //! | [`state_digest`] | Do all controllers have the same state? |
 //! | [`upgrade`] | Can the cluster enable newer formats, what prevents it, and which routers does it affect? |
@@ -76,7 +77,7 @@ mod limits;
 mod list;
 mod replicated;
 
-pub use self::change::{membership_change, placement, recovery, state_change, state_digest, upgrade};
+pub use self::change::{crowding, membership_change, placement, recovery, state_change, state_digest, upgrade};
 pub use self::identity::{endpoint, ids, labels, negotiation, principal, text};
 pub use self::limits::{
     clocks, debounce, disk_space, rate_limit, renewal, retry, session_pacing, timing, transfer, window,

@@ -1,7 +1,6 @@
 """A fleet on three voters and as many learners as it needs. The routers choose their controllers themselves.
 
-They are stand-ins with one session each, and a few real agents, which have two. A router stays with the seed that
-accepted it, so the measurement runs `pilothouse cluster rebalance` when the seeds are full, as an operator would.
+They are stand-ins with one session each, and a few real agents, which have two.
 """
 
 import collections
@@ -29,18 +28,15 @@ CHANGES = 3
 QUERIES = 3
 # The longest heartbeat interval.
 REST_S = 10
-# Longer than the backoff of a router.
-STALLED_S = 6
 POLL_S = 0.25
 PROGRESS_S = 10
-CONNECT_S_MAX = 600
-REBALANCE_S_MAX = 180
+CONNECT_S_MAX = 900
 RETURN_S_MAX = 120
 
 
 def fleet(cluster: Pilothouse, count: int) -> Iterator[dict[str, Any]]:
     measured = Fleet(cluster, count)
-    phases = [measured.connect, measured.balance, measured.cost, measured.query, measured.lose_learner]
+    phases = [measured.connect, measured.cost, measured.query, measured.lose_learner]
     for phase in [*phases, measured.lead_without_sessions]:
         for what, value, unit in phase():
             yield result(f"fleet: {what}", value, unit, count, "routers")
@@ -89,10 +85,9 @@ class Fleet:
         self.poll()
         return sum(routers for version, routers in self.versions.items() if int(version) > newer_than)
 
-    def wait(self, what: str, done: Callable[[], int], seconds_max: float, stalled: Callable | None = None) -> None:
+    def wait(self, what: str, done: Callable[[], int], seconds_max: float) -> None:
         """Returns when `done` counts all stand-ins."""
-        began = told = advanced = time.monotonic()
-        most = 0
+        began = told = time.monotonic()
         while (routers := done()) < self.count:
             now, progress = time.monotonic(), f"{routers:,} of {self.count:,} routers {what}"
             if now > began + seconds_max:
@@ -100,20 +95,7 @@ class Fleet:
             if now > told + PROGRESS_S:
                 told = now
                 print(f"{now - began:.0f} s: {progress}", file=sys.stderr)
-            if routers > most:
-                most, advanced = routers, now
-            elif stalled and now > advanced + STALLED_S:
-                stalled()
-                advanced = time.monotonic()
             time.sleep(POLL_S)
-
-    def rebalance(self) -> None:
-        print(f"rebalancing {self.sessions()}", file=sys.stderr)
-        try:
-            self.command("cluster", "rebalance", seconds_max=REBALANCE_S_MAX)
-        except subprocess.CalledProcessError:
-            # It gives up if routers arrive faster than it moves them. The rows show what it has reached.
-            print("the sessions are not balanced", file=sys.stderr)
 
     def spread(self, when: str) -> Rows:
         sessions = self.sessions()
@@ -124,30 +106,16 @@ class Fleet:
         yield "controllers", len(self.members), ""
         for number in range(AGENTS):
             self.cluster.start_router(name=f"agent-{number}")
-        stalls = []
-
-        def make_room() -> None:
-            stalls.append(self.served())
-            self.rebalance()
-
         began = time.time()
-        self.wait("hold a list", self.served, CONNECT_S_MAX, make_room)
+        self.wait("hold a list", self.served, CONNECT_S_MAX)
         yield "start until all hold a list and are registered", self.last_s - began, "s"
-        yield "routers that got a list without an operator", min(stalls, default=self.count), ""
-        yield "rebalances until all had one", len(stalls), ""
         yield from self.spread("then")
         yield "then: memory of all controllers for a router", (self.memory_kib() - self.empty_kib) / self.count, "KiB"
 
-    def balance(self) -> Rows:
-        began = time.monotonic()
-        self.rebalance()
-        self.wait("have a session", self.served, RETURN_S_MAX)
-        yield "`cluster rebalance`", time.monotonic() - began, "s"
-        yield from self.spread("balanced")
-
-    def cost(self, when: str = "balanced") -> Rows:
+    def cost(self, when: str = "settled") -> Rows:
         # Until the sessions are stable, and have the heartbeat interval for their number.
         time.sleep(REST_S)
+        yield from self.spread(when)
         leader = self.cluster.leader()
         at_rest = self.meter(leader)
         time.sleep(REST_S)

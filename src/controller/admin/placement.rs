@@ -44,11 +44,13 @@ pub(crate) async fn follow(changes: MembershipChanges, steady: Duration, events:
 async fn count_reigns(changes: &MembershipChanges, reigns: &Mutex<Reigns>) {
     let began = Instant::now();
     loop {
-        let leader = changes.leader.node().status().leader;
-        if let Some(leader) = leader {
+        let node = changes.leader.node();
+        let raft = node.await_status(|raft| raft.leader.is_some()).await;
+        if let Some(leader) = raft.leader {
             reigns.lock().observe(leader, began.elapsed());
         }
-        changes.leader.moved_from(leader).await;
+        // A term has one leader, so heartbeats need not wake this task.
+        node.await_term_after(raft.term).await;
     }
 }
 

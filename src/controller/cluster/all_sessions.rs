@@ -161,6 +161,34 @@ impl Sessions {
         }
     }
 
+    pub(crate) fn own_ids(&self) -> SessionsResponse {
+        let mut watching = self.publisher.watching();
+        watching.extend(
+            self.publisher
+                .sessions()
+                .iter()
+                .map(|session| session.router.to_string()),
+        );
+        SessionsResponse {
+            watching,
+            ..SessionsResponse::default()
+        }
+    }
+
+    /// The routers that are connected to any member that responds. It costs a small part of [`Self::gather`].
+    pub(crate) async fn connected(&self) -> impl Iterator<Item = String> + use<> {
+        let node = self.serving.node();
+        let others = node.read(members).into_iter().filter(|id| Some(*id) != node.me().id);
+        let answers = join_all(others.map(|id| peers::router_ids(node, id, GATHER_WITHIN))).await;
+        let ids = |one: SessionsResponse| {
+            one.sessions
+                .into_iter()
+                .map(|session| session.router_id)
+                .chain(one.watching)
+        };
+        answers.into_iter().flatten().chain([self.own_ids()]).flat_map(ids)
+    }
+
     /// Asks every other member, all at the same time. `None` for those that do not respond.
     pub(crate) async fn ask_members(
         &self,

@@ -126,6 +126,24 @@ pub(crate) async fn sessions(
         only: only.to_owned(),
         ..Default::default()
     };
+    all_pages(node, of, request, within).await
+}
+
+/// The routers that are connected to a controller, in `watching`; an older build also returns their sessions.
+pub(crate) async fn router_ids(node: &Node, of: ControllerId, within: Duration) -> Result<SessionsResponse, Status> {
+    let request = SessionsRequest {
+        ids_only: true,
+        ..Default::default()
+    };
+    all_pages(node, of, request, within).await
+}
+
+async fn all_pages(
+    node: &Node,
+    of: ControllerId,
+    request: SessionsRequest,
+    within: Duration,
+) -> Result<SessionsResponse, Status> {
     ask(node, of, within, |mut client, header| async move {
         let mut pages = client
             .sessions(SessionsRequest {

@@ -24,6 +24,7 @@ use crate::admin::upgrade::Upgrade;
 use crate::admin::upgrade::watching::{Soak, SoakIntervals};
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::certificates::Certificates;
+use crate::cluster::crowding;
 use crate::cluster::endorsing::Endorsing;
 use crate::cluster::leader::Leader;
 use crate::cluster::serving::Serving;
@@ -229,6 +230,7 @@ impl Controller {
             "placement",
             placement::follow(self.membership_changes(), patience.steady, events.clone()),
         );
+        tasks.follow("crowding", crowding::follow(self.sessions.clone()));
         tasks.follow("invitations", invited::follow(self.membership_changes()));
         if let Some(backup) = self.config.backup.clone() {
             let name = self.config.name.clone();

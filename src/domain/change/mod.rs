@@ -1,5 +1,6 @@
 //! How the cluster changes.
 
+pub mod crowding;
 pub mod membership_change;
 pub mod placement;
 pub mod recovery;

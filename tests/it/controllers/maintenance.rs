@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use super::cluster::{Cluster, endpoint, eventually};
 use super::incidents::fast_reports;
 use super::router::{Session, hello, register, registration};
-use crate::support::fleet::Answer;
-use crate::support::process::{PROGRAM, command};
+use crate::support::fleet::{Answer, Fleet, steady};
+use crate::support::process::{PROGRAM, command, write_script};
 
 async fn start(file: RouterFile) -> Agent {
     Agent::start(file.validate().unwrap(), router::AgentParts::default())
@@ -206,4 +206,19 @@ async fn zones_and_maintenance_wait_for_their_feature_level() {
         .is(1, "needs feature level 6");
     cluster.run(0, "cluster upgrade finalize --wait").await.is(0, "");
     cluster.shows(0, "members", "north").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crowded_controller_sends_its_oldest_routers_to_one_with_room() {
+    let folder = TempDir::new().unwrap();
+    let small = folder.path().join("small");
+    // That leaves room for 64 sessions.
+    write_script(&small, &format!("ulimit -n 256; exec {PROGRAM} \"$@\""));
+    let fleet = Fleet::found_by(&small, &steady(), 2).await;
+    let (at, mut sessions) = (([127, 0, 0, 1], fleet.controllers[0].0.router).into(), Vec::new());
+    for number in 0..45 {
+        sessions.push(Session::welcomed(at, hello(&format!("edge-{number}"), 1)).await.0);
+    }
+    let goodbye = sessions[0].farewell().await;
+    assert_eq!((goodbye.reason.as_str(), goodbye.move_to), ("draining", 2));
 }

@@ -1,13 +1,13 @@
-//! Reports new routers, lost ones, those whose certificates end, and a fleet that is too large for the loss of a controller. However many routers are
-//! affected, each of these is one event.
+//! Reports new routers, lost ones, those whose certificates end, and a fleet that is too large for the loss of a
+//! controller. However many routers are affected, each of these is one event.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::cluster::all_sessions::{RouterPresence, Sessions, those};
+use crate::cluster::all_sessions::{Sessions, those};
 use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::certificates::{RouterNotes, Upkeep};
 use pilothouse_domain::ids::RouterId;
@@ -15,7 +15,6 @@ use pilothouse_domain::placement::lacking_capacity;
 use pilothouse_domain::state::{ClusterState, RouterRecord};
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::{Event, Finding};
-use pilothouse_rpc::list_codec::list_version_to_wire;
 
 /// How often the sessions of all controllers are collected within the time after which a router is lost.
 const CHECKS_PER_PATIENCE: u32 = 3;
@@ -46,17 +45,24 @@ pub(super) struct FleetWatch {
     since: Option<Duration>,
     next: Duration,
     /// When each router was last found connected, within the patience.
-    connected: BTreeMap<RouterId, Duration>,
+    connected: Arc<HashMap<String, Duration>>,
     found: Vec<Finding>,
 }
 
 impl FleetWatch {
     pub(super) async fn look(&mut self, sessions: &Sessions, now: Duration, patience: Duration) -> Vec<Finding> {
         let serving = &sessions.serving;
-        if serving.is_removed() || !serving.node().status().leads() && self.found.is_empty() {
-            *self = Self::default();
-        } else if now >= self.next && serving.leader().leader.is_some() {
+        let is_due = now >= self.next && serving.leader().leader.is_some();
+        if is_due {
             self.next = now + patience / CHECKS_PER_PATIENCE;
+            note_what_they_know(sessions);
+        }
+        if serving.is_removed() || !serving.node().status().leads() && self.found.is_empty() {
+            *self = Self {
+                next: self.next,
+                ..Self::default()
+            };
+        } else if is_due || self.since.is_none() && serving.leader().leader.is_some() {
             let (lost, capacity) = tokio::join!(self.lost(sessions, now, patience), capacity(sessions));
             self.found = lost.into_iter().chain(capacity).collect();
         }
@@ -64,11 +70,10 @@ impl FleetWatch {
     }
 
     async fn lost(&mut self, sessions: &Sessions, now: Duration, patience: Duration) -> Vec<Finding> {
-        let seen = sessions.gather("").await.routers;
-        note_what_they_know(sessions, &seen);
-        self.connected.retain(|_, at| now < *at + patience);
-        let connected = seen.into_iter().filter(|(_, seen)| seen.is_connected());
-        self.connected.extend(connected.map(|(id, _)| (id, now)));
+        let found = sessions.connected().await;
+        let connected = Arc::make_mut(&mut self.connected);
+        connected.extend(found.map(|id| (id, now)));
+        connected.retain(|_, at| now < *at + patience);
         if now < *self.since.get_or_insert(now) + patience {
             return Vec::new();
         }
@@ -93,18 +98,14 @@ impl FleetWatch {
     }
 }
 
-/// Notes which routers have heard of the newest member, so that a removal can name those that have not.
-fn note_what_they_know(sessions: &Sessions, seen: &BTreeMap<RouterId, RouterPresence>) {
-    let committed = sessions.serving.committed().map(list_version_to_wire);
+/// Notes which of its own routers have heard of the newest member, so that a removal can name those that have not.
+fn note_what_they_know(sessions: &Sessions) {
+    let committed = sessions.serving.committed();
     let newest = sessions.serving.node().read(ClusterState::newest_controller);
-    for (router, seen) in seen {
-        if seen
-            .live
-            .iter()
-            .any(|(_, live)| live.held.as_ref().is_some_and(|held| held.version == committed))
-        {
+    for session in sessions.publisher.sessions() {
+        if session.held().is_some_and(|held| Some(held.version) == committed) {
             let notes = RouterNotes::new(None, Upkeep::Unknown, newest);
-            sessions.certificates.notes.observe(router, notes);
+            sessions.certificates.notes.observe(&session.router, notes);
         }
     }
 }

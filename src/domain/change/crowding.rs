@@ -1,0 +1,128 @@
+//! When a controller with many sessions sends routers on, and to which other controllers.
+//!
+//! Each controller decides by itself. They see the same numbers, and each fills only its share of the others' room.
+
+use crate::identity::ids::{ControllerId, Zone};
+
+/// Share of its capacity, in percent, from which a controller sends routers on. `limit_near` is reported later.
+const CROWDED_PERCENT: u128 = 70;
+/// Share from which it also sends them to other zones, and while a member is down.
+const NEARLY_FULL_PERCENT: u128 = 95;
+/// A controller keeps sessions of up to this share of its capacity above the mean, so that they come to rest.
+const TOLERATED_PERCENT: u128 = 5;
+/// Most sessions that a controller sends on at a time: the handshakes of about a second.
+pub const SENT_ON_MAX: u64 = 1_000;
+
+/// The sessions of a controller that serves routers.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Load {
+    id: ControllerId,
+    zone: Option<Zone>,
+    sessions: u128,
+    capacity: u128,
+}
+
+impl Load {
+    /// `capacity` is the most sessions that it accepts.
+    #[must_use]
+    pub fn new(id: ControllerId, zone: Option<Zone>, sessions: u64, capacity: u64) -> Self {
+        // The numbers come from other controllers, and may be anything.
+        let [sessions, capacity] = [sessions, capacity].map(|number| number.min(u32::MAX.into()).into());
+        Self {
+            id,
+            zone,
+            sessions,
+            capacity,
+        }
+    }
+
+    /// Whether it should look for other controllers with room.
+    #[must_use]
+    pub const fn is_crowded(&self) -> bool {
+        self.reaches(CROWDED_PERCENT)
+    }
+
+    const fn reaches(&self, percent: u128) -> bool {
+        self.sessions * 100 >= self.capacity * percent
+    }
+}
+
+/// How many sessions `own` sends to each of the `others`. While a member is down, its routers are still moving.
+#[must_use]
+pub fn sent_on(own: &Load, others: &[Load], is_one_down: bool) -> Vec<(ControllerId, u64)> {
+    let is_urgent = own.reaches(NEARLY_FULL_PERCENT);
+    if !own.is_crowded() || is_one_down && !is_urgent {
+        return Vec::new();
+    }
+    // Routers return to their zone.
+    let near = towards_mean(own, others.iter().filter(|other| other.zone == own.zone).collect());
+    if near.is_empty() && is_urgent {
+        return towards_mean(own, others.iter().collect());
+    }
+    near
+}
+
+fn towards_mean(own: &Load, others: Vec<&Load>) -> Vec<(ControllerId, u64)> {
+    let total = |part: fn(&Load) -> u128| part(own) + others.iter().copied().map(part).sum::<u128>();
+    let (sessions, capacity) = (total(|load| load.sessions), total(|load| load.capacity).max(1));
+    let fair = |load: &Load| load.capacity * sessions / capacity;
+    let room = |load: &Load| fair(load).saturating_sub(load.sessions);
+    let excess = own.sessions.saturating_sub(fair(own));
+    if excess * 100 <= own.capacity * TOLERATED_PERCENT {
+        return Vec::new();
+    }
+    let all_room = others.iter().copied().map(room).sum::<u128>().max(1);
+    let share = |load: &Load| excess.min(all_room).min(SENT_ON_MAX.into()) * room(load) / all_room;
+    let shares = others.iter().map(|load| (load.id, share(load) as u64));
+    shares.filter(|(_, sessions)| *sessions > 0).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What the first of these controllers sends to which other one. Each has a zone and room for 1,000 sessions.
+    fn sent(all: &[(&str, u64)], is_one_down: bool) -> Vec<(u64, u64)> {
+        let load = |(id, (zone, sessions)): (u64, &(&str, u64))| {
+            Load::new(ControllerId::new(id).unwrap(), zone.parse().ok(), *sessions, 1_000)
+        };
+        let all: Vec<_> = (1..).zip(all).map(load).collect();
+        let sent = sent_on(&all[0], &all[1..], is_one_down);
+        sent.into_iter().map(|(id, sessions)| (id.get(), sessions)).collect()
+    }
+
+    #[test]
+    fn only_a_crowded_controller_above_the_mean_sends_routers_on() {
+        assert_eq!(sent(&[("", 699), ("", 0)], false), []);
+        assert_eq!(sent(&[("", 700), ("", 0)], false), [(2, 350)]);
+        assert_eq!(sent(&[("", 900), ("", 800)], false), []);
+        assert_eq!(sent(&[("", 1_000)], false), []);
+    }
+
+    #[test]
+    fn crowded_controllers_together_fill_others_only_to_the_mean() {
+        assert_eq!(
+            sent(&[("", 800), ("", 800), ("", 400), ("", 0)], false),
+            [(3, 50), (4, 250)]
+        );
+    }
+
+    #[test]
+    fn only_a_nearly_full_controller_disregards_zones_and_failures() {
+        assert_eq!(sent(&[("a", 900), ("b", 0)], false), []);
+        assert_eq!(sent(&[("a", 950), ("a", 50), ("b", 0)], false), [(2, 450)]);
+        assert_eq!(sent(&[("a", 950), ("a", 950), ("b", 200)], false), [(3, 250)]);
+        assert_eq!(sent(&[("", 900), ("", 0)], true), []);
+        assert_eq!(sent(&[("", 950), ("", 50)], true), [(2, 450)]);
+    }
+
+    #[test]
+    fn no_numbers_of_a_peer_move_more_than_the_limit() {
+        let load = |id, sessions, capacity| Load::new(ControllerId::new(id).unwrap(), None, sessions, capacity);
+        for (sessions, capacity) in [(0, u64::MAX), (u64::MAX, 0), (0, 0), (u64::MAX, u64::MAX)] {
+            let sent = sent_on(&load(1, 16_000, 16_000), &[load(2, sessions, capacity)], false);
+            assert!(sent.iter().map(|(_, sessions)| sessions).sum::<u64>() <= SENT_ON_MAX);
+        }
+    }
+}
