@@ -266,11 +266,11 @@ async fn does_nothing_without_a_service_manager() {
 #[tokio::test]
 async fn reaches_a_manager_in_the_abstract_namespace() {
     let name = format!("pilothouse-test-{}", std::process::id());
-    let manager = UnixDatagram::bind(format!("\0{name}")).unwrap();
+    let manager = net::UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     connect(Path::new(&format!("@{name}")))
         .unwrap()
         .send(b"x")
         .await
         .unwrap();
-    assert_eq!(manager.recv(&mut [0; 8]).await.unwrap(), 1);
+    assert_eq!(manager.recv(&mut [0; 8]).unwrap(), 1);
 }
