@@ -50,5 +50,8 @@ package!(
     store, "pilothouse.store.v1"
 );
 
+/// The key of the metadata with the stable code of a refusal.
+pub const REASON_KEY: &str = "pilothouse-reason";
+
 /// Descriptors of all of the above, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

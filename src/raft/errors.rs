@@ -110,6 +110,9 @@ pub enum PeerError {
     Unusable { at: Endpoint, what: &'static str },
     #[error("controller {id} is not a member")]
     NotAMember { id: ControllerId },
+    /// The cluster of that controller has removed this one.
+    #[error("{at} rejected the request: {reason}")]
+    Retired { at: String, reason: String },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -41,6 +41,7 @@ pub use self::log::threads::{Threads, off_worker};
 pub use self::network::peer_record::PeerRecord;
 pub use self::node::level_trial::STATE_HASH_TIMEOUT;
 pub use self::node::status::{Progress, RaftRole, Status};
+pub use self::peer_port::server::PEER_CONNECTIONS_MAX;
 pub use self::peers::dial::{Dial, DialFuture, Io};
 pub use self::peers::identity::Identity;
 pub use self::peers::tracker::RejectedMember;

@@ -19,7 +19,7 @@ use pilothouse_domain::upgrade::Blocker;
 pub const LEADER_TOO_OLD: &str = "leader_too_old";
 /// The reason of a request that found no leader with a majority.
 pub const NO_LEADER: &str = "no_leader";
-const REASON: &str = "pilothouse-reason";
+const REASON: &str = pilothouse_proto::REASON_KEY;
 const HINT: &str = "pilothouse-hint";
 
 const RETRY_AFTER: &str = "pilothouse-retry-after-ms";

@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::LIVE_WITHIN;
+use crate::cluster::peers::count_request;
 use crate::cluster::serving::Serving;
 use crate::cluster::view::View;
 use pilothouse_domain::ids::ControllerId;
@@ -44,7 +45,7 @@ impl ClusterStatus {
 
     pub(crate) async fn response(&self) -> admin::StatusResponse {
         let began = Instant::now();
-        let (answers, view) = tokio::join!(self.sessions.ask_members(true, ""), View::of(&self.serving));
+        let (answers, view) = tokio::join!(self.sessions.ask_members(count_request()), View::of(&self.serving));
         let answers: Answers = answers.into_iter().collect();
         let kept_out = self.kept_out();
         let raft = self

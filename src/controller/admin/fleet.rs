@@ -15,10 +15,11 @@ use pilothouse_domain::certificates::grace::Policy;
 use pilothouse_domain::controller_list::{Digest, ListVersion};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::negotiation::ProtocolVersion;
-use pilothouse_domain::state::{RouterRecord, RouterTable};
+use pilothouse_domain::state::{ClusterState, RouterRecord, RouterTable};
 use pilothouse_proto::admin::{
     ListRoutersResponse, RouterCertificate, RouterFilter, RouterStatus, RouterSummary, View,
 };
+use pilothouse_proto::relay::SessionsRequest;
 use pilothouse_rpc::convert::status;
 use pilothouse_rpc::fleet::{RouterState, matches, summarize};
 use pilothouse_rpc::list_codec::Publication;
@@ -99,6 +100,14 @@ impl Fleet {
         {
             return gathered.clone();
         }
+        if let Some(until) = self.end_of_first(page) {
+            *self.cache.lock() = None;
+            let request = SessionsRequest {
+                until,
+                ..Default::default()
+            };
+            return Arc::new(self.sessions.gather_some(request).await);
+        }
         let gathered = Arc::new(
             self.sessions
                 .gather(page.only.as_ref().map_or("", RouterId::as_str))
@@ -108,6 +117,13 @@ impl Fleet {
             *self.cache.lock() = Some((Instant::now(), gathered.clone()));
         }
         gathered
+    }
+
+    /// The last id that a first page without a filter can need, if there are more registered routers than it holds.
+    fn end_of_first(&self, page: &RouterPage) -> Option<String> {
+        let is_plain = page.after.is_none() && page.only.is_none() && page.filter == RouterFilter::default();
+        let end = |state: &ClusterState| Some(state.routers.iter().nth(page.limit)?.router.to_owned());
+        is_plain.then(|| self.sessions.serving.node().read(end))?
     }
 
     /// Searches a copy on another thread, so that neither the state machine nor a session waits for it.

@@ -10,6 +10,7 @@ use super::membership::MembershipChanges;
 use super::membership::services::ServiceCopier;
 use crate::cluster::certificates::write_notes;
 use crate::cluster::maintenance::{membership, tolerance};
+use crate::cluster::peers::count_request;
 use crate::list_publisher::send_away;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
@@ -80,7 +81,7 @@ async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Rei
             services.report(None);
             continue;
         };
-        let answers = sessions.ask_all(true, "").await;
+        let answers = sessions.ask_all(count_request()).await;
         copy_zones(changes, &answers, &mut zones_changed).await;
         services.copy(changes, &answers).await;
         write_notes(&changes.leader, &answers).await;

@@ -15,13 +15,14 @@ use crate::transport::connection_quotas::session_capacity;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::state::{ClusterState, RouterRecord, RouterTable};
 use pilothouse_domain::timing::millis;
-use pilothouse_proto::relay::{LiveSession, SessionsResponse};
+use pilothouse_proto::relay::{LiveSession, SessionsRequest, SessionsResponse};
 use pilothouse_proto::router::Outputs;
 use pilothouse_rpc::convert::services;
 use pilothouse_rpc::convert::status::live_session;
 use pilothouse_rpc::fleet::EXAMPLES;
+use pilothouse_rpc::session::LiveSession as Session;
 
-/// Longest wait for the sessions of one controller; a slower one is listed as unreachable.
+/// Longest wait for a response of one controller; a slower one is listed as unreachable.
 pub(crate) const GATHER_WITHIN: Duration = Duration::from_secs(1);
 
 /// What the controllers know about the sessions of one router, each with the id of its controller.
@@ -112,8 +113,12 @@ impl Sessions {
         &self.publisher
     }
 
-    /// The response of this controller. A non-empty `only` selects one router.
-    pub(crate) fn own(&self, count_only: bool, only: &str) -> SessionsResponse {
+    /// The response of this controller.
+    pub(crate) fn own(&self, request: &SessionsRequest) -> SessionsResponse {
+        let SessionsRequest { only, until, .. } = request;
+        if request.ids_only {
+            return self.own_ids();
+        }
         let (node, publisher) = (self.serving.node(), &self.publisher);
         let disk = node.sync_times();
         let may_lead = self.serving.check().is_ok() && !disk.is_hung() && !disk.disk_full && !self.serving.has_moved();
@@ -129,7 +134,7 @@ impl Sessions {
             priority: may_lead.then_some(self.config.priority),
             ..SessionsResponse::default()
         };
-        if count_only {
+        if request.count_only {
             return SessionsResponse {
                 conditions: self.serving.conditions(),
                 notes: self.certificates.notes.next(),
@@ -137,7 +142,7 @@ impl Sessions {
                 ..own
             };
         }
-        let shown = |session: &Arc<pilothouse_rpc::session::LiveSession>| {
+        let shown = |session: &Arc<Session>| {
             let mut session = live_session(session);
             // A whole fleet may have the same condition.
             for condition in session.conditions.iter_mut().filter(|_| only.is_empty()) {
@@ -146,11 +151,17 @@ impl Sessions {
             session
         };
         // In this order, a session that ends meanwhile is in both lists instead of in none.
-        let sessions = publisher.sessions_of(only).iter().map(shown).collect();
+        let is_wanted = |session: &&Arc<Session>| until.is_empty() || session.router.as_str() <= until.as_str();
+        let sessions = publisher
+            .sessions_of(only)
+            .iter()
+            .filter(is_wanted)
+            .map(shown)
+            .collect();
         let (ended, complete_for) = publisher.departures(only);
         SessionsResponse {
             sessions,
-            ended: ended.iter().map(shown).collect(),
+            ended: ended.iter().filter(is_wanted).map(shown).collect(),
             watching: if only.is_empty() {
                 publisher.watching()
             } else {
@@ -161,7 +172,7 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn own_ids(&self) -> SessionsResponse {
+    fn own_ids(&self) -> SessionsResponse {
         let mut watching = self.publisher.watching();
         watching.extend(
             self.publisher
@@ -177,57 +188,48 @@ impl Sessions {
 
     /// The routers that are connected to any member that responds. It costs a small part of [`Self::gather`].
     pub(crate) async fn connected(&self) -> impl Iterator<Item = String> + use<> {
-        let node = self.serving.node();
-        let others = node.read(members).into_iter().filter(|id| Some(*id) != node.me().id);
-        let answers = join_all(others.map(|id| peers::router_ids(node, id, GATHER_WITHIN))).await;
+        let request = SessionsRequest {
+            ids_only: true,
+            ..Default::default()
+        };
+        // An older build returns its sessions instead.
         let ids = |one: SessionsResponse| {
             one.sessions
                 .into_iter()
                 .map(|session| session.router_id)
                 .chain(one.watching)
         };
-        answers.into_iter().flatten().chain([self.own_ids()]).flat_map(ids)
+        self.ask_all(request).await.into_values().flatten().flat_map(ids)
     }
 
     /// Asks every other member, all at the same time. `None` for those that do not respond.
-    pub(crate) async fn ask_members(
-        &self,
-        count_only: bool,
-        only: &str,
-    ) -> Vec<(ControllerId, Option<SessionsResponse>)> {
+    pub(crate) async fn ask_members(&self, request: SessionsRequest) -> Vec<(ControllerId, Option<SessionsResponse>)> {
         let node = self.serving.node();
         let others = node.read(members).into_iter().filter(|id| Some(*id) != node.me().id);
-        join_all(others.map(|id| async move {
-            (
-                id,
-                peers::sessions(node, id, count_only, only, GATHER_WITHIN).await.ok(),
-            )
-        }))
-        .await
+        let ask = async |id| (id, peers::sessions(node, id, request.clone(), GATHER_WITHIN).await.ok());
+        join_all(others.map(ask)).await
     }
 
     /// The same, with the response of this controller.
-    pub(crate) async fn ask_all(
-        &self,
-        count_only: bool,
-        only: &str,
-    ) -> BTreeMap<ControllerId, Option<SessionsResponse>> {
-        let others = self.ask_members(count_only, only).await;
-        others
-            .into_iter()
-            .chain(
-                self.serving
-                    .node()
-                    .me()
-                    .id
-                    .map(|me| (me, Some(self.own(count_only, only)))),
-            )
-            .collect()
+    pub(crate) async fn ask_all(&self, request: SessionsRequest) -> BTreeMap<ControllerId, Option<SessionsResponse>> {
+        let others = self.ask_members(request.clone()).await;
+        let own = self.serving.node().me().id.map(|me| (me, Some(self.own(&request))));
+        others.into_iter().chain(own).collect()
     }
 
+    /// The sessions of all routers, or of the one that a non-empty `only` names.
     pub(crate) async fn gather(&self, only: &str) -> ClusterSessions {
+        let only = only.to_owned();
+        self.gather_some(SessionsRequest {
+            only,
+            ..Default::default()
+        })
+        .await
+    }
+
+    pub(crate) async fn gather_some(&self, request: SessionsRequest) -> ClusterSessions {
         let mut gathered = ClusterSessions::default();
-        for (id, answer) in self.ask_all(false, only).await {
+        for (id, answer) in self.ask_all(request).await {
             gathered.add(id, answer);
         }
         gathered

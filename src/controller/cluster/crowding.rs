@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::all_sessions::Sessions;
+use crate::cluster::peers::count_request;
 use crate::list_publisher::send_away;
 use crate::transport::connection_quotas::session_capacity;
 use pilothouse_domain::crowding::{Load, sent_on};
@@ -38,7 +39,7 @@ async fn moves(sessions: &Sessions) -> Vec<(ControllerId, u64)> {
     let Some(own) = sessions.serving.node().me().id.map(load).filter(Load::is_crowded) else {
         return Vec::new();
     };
-    let answers = sessions.ask_members(true, "").await;
+    let answers = sessions.ask_members(count_request()).await;
     let others = answers.iter().filter_map(|(id, answer)| {
         // Without a priority it does not serve routers, or has a fault.
         let SessionsResponse {

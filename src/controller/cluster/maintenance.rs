@@ -201,7 +201,7 @@ pub(crate) async fn move_sessions(
     to: ControllerId,
     count: u64,
 ) -> Result<MoveSessionsResponse, AdminError> {
-    let there = peers::sessions(sessions.serving.node(), to, false, "", GATHER_WITHIN).await;
+    let there = peers::sessions(sessions.serving.node(), to, Default::default(), GATHER_WITHIN).await;
     let there = there.map_err(|why| AdminError::NotAsked {
         whom: format!("controller {to}"),
         reason: why.message().to_owned(),

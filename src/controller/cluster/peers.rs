@@ -27,6 +27,8 @@ use pilothouse_rpc::status::reason_of;
 pub(crate) const RELAY_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Longest wait for a removed controller to confirm the notice.
 const NOTIFY_WITHIN: Duration = Duration::from_secs(2);
+/// Longest wait for all sessions of a controller that responds.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(8);
 
 fn client(channel: Channel) -> RelayClient<Channel> {
     RelayClient::new(channel)
@@ -117,34 +119,33 @@ pub(crate) async fn redeem_token(
 pub(crate) async fn sessions(
     node: &Node,
     of: ControllerId,
-    count_only: bool,
-    only: &str,
-    within: Duration,
-) -> Result<SessionsResponse, Status> {
-    let request = SessionsRequest {
-        count_only,
-        only: only.to_owned(),
-        ..Default::default()
-    };
-    all_pages(node, of, request, within).await
-}
-
-/// The routers that are connected to a controller, in `watching`; an older build also returns their sessions.
-pub(crate) async fn router_ids(node: &Node, of: ControllerId, within: Duration) -> Result<SessionsResponse, Status> {
-    let request = SessionsRequest {
-        ids_only: true,
-        ..Default::default()
-    };
-    all_pages(node, of, request, within).await
-}
-
-async fn all_pages(
-    node: &Node,
-    of: ControllerId,
     request: SessionsRequest,
     within: Duration,
 ) -> Result<SessionsResponse, Status> {
-    ask(node, of, within, |mut client, header| async move {
+    if request.count_only {
+        return first_page(node, of, request, within).await;
+    }
+    // A busy controller needs longer for thousands of sessions. It gets that time if it still answers a short request.
+    let probing = async {
+        tokio::time::sleep(within / 4).await;
+        first_page(node, of, count_request(), within * 3 / 4).await
+    };
+    tokio::select! {
+        listed = all_pages(node, of, request) => listed,
+        Err(silent) = probing => Err(silent),
+    }
+}
+
+/// Asks a controller only about itself.
+pub(crate) fn count_request() -> SessionsRequest {
+    SessionsRequest {
+        count_only: true,
+        ..Default::default()
+    }
+}
+
+async fn all_pages(node: &Node, of: ControllerId, request: SessionsRequest) -> Result<SessionsResponse, Status> {
+    ask(node, of, LISTING_TIMEOUT, |mut client, header| async move {
         let mut pages = client
             .sessions(SessionsRequest {
                 header: Some(header),

@@ -77,11 +77,7 @@ impl RelayService {
 
     /// Each page also describes this controller.
     fn session_pages(&self, request: &SessionsRequest) -> Vec<SessionsResponse> {
-        let mut own = if request.ids_only {
-            self.sessions.own_ids()
-        } else {
-            self.sessions.own(request.count_only, &request.only)
-        };
+        let mut own = self.sessions.own(request);
         own.holders = (request.list_index > 0).then(|| self.sessions.publisher().holders(request.list_index));
         let (mut live, mut ended) = (take(&mut own.sessions).into_iter(), take(&mut own.ended).into_iter());
         let mut watching = take(&mut own.watching).into_iter();

@@ -12,7 +12,7 @@ use super::feed::{EventFeed, router_of};
 use crate::cluster::all_sessions::Sessions;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_ops::alerts::{AlertSource, RouterLocation};
-use pilothouse_proto::relay::SessionsResponse;
+use pilothouse_proto::relay::{SessionsRequest, SessionsResponse};
 use pilothouse_raft::Node;
 
 /// How often the routers are located: several times before an alert is posted again.
@@ -48,7 +48,13 @@ async fn locate(node: &Node, sessions: &Sessions, alerts: &AlertSource, round: u
         }
     }
     let asked = turn(&missing, round).map(|(source, router)| async move {
-        let answers = sessions.ask_members(false, router.as_str()).await;
+        let only = router.to_string();
+        let answers = sessions
+            .ask_members(SessionsRequest {
+                only,
+                ..Default::default()
+            })
+            .await;
         let has_session = |answer: SessionsResponse| !answer.sessions.is_empty();
         let elsewhere = answers.into_iter().any(|(_, answer)| answer.is_some_and(has_session));
         (

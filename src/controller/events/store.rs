@@ -172,7 +172,8 @@ fn end_conditions(earlier: &mut Vec<EventRecord>, now: Duration) -> Vec<EventRec
 /// The member that a condition of the cluster concerns, and whether it is down rather than behind.
 pub(crate) fn member_of(record: &EventRecord) -> Option<(ControllerId, bool)> {
     let down = record.code == Kind::MemberDown.as_str();
-    let id = record.subject.strip_prefix("controller ")?.parse().ok()?;
+    let (_, id) = record.facts.iter().find(|(name, _)| name == "controller")?;
+    let id = id.parse().ok()?;
     (down || record.code == Kind::MemberBehind.as_str()).then_some((id, down))
 }
 

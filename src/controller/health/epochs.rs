@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 
-use pilothouse_domain::access::Denial;
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::membership::Member;
@@ -93,7 +92,7 @@ fn other_epoch(
             (theirs == cluster && record.id == Some(id) && (former || epoch != own)).then_some(Some(epoch.get()))
         }
         // A cluster that was recovered without this controller rejects its requests.
-        Err(PeerError::Refused { reason, .. }) => reason.contains(&Denial::Retired.to_string()).then_some(None),
+        Err(PeerError::Retired { .. }) => Some(None),
         Err(_) => None,
     }
 }

@@ -4,13 +4,12 @@
 
 use crate::list_publisher::SESSIONS_MAX;
 use pilothouse_ops::http;
+use pilothouse_raft::PEER_CONNECTIONS_MAX;
 
 /// Most connections of operators, and of controllers that forward their requests.
 const ADMIN_CONNECTIONS_MAX: usize = 256;
 /// Most connections to the local socket. A client that fills the admin port must not keep operators from it.
 const SOCKET_CONNECTIONS_MAX: usize = 32;
-/// Most connections of other controllers: a few from each of 64.
-const PEER_CONNECTIONS_MAX: usize = 512;
 /// Descriptors reserved for the log, snapshots, outgoing connections to members, and listeners.
 const KEPT_DESCRIPTORS: usize = 128;
 /// The number of descriptors divided by this is the most that any port gets, except the router port.

@@ -10,6 +10,7 @@ use super::peer_record::PeerRecord;
 use crate::errors::PeerError;
 use crate::peers::dial;
 use crate::peers::dial::Dial;
+use pilothouse_domain::access::Denial;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::peer::{EnlistRequest, Header, IdentifyRequest};
@@ -81,6 +82,10 @@ async fn within<T>(
     let at = at.to_string();
     match tokio::time::timeout(Duration::from_millis(ms_max), question).await {
         Ok(Ok(answer)) => Ok(answer),
+        Ok(Err(status)) if is_retired(&status) => Err(PeerError::Retired {
+            at,
+            reason: super::reason(&status),
+        }),
         Ok(Err(status)) if matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied) => {
             Err(PeerError::Refused {
                 at,
@@ -98,4 +103,9 @@ async fn within<T>(
             reason: format!("no answer within {ms_max} ms"),
         }),
     }
+}
+
+fn is_retired(status: &Status) -> bool {
+    let reason = status.metadata().get(pilothouse_proto::REASON_KEY);
+    reason.is_some_and(|reason| reason == Denial::Retired.code())
 }

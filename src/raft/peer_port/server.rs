@@ -24,7 +24,7 @@ use pilothouse_domain::access::Caller;
 use pilothouse_proto::peer::raft_peer_server::RaftPeerServer;
 
 /// Largest number of connections: a full cluster has five for each member.
-const CONNECTIONS_MAX: usize = 512;
+pub const PEER_CONNECTIONS_MAX: usize = 512;
 const CALLS_PER_CONNECTION_MAX: u32 = 64;
 /// A new connection is closed if the peer sends nothing for this long.
 const FIRST_BYTE_TIMEOUT_MS: u64 = 5_000;
@@ -50,18 +50,33 @@ impl Node {
         listener: TcpListener,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), tonic::transport::Error> {
-        let prepare =
-            |stream: io::Result<TcpStream>| stream.and_then(|s| s.set_nodelay(true).map(|()| (s, Caller::Plain)));
-        let incoming = TcpListenerStream::new(listener).map(prepare);
-        self.serve_peers_on(incoming, Routes::new(self.peer_service()), stop)
+        let permits = Arc::new(Semaphore::new(PEER_CONNECTIONS_MAX));
+        let admit = move |stream: io::Result<TcpStream>| {
+            let permit = Arc::clone(&permits).try_acquire_owned();
+            let permit = permit.map_err(|_| io::Error::other(format!("it has {PEER_CONNECTIONS_MAX} already")))?;
+            let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream))?;
+            Ok(Connection::new(stream, Caller::Plain, Some(permit)))
+        };
+        let incoming = TcpListenerStream::new(listener).map(admit);
+        self.serve_connections(incoming, Routes::new(self.peer_service()), stop)
             .await
     }
 
-    /// Serves `routes`, which must include [`Node::peer_service`], on connections that the caller accepted. Otherwise
-    /// like [`Node::serve_peers`].
+    /// Serves `routes`, which must include [`Node::peer_service`], on connections that the caller accepts and
+    /// limits. Otherwise like [`Node::serve_peers`].
     pub async fn serve_peers_on<S: Io>(
         &self,
         incoming: impl Stream<Item = io::Result<(S, Caller)>> + Send + 'static,
+        routes: Routes,
+        stop: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), tonic::transport::Error> {
+        let incoming = incoming.map(|accepted| accepted.map(|(stream, caller)| Connection::new(stream, caller, None)));
+        self.serve_connections(incoming, routes, stop).await
+    }
+
+    async fn serve_connections<S: Io>(
+        &self,
+        incoming: impl Stream<Item = io::Result<Connection<S>>> + Send + 'static,
         routes: Routes,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), tonic::transport::Error> {
@@ -76,27 +91,15 @@ impl Node {
 }
 
 async fn serve<S: Io>(
-    incoming: impl Stream<Item = io::Result<(S, Caller)>> + Send + 'static,
+    incoming: impl Stream<Item = io::Result<Connection<S>>> + Send + 'static,
     routes: Routes,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), tonic::transport::Error> {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let admitted = incoming.filter_map(move |stream| {
-        let permit = Arc::clone(&permits).try_acquire_owned();
-        std::future::ready(match (stream, permit) {
-            (Ok((stream, caller)), Ok(permit)) => Some(Ok::<_, io::Error>(Connection::new(stream, caller, permit))),
-            (Ok(_), Err(_)) => {
-                tracing::warn!(
-                    limit = CONNECTIONS_MAX,
-                    "closed a connection: too many connections to the peer port"
-                );
-                None
-            }
-            (Err(error), _) => {
-                tracing::warn!(%error, "cannot accept a connection to the peer port");
-                None
-            }
-        })
+    let admitted = incoming.filter(|accepted| {
+        if let Err(error) = accepted {
+            tracing::warn!(%error, "cannot accept a connection to the peer port");
+        }
+        std::future::ready(accepted.is_ok())
     });
     Server::builder()
         .max_concurrent_streams(CALLS_PER_CONNECTION_MAX)
@@ -112,16 +115,16 @@ async fn serve<S: Io>(
         .await
 }
 
-/// A connection that counts against [`CONNECTIONS_MAX`], and times out if the peer sends nothing.
+/// A connection that times out if the peer sends nothing.
 struct Connection<S> {
     stream: S,
     caller: Caller,
     first_byte_timeout: Option<Pin<Box<Sleep>>>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl<S> Connection<S> {
-    fn new(stream: S, caller: Caller, permit: OwnedSemaphorePermit) -> Self {
+    fn new(stream: S, caller: Caller, permit: Option<OwnedSemaphorePermit>) -> Self {
         let timeout = tokio::time::sleep(Duration::from_millis(FIRST_BYTE_TIMEOUT_MS));
         Self {
             stream,

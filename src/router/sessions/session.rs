@@ -460,7 +460,7 @@ impl Session {
     }
 }
 
-/// Whether the status was created by the local decoder and not by the network or the controller.
+/// Whether the local decoder has made the status. One of the network has a cause, and one of a controller a reason.
 fn is_decoding(status: &Status) -> bool {
-    status.message().contains("decod") || status.message().contains("compress")
+    std::error::Error::source(status).is_none() && pilothouse_rpc::status::reason_of(status).is_none()
 }

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::{MembershipChanges, Turn};
 use crate::cluster::peers;
+use crate::cluster::peers::count_request;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::{Refusal, Request};
@@ -132,7 +133,7 @@ pub(crate) async fn publish(
 /// Publishes the services of a new member at once, because the operator's next step may depend on them.
 pub(crate) async fn publish_newcomer(changes: &MembershipChanges, turn: &Turn, id: ControllerId) {
     // After a failure, the copier catches up.
-    if let Ok(answer) = peers::sessions(changes.leader.node(), id, true, "", NEWCOMER_TIMEOUT).await {
+    if let Ok(answer) = peers::sessions(changes.leader.node(), id, count_request(), NEWCOMER_TIMEOUT).await {
         let _ = publish(changes, turn, &[(id, from_wire(&answer.services))].into()).await;
     }
 }

@@ -12,6 +12,7 @@ use super::Patience;
 use crate::cluster::all_sessions::{GATHER_WITHIN, members};
 use crate::cluster::leader::LIVE_WITHIN;
 use crate::cluster::peers;
+use crate::cluster::peers::count_request;
 use crate::cluster::serving::{Serving, Stage};
 use crate::events::store::member_of;
 use pilothouse_domain::debounce::{Debounce, DebounceDelays};
@@ -154,7 +155,7 @@ fn see_members(node: &Node, raft: &Status) -> Vec<(ControllerId, HealthSample)> 
 async fn ask_after(node: &Node, some: impl Iterator<Item = ControllerId>) -> Vec<(ControllerId, HealthSample)> {
     let own = node.status().applied.map_or(0, |applied| applied.index);
     join_all(some.map(|id| async move {
-        let answer = peers::sessions(node, id, true, "", GATHER_WITHIN).await;
+        let answer = peers::sessions(node, id, count_request(), GATHER_WITHIN).await;
         let applied = answer.as_ref().map_or(0, |answer| answer.applied_index);
         let behind = own.saturating_sub(applied) > CAUGHT_UP_LAG_ENTRIES_MAX;
         (

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Patience;
 use crate::cluster::all_sessions::Sessions;
+use crate::cluster::peers::count_request;
 use crate::cluster::serving::Serving;
 use pilothouse_domain::debounce::{Debounce, DebounceDelays};
 use pilothouse_domain::ids::ControllerId;
@@ -38,7 +39,7 @@ impl Leadership {
             return None;
         }
         if !known {
-            let answers = sessions.ask_members(true, "").await;
+            let answers = sessions.ask_members(count_request()).await;
             self.silent = answers
                 .into_iter()
                 .filter(|(_, answer)| answer.is_none())

@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::cluster::all_sessions::{Sessions, those};
+use crate::cluster::peers::count_request;
 use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::certificates::{RouterNotes, Upkeep};
 use pilothouse_domain::ids::RouterId;
@@ -113,7 +114,7 @@ fn note_what_they_know(sessions: &Sessions) {
 async fn capacity(sessions: &Sessions) -> Option<Finding> {
     let drained = sessions.serving.node().read(|state| state.drained.clone());
     let serving = sessions
-        .ask_all(true, "")
+        .ask_all(count_request())
         .await
         .into_iter()
         .filter(|(id, _)| !drained.contains(id));

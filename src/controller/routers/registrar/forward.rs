@@ -17,7 +17,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_raft::Node;
 
 /// Largest registration that shares a call, so that a full call has half the size of the largest message.
-pub(super) const SHARED_BYTES_MAX: usize = peers::RELAY_MESSAGE_BYTES_MAX / 2 / FORWARDED_MAX;
+const SHARED_BYTES_MAX: usize = peers::RELAY_MESSAGE_BYTES_MAX / 2 / FORWARDED_MAX;
 /// Most calls at the same time. While they run, the next one fills.
 const CALLS_MAX: usize = 2;
 
@@ -25,11 +25,12 @@ const CALLS_MAX: usize = 2;
 pub(super) struct RegistrationToForward {
     pub(super) registration: Arc<Registration>,
     pub(super) answer: oneshot::Sender<Decision>,
+    pub(super) bytes: usize,
     pub(super) _place: OwnedSemaphorePermit,
 }
 
 /// Forwards registrations until the queue is closed.
-pub(super) async fn run(way: Leader, mut queue: mpsc::Receiver<RegistrationToForward>) {
+pub(super) async fn run(locator: Leader, mut queue: mpsc::Receiver<RegistrationToForward>) {
     let (mut batch, mut calls) = (Vec::<RegistrationToForward>::new(), FuturesUnordered::new());
     let mut leader = None;
     loop {
@@ -43,18 +44,19 @@ pub(super) async fn run(way: Leader, mut queue: mpsc::Receiver<RegistrationToFor
                 batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(FORWARDED_MAX - received));
                 // Registrations whose clients have given up are not forwarded.
                 batch.retain(|waiting| !waiting.answer.is_closed());
-                let batch = std::mem::take(&mut batch);
+                let (large, shared) = batch.drain(..).partition::<Vec<_>, _>(|one| one.bytes > SHARED_BYTES_MAX);
                 // Without another leader, the callers repeat them.
-                if let Location::At(at) = way.locate() {
+                if let Location::At(at) = locator.locate() {
                     if leader.replace(at) != Some(at) {
                         calls.clear();
                     }
-                    calls.push(forward(way.node(), at, batch));
+                    let each = large.into_iter().map(|one| vec![one]).chain([shared]);
+                    calls.push(join_all(each.map(|batch| forward(locator.node(), at, batch))));
                 }
             }
-            Some(()) = calls.next() => {}
+            Some(_) = calls.next() => {}
             // The old leader may hang. Its registrations are repeated at once, which is safe.
-            () = way.moved_from(leader), if !calls.is_empty() => calls.clear(),
+            () = locator.moved_from(leader), if !calls.is_empty() => calls.clear(),
         }
     }
 }

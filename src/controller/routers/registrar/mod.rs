@@ -16,7 +16,6 @@ use tonic::{Code, Status};
 use self::gather::{BatchOutcome, QUEUE_BYTES_MAX, QUEUE_MAX, QueuedRegistration};
 use super::traces::{Parent, Traces};
 use crate::cluster::leader::{Leader, Location};
-use crate::cluster::peers;
 use crate::health::findings::Arrivals;
 use crate::metrics::Metrics;
 use crate::transport::tasks::Tasks;
@@ -145,7 +144,7 @@ impl Registrar {
     async fn attempt(&self, registration: &Arc<Registration>, hops: u32, trace: Option<&Parent>) -> Decision {
         match self.leader.locate() {
             Location::Here => self.lead(registration.clone(), trace).await,
-            Location::At(leader) => self.forward(leader, registration, hops).await,
+            Location::At(_) => self.forward(registration, hops).await,
             Location::Unknown => None,
         }
     }
@@ -176,27 +175,17 @@ impl Registrar {
         }
     }
 
-    async fn forward(&self, leader: ControllerId, registration: &Arc<Registration>, hops: u32) -> Decision {
+    async fn forward(&self, registration: &Arc<Registration>, hops: u32) -> Decision {
         if hops >= REGISTRATION_HOPS_MAX {
             return Some(Err(RegisterError::TooManyHops { hops }));
         }
         let bytes = gather::size(registration);
-        if bytes > forward::SHARED_BYTES_MAX {
-            // Boxed, because it is rare, and would make the future of each registration several times as large.
-            let alone = Box::pin(peers::register(
-                &self.node,
-                leader,
-                registration,
-                hops + 1,
-                FORWARD_WITHIN,
-            ));
-            return decision(alone.await);
-        }
         let (answer, decided) = oneshot::channel();
         let queued = self.place(bytes).and_then(|place| {
             let waiting = forward::RegistrationToForward {
                 registration: registration.clone(),
                 answer,
+                bytes,
                 _place: place,
             };
             self.to_leader.try_send(waiting).ok()
