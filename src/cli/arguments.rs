@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 use time::OffsetDateTime;
 
+#[cfg(feature = "lab")]
 use crate::lab::demo::DemoArguments;
 
 pub use crate::cluster::arguments::{
@@ -20,7 +21,9 @@ pub use crate::daemon::enrolment_arguments::{ControllerJoin, Owner, RouterEnroll
 pub use crate::daemon::health::arguments::Health;
 pub use crate::diagnose::arguments::{Check, Dashboard, DebugCommand};
 pub use crate::events::arguments::{EventsArguments, MinSeverity};
+#[cfg(feature = "lab")]
 pub use crate::lab::bench::arguments::{BenchCommand, BenchFanout, BenchLoad, BenchWrites};
+#[cfg(feature = "lab")]
 pub use crate::lab::conformance::arguments::{
     CaseSelection, ConformanceCommand, LiarConformance, ReportForm, RouterConformance,
 };
@@ -99,14 +102,17 @@ pub enum Command {
     Debug(DebugCommand),
     /// Test how routers react to a misbehaving controller
     #[command(subcommand)]
+    #[cfg(feature = "lab")]
     Conformance(ConformanceCommand),
     /// Measure a cluster with simulated routers
     ///
     /// With `-o json`: `operation`, `clients`, `seconds`, `operations`, `failures` (counts by reason), `ops_per_second`,
     /// `p50_ms`, `p99_ms`, `max_ms`, `verdict`, and `longest_gap_ms` of `failover`. Ctrl-C ends a measurement early.
     #[command(subcommand)]
+    #[cfg(feature = "lab")]
     Bench(BenchCommand),
     /// Run a cluster with routers on this host, and narrate its events
+    #[cfg(feature = "lab")]
     Demo(DemoArguments),
     /// Print a page of the guide, or the help of a command
     ///

@@ -7,7 +7,9 @@ use crate::cluster::{self, admins, status};
 use crate::daemon::{config, controller, health, router};
 use crate::diagnose::{self, check, dashboard, debug};
 use crate::help::{self, man};
+#[cfg(feature = "lab")]
 use crate::lab::demo;
+#[cfg(feature = "lab")]
 use crate::lab::{bench, conformance};
 use crate::routers::{self, token};
 use crate::shell::homes;
@@ -40,8 +42,11 @@ pub fn dispatch(command: Command, console: Console) -> Result<ExitStatus, Failur
             wait_for(health::ask(&asked, console))
         }
         Command::Dashboard(asked) => wait_for(dashboard::serve(&asked, console)),
+        #[cfg(feature = "lab")]
         Command::Conformance(command) => wait_for(conformance::dispatch(command, console)),
+        #[cfg(feature = "lab")]
         Command::Bench(command) => bench::dispatch(command, console),
+        #[cfg(feature = "lab")]
         Command::Demo(arguments) => wait_for(demo::run(&arguments)),
         Command::Help { topic } => help::print(&topic, console),
         Command::Completions { shell } => {

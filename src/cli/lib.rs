@@ -22,6 +22,7 @@ mod daemon;
 mod diagnose;
 mod events;
 mod help;
+#[cfg(feature = "lab")]
 mod lab;
 mod pki;
 pub mod render;
@@ -29,6 +30,7 @@ mod routers;
 mod shell;
 mod snapshot;
 
+#[cfg(feature = "lab")]
 pub use self::lab::demo;
 pub use self::shell::config_layers;
 pub use self::shell::output::{console, exit, failure, progress};

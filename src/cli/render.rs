@@ -6,7 +6,9 @@ pub use crate::daemon::config::render as settings;
 pub use crate::daemon::router::render as held;
 pub use crate::events::render as events;
 pub use crate::help::render as manual;
+#[cfg(feature = "lab")]
 pub use crate::lab::bench::render as bench;
+#[cfg(feature = "lab")]
 pub use crate::lab::conformance::render as conformance;
 pub use crate::pki::render as pki;
 pub use crate::routers::{render as routers, render_fleet as fleet};

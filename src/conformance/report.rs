@@ -1,5 +1,6 @@
 //! The results of a run, also as JUnit XML.
 
+use pilothouse_domain::text::xml_escaped as escaped;
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -100,23 +101,6 @@ impl Report {
         }
         xml + "</testsuite>\n"
     }
-}
-
-/// Escapes text for XML elements and attributes. Characters that XML forbids become question marks.
-pub fn escaped(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '&' => escaped.push_str("&amp;"),
-            '<' => escaped.push_str("&lt;"),
-            '>' => escaped.push_str("&gt;"),
-            '"' => escaped.push_str("&quot;"),
-            '\'' => escaped.push_str("&apos;"),
-            c if c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}') => escaped.push('?'),
-            c => escaped.push(c),
-        }
-    }
-    escaped
 }
 
 #[cfg(test)]

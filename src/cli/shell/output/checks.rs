@@ -4,8 +4,8 @@ use serde::Serialize;
 
 use super::console::{Style, Tone, paint};
 use super::table::fold;
-use pilothouse_conformance::xml_escaped;
 use pilothouse_domain::text::is_unprintable;
+use pilothouse_domain::text::xml_escaped;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]

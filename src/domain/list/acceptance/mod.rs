@@ -9,7 +9,7 @@
 //! 4. It is not below the floor, the best list that was ever adopted. Its [`Rank`] is compared first, then its version.
 //!    Removed controllers are no signers, and what two signed replaces what one signed alone: see [`Cosigned`].
 //! 5. It does not contradict a list of the same version, and its version leaves room for later ones.
-//! 6. If fewer than two controllers signed it, it also passes the checks of `unsigned`, because the controller that
+//! 6. If no majority of its voters signed it, it also passes the checks of `unsigned`, because the controller that
 //!    sends it may be faulty.
 //!
 //! The callers verify signatures and store the held list.
@@ -180,7 +180,7 @@ fn adopt(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Digest) 
     if current_floor.is_some_and(|current| current.version == offered.list.version() && current.rank >= rank) {
         return Ok(Verdict::Unchanged);
     }
-    // If two controllers signed the list, it does not matter which one sends it.
+    // If a majority of its voters signed the list, it does not matter which controller sends it.
     if rank < Rank::Majority {
         unsigned::check(held, current, offer.from, &offered.list)?;
     } else {

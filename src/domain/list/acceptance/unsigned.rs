@@ -1,4 +1,4 @@
-//! Additional checks for lists that fewer than two controllers signed.
+//! Additional checks for lists that no majority of their voters signed.
 //!
 //! Such lists come over plain text, from clusters with an older feature level, and from clusters with one controller.
 //! These checks prevent that a single faulty controller cuts a router off.
