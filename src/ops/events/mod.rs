@@ -8,7 +8,8 @@
 //! | module | what it is |
 //! |---|---|
 //! | `event` | all events with their messages and hints; `phrases` has parts of messages |
-//! | `subject`, `properties` | what an event is about, its severity and its facts |
+//! | `kinds` | one row for each: who reports it, whether it lasts, its `severity`, and its meaning |
+//! | `subject`, `properties` | what an event is about, and its facts |
 //! | `ring` | recent events and active conditions |
 //! | `record` | an event as it is sent to other processes |
 //! | `archive` | events from before the start, events of routers, and the audit log |
@@ -17,10 +18,12 @@
 
 mod archive;
 mod event;
+mod kinds;
 mod phrases;
 mod properties;
 mod record;
 mod ring;
+mod severity;
 mod subject;
 
 use std::sync::Arc;
@@ -37,8 +40,9 @@ use tokio::sync::watch;
 
 pub use archive::{AUDIT_KEPT_MAX, Archive, REPORTED_KEPT_MAX, REPORTED_OF_ONE_MAX, Section};
 pub use event::{Event, Finding, Kind};
-pub use properties::{FACTS_MAX, Severity};
+pub use properties::FACTS_MAX;
 pub use ring::{ACTIVE_CONDITIONS_MAX, EVENTS_KEPT_MAX, NumberedEvent, Page, Phase};
+pub use severity::Severity;
 pub use subject::Subject;
 
 pub use record::{AUDIT, CLUSTER, EventRecord, NAME_CHARS_MAX, TEXT_CHARS_MAX};

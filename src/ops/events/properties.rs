@@ -1,10 +1,11 @@
 //! What follows from an event: its severity, subject, hint and facts.
 
-use serde::{Deserialize, Serialize};
-use strum::{EnumMessage as _, EnumString, IntoStaticStr};
+use strum::EnumMessage as _;
 
 use super::event::{Event, Kind};
+use super::kinds::{Nature, Reporter, kind_of, row};
 use super::phrases::listed;
+use super::severity::Severity;
 use super::subject::Subject;
 use pilothouse_domain::acceptance::RefusalKind;
 use pilothouse_domain::state_change::{Changed, MemberChange, StateChange};
@@ -13,32 +14,6 @@ const UNKNOWN_TOKEN: &str = "token_unknown";
 
 /// Most facts of an event, to keep it readable.
 pub const FACTS_MAX: usize = 8;
-
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, EnumString, IntoStaticStr,
-)]
-#[serde(rename_all = "lowercase")]
-#[strum(serialize_all = "lowercase")]
-pub enum Severity {
-    Info,
-    /// A problem that was handled, or may need attention.
-    Warning,
-    /// An operator must act.
-    Error,
-}
-
-impl Severity {
-    /// The stable name.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        self.into()
-    }
-
-    #[must_use]
-    pub fn from_name(name: &str) -> Option<Self> {
-        name.parse().ok()
-    }
-}
 
 impl Kind {
     /// The stable name.
@@ -49,13 +24,7 @@ impl Kind {
 
     /// Whether it is a condition, which lasts until the process that raised it resolves it.
     pub(super) fn is_condition(self) -> bool {
-        self >= Self::FellBack
-    }
-
-    /// Whether its values change with every check, so that only another severity is news.
-    pub(super) fn is_measured(self) -> bool {
-        (Self::DiskSlow..=Self::LeaderUnsteady).contains(&self)
-            || matches!(self, Self::ClockWrong | Self::AlertsUndelivered)
+        row(self).nature != Nature::Once
     }
 }
 
@@ -86,7 +55,7 @@ impl Event {
         self.kind().as_str()
     }
 
-    /// The severity, which can depend on the facts. It is a warning unless the event is listed here.
+    /// The severity, which can depend on the facts.
     #[must_use]
     pub fn severity(&self) -> Severity {
         match self {
@@ -94,44 +63,19 @@ impl Event {
             Self::OfferRefused { reason, .. } if disagrees(reason) => Severity::Error,
             Self::RouterRefused { reason, .. } if disagrees(reason) => Severity::Error,
             // Anyone can send unknown tokens, so they must not raise warnings.
-            Self::EnrolmentRefused { reason: UNKNOWN_TOKEN, .. }
-            // Some networks do not route a host to its own public address, although it works for others.
-            | Self::AddressSilent { .. }
+            Self::EnrolmentRefused {
+                reason: UNKNOWN_TOKEN, ..
+            }
             | Self::MemberBehind { receives: true, .. }
-            | Self::RunningOnSeeds { first: true, .. }
-            | Self::SessionSuperseded { .. }
-            | Self::Recovered { .. } | Self::RouterRegistered { .. }
-            | Self::Removed
-            | Self::CertificateReplaced { .. } => Severity::Info,
-            Self::PublicationWithheld { .. }
-            | Self::NotSaved { .. }
-            | Self::StateDiffers { .. }
-            | Self::ControllerReturned { .. }
-            | Self::NoControllerReachable { .. }
-            | Self::CertificateUnusable { .. }
-            | Self::CertificateExpires { over: true, .. }
-            | Self::NotListening { .. }
+            | Self::RunningOnSeeds { first: true, .. } => Severity::Info,
+            Self::CertificateExpires { over: true, .. }
             | Self::NotRenewed { urgent: true, .. }
-            | Self::TaskPanicked { .. }
-            | Self::OutputStale { .. }
-            | Self::DiskHangs | Self::BackupOld { .. }
-            | Self::DiskFull { .. }
-            | Self::MemberWentBack { .. }
-            | Self::MemberTwice { .. }
-            | Self::MemberDown { urgent: true, .. }
-            | Self::ClusterWentBack { .. }
-            | Self::TimeAhead { .. }
-            | Self::NoLeader { .. }
-            | Self::QuorumLost { .. }
-            | Self::EpochsDiffer { .. }
-            | Self::AddressDiffers { .. }
-            | Self::RoutersAhead { .. } => Severity::Error,
-            _ if self.occasion().is_some() => Severity::Info,
-            _ => Severity::Warning,
+            | Self::MemberDown { urgent: true, .. } => Severity::Error,
+            _ => row(self.kind()).severity,
         }
     }
 
-    /// What the event is about: what its first fact names if that is a controller or a router, else this process.
+    /// What the event is about: the controller or router among its facts, else this process.
     #[must_use]
     pub fn subject(&self) -> Subject {
         match self {
@@ -144,11 +88,14 @@ impl Event {
             Self::EnrolmentRefused {
                 reason: UNKNOWN_TOKEN, ..
             } => Subject::Itself,
-            _ => match self.facts().into_iter().next() {
-                Some(("controller", id)) => Subject::Controller(id),
-                Some(("router", id)) => Subject::Router(id),
-                _ => Subject::Itself,
-            },
+            _ => {
+                let named = self.facts().into_iter().find_map(|(name, id)| match name {
+                    "controller" => Some(Subject::Controller(id)),
+                    "router" => Some(Subject::Router(id)),
+                    _ => None,
+                });
+                named.unwrap_or(Subject::Itself)
+            }
         }
     }
 
@@ -172,21 +119,12 @@ impl Event {
     /// event and one alert.
     #[must_use]
     pub const fn is_cluster_wide(&self) -> bool {
-        self.occasion().is_some()
-            || matches!(
-                self,
-                Self::NoLeader { .. } | Self::MemberDown { .. } | Self::MemberBehind { .. }
-            )
-            || matches!(self, Self::RouterCertificatesEnd { .. })
-            || matches!(
-                self,
-                Self::RoutersLost { .. } | Self::CapacityShort { .. } | Self::ServicesHeldBack { .. }
-            )
+        matches!(row(kind_of(self)).reporter, Reporter::Cluster)
     }
 
     /// Whether a condition is reported again without news, compared with the last report of its kind and subject.
     pub(super) fn repeats(&self, before: &Self) -> bool {
-        if self.kind().is_measured() {
+        if row(self.kind()).nature == Nature::Measured {
             self.severity() == before.severity()
         } else {
             self == before

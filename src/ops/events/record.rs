@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::properties::{FACTS_MAX, Severity};
+use super::properties::FACTS_MAX;
 use super::ring::{NumberedEvent, Phase};
+use super::severity::Severity;
 use super::subject::Subject;
 use pilothouse_domain::text::excerpt;
 

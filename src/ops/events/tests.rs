@@ -9,9 +9,6 @@ use super::ring::EventRing;
 use super::*;
 use pilothouse_domain::ids::ControllerId;
 
-/// Explains every event to operators.
-const GUIDE: &str = include_str!("../../guide/events.md");
-
 fn superseded(router: usize) -> Event {
     Event::SessionSuperseded {
         router: format!("edge-{router}"),
@@ -35,16 +32,41 @@ fn every_event_has_a_unique_kind_a_message_a_hint_and_few_facts() {
     kinds.sort_unstable();
     assert_eq!(kinds, Kind::VARIANTS);
     for event in events {
-        // Names are stable, so this fails for a new name of an old kind, too.
-        assert!(
-            GUIDE.contains(&format!("`{}`", event.code())),
-            "the guide lacks {}",
-            event.code()
-        );
         assert!(!event.hint().is_empty() && !event.to_string().is_empty(), "{event:?}");
         assert!(!event.subject().to_string().is_empty(), "{event:?}");
         assert!(event.facts().len() <= FACTS_MAX, "{event:?}");
     }
+}
+
+#[test]
+fn reference_has_every_kind() {
+    use super::kinds::{Nature, Reporter, row};
+    let mut page = "# Kinds of events\n\nWhat does an event mean, and when does a condition end? \
+                    [Events and alerts](events.md) explains how to get them.\n\n\
+                    <!-- Generated from src/ops/events/kinds.rs. -->\n"
+        .to_owned();
+    for (reporter, title) in [
+        (Reporter::Router, "Routers"),
+        (Reporter::Both, "Routers and controllers"),
+        (Reporter::Controller, "Controllers"),
+        (Reporter::Leader, "The leader"),
+        (Reporter::Cluster, "The cluster"),
+    ] {
+        page += &format!("\n## {title}\n\n| kind | severity | condition | meaning |\n|---|---|---|---|\n");
+        for kind in Kind::VARIANTS.iter().filter(|kind| row(**kind).reporter == reporter) {
+            let (name, row) = (kind.as_str(), row(*kind));
+            let lasts = if row.nature == Nature::Once { "no" } else { "yes" };
+            page += &format!("| `{name}` | {} | {lasts} | {} |\n", row.severity.as_str(), row.meaning);
+        }
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../guide/event-kinds.md");
+    if std::env::var_os("BLESS").is_some() {
+        std::fs::write(path, &page).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(path).unwrap() == page,
+        "run this test with BLESS=1"
+    );
 }
 
 #[test]

@@ -1,0 +1,204 @@
+//! One row for each kind of event: who reports it, whether it lasts, its usual severity, and what it means.
+//!
+//! `BLESS=1 cargo test --lib reference` writes the page `event-kinds` of the guide from it.
+
+use super::event::{Event, Kind};
+use super::severity::Severity;
+
+/// The process that reports an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reporter {
+    Router,
+    /// Routers and controllers, each about itself.
+    Both,
+    Controller,
+    Leader,
+    /// Several controllers, whose reports are one event and one alert.
+    Cluster,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Nature {
+    Once,
+    /// A condition: it lasts until the process that raised it resolves it.
+    Lasting,
+    /// A condition whose values change with every check, so that only another severity is news.
+    Measured,
+}
+
+pub(super) struct Row {
+    pub(super) reporter: Reporter,
+    pub(super) nature: Nature,
+    /// [`super::Event::severity`] has the exceptions.
+    pub(super) severity: Severity,
+    #[cfg(test)]
+    pub(super) meaning: &'static str,
+}
+
+macro_rules! kinds {
+    ($($kind:ident: $reporter:ident, $nature:ident, $severity:ident, $meaning:literal;)+) => {
+        /// As `Kind::from`, but `const`.
+        pub(super) const fn kind_of(event: &Event) -> Kind {
+            match event {
+                $(Event::$kind { .. } => Kind::$kind,)+
+            }
+        }
+
+        pub(super) const fn row(kind: Kind) -> Row {
+            match kind {
+                $(Kind::$kind => Row {
+                    reporter: Reporter::$reporter,
+                    nature: Nature::$nature,
+                    severity: Severity::$severity,
+                    #[cfg(test)]
+                    meaning: $meaning,
+                },)+
+            }
+        }
+    };
+}
+
+kinds! {
+    OfferRefused: Router, Once, Warning,
+        "The router refused a list that a controller offered. It is an error for two lists with the same version. \
+         It is info if the list was merely late.";
+    FileSetAside: Router, Once, Warning, "The router could not use a saved file and renamed it.";
+    ControllerReturned: Router, Once, Error,
+        "A removed controller offered a list of a later epoch, and the router adopted it.";
+    Recovered: Router, Once, Info,
+        "The router adopted the first list of a later epoch, because the cluster was recovered or restored.";
+    TrustReset: Router, Once, Warning, "An operator made the router accept a list that it had refused.";
+    TaskPanicked: Router, Once, Error, "A task of the router panicked and was restarted.";
+    FellBack: Router, Lasting, Warning,
+        "The router uses an older list, or no controller of its list answers. Ends when the router knows that it \
+         holds the newest list.";
+    RunningOnSeeds: Router, Lasting, Warning,
+        "The router knows or reaches only its seeds. Ends like `fell_back`. It is info at the first start.";
+    NoControllerReachable: Router, Lasting, Error,
+        "The router has had no session for `no_controller_after_ms` (30 s). Ends when a controller answers.";
+    NotSaved: Router, Lasting, Error,
+        "The router cannot write its data directory, so the current or the next list is only in memory. Ends when \
+         the list is saved.";
+    NotListening: Router, Lasting, Error,
+        "The address of the router's HTTP API is taken. Ends when the router listens.";
+    NotRenewed: Router, Lasting, Warning,
+        "Three attempts in a row to renew the certificate failed. Ends when it is renewed. It is an error when \
+         less than a third of the certificate's lifetime, or less than a week, is left.";
+    OutputStale: Router, Lasting, Error,
+        "An output fails, so the data plane follows an older list. The message is that of the first; `pilothouse \
+         status` shows all. Ends when all work.";
+    ServicesKept: Router, Lasting, Warning,
+        "The list lacks a service without retiring it, so the router keeps its last addresses. Ends when a \
+         controller has the service, or it is retired.";
+    ClockWrong: Router, Measured, Warning,
+        "The router's clock differs from the controllers' by more than five minutes. Ends when it is correct.";
+    CertificateReplaced: Both, Once, Info, "New certificate files are in use.";
+    CertificateUnusable: Both, Lasting, Error,
+        "The certificate files cannot be used. The previous ones stay in use; a router that never had any serves \
+         its saved list. Ends when the files are usable.";
+    CertificateExpires: Both, Lasting, Warning,
+        "The certificate expires within 30 days, 7 days or 1 day. Ends when it is replaced. It is an error once \
+         expired.";
+    RouterTwice: Both, Lasting, Warning,
+        "Two hosts run under one router id, and the one that started first gets no session. Ends when it has one, \
+         and on a controller after 20 minutes without it.";
+    AlertsUndelivered: Both, Measured, Warning,
+        "Four posts in a row to a webhook failed. It must speak TLS 1.3 or plain text, and alerts use no HTTP \
+         proxy. Ends when a post succeeds.";
+    RouterRefused: Controller, Once, Warning,
+        "A router refused a list that this controller offered. It is an error for two lists with the same \
+         version. It is info if the list was merely late.";
+    SessionSuperseded: Controller, Once, Info, "Two live routers use the same id.";
+    EnrolmentRefused: Controller, Once, Warning,
+        "A request for a certificate was rejected because of its join token, or because the grace of an expired \
+         certificate does not apply. It is info if the token is unknown.";
+    RouterRegistered: Controller, Once, Info,
+        "A router registered for the first time. One event stands for all of a second.";
+    Removed: Controller, Once, Info, "This controller was removed from the cluster.";
+    PublicationWithheld: Controller, Lasting, Error,
+        "Routers would refuse the list that the controller was about to publish. Ends when it publishes a good \
+         list.";
+    BackupFailed: Controller, Lasting, Warning,
+        "A snapshot could not be saved, or the command that copies it to another host failed. Ends when one \
+         succeeds.";
+    ClusterWentBack: Controller, Lasting, Error,
+        "The leader has committed less than this controller holds. Ends when another controller leads.";
+    TimingDiffers: Controller, Lasting, Warning,
+        "A member runs with other heartbeat and election timeouts. Ends when they are equal.";
+    DiskSlow: Controller, Measured, Warning,
+        "A sync of the log takes longer than the election timeouts allow. Ends when syncs are faster.";
+    DiskHangs: Controller, Measured, Error, "A sync of the log does not return. Ends when it returns.";
+    DiskFull: Controller, Measured, Error,
+        "The disk of a member has too little space. While no majority of the voters has room, no new routers are \
+         registered. Ends when there is space.";
+    MemberWentBack: Controller, Measured, Error,
+        "A member runs on an older copy of its data directory. Ends when it is replaced.";
+    MemberTwice: Controller, Measured, Error, "Two processes run as the same member. Ends when one of them stops.";
+    DescriptorsShort: Controller, Measured, Warning,
+        "Nearly all file descriptors are in use. Ends when some are free.";
+    RoutersAhead: Controller, Measured, Error,
+        "Routers hold newer lists than the committed one, and refuse it. Ends when no router does.";
+    AddressDiffers: Controller, Measured, Error,
+        "The membership has wrong addresses for the controller. The event names the command that corrects them. \
+         Ends when both are equal.";
+    // Some networks do not route a host to its own public address, although it works for others.
+    AddressSilent: Controller, Measured, Info,
+        "The controller does not reach itself at one of its configured addresses. Ends when it does.";
+    DiskLow: Controller, Measured, Warning,
+        "The disk of the controller has less than 512 MiB left. Ends when there is space.";
+    BackupOld: Controller, Measured, Error,
+        "No backup was completed for two of its intervals. Ends with the next one.";
+    LimitNear: Controller, Measured, Warning,
+        "Sessions, routers, tokens, bans, controllers, or the bytes of the list, of the log or of the garbage in \
+         its files have reached 80 % of their limit. Ends below 75 %.";
+    BacklogShort: Controller, Measured, Warning,
+        "The kernel queues fewer new connections than routers may open at once. Ends when `net.core.somaxconn` is \
+         raised.";
+    EpochsDiffer: Controller, Measured, Error,
+        "Another controller runs the same cluster in another epoch, because one of them was recovered without the \
+         other. Ends when one of the two clusters is stopped.";
+    LeaderUnsteady: Controller, Measured, Warning,
+        "A voter with a higher priority than the leader's has lost the leadership within a minute, at least twice \
+         in a row. Ends when it leads again.";
+    StateDiffers: Leader, Lasting, Error,
+        "The replicated state of a member differs at the same position of the log. Ends when both are equal.";
+    UpgradeBlocked: Leader, Lasting, Warning,
+        "An upgrade could not be finalized for half an hour. Ends when it can be.";
+    LinkSlow: Leader, Measured, Warning,
+        "A member answers too slowly for the configured profile. Ends when it is faster.";
+    ClockOff: Leader, Measured, Warning, "The clock of a member differs from the others. Ends when it is correct.";
+    TimeAhead: Leader, Measured, Error,
+        "The replicated time is ahead of the controllers' clocks. Ends when it is reset, or when the clocks reach \
+         it.";
+    QuorumLost: Leader, Measured, Error,
+        "The leader has received no answer from a majority of the voters for 15 s. Ends when they answer.";
+    LeaderChanged: Cluster, Once, Info, "A controller became the leader.";
+    ControllerAdded: Cluster, Once, Info, "A controller was added as a learner.";
+    ControllerPromoted: Cluster, Once, Info, "A learner became a voter.";
+    ControllerDemoted: Cluster, Once, Info, "A voter became a learner.";
+    ControllerRemoved: Cluster, Once, Info, "A controller was removed.";
+    ControllerReaddressed: Cluster, Once, Info, "The addresses of a controller changed.";
+    LevelRaised: Cluster, Once, Info, "The feature level was raised.";
+    ListPublished: Cluster, Once, Info,
+        "A controller list was published, and either all router sessions acknowledged it, or some did not within \
+         60 s. A router usually has two.";
+    RoutersLost: Cluster, Lasting, Warning,
+        "Registered routers have had no session for two minutes. It names their number and three of them. Ends \
+         when all are back or forgotten.";
+    NoLeader: Cluster, Measured, Error,
+        "A controller has not heard from a leader for 15 s. Ends when there is a leader.";
+    MemberDown: Cluster, Measured, Warning,
+        "A member has not answered for 60 s. Ends when it has answered for 10 s. It is an error if one more \
+         failure would stop all changes.";
+    MemberBehind: Cluster, Measured, Warning,
+        "A member has lagged far behind for 60 s. Ends when it has caught up. It is info while it receives a \
+         snapshot.";
+    CapacityShort: Cluster, Measured, Warning,
+        "With one controller fewer, the others could not hold all sessions. Ends when they could.";
+    ServicesHeldBack: Cluster, Lasting, Warning,
+        "The list does not follow `[services]` of the controllers: a service would lose its last address, or the \
+         feature level is below 7. Ends when it does.";
+    RouterCertificatesEnd: Cluster, Lasting, Warning,
+        "Disconnected routers cannot return with their certificates, or soon cannot. Ends when they return or are \
+         forgotten.";
+}
