@@ -1,68 +1,4 @@
-//! Pages for operators, one for each task. `pilothouse help TOPIC` prints them. Tests run their commands.
-
-/// What `cluster init`, invitations and tokens create.
-#[doc = include_str!("setup.md")]
-pub mod setup {}
-
-/// A cluster from certificates and files of your own.
-#[doc = include_str!("by-hand.md")]
-pub mod by_hand {}
-
-/// Daily commands, snapshots and demos.
-#[doc = include_str!("operations.md")]
-pub mod operations {}
-
-/// Services, the forwarder, templates and the JSON file.
-#[doc = include_str!("agent.md")]
-pub mod agent {}
-
-/// Filters, maintenance, zones and tokens for many routers.
-#[doc = include_str!("fleet.md")]
-pub mod fleet {}
-
-/// What a fleet needs, and a comparison with etcd.
-#[doc = include_str!("capacity.md")]
-pub mod capacity {}
-
-/// Checks, dashboard, metrics, logs and traces.
-#[doc = include_str!("monitoring.md")]
-pub mod monitoring {}
-
-/// Settings and health checks.
-#[doc = include_str!("configuration.md")]
-pub mod configuration {}
-
-/// The meaning of events, and how to get alerts.
-#[doc = include_str!("events.md")]
-pub mod events {}
-
-/// How to upgrade a cluster, or go back.
-#[doc = include_str!("upgrades.md")]
-pub mod upgrades {}
-
-/// How to recover from lost controllers.
-#[doc = include_str!("recovery.md")]
-pub mod recovery {}
-
-/// Renewal, new issuers, and your own CA.
-#[doc = include_str!("certificates.md")]
-pub mod certificates {}
-
-/// Roles, bans, and stolen keys.
-#[doc = include_str!("security.md")]
-pub mod security {}
-
-/// What is guaranteed, and tested.
-#[doc = include_str!("promises.md")]
-pub mod promises {}
-
-/// Tests with real faults, and what they found.
-#[doc = include_str!("robustness.md")]
-pub mod robustness {}
-
-/// All limits, with their constants.
-#[doc = include_str!("limits.md")]
-pub mod limits {}
+//! The manual. `pilothouse help TOPIC` prints a page. Tests run the commands of the pages, and write the reference.
 
 /// A page of the guide.
 #[derive(Debug, Clone, Copy)]
@@ -75,86 +11,42 @@ pub struct Page {
     pub text: &'static str,
 }
 
-/// All pages, in the order in which `pilothouse help` lists them.
-pub const PAGES: &[Page] = &[
-    Page {
-        topic: "setup",
-        about: "What `cluster init`, invitations and tokens create",
-        text: include_str!("setup.md"),
-    },
-    Page {
-        topic: "by-hand",
-        about: "A cluster from certificates and files of your own",
-        text: include_str!("by-hand.md"),
-    },
-    Page {
-        topic: "operations",
-        about: "Daily commands, snapshots and demos",
-        text: include_str!("operations.md"),
-    },
-    Page {
-        topic: "agent",
-        about: "Services, the forwarder, templates and the JSON file",
-        text: include_str!("agent.md"),
-    },
-    Page {
-        topic: "fleet",
-        about: "Filters, maintenance, zones and tokens for many routers",
-        text: include_str!("fleet.md"),
-    },
-    Page {
-        topic: "capacity",
-        about: "What a fleet needs, and a comparison with etcd",
-        text: include_str!("capacity.md"),
-    },
-    Page {
-        topic: "monitoring",
-        about: "Checks, dashboard, metrics, logs and traces",
-        text: include_str!("monitoring.md"),
-    },
-    Page {
-        topic: "configuration",
-        about: "Settings and health checks",
-        text: include_str!("configuration.md"),
-    },
-    Page {
-        topic: "alerts",
-        about: "The meaning of events, and how to get alerts",
-        text: include_str!("events.md"),
-    },
-    Page {
-        topic: "upgrades",
-        about: "How to upgrade a cluster, or go back",
-        text: include_str!("upgrades.md"),
-    },
-    Page {
-        topic: "recovery",
-        about: "How to recover from lost controllers",
-        text: include_str!("recovery.md"),
-    },
-    Page {
-        topic: "certificates",
-        about: "Renewal, new issuers, and your own CA",
-        text: include_str!("certificates.md"),
-    },
-    Page {
-        topic: "security",
-        about: "Roles, bans, and stolen keys",
-        text: include_str!("security.md"),
-    },
-    Page {
-        topic: "promises",
-        about: "What is guaranteed, and tested",
-        text: include_str!("promises.md"),
-    },
-    Page {
-        topic: "robustness",
-        about: "Tests with real faults, and what they found",
-        text: include_str!("robustness.md"),
-    },
-    Page {
-        topic: "limits",
-        about: "All limits, with their constants",
-        text: include_str!("limits.md"),
-    },
-];
+macro_rules! pages {
+    ($($module:ident: $topic:literal, $file:literal, $about:literal;)+) => {
+        $(
+            #[doc = $about]
+            #[doc = ""]
+            #[doc = include_str!($file)]
+            pub mod $module {}
+        )+
+
+        /// All pages, in the order in which `pilothouse help` lists them.
+        pub const PAGES: &[Page] = &[$(Page { topic: $topic, about: $about, text: include_str!($file) }),+];
+    };
+}
+
+pages! {
+    concepts: "concepts", "concepts.md", "The list, versions, signatures, seeds and feature levels";
+    setup: "setup", "setup.md", "What `cluster init`, invitations and tokens create";
+    by_hand: "by-hand", "by-hand.md", "A cluster from certificates and files of your own";
+    agent: "agent", "agent.md", "Services, the forwarder, templates and the JSON file";
+    operations: "operations", "operations.md", "Daily commands and snapshots";
+    fleet: "fleet", "fleet.md", "Filters, maintenance, zones and tokens for many routers";
+    monitoring: "monitoring", "monitoring.md", "Checks, dashboard, metrics, logs and traces";
+    events: "alerts", "events.md", "How to see events, and get alerts";
+    configuration: "configuration", "configuration.md", "Sources of settings, networks, clocks and names";
+    upgrades: "upgrades", "upgrades.md", "How to upgrade a cluster, or go back";
+    recovery: "recovery", "recovery.md", "How to recover from lost controllers";
+    certificates: "certificates", "certificates.md", "Renewal, new issuers, and your own CA";
+    security: "security", "security.md", "Roles, bans, and stolen keys";
+    lab: "lab", "lab.md", "Demos, and how to measure a cluster";
+    commands: "commands", "commands.md", "All commands";
+    settings: "settings", "settings.md", "Ports, and all keys of the configurations";
+    metrics: "metrics", "metrics.md", "All metrics";
+    event_kinds: "event-kinds", "event-kinds.md", "What each event means";
+    limits: "limits", "limits.md", "The limits that you can meet";
+    capacity: "capacity", "capacity.md", "What a fleet needs, and a comparison with etcd";
+    promises: "promises", "promises.md", "What is guaranteed, and tested";
+    robustness: "robustness", "robustness.md", "How the promises are tested with faults";
+    architecture: "architecture", "architecture.md", "Where things are in the code, and how to contribute";
+}

@@ -7,6 +7,7 @@
 mod circles;
 mod exceptions;
 mod guards;
+mod limits;
 mod manifests;
 mod readme;
 mod rules;

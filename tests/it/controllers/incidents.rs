@@ -11,8 +11,8 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 
 use super::cluster::{Cluster, eventually};
+use super::operators::webhooks::posted;
 use super::router::{Session, hello};
-use super::webhooks::posted;
 use crate::support::fleet::cli;
 
 /// Reports conditions almost at once.

@@ -1,26 +1,14 @@
 //! Whole controllers in this process: real Raft, real ports, real files; only the network between them can be cut.
 
-mod admin;
-mod audit;
-mod backups;
-mod bans;
 mod clocks;
 pub(crate) mod cluster;
-mod enrolment;
-mod event_feed;
 mod faults;
-mod fleet;
 mod incidents;
 mod interfaces;
 mod leader_changes;
-mod maintenance;
-mod misbehaving_routers;
-mod monitoring;
-mod registrations;
+pub(crate) mod operators;
 mod relay_limits;
 mod router;
+pub(crate) mod routers;
 mod secure;
-mod sessions;
 mod shutdown;
-mod upgrades;
-mod webhooks;

@@ -4,6 +4,7 @@
 //! At a release, `RECORD_SURFACE=1 cargo test --test it surface` adds what is new. It never removes a word.
 
 mod declared;
+mod reference;
 mod running;
 mod rust;
 

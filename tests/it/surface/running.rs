@@ -72,6 +72,8 @@ async fn add_routes(surface: &mut Surface, daemon: &str, port: u16, paths: &str)
     let subject = format!("{daemon} metrics");
     for line in metrics.lines() {
         if let Some(declared) = line.strip_prefix("# TYPE ") {
+            let name = declared.split(' ').next().unwrap();
+            assert!(super::reference::names_metric(name), "the reference lacks {name}");
             surface.add(&subject, [declared.replace(' ', "=")]);
         } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
             let labels = labels.split("\",").filter_map(|label| Some(label.split_once('=')?.0));
@@ -124,7 +126,7 @@ async fn answers_about_tokens_and_certificates_stay() {
     let enrolled = fleet::run(&Vec::from_iter(enroll.split(' ')), &[]).await;
     add_answer(&mut surface, "router enroll", &enrolled);
     let admin = cluster.pki.as_ref().unwrap().directory("admin/alice");
-    let shown = crate::cli::pilothouse(&["pki", "show", admin.to_str().unwrap(), "-o", "json"]);
+    let shown = crate::commands::cli::pilothouse(&["pki", "show", admin.to_str().unwrap(), "-o", "json"]);
     add_answer(&mut surface, "pki show DIR", &shown);
     surface.keeps("secure");
 }

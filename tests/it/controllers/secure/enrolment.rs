@@ -14,9 +14,9 @@ use pilothouse::tls::authority::describe;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use super::super::audit::entries;
 use super::super::cluster::{Cluster, eventually};
-use crate::cli::pilothouse;
+use crate::commands::cli::pilothouse;
+use crate::controllers::operators::audit::entries;
 use crate::support::fleet::{Answer, run};
 use crate::support::process::Process;
 

@@ -21,10 +21,10 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tonic::{Code, Status};
 
-use super::super::audit::entries;
 use super::super::cluster::{Cluster, eventually};
 use super::channel;
 use super::rotation::open;
+use crate::controllers::operators::audit::entries;
 use crate::support::pki::{Pki, principal};
 
 const MINUTE: Duration = Duration::from_secs(60);

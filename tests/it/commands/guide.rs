@@ -1,0 +1,260 @@
+//! The pages of the guide: their commands have the effects that the text promises.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Output;
+
+use pilothouse::guide::PAGES;
+
+use crate::support::fleet::{Answer, Fleet, steady};
+use crate::support::process::PROGRAM;
+
+/// The command blocks of a page, by the name in the marker before each.
+struct Commands {
+    blocks: BTreeMap<&'static str, String>,
+    folder: tempfile::TempDir,
+}
+
+impl Commands {
+    fn of(topic: &str) -> Self {
+        let page = PAGES.iter().find(|page| page.topic == topic).unwrap();
+        let mut blocks = BTreeMap::new();
+        for block in page.text.split("<!-- run: ").skip(1) {
+            let (name, rest) = block
+                .split_once(" -->\n```sh\n")
+                .expect("each block of commands has a marker");
+            blocks.insert(name, rest.split_once("```").unwrap().0.to_owned());
+        }
+        assert_eq!(
+            blocks.len(),
+            page.text.matches("```sh").count(),
+            "each block has a marker of its own"
+        );
+        let folder = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
+        Self { blocks, folder }
+    }
+
+    /// Runs a block unchanged, except for the host names of the reader, and expects every command to succeed.
+    async fn run(&mut self, name: &str, own: &[(&str, &str)]) -> Answer {
+        let mut script = self
+            .blocks
+            .remove(name)
+            .unwrap_or_else(|| panic!("{name} was run already, or is not there"));
+        for (theirs, ours) in own {
+            assert!(script.contains(theirs), "{name} does not say {theirs}");
+            script = script.replace(theirs, ours);
+        }
+        let path = format!("{}:{}", self.folder.path().display(), std::env::var("PATH").unwrap());
+        let mut shell = tokio::process::Command::new("bash");
+        shell.args(["-euxc", &script]).current_dir(self.folder.path());
+        shell.env("PATH", path).env("PILOTHOUSE_CONFIG", "operator.toml");
+        let answer = Answer::from(shell.output().await.unwrap());
+        assert_eq!(answer.code, 0, "{name}: {answer:?}");
+        answer
+    }
+
+    /// Sets the controllers that the operator's commands contact.
+    fn ask(&self, fleet: &Fleet) {
+        let admins = fleet
+            .controllers
+            .iter()
+            .map(|(ports, _)| format!("\"http://127.0.0.1:{}\"", ports.admin));
+        let endpoints = admins.collect::<Vec<_>>().join(", ");
+        let file = format!("endpoints = [{endpoints}]\n[tls]\ninsecure = true\n");
+        std::fs::write(self.folder.path().join("operator.toml"), file).unwrap();
+    }
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_of_the_recovery_guide_work() {
+    let mut fleet = Fleet::found(3).await;
+    fleet.router("edge-1");
+    fleet.routers_are_current().await;
+    let mut guide = Commands::of("recovery");
+    let backup = guide.folder.path().join("newest.snapshot");
+    let newest = ("/backup/newest.snapshot", text(&backup));
+
+    // One of three controllers is lost and replaced.
+    fleet.controllers[2].1.kill().await;
+    let new_host = fleet.newcomer().await;
+    guide.ask(&fleet);
+    assert!(guide.run("ask", &[]).await.out.contains("controller-1"));
+    guide.run("replace", &[("https://new-host:7001", &new_host)]).await;
+    fleet.routers_are_current().await;
+    guide.run("save", &[newest]).await;
+
+    // Two of three are lost, and the third continues alone.
+    for lost in [0, 1, 3] {
+        fleet.controllers[lost].1.kill().await;
+    }
+    let (data, config) = (fleet.data("controller-4"), fleet.controllers[3].1.config.clone());
+    let survey = guide
+        .run("survey", &[("/var/lib/pilothouse/controller", text(&data))])
+        .await;
+    assert!(survey.out.contains("1,2,4"), "{survey:?}");
+    let yes = format!("--yes --config {}", text(&config));
+    guide.run("recover", &[("--config controller.toml", &yes)]).await;
+    fleet.controllers[3].1.run();
+    fleet.settled(1).await;
+    fleet.routers_are_current().await;
+    assert!(guide.run("follow", &[]).await.out.contains("recovered"));
+    guide.run("reset", &[]).await;
+
+    // A router forgets the list of the lost cluster.
+    let cluster = fleet.status().await["cluster_id"].as_str().unwrap().to_owned();
+    let router = &mut fleet.routers[0].1;
+    router.kill().await;
+    let config = router.config.clone();
+    guide
+        .run("trust", &[("router.toml", text(&config)), ("$CLUSTER", &cluster)])
+        .await;
+    fleet.routers[0].1.run();
+    fleet.routers_are_current().await;
+
+    // All controllers are lost, and another one starts from the snapshot.
+    fleet.controllers[3].1.kill().await;
+    fleet.newcomer().await;
+    let unit = &mut fleet.controllers[4].1;
+    unit.kill().await;
+    let yes = format!("--yes --config {}", text(&unit.config));
+    let own = [
+        newest,
+        ("/backup/*.snapshot", text(&backup)),
+        ("--config controller.toml", &yes),
+    ];
+    guide.run("restore", &own).await;
+    fleet.controllers[4].1.run();
+    fleet.settled(1).await;
+    assert!(guide.blocks.is_empty(), "never run: {:?}", guide.blocks);
+}
+
+/// The commands of a page between two headings, as a script.
+fn script_of(page: &str, from: &str, to: &str) -> String {
+    let part = page.split_once(from).unwrap().1.split_once(to).unwrap().0;
+    let commands = |block: &str| match block.split_once('\n').unwrap() {
+        ("sh", commands) => commands.to_owned(),
+        _ => block.replace("\\\n", "").split("\n$ ").skip(1).map(checked).collect(),
+    };
+    part.split("```").skip(1).step_by(2).map(commands).collect()
+}
+
+/// The command of an example with output. It must succeed, or fail with the hint that the example shows.
+fn checked(example: &str) -> String {
+    let command = example.lines().next().unwrap();
+    match example.lines().find(|line| line.starts_with("hint: ")) {
+        Some(hint) => format!("{command} 2> refusal && exit 1\ncat refusal\ngrep -qF '{hint}' refusal\n"),
+        None => format!("{command}\n"),
+    }
+}
+
+/// Replaces what a reader fills in, or waits for.
+fn edited(mut script: String, edits: &[(&str, &str)]) -> String {
+    for (typed, run) in edits {
+        assert_eq!(script.matches(typed).count(), 1, "{typed}");
+        script = script.replace(typed, run);
+    }
+    script
+}
+
+/// Runs a script beside the cluster of `by-hand.md`, with its ports, and with this build on the path.
+async fn run_beside_a_cluster(script: &str) {
+    // A reader types more slowly than a cluster forms.
+    let waits = [
+        (
+            "\npilothouse cluster status",
+            "\nuntil pilothouse cluster status | grep '^failure tolerance  1'; do sleep 0.2; done",
+        ),
+        (
+            "edge-1.log &",
+            "edge-1.log &\nuntil pilothouse routers list | grep '^edge-1 .* newest'; do sleep 0.2; done",
+        ),
+    ];
+    let readme = edited(
+        script_of(
+            include_str!("../../../src/guide/by-hand.md"),
+            "# Three",
+            "stops all of them",
+        ),
+        &waits,
+    );
+    let script = format!("trap 'kill $(jobs -p) || true; wait' EXIT\n{readme}{script}");
+    // With the default timeouts, a stall of the machine causes an election in the middle of a command.
+    let script = script.replace("[listen]\n", &format!("{}[listen]\n", steady()));
+    let folder = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
+    let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
+    let mut shell = tokio::process::Command::new("timeout");
+    shell
+        .args(["--foreground", "180", "bash", "-euxc", &script])
+        .current_dir(folder.path())
+        .env("PATH", path);
+    let Output { status, stdout, stderr } = shell.output().await.unwrap();
+    let said = [stdout, stderr].concat();
+    assert!(status.success(), "{}", String::from_utf8_lossy(&said));
+}
+
+/// The commands of this program in the `sh` blocks of some pages.
+fn own_commands(topics: &[&str]) -> String {
+    let pages = topics
+        .iter()
+        .map(|topic| PAGES.iter().find(|page| page.topic == *topic).unwrap().text);
+    let blocks = pages
+        .flat_map(|page| page.split("```sh\n").skip(1))
+        .map(|block| block.split_once("```").unwrap().0);
+    blocks
+        .flat_map(|block| block.split_inclusive('\n'))
+        .filter(|line| line.starts_with("pilothouse "))
+        .collect()
+}
+
+/// One test, because the page has fixed ports.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_of_the_readme_and_the_other_guides_work() {
+    let operations = script_of(
+        include_str!("../../../src/guide/operations.md"),
+        "# Operate",
+        "`pilothouse help recovery`",
+    );
+    let listens = "4.log &\nuntil (: < /dev/tcp/127.0.0.1/7044); do sleep 0.1; done";
+    run_beside_a_cluster(&operations.replace("4.log &", listens)).await;
+
+    let others = own_commands(&[
+        "alerts",
+        "monitoring",
+        "upgrades",
+        "fleet",
+        "certificates",
+        "security",
+        "configuration",
+    ]);
+    let bench = script_of(
+        include_str!("../../../src/guide/lab.md"),
+        "## Measure a cluster",
+        "`pilothouse help capacity`",
+    );
+    let edits = [
+        ("--clients 100 --for 30s", "--clients 2 --for 1s"),
+        ("--clients 1000", "--clients 10"),
+        (
+            "pilothouse events --follow",
+            "timeout 1 pilothouse events --follow || [ $? = 124 ]",
+        ),
+        ("pilothouse dashboard", "timeout 2 pilothouse dashboard || [ $? = 124 ]"),
+        ("routers show edge-7", "routers show edge-1"),
+        ("cluster drain 2", "cluster drain 2 --yes"),
+        (
+            "token revoke ID",
+            "token revoke $(pilothouse token list | awk '/north-/ { print $1 }')",
+        ),
+        ("--in DIR", "--in tls/bob"),
+        ("routers ban ID", "routers ban edge-1"),
+        ("cluster remove ID", "cluster remove 3 --yes"),
+        ("admins ban NAME", "admins ban bob"),
+    ];
+    run_beside_a_cluster(&edited(bench + &others, &edits)).await;
+}

@@ -1,0 +1,9 @@
+//! What operators ask of controllers.
+
+pub(crate) mod admin;
+pub(crate) mod audit;
+pub(crate) mod backups;
+pub(crate) mod maintenance;
+pub(crate) mod monitoring;
+pub(crate) mod upgrades;
+pub(crate) mod webhooks;

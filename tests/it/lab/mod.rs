@@ -1,0 +1,5 @@
+//! `demo`, `bench` and `conformance`.
+
+pub(crate) mod bench;
+pub(crate) mod conformance;
+pub(crate) mod demo;
