@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from clusters import READY_S_MAX, Pilothouse, output, wait_until
+from clusters import READY_S_MAX, Pilothouse, output
 from measurements import result
 from meters import Client, memory_kib, processor_s
 
@@ -37,7 +37,7 @@ RETURN_S_MAX = 120
 def fleet(cluster: Pilothouse, count: int) -> Iterator[dict[str, Any]]:
     measured = Fleet(cluster, count)
     phases = [measured.connect, measured.cost, measured.query, measured.lose_learner]
-    for phase in [*phases, measured.lead_without_sessions]:
+    for phase in phases:
         for what, value, unit in phase():
             yield result(f"fleet: {what}", value, unit, count, "routers")
 
@@ -185,25 +185,11 @@ class Fleet:
         lost = ended.pop(self.cluster.addresses([member]), 0)
         return lost, ended.total(), max(self.last_s - began, 0)
 
-    def restart(self, member: int) -> None:
-        self.cluster.start(member)
-        self.cluster.wait_for_readiness(member)
-
     def lose_learner(self) -> Rows:
         lost, others, elapsed_s = self.lose(self.members[-1])
         yield "a learner killed: routers that lost their session", lost, ""
         yield "a learner killed: sessions that ended on other controllers", others, ""
         yield "a learner killed: until all have a session again", elapsed_s, "s"
-        self.restart(self.members[-1])
-
-    def lead_without_sessions(self) -> Rows:
-        """A restarted voter has no sessions, so as the leader it shows what those of the others cost it."""
-        voter = self.cluster.others(self.cluster.leader())[0]
-        self.lose(voter)
-        self.restart(voter)
-        self.command("cluster", "transfer", "--to", voter + 1)
-        wait_until(lambda: self.cluster.leader() == voter, "the new leader")
-        yield from self.cost("a restarted voter leads")
 
 
 def duration_ms(action: Callable[[], object]) -> float:
