@@ -35,8 +35,8 @@ impl Collector for Process {
             usage.user_time().num_microseconds() + usage.system_time().num_microseconds()
         });
         let cpu = ConstCounter::new(used as f64 / 1e6);
-        let help = "User and system time spent in seconds";
-        cpu.encode(encoder.encode_descriptor("process_cpu_seconds", help, None, cpu.metric_type())?)?;
+        let (name, help) = ("process_cpu_seconds", "User and system time spent in seconds");
+        cpu.encode(encoder.encode_descriptor(name, help, None, cpu.metric_type())?)?;
         let resident_kib = fs::read_to_string("/proc/self/status")
             .ok()
             .and_then(|status| resident_kib(&status));

@@ -113,6 +113,7 @@ fn metrics_of(file: &str) -> Vec<(String, String)> {
             |line: &str| field.is_some_and(|field| line.contains(&format!(" {field}: ")) && line.contains("Counter"));
         let unit = match before.rsplit_once(".register(") {
             _ if code.lines().any(is_counter) => "_total",
+            _ if *name == "process_cpu_seconds" => "_total",
             _ if *name == "pilothouse_build" => "_info",
             Some((_, first)) if first.trim() == "registry," => "_seconds",
             _ => "",
