@@ -8,11 +8,11 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
-use rustls::{ClientConfig, ServerConfig};
 
 #[cfg(feature = "alerts")]
 pub(super) use self::pem_files::certificates_up_to;
@@ -23,7 +23,7 @@ use self::own_chain::OwnChain;
 use self::pem_files::{anchors, key, read_key, store};
 use super::authority::{Issuer, PrivateKey};
 use super::certificate::{Leaf, read_leaf};
-use super::handshake::{HandshakeConfigs, ListenerKind};
+use super::handshake::{HandshakeConfigs, ListenerKind, ServerConfigs};
 use super::rotation::router_issuers::RouterIssuers;
 use super::rotation::statement::{Statement, newest_s};
 use super::validity::Validity;
@@ -216,8 +216,8 @@ impl Credentials {
     }
 
     /// The configuration of the router port if it admits lapsed certificates.
-    pub(super) fn server_with_grace(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.configs.with_grace)
+    pub(super) fn server_with_grace(&self) -> &ServerConfigs {
+        &self.configs.with_grace
     }
 
     pub(super) fn signing_key(&self) -> &dyn SigningKey {
@@ -228,8 +228,8 @@ impl Credentials {
         &self.anchors
     }
 
-    pub(super) fn server(&self, listener: ListenerKind) -> Arc<ServerConfig> {
-        Arc::clone(&self.configs.servers[listener as usize])
+    pub(super) fn server(&self, listener: ListenerKind) -> &ServerConfigs {
+        &self.configs.servers[listener as usize]
     }
 
     /// The rustls configuration for gRPC clients.

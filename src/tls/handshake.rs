@@ -1,13 +1,16 @@
 //! The rustls configurations of each listener and of the clients, derived from certificate, key and trust anchors.
 
+use std::io;
 use std::sync::Arc;
 
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::CryptoProvider;
-use rustls::server::NoServerSessionStorage;
+use rustls::server::{Acceptor, NoServerSessionStorage};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, ServerConfig, SignatureScheme};
+use rustls::{ClientConfig, NamedGroup, ServerConfig, SignatureScheme};
 use strum::VariantArray as _;
+use tokio::net::TcpStream;
+use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
 use super::certificate::read_leaf;
 use super::verify::{ClientVerifier, ServerTrust, ServerVerifier, TrustAnchors};
@@ -53,9 +56,9 @@ impl ListenerKind {
 #[derive(Clone)]
 pub(super) struct HandshakeConfigs {
     /// In the order of [`ListenerKind`].
-    pub(super) servers: Vec<Arc<ServerConfig>>,
+    pub(super) servers: Vec<ServerConfigs>,
     /// That of the router port, if it admits lapsed certificates.
-    pub(super) with_grace: Arc<ServerConfig>,
+    pub(super) with_grace: ServerConfigs,
     pub(super) client: Arc<ClientConfig>,
     pub(super) http_client: Arc<ClientConfig>,
 }
@@ -66,7 +69,7 @@ impl HandshakeConfigs {
         anchors: &TrustAnchors,
         key: &Arc<CertifiedKey>,
     ) -> Result<Self, rustls::Error> {
-        let server = |listener| server_config(provider, anchors, key, listener, false);
+        let server = |listener| ServerConfigs::new(provider, anchors, key, listener, false);
         let servers = ListenerKind::VARIANTS
             .iter()
             .copied()
@@ -76,16 +79,56 @@ impl HandshakeConfigs {
         let http_client = Arc::new(http_client_config(&client));
         Ok(Self {
             servers,
-            with_grace: server_config(provider, anchors, key, ListenerKind::Router, true)?,
+            with_grace: ServerConfigs::new(provider, anchors, key, ListenerKind::Router, true)?,
             client,
             http_client,
         })
     }
 }
 
+/// The configurations of one listener. rustls exchanges keys with P-384 whenever both sides can, at several times the
+/// cost of a handshake. So that group is left to a key of its strength, and to clients that offer no other.
+#[derive(Clone)]
+pub(super) struct ServerConfigs {
+    pub(super) usual: Arc<ServerConfig>,
+    with_p384: Arc<ServerConfig>,
+}
+
+impl ServerConfigs {
+    fn new(
+        provider: &CryptoProvider,
+        anchors: &TrustAnchors,
+        key: &Arc<CertifiedKey>,
+        listener: ListenerKind,
+        has_grace: bool,
+    ) -> Result<Self, rustls::Error> {
+        let mut usual = provider.clone();
+        if key
+            .key
+            .choose_scheme(&[SignatureScheme::ECDSA_NISTP384_SHA384])
+            .is_none()
+        {
+            usual.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+        }
+        Ok(Self {
+            usual: server_config(usual, anchors, key, listener, has_grace)?,
+            with_p384: server_config(provider.clone(), anchors, key, listener, has_grace)?,
+        })
+    }
+
+    pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let offered = start.client_hello().named_groups().unwrap_or_default();
+        let usual = &self.usual.crypto_provider().kx_groups;
+        let is_usual = usual.iter().any(|group| offered.contains(&group.name()));
+        let config = if is_usual { &self.usual } else { &self.with_p384 };
+        Ok(start.into_stream(Arc::clone(config)).await?.into())
+    }
+}
+
 /// Issues no session tickets: a resumed session would skip the verification of the client.
 fn server_config(
-    provider: &Arc<CryptoProvider>,
+    mut provider: CryptoProvider,
     anchors: &TrustAnchors,
     key: &Arc<CertifiedKey>,
     listener: ListenerKind,
@@ -98,20 +141,9 @@ fn server_config(
         has_grace,
     };
     // As strong as the key exchange, and processors have instructions for its hash, which most lack for SHA-384.
-    let mut provider = CryptoProvider::clone(provider);
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
-    // rustls chooses P-384 whenever it can, at several times the cost of a handshake. Only a key of that strength needs it.
-    if key
-        .key
-        .choose_scheme(&[rustls::SignatureScheme::ECDSA_NISTP384_SHA384])
-        .is_none()
-    {
-        provider
-            .kx_groups
-            .retain(|group| group.name() != rustls::NamedGroup::secp384r1);
-    }
     let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(Arc::new(clients))

@@ -12,7 +12,7 @@ use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, OtherError};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tokio_rustls::{TlsConnector, TlsStream};
 use tonic::transport::server::Connected;
 
 use super::bootstrap_trust::BootstrapClient;
@@ -166,8 +166,8 @@ impl Security {
             }
             Self::Bootstrap(_) => Err(unsupported("a server needs a certificate")),
             Self::Tls(store) => {
-                let config = store.current().server(listener);
-                let stream = TlsStream::from(TlsAcceptor::from(config).accept(stream).await.map_err(readable)?);
+                let credentials = store.current();
+                let stream = credentials.server(listener).accept(stream).await.map_err(readable)?;
                 let caller = leaf_of(&stream).map_or(Caller::Anonymous, |leaf| {
                     let made_s = leaf.made_s();
                     Caller::Verified(leaf.principal, made_s)
@@ -194,7 +194,7 @@ impl Security {
             true => credentials.server_with_grace(),
             false => credentials.server(ListenerKind::Router),
         };
-        let stream = TlsStream::from(TlsAcceptor::from(config).accept(stream).await.map_err(readable)?);
+        let stream = config.accept(stream).await.map_err(readable)?;
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let issuers = &credentials.anchors().router_issuers;
         let identified = leaf.and_then(|leaf| issuers.identify(leaf, UnixTime::now().as_secs()));

@@ -90,6 +90,35 @@ async fn identifies_each_side_by_its_leaf() {
     }
 }
 
+#[tokio::test]
+async fn exchanges_keys_with_p384_only_if_the_client_offers_nothing_else() {
+    use rustls::crypto::ring::kx_group::{SECP384R1, X25519};
+    let trust = Trust::new();
+    let (server, listener) = (controller(&trust), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let usual = server.store().unwrap().current().client();
+    for (kx_groups, expected) in [(vec![SECP384R1, X25519], X25519), (vec![SECP384R1], SECP384R1)] {
+        let provider = rustls::crypto::CryptoProvider {
+            kx_groups,
+            ..(**usual.crypto_provider()).clone()
+        };
+        let builder = rustls::ClientConfig::builder_with_provider(provider.into());
+        let builder = builder.with_safe_default_protocol_versions().unwrap();
+        let client = builder
+            .with_root_certificates(rustls::RootCertStore::empty())
+            .with_no_client_auth();
+        let client = crate::handshake::with_trust(&client, crate::verify::ServerTrust::AnyCertificate);
+        let address = listener.local_addr().unwrap();
+        let (socket, accepted) = tokio::try_join!(pilothouse_net::connect_to(address), listener.accept()).unwrap();
+        let (stream, _) = tokio::try_join!(
+            tokio_rustls::TlsConnector::from(std::sync::Arc::new(client)).connect(address.ip().into(), socket),
+            server.accept(ListenerKind::Router, accepted.0)
+        )
+        .unwrap();
+        let group = stream.get_ref().1.negotiated_key_exchange_group().unwrap();
+        assert_eq!(group.name(), expected.name());
+    }
+}
+
 /// Expects that the server rejects this client with an error that contains `words`.
 async fn refused(trust: &Trust, client: &Security, words: &str) {
     let outcome = connect(&controller(trust), ListenerKind::Router, client).await;

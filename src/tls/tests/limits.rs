@@ -141,7 +141,7 @@ async fn neither_side_alone_resumes_a_session() {
         credentials(&trust, ROUTER, RoleKind::Router),
     );
     // A server that would resume sessions.
-    let mut eager = (*server.server(ListenerKind::Router)).clone();
+    let mut eager = (*server.server(ListenerKind::Router).usual).clone();
     eager.session_storage = ServerSessionMemoryCache::new(8);
     eager.send_tls13_tickets = 2;
     let resuming_server = Arc::new(eager);
@@ -170,12 +170,12 @@ async fn neither_side_alone_resumes_a_session() {
         ListenerKind::Admin,
         ListenerKind::Http,
     ] {
-        let config = server.server(listener);
+        let config = server.server(listener).usual.clone();
         assert_eq!(config.send_tls13_tickets, 0, "{listener:?}");
         assert!(!config.session_storage.put(vec![1], vec![1]), "{listener:?}");
     }
     assert_eq!(
-        second_handshake(server.server(ListenerKind::Router), resuming_client).await,
+        second_handshake(server.server(ListenerKind::Router).usual.clone(), resuming_client).await,
         HandshakeKind::Full
     );
 }
