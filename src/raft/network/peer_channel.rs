@@ -13,6 +13,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::convert;
+use super::peer_record::PeerRecord;
 use crate::log::bounds::TermAndIndexBounds;
 use crate::log::store::LogStore;
 use crate::peers::dial;
@@ -133,6 +134,21 @@ impl ChannelPool {
         for (_, channel) in channels.range((id, Traffic::Control)..=(id, Traffic::Relay)) {
             channel.reconnect();
         }
+    }
+
+    /// Checks the record of the process that responded at a member's address, and logs a rejection.
+    pub(crate) fn check_record(&self, member: &Member, record: &PeerRecord) -> Result<(), PeerRejected> {
+        let (id, meant, own) = (member.id, member.incarnation, record.incarnation);
+        let LocalState { applied, peers, .. } = &self.local;
+        let checked = if record.id.is_some_and(|other| other != id) {
+            Err(PeerRejected::WrongResponder { asked: id })
+        } else if own != meant {
+            Err(PeerRejected::WrongIncarnation { id, meant, own })
+        } else {
+            let announced = applied.read(|state| state.started(id));
+            peers.check_answer(id, record.start.as_ref(), announced, Instant::now())
+        };
+        checked.inspect_err(|rejection| peers.log_rejection(rejection))
     }
 
     pub(super) fn time_ms(&self) -> u64 {

@@ -3,8 +3,10 @@
 use std::borrow::Borrow;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use openraft::Raft;
+use openraft::raft::TransferLeaderRequest;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -14,14 +16,13 @@ use crate::log::store::LogStore;
 use crate::log::threads::{RAFT_WORKERS, Threads};
 use crate::network::peer_channel::ChannelPool;
 use crate::peers::disk_space::MemberDisks;
-use crate::peers::identity::PeerRejected;
 use crate::peers::links::Links;
 use crate::peers::timekeeping::Timekeeper;
 use crate::peers::tracker::PeerTracker;
 use crate::settings::{NodeSettings, Seams};
 use crate::state::machine::{AppliedState, StateMachine};
-use crate::types::TypeConfig;
-use pilothouse_ops::{KeyedLogThrottle, Latency};
+use crate::types::{TypeConfig, Vote};
+use pilothouse_ops::Latency;
 use pilothouse_storage::Directory;
 
 /// Largest number of concurrent trials of a feature level: each writes the whole state to disk.
@@ -60,10 +61,9 @@ pub(crate) struct NodeInner {
     pub(crate) status: watch::Sender<Arc<Status>>,
     /// The term of the status, for tasks that each heartbeat should not wake.
     pub(crate) term: watch::Sender<u64>,
-    pub(crate) contact: LeaderContact,
+    pub(crate) contact: Arc<LeaderContact>,
     /// The last term in which this controller began to transfer leadership, and when.
     pub(crate) resigned: parking_lot::Mutex<Option<(u64, tokio::time::Instant)>>,
-    rejections: KeyedLogThrottle,
     pub(crate) links: Arc<Links>,
     pub(crate) clocks: Arc<Timekeeper>,
     pub(crate) disk_space: MemberDisks,
@@ -100,9 +100,8 @@ impl NodeInner {
             peers: Arc::new(PeerTracker::new(lineage)),
             status: watch::Sender::default(),
             term: watch::Sender::default(),
-            contact: LeaderContact::default(),
+            contact: Arc::default(),
             resigned: parking_lot::Mutex::default(),
-            rejections: KeyedLogThrottle::new(),
             links: Arc::default(),
             clocks,
             disk_space: MemberDisks::default(),
@@ -117,10 +116,33 @@ impl NodeInner {
         })
     }
 
-    /// Logs a rejected peer message. A misconfigured peer repeats it ten times a second.
-    pub(crate) fn log_rejection(&self, rejection: &PeerRejected) {
-        if let Some(count) = self.rejections.allow(rejection.into()) {
-            tracing::warn!(reason = %rejection, count, "rejected a message from another controller");
+    pub(crate) fn lease(&self) -> Lease {
+        Lease {
+            duration: Duration::from_millis(self.settings.election_max_ms),
+            log: self.log.clone(),
+            contact: Arc::clone(&self.contact),
+        }
+    }
+}
+
+/// The time for which a controller votes for no other after a message of its leader.
+pub(crate) struct Lease {
+    duration: Duration,
+    log: LogStore,
+    contact: Arc<LeaderContact>,
+}
+
+impl Lease {
+    /// Frees this controller to vote if its leader has been silent for the configured lease. openraft's own lease is
+    /// longer, and ends early only for a transfer: here one to the id 0, which no controller has.
+    pub(crate) async fn end_if_lapsed(&self, raft: &RaftHandle) {
+        let is_of_a_leader = |vote: &Vote| vote.committed && vote.leader_id.voted_for != *raft.node_id();
+        let has_lapsed = self.contact.at().is_none_or(|at| at.elapsed() >= self.duration);
+        if let Some(vote) = self.log.vote().filter(is_of_a_leader).filter(|_| has_lapsed) {
+            // If Raft has stopped, the caller's next request fails too.
+            let _ = raft
+                .handle_transfer_leader(TransferLeaderRequest::new(vote, 0, None))
+                .await;
         }
     }
 }

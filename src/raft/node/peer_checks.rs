@@ -5,7 +5,6 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::Node;
-use crate::network::peer_record::PeerRecord;
 use crate::peers::identity;
 use crate::peers::identity::{MembershipView, PeerRejected};
 use crate::peers::links::timing_from_wire;
@@ -13,7 +12,6 @@ use crate::peers::tracker::RejectedMember;
 use crate::types::TypeConfig;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::membership::Member;
 use pilothouse_proto::peer::{AppendRequest, Header, Party};
 
 impl Node {
@@ -40,7 +38,7 @@ impl Node {
                 Ok(id)
             }
             Err(rejection) => {
-                self.inner.log_rejection(&rejection);
+                self.inner.peers.log_rejection(&rejection);
                 Err(rejection.into())
             }
         }
@@ -62,21 +60,6 @@ impl Node {
     /// This controller as the sender of a response.
     pub(crate) fn party(&self) -> Party {
         self.me().party(self.inner.peers.own())
-    }
-
-    /// Checks the record of the process that responded at a member's address.
-    pub(crate) fn check_record(&self, member: &Member, record: &PeerRecord) -> Result<(), PeerRejected> {
-        let (id, meant, own) = (member.id, member.incarnation, record.incarnation);
-        if record.id.is_some_and(|other| other != id) {
-            return Err(PeerRejected::WrongResponder { asked: id });
-        }
-        if own != meant {
-            return Err(PeerRejected::WrongIncarnation { id, meant, own });
-        }
-        let announced = self.read(|state| state.started(member.id));
-        self.inner
-            .peers
-            .check_answer(member.id, record.start.as_ref(), announced, Instant::now())
     }
 
     /// Rejects entries that contradict what is committed here. openraft does not compare them, and would continue as if
@@ -106,7 +89,7 @@ impl Node {
             leader,
             index: last.index,
         };
-        self.inner.log_rejection(&rejection);
+        self.inner.peers.log_rejection(&rejection);
         Err(rejection.into())
     }
 

@@ -75,8 +75,7 @@ impl Node {
     }
 
     pub(crate) fn voters(&self) -> BTreeSet<ControllerId> {
-        let voters = self.read(|state| Some(state.membership.as_ref()?.membership.voters()));
-        voters.unwrap_or_default()
+        self.inner.applied.voters()
     }
 
     /// When this controller first asked another one to take over in this term.

@@ -158,7 +158,7 @@ impl RaftPeer for PeerService {
         let (caller, message) = split(request);
         let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
         let request = convert::parse_vote_request(&message, &bounds)?;
-        self.node.end_lapsed_lease(&raft).await;
+        self.node.inner.lease().end_if_lapsed(&raft).await;
         let answer = answered(raft.vote(request)).await?;
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))
     }
@@ -167,7 +167,7 @@ impl RaftPeer for PeerService {
         let (caller, message) = split(request);
         let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
         let request = convert::parse_vote_request(&message, &bounds)?;
-        self.node.end_lapsed_lease(&raft).await;
+        self.node.inner.lease().end_if_lapsed(&raft).await;
         let answer = answered(raft.pre_vote(request)).await?;
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))
     }

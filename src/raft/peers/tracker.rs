@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::identity::PeerRejected;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::starts::{AcknowledgedLog, Lineage, Start};
+use pilothouse_ops::KeyedLogThrottle;
 
 /// A member counts as rejected until no message of it was rejected for this long.
 const REJECTED_FOR: Duration = Duration::from_secs(15);
@@ -25,6 +26,7 @@ pub(crate) struct PeerTracker {
     peers: Mutex<BTreeMap<ControllerId, Peer>>,
     /// The last leader whose log contradicted entries committed here.
     conflicting: Mutex<Option<(ControllerId, Instant)>>,
+    rejections: KeyedLogThrottle,
 }
 
 #[derive(Debug, Default)]
@@ -51,6 +53,14 @@ impl PeerTracker {
             own,
             peers: Mutex::default(),
             conflicting: Mutex::default(),
+            rejections: KeyedLogThrottle::new(),
+        }
+    }
+
+    /// Logs a rejected peer message. A misconfigured peer repeats it ten times a second.
+    pub(crate) fn log_rejection(&self, rejection: &PeerRejected) {
+        if let Some(count) = self.rejections.allow(rejection.into()) {
+            tracing::warn!(reason = %rejection, count, "rejected a message from another controller");
         }
     }
 

@@ -2,18 +2,23 @@
 //!
 //! A controller stands with a pre-vote, which the others reject as long as they hear from a leader.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::raft::TransferLeaderRequest;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::node::Node;
-use crate::node::inner::RaftHandle;
+use crate::log::store::LogStore;
+use crate::node::inner::{Lease, RaftHandle};
 use crate::node::patience;
 use crate::node::patience::Situation;
+use crate::node::status::LeaderContact;
+use crate::state::machine::AppliedState;
 use crate::types::Vote;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::timing::Timing;
+use pilothouse_storage::Directory;
 
 /// What a controller remembers between two looks at the time.
 struct Timer {
@@ -28,11 +33,23 @@ struct Timer {
     random: u32,
 }
 
+/// The handles of this task.
+pub(super) struct Elections {
+    pub(super) id: ControllerId,
+    pub(super) timing: Timing,
+    pub(super) lease: Lease,
+    pub(super) contact: Arc<LeaderContact>,
+    pub(super) applied: Arc<AppliedState>,
+    pub(super) log: LogStore,
+    pub(super) directory: Directory,
+    pub(super) random: Arc<dyn Fn() -> u32 + Send + Sync>,
+}
+
 /// Runs until the node stops.
-pub(crate) async fn run(node: Node, raft: RaftHandle) {
-    let (mut metrics, timing) = (raft.server_metrics(), node.settings().timing());
-    let heartbeat = Duration::from_millis(timing.heartbeat_ms);
-    let mut timer = Timer::new(&node, node.inner.log.progress().0);
+pub(super) async fn run(own: Elections, raft: RaftHandle) {
+    let mut metrics = raft.server_metrics();
+    let heartbeat = Duration::from_millis(own.timing.heartbeat_ms);
+    let mut timer = Timer::new(&own, own.log.progress().0);
     loop {
         let (state, vote, is_sole_voter) = {
             let now = metrics.borrow_and_update();
@@ -43,10 +60,10 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
                 return;
             }
             sleep(heartbeat).await;
-            timer = Timer::new(&node, vote.leader_id.term);
+            timer = Timer::new(&own, vote.leader_id.term);
             continue;
         }
-        let mut due = timer.due(&node, vote);
+        let mut due = timer.due(&own, vote);
         if is_sole_voter && state == ServerState::Follower && timer.stood.is_none() {
             due = Instant::now();
         }
@@ -56,41 +73,37 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
                 changed = metrics.changed() => if changed.is_err() {
                     return;
                 },
-                () = node.inner.contact.lost() => timer.broken_after = node.inner.contact.at(),
+                () = own.contact.lost() => timer.broken_after = own.contact.at(),
                 () = sleep_until(due) => {}
             }
-        } else if node.sync_times().in_progress.is_some() {
+        } else if own.directory.flusher().sync_times().in_progress.is_some() {
             // The leader waits for this disk before it sends again, and a vote would wait for it too.
             sleep(heartbeat).await;
         } else {
-            node.end_lapsed_lease(&raft).await;
+            own.lease.end_if_lapsed(&raft).await;
             if raft.trigger().elect(true).await.is_err() {
                 return;
             }
             let attempts = timer.stood.map_or(0, |(_, attempts)| attempts);
-            (timer.stood, timer.random) = (Some((Instant::now(), attempts.saturating_add(1))), node.random());
+            (timer.stood, timer.random) = (Some((Instant::now(), attempts.saturating_add(1))), (own.random)());
         }
     }
 }
 
 impl Timer {
-    fn new(node: &Node, led_term: u64) -> Self {
+    fn new(own: &Elections, led_term: u64) -> Self {
         Self {
             since: Instant::now(),
             led_term,
             broken_after: None,
             stood: None,
-            random: node.random(),
+            random: (own.random)(),
         }
     }
 
     /// When to stand, unless a leader is heard or a vote is given before.
-    fn due(&mut self, node: &Node, vote: Vote) -> Instant {
-        let (timing, heard, voted) = (
-            node.settings().timing(),
-            node.inner.contact.at(),
-            node.inner.log.voted(),
-        );
+    fn due(&mut self, own: &Elections, vote: Vote) -> Instant {
+        let (timing, heard, voted) = (own.timing, own.contact.at(), own.log.voted());
         let last = heard
             .max(voted.map(|(at, _)| at))
             .map_or(self.since, |at| at.max(self.since));
@@ -105,7 +118,7 @@ impl Timer {
                 sync: voted.map_or(Duration::ZERO, |(_, took)| took),
             }
         } else if self.broken_after == heard {
-            let turn = turn(node, vote.leader_id.voted_for);
+            let turn = turn(own, vote.leader_id.voted_for);
             Situation::Crashed { turn, attempts }
         } else {
             Situation::Following
@@ -121,24 +134,8 @@ impl Timer {
 }
 
 /// The place of this controller among the voters other than the leader.
-fn turn(node: &Node, leader: u64) -> u32 {
-    let (me, voters) = (node.me().id, node.voters());
-    let earlier = voters.iter().filter(|id| id.get() != leader && Some(**id) < me).count();
+fn turn(own: &Elections, leader: u64) -> u32 {
+    let voters = own.applied.voters();
+    let earlier = voters.iter().filter(|id| id.get() != leader && **id < own.id).count();
     u32::try_from(earlier).unwrap_or(0)
-}
-
-impl Node {
-    /// Frees this controller to vote if its leader has been silent for the configured lease. openraft's own lease is
-    /// longer, and ends early only for a transfer: here one to the id 0, which no controller has.
-    pub(crate) async fn end_lapsed_lease(&self, raft: &RaftHandle) {
-        let me = self.me().id.map(pilothouse_domain::ids::ControllerId::get);
-        let is_of_a_leader = |vote: &Vote| vote.committed && Some(vote.leader_id.voted_for) != me;
-        let has_lapsed = self.inner.contact.at().is_none_or(|at| at.elapsed() >= self.lease());
-        if let Some(vote) = self.inner.log.vote().filter(is_of_a_leader).filter(|_| has_lapsed) {
-            // If Raft has stopped, the caller's next request fails too.
-            let _ = raft
-                .handle_transfer_leader(TransferLeaderRequest::new(vote, 0, None))
-                .await;
-        }
-    }
 }

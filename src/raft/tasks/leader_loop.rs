@@ -198,7 +198,11 @@ async fn announce_member(node: &Node, member: Member) {
     // The next round asks again.
     let Ok(record) = record else { return };
     // Neither a copy of the member's directory nor an outdated start may be announced.
-    if !own && node.check_record(&member, &record).is_err() {
+    if !own
+        && node
+            .pool()
+            .is_none_or(|pool| pool.check_record(&member, &record).is_err())
+    {
         return;
     }
     if !own {

@@ -7,14 +7,16 @@ use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
 
-use super::{election, handover};
-use super::{identify_members, leader_loop, log_retention};
+use super::election::{self, Elections};
+use super::identify_members::MemberChecks;
+use super::{handover, leader_loop, log_retention};
 use crate::errors::StartError;
 use crate::network::client::Network;
 use crate::network::peer_channel::{ChannelContext, ChannelPool};
 use crate::node::Node;
 use crate::node::inner::RaftHandle;
 use crate::node::status::{RaftRole, Status};
+use pilothouse_domain::ids::ControllerId;
 use pilothouse_storage::Assignment;
 
 /// Shortest interval between two status updates, unless role, leader or membership change.
@@ -74,14 +76,33 @@ impl Node {
                 return Err(unusable(reason));
             }
         };
-        let _ = inner.raft.set((raft.clone(), pool));
-        self.spawn("status", watch_status(self.clone(), raft.clone()));
-        self.spawn("log retention", log_retention::run(self.clone(), id, raft.clone()));
-        self.spawn("leader loop", leader_loop::run(self.clone(), raft.clone()));
-        self.spawn("election", election::run(self.clone(), raft.clone()));
-        self.spawn("handover", handover::run(self.clone(), raft));
-        self.spawn("peer checks", identify_members::run(self.clone()));
+        let _ = inner.raft.set((raft.clone(), Arc::clone(&pool)));
+        self.spawn_tasks(id, raft, pool);
         Ok(())
+    }
+
+    /// Only those get the node that act as it: they publish its status, propose, or transfer its leadership.
+    fn spawn_tasks(&self, id: ControllerId, raft: RaftHandle, pool: Arc<ChannelPool>) {
+        let inner = &self.inner;
+        let (log, directory, applied) = (inner.log.clone(), inner.directory.clone(), Arc::clone(&inner.applied));
+        let (storage, links) = ((directory.clone(), log.clone()), Arc::clone(&inner.links));
+        let elections = Elections {
+            id,
+            timing: inner.settings.timing(),
+            lease: inner.lease(),
+            contact: Arc::clone(&inner.contact),
+            applied: Arc::clone(&applied),
+            log,
+            directory,
+            random: Arc::clone(&inner.seams.random),
+        };
+        let retention = log_retention::run(id, raft.clone(), storage, links, inner.status.subscribe());
+        self.spawn("status", watch_status(self.clone(), raft.clone()));
+        self.spawn("log retention", retention);
+        self.spawn("leader loop", leader_loop::run(self.clone(), raft.clone()));
+        self.spawn("election", election::run(elections, raft.clone()));
+        self.spawn("handover", handover::run(self.clone(), raft));
+        self.spawn("peer checks", MemberChecks { id, applied, pool }.run());
     }
 
     /// Stops all tasks without waiting for them, like a crash. Acknowledged writes are on disk. The tasks keep the node

@@ -4,13 +4,18 @@
 //! on, which replaces a damaged newest one, and from the end of each snapshot that is being sent, so that its receiver
 //! can continue with the log. A log that grows too large gets its snapshot early.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::Node;
+use tokio::sync::watch;
+
+use crate::log::store::LogStore;
 use crate::node::inner::RaftHandle;
 use crate::node::status::Status;
+use crate::peers::links::Links;
 use crate::settings::staggered;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_storage::Directory;
 
 /// Interval between two checks of the log.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,17 +46,20 @@ fn slowest(status: &Status, purged: Option<u64>) -> Option<u64> {
 }
 
 /// Purges the log and requests snapshots until the node stops.
-pub(crate) async fn run(node: Node, id: ControllerId, raft: RaftHandle) {
-    let (log, files) = (node.inner.directory.log(), node.inner.directory.snapshots());
-    let (sizes, transfers) = (node.inner.log.sizes(), node.links().transfers());
+pub(super) async fn run(
+    id: ControllerId,
+    raft: RaftHandle,
+    (directory, store): (Directory, LogStore),
+    links: Arc<Links>,
+    status: watch::Receiver<Arc<Status>>,
+) {
+    let (log, files) = (directory.log(), directory.snapshots());
+    let (sizes, transfers) = (store.sizes(), links.transfers());
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let purged = log.purged().map(|position| position.index);
-        let pinned = transfers
-            .pinned()
-            .into_iter()
-            .chain(slowest(&node.status(), purged))
-            .min();
+        let status = status.borrow().clone();
+        let pinned = transfers.pinned().into_iter().chain(slowest(&status, purged)).min();
         let pinned_bytes = pinned.map_or(0, |pinned| sizes.after(pinned, purged));
         let target = purge_target(files.fallback().map(|position| position.index), pinned, pinned_bytes);
         if let Some(target) = target.filter(|target| Some(*target) > purged)

@@ -6,7 +6,7 @@
 
 mod snapshot_builder;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -101,6 +101,11 @@ impl AppliedState {
 
     pub(crate) fn member(&self, id: ControllerId) -> Option<Member> {
         self.read(|state| state.membership.as_ref()?.membership.member(id).cloned())
+    }
+
+    pub(crate) fn voters(&self) -> BTreeSet<ControllerId> {
+        let voters = self.read(|state| Some(state.membership.as_ref()?.membership.voters()));
+        voters.unwrap_or_default()
     }
 
     fn notify_registrations(&self, change: &Change, outcome: &Outcome) {
