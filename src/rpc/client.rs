@@ -5,7 +5,6 @@
 mod best;
 mod calls;
 mod error;
-mod plain_calls;
 mod rejection;
 mod streams;
 
@@ -34,10 +33,10 @@ use pilothouse_net::stagger::{self, Schedule};
 use pilothouse_net::{ADDRESS_TIMEOUT, DialError};
 use pilothouse_proto::admin::admin_client::AdminClient as Wire;
 use pilothouse_proto::admin::{
-    AllowRouterRequest, BanAdminRequest, ChangeProgress, ChangeRequest, CreateTokenRequest, CreateTokenResponse,
-    EventsRequest, FinalizeUpgradeRequest, ForgetRouterRequest, ListRoutersRequest, ListRoutersResponse,
-    ResetTimeRequest, ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, SaveSnapshotRequest, SnapshotPiece,
-    StatusRequest, StatusResponse, TransferRequest, UpgradeProgress, UpgradeRequest, UpgradeResponse,
+    AllowRouterRequest, BanAdminRequest, ChangeProgress, ChangeRequest, EventsRequest, FinalizeUpgradeRequest,
+    FindRoutersRequest, ForgetRouterRequest, ListRoutersRequest, ListRoutersResponse, ResetTimeRequest,
+    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, SaveSnapshotRequest, SnapshotPiece, StatusRequest,
+    StatusResponse, TransferRequest, UpgradeProgress, UpgradeRequest, UpgradeResponse,
 };
 use pilothouse_tls::Security;
 
@@ -211,6 +210,14 @@ impl AdminClient {
         self.ask(page, calls::list_routers).await
     }
 
+    /// The same for the routers that match a filter.
+    pub async fn find_routers(&mut self, request: FindRoutersRequest) -> Result<ListRoutersResponse, ClientError> {
+        if request.after.is_empty() {
+            return self.ask_all(request, calls::find_routers).await;
+        }
+        self.ask(request, calls::find_routers).await
+    }
+
     /// Deletes a router's registration. Returns whether it was registered.
     pub async fn forget(&mut self, router: &RouterId) -> Result<bool, ClientError> {
         self.forget_and(router, false).await
@@ -236,10 +243,6 @@ impl AdminClient {
         };
         let answer = self.ask(request, calls::ban_admin).await?;
         Ok(answer.changed)
-    }
-
-    pub async fn create_token(&mut self, request: CreateTokenRequest) -> Result<CreateTokenResponse, ClientError> {
-        self.ask(request, calls::create_token).await
     }
 
     /// Offers the published list to routers that reject it, and asks them to accept it whatever they held before.

@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use pilothouse_domain::timing::millis;
 use tokio::sync::Semaphore;
 
-use crate::cluster::all_sessions::{ClusterSessions, RouterPresence, Sessions};
+use crate::cluster::all_sessions::Sessions;
+use crate::cluster::presence::{ClusterSessions, RouterPresence};
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::certificates::grace::Policy;
 use pilothouse_domain::controller_list::{Digest, ListVersion};
@@ -218,12 +219,12 @@ impl AllRouters {
             self.gathered.routers.get(id),
             self.banned.contains(id),
         );
-        let live = seen.map_or(&[][..], |seen| &seen.live);
+        let live = seen.map(RouterPresence::live_sessions).unwrap_or_default();
         let router = RouterStatus {
             certificate: record
                 .as_ref()
                 .and_then(|record| self.certificate(record, !live.is_empty())),
-            ..status::router(id, record.as_ref(), live, |held| self.is_current(held), banned)
+            ..status::router(id, record.as_ref(), &live, |held| self.is_current(held), banned)
         };
         // Operators delete routers by their silence, so time that a controller cannot account for does not count.
         let registered_ms = record

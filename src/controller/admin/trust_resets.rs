@@ -11,6 +11,7 @@ use crate::cluster::peers;
 use crate::list_publisher::ListPublisher;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_proto::admin::ResetTrustResponse;
+use pilothouse_proto::relay::RelayResetTrust;
 use pilothouse_raft::Node;
 
 /// Offers the published list again to these routers, on every controller.
@@ -18,8 +19,18 @@ pub(crate) async fn everywhere(node: &Node, publisher: &ListPublisher, ids: Vec<
     let me = node.me().id;
     let others = node.read(members).into_iter().filter(|id| Some(*id) != me);
     let asked = others.map(|id| {
-        let ids = ids.clone();
-        async move { (id, peers::reset_trust(node, id, ids, GATHER_WITHIN).await) }
+        let request = RelayResetTrust {
+            header: None,
+            ids: ids.clone(),
+        };
+        async move {
+            (
+                id,
+                peers::ask(node, id, request, GATHER_WITHIN)
+                    .await
+                    .map(|answer| answer.ids),
+            )
+        }
     });
     let mut offered: BTreeSet<_> = here(publisher, &ids).into_iter().collect();
     let mut unreachable = Vec::new();

@@ -1,6 +1,6 @@
 //! The sessions of the whole cluster. They are collected from all controllers on request, and never enter the log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,15 +8,16 @@ use futures::future::join_all;
 
 use super::certificates::Certificates;
 use super::peers;
+use super::presence::{ClusterSessions, grouped};
 use super::serving::Serving;
 use crate::config::ControllerConfig;
 use crate::list_publisher::ListPublisher;
 use crate::transport::connection_quotas::session_capacity;
-use pilothouse_domain::ids::{ControllerId, RouterId};
+use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::state::{ClusterState, RouterRecord, RouterTable};
 use pilothouse_domain::timing::millis;
-use pilothouse_proto::relay::{LiveSession, SessionsRequest, SessionsResponse};
-use pilothouse_proto::router::Outputs;
+use pilothouse_proto::relay::{SessionsRequest, SessionsResponse};
+use pilothouse_raft::off_worker;
 use pilothouse_rpc::convert::services;
 use pilothouse_rpc::convert::status::live_session;
 use pilothouse_rpc::fleet::EXAMPLES;
@@ -24,80 +25,6 @@ use pilothouse_rpc::session::LiveSession as Session;
 
 /// Longest wait for a response of one controller; a slower one is listed as unreachable.
 pub(crate) const GATHER_WITHIN: Duration = Duration::from_secs(1);
-
-/// What the controllers know about the sessions of one router, each with the id of its controller.
-#[derive(Debug, Default)]
-pub(crate) struct RouterPresence {
-    pub(crate) live: Vec<(u64, LiveSession)>,
-    pub(crate) ended: Vec<(u64, LiveSession)>,
-    pub(crate) watches: Vec<u64>,
-}
-
-impl RouterPresence {
-    pub(crate) const fn is_connected(&self) -> bool {
-        !self.live.is_empty() || !self.watches.is_empty()
-    }
-
-    /// What the router last reported about its outputs, if it is connected.
-    pub(crate) fn outputs(&self) -> Option<&Outputs> {
-        let (_, latest) = self.live.iter().min_by_key(|(_, session)| session.last_heard_ms)?;
-        latest.outputs.as_ref()
-    }
-
-    /// Time since any controller heard the router.
-    pub(crate) fn silent_ms(&self) -> Option<u64> {
-        let sessions = self
-            .live
-            .iter()
-            .chain(&self.ended)
-            .map(|(_, session)| session.last_heard_ms);
-        sessions.chain(self.watches.iter().map(|_| 0)).min()
-    }
-
-    /// The controllers with which the router had a session within this time, according to it or to them.
-    pub(crate) fn reached(&self, within: Duration) -> BTreeSet<ControllerId> {
-        let recent = self
-            .live
-            .iter()
-            .chain(&self.ended)
-            .filter(|(_, session)| session.last_heard_ms <= millis(within));
-        let ids = recent.flat_map(|(controller, session)| session.reached_controllers.iter().chain([controller]));
-        ids.chain(&self.watches)
-            .copied()
-            .filter_map(ControllerId::new)
-            .collect()
-    }
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct ClusterSessions {
-    pub(crate) routers: BTreeMap<RouterId, RouterPresence>,
-    pub(crate) unreachable: Vec<ControllerId>,
-    /// For how long each member knows all of its sessions; `None` if it does not say.
-    pub(crate) remembers_ms: BTreeMap<ControllerId, Option<u64>>,
-}
-
-impl ClusterSessions {
-    fn add(&mut self, controller: ControllerId, answer: Option<SessionsResponse>) {
-        self.remembers_ms
-            .insert(controller, answer.as_ref().and_then(|answer| answer.remembers_ms));
-        let Some(answer) = answer else {
-            return self.unreachable.push(controller);
-        };
-        for (sessions, live) in [(answer.sessions, true), (answer.ended, false)] {
-            for session in sessions {
-                let Ok(router) = session.router_id.parse() else {
-                    continue;
-                };
-                let seen = self.routers.entry(router).or_default();
-                (if live { &mut seen.live } else { &mut seen.ended }).push((controller.get(), session));
-            }
-        }
-        for router in answer.watching.iter().filter_map(|id| id.parse().ok()) {
-            self.routers.entry(router).or_default().watches.push(controller.get());
-        }
-    }
-}
 
 /// Asks the members about themselves and their sessions, and answers for this one.
 #[derive(Clone)]
@@ -150,18 +77,21 @@ impl Sessions {
             }
             session
         };
+        let listed = |sessions: Vec<Arc<Session>>| {
+            let is_wanted = |session: &&Arc<Session>| until.is_empty() || session.router.as_str() <= until.as_str();
+            let wanted = sessions.iter().filter(is_wanted).map(shown);
+            if request.grouped {
+                grouped(wanted)
+            } else {
+                wanted.collect()
+            }
+        };
         // In this order, a session that ends meanwhile is in both lists instead of in none.
-        let is_wanted = |session: &&Arc<Session>| until.is_empty() || session.router.as_str() <= until.as_str();
-        let sessions = publisher
-            .sessions_of(only)
-            .iter()
-            .filter(is_wanted)
-            .map(shown)
-            .collect();
+        let sessions = publisher.sessions_of(only);
         let (ended, complete_for) = publisher.departures(only);
         SessionsResponse {
-            sessions,
-            ended: ended.iter().filter(is_wanted).map(shown).collect(),
+            sessions: listed(sessions),
+            ended: listed(ended),
             watching: if only.is_empty() {
                 publisher.watching()
             } else {
@@ -228,11 +158,13 @@ impl Sessions {
     }
 
     pub(crate) async fn gather_some(&self, request: SessionsRequest) -> ClusterSessions {
-        let mut gathered = ClusterSessions::default();
-        for (id, answer) in self.ask_all(request).await {
-            gathered.add(id, answer);
-        }
-        gathered
+        let answers = self
+            .ask_all(SessionsRequest {
+                grouped: true,
+                ..request
+            })
+            .await;
+        off_worker(|| answers.into_iter().collect())
     }
 }
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::all_sessions::{GATHER_WITHIN, RouterPresence, Sessions, members, those};
+use super::all_sessions::{GATHER_WITHIN, Sessions, members, those};
 use super::leader::{LIVE_WITHIN, Leader};
 use super::peers;
+use super::presence::RouterPresence;
 use crate::list_publisher::send_away;
 use crate::transport::tasks::blocking;
 use pilothouse_domain::command::Change;
@@ -82,7 +83,7 @@ async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(
     }
     let those = |are_stranded: &dyn Fn(&RouterPresence) -> bool| {
         let all = gathered.routers.iter();
-        let existing = all.filter(|(id, seen)| !seen.live.is_empty() || registered.contains(id));
+        let existing = all.filter(|(id, seen)| seen.has_session() || registered.contains(id));
         let stranded: Vec<_> = existing
             .filter(|(_, seen)| are_stranded(seen))
             .map(|(id, _)| id.as_str())

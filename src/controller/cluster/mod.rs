@@ -9,6 +9,7 @@ pub(crate) mod following;
 pub(crate) mod leader;
 pub(crate) mod maintenance;
 pub(crate) mod peers;
+pub(crate) mod presence;
 pub(crate) mod removal;
 pub(crate) mod serving;
 pub(crate) mod view;

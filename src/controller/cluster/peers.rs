@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use tonic::transport::Channel;
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::command::{Registration, RegistrationEffect};
-use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::state_digest::Checkpoints;
@@ -15,10 +14,10 @@ use pilothouse_domain::token::{Redemption, RedemptionKind, TokenRefusal};
 use pilothouse_proto::peer::Header;
 use pilothouse_proto::relay::relay_client::RelayClient;
 use pilothouse_proto::relay::{
-    CheckpointsRequest, EndorseRequest, EndorseResponse, EventsRequest, EventsResponse, MembershipRequest,
-    RelayRegister, RelayRegisterMany, RelayResetTrust, RemovedRequest, SessionsRequest, SessionsResponse,
-    TryLevelRequest, TryLevelResponse,
+    self, CheckpointsRequest, MembershipRequest, RelayRegister, RelayRegisterMany, RemovedRequest, SessionsRequest,
+    SessionsResponse,
 };
+use pilothouse_proto::router::RegisterResponse;
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::{registration, token, upgrade};
 use pilothouse_rpc::status::reason_of;
@@ -40,16 +39,70 @@ fn unreachable(id: ControllerId, why: &dyn std::fmt::Display) -> Status {
     Status::unavailable(format!("controller {id} cannot be reached: {why}"))
 }
 
-/// Asks a member, over the connection that Raft keeps to it. Returns the member's own status, or `Unavailable` if there
-/// is no response in time.
-async fn ask<T, F: Future<Output = Result<T, Status>>>(
+/// A request that only a member may send.
+pub(crate) trait Relayed: Sized {
+    type Answer;
+
+    fn header(&mut self) -> &mut Option<Header>;
+
+    fn send(
+        client: RelayClient<Channel>,
+        request: Request<Self>,
+    ) -> impl Future<Output = Result<Response<Self::Answer>, Status>> + Send;
+}
+
+macro_rules! relayed {
+    ($($rpc:ident($question:ty) -> $answer:ty;)+) => {
+        $(impl Relayed for $question {
+            type Answer = $answer;
+
+            fn header(&mut self) -> &mut Option<Header> {
+                &mut self.header
+            }
+
+            async fn send(mut client: RelayClient<Channel>, request: Request<Self>) -> Result<Response<$answer>, Status> {
+                client.$rpc(request).await
+            }
+        })+
+    };
+}
+
+relayed! {
+    register(RelayRegister) -> RegisterResponse;
+    register_many(RelayRegisterMany) -> relay::RelayRegisterManyResponse;
+    redeem_token(relay::RelayRedeemToken) -> relay::RedeemTokenResponse;
+    sessions(SessionsRequest) -> Streaming<SessionsResponse>;
+    checkpoints(CheckpointsRequest) -> relay::CheckpointsResponse;
+    try_level(relay::TryLevelRequest) -> relay::TryLevelResponse;
+    events(relay::EventsRequest) -> relay::EventsResponse;
+    endorse(relay::EndorseRequest) -> relay::EndorseResponse;
+    reset_trust(relay::RelayResetTrust) -> relay::RelayResetTrustResponse;
+    removed(RemovedRequest) -> relay::RemovedResponse;
+}
+
+/// Asks a member, over the connection that Raft keeps to it. Returns the member's own status, which is `Unimplemented`
+/// if its build lacks the request, or `Unavailable` if there is no response in time.
+pub(crate) async fn ask<Q: Relayed>(
     node: &Node,
     member: ControllerId,
+    mut question: Q,
     within: Duration,
-    question: impl FnOnce(RelayClient<Channel>, Header) -> F,
-) -> Result<T, Status> {
+) -> Result<Q::Answer, Status> {
     let (record, channel) = node.channel_to(member).map_err(|why| unreachable(member, &why))?;
-    let answer = tokio::time::timeout(within, question(client(channel), node.header_to(&record))).await;
+    *question.header() = Some(node.header_to(&record));
+    let mut request = Request::new(question);
+    request.set_timeout(within);
+    Ok(in_time(member, within, Q::send(client(channel), request))
+        .await?
+        .into_inner())
+}
+
+async fn in_time<T>(
+    member: ControllerId,
+    within: Duration,
+    answer: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let answer = tokio::time::timeout(within, answer).await;
     answer.unwrap_or_else(|_| Err(unreachable(member, &"no response in time")))
 }
 
@@ -61,16 +114,12 @@ pub(crate) async fn register(
     hops: u32,
     within: Duration,
 ) -> Result<(RegistrationEffect, ClusterId), Status> {
-    let answer = ask(node, to, within, |mut client, header| async move {
-        let wire = registration::to_wire(registration);
-        let mut request = Request::new(RelayRegister {
-            header: Some(header),
-            hops,
-            request: Some(wire),
-        });
-        request.set_timeout(within);
-        Ok(client.register(request).await?.into_inner())
-    });
+    let request = RelayRegister {
+        header: None,
+        hops,
+        request: Some(registration::to_wire(registration)),
+    };
+    let answer = ask(node, to, request, within);
     registration::answer_from_wire(&answer.await?).ok_or_else(|| unreachable(to, &"its response is empty"))
 }
 
@@ -82,14 +131,7 @@ pub(crate) async fn register_many<'r>(
     within: Duration,
 ) -> Result<Vec<Option<RegistrationEffect>>, Status> {
     let requests = registrations.map(registration::to_wire).collect();
-    let answer = ask(node, to, within, |mut client, header| async move {
-        let mut request = Request::new(RelayRegisterMany {
-            header: Some(header),
-            requests,
-        });
-        request.set_timeout(within);
-        Ok(client.register_many(request).await?.into_inner())
-    });
+    let answer = ask(node, to, RelayRegisterMany { header: None, requests }, within);
     Ok(answer.await?.effects().map(registration::effect_from_wire).collect())
 }
 
@@ -101,12 +143,7 @@ pub(crate) async fn redeem_token(
     hops: u32,
     within: Duration,
 ) -> Option<Result<RedemptionKind, TokenRefusal>> {
-    let answer = ask(node, to, within, |mut client, header| async move {
-        let mut request = Request::new(token::to_wire(redemption, Some(header), hops));
-        request.set_timeout(within);
-        Ok(client.redeem_token(request).await?.into_inner())
-    });
-    match answer.await {
+    match ask(node, to, token::to_wire(redemption, None, hops), within).await {
         Ok(answer) => token::answer_from_wire(&answer),
         Err(status) => {
             tracing::debug!(%to, error = status.message(), "could not redeem the token there; will try again");
@@ -145,14 +182,8 @@ pub(crate) fn count_request() -> SessionsRequest {
 }
 
 async fn all_pages(node: &Node, of: ControllerId, request: SessionsRequest) -> Result<SessionsResponse, Status> {
-    ask(node, of, LISTING_TIMEOUT, |mut client, header| async move {
-        let mut pages = client
-            .sessions(SessionsRequest {
-                header: Some(header),
-                ..request
-            })
-            .await?
-            .into_inner();
+    in_time(of, LISTING_TIMEOUT, async {
+        let mut pages = ask(node, of, request, LISTING_TIMEOUT).await?;
         let mut all = pages.message().await?.unwrap_or_default();
         while let Some(mut page) = pages.message().await? {
             all.sessions.append(&mut page.sessions);
@@ -171,16 +202,8 @@ async fn first_page(
     request: SessionsRequest,
     within: Duration,
 ) -> Result<SessionsResponse, Status> {
-    let page = ask(node, of, within, |mut client, header| async move {
-        client
-            .sessions(SessionsRequest {
-                header: Some(header),
-                ..request
-            })
-            .await?
-            .into_inner()
-            .message()
-            .await
+    let page = in_time(of, within, async {
+        ask(node, of, request, within).await?.message().await
     });
     page.await?.ok_or_else(|| unreachable(of, &"its response is empty"))
 }
@@ -209,88 +232,8 @@ pub(crate) async fn applied_by_leader(node: &Node, leader: ControllerId, within:
 
 /// The newest state hashes of a controller. `Unimplemented` if its build has none.
 pub(crate) async fn checkpoints(node: &Node, of: ControllerId, within: Duration) -> Result<Checkpoints, Status> {
-    let answer = ask(node, of, within, |mut client, header| async move {
-        Ok(client
-            .checkpoints(CheckpointsRequest { header: Some(header) })
-            .await?
-            .into_inner())
-    });
+    let answer = ask(node, of, CheckpointsRequest::default(), within);
     Ok(upgrade::checkpoints_from_wire(answer.await?))
-}
-
-/// Asks a controller to try a feature level on a copy of its state. `Unimplemented` if its build cannot do this.
-pub(crate) async fn try_level(
-    node: &Node,
-    of: ControllerId,
-    level: FeatureLevel,
-    within: Duration,
-) -> Result<TryLevelResponse, Status> {
-    ask(node, of, within, |mut client, header| async move {
-        let request = TryLevelRequest {
-            header: Some(header),
-            level: level.get(),
-        };
-        Ok(client.try_level(request).await?.into_inner())
-    })
-    .await
-}
-
-/// The events of a controller after the positions in the request. An older build returns `Unimplemented`.
-pub(crate) async fn events(
-    node: &Node,
-    of: ControllerId,
-    request: EventsRequest,
-    within: Duration,
-) -> Result<EventsResponse, Status> {
-    ask(node, of, within, |mut client, header| async move {
-        Ok(client
-            .events(EventsRequest {
-                header: Some(header),
-                ..request
-            })
-            .await?
-            .into_inner())
-    })
-    .await
-}
-
-/// Exchanges endorsements with a controller.
-pub(crate) async fn endorse(
-    node: &Node,
-    with: ControllerId,
-    request: EndorseRequest,
-    within: Duration,
-) -> Result<EndorseResponse, Status> {
-    ask(node, with, within, |mut client, header| async move {
-        Ok(client
-            .endorse(EndorseRequest {
-                header: Some(header),
-                ..request
-            })
-            .await?
-            .into_inner())
-    })
-    .await
-}
-
-/// Asks a controller to offer its list again to those of these routers that have a session with it.
-pub(crate) async fn reset_trust(
-    node: &Node,
-    of: ControllerId,
-    ids: Vec<String>,
-    within: Duration,
-) -> Result<Vec<String>, Status> {
-    ask(node, of, within, |mut client, header| async move {
-        Ok(client
-            .reset_trust(RelayResetTrust {
-                header: Some(header),
-                ids,
-            })
-            .await?
-            .into_inner()
-            .ids)
-    })
-    .await
 }
 
 /// Whether another controller reports that this one was removed.
@@ -303,11 +246,11 @@ pub(crate) async fn reports_removal(node: &Node, other: ControllerId, within: Du
         cluster_id: cluster.to_bytes().to_vec(),
         id: id.get(),
     };
-    let answer = ask(node, other, within, |mut client, _| async move {
-        Ok(client.membership(request).await?.into_inner().removed)
-    });
-    match answer.await {
-        Ok(removed) => removed,
+    let Ok((_, channel)) = node.channel_to(other) else {
+        return false;
+    };
+    match in_time(other, within, client(channel).membership(request)).await {
+        Ok(answer) => answer.into_inner().removed,
         // The certificate of a removed controller is rejected for every request, this one included.
         Err(status) => reason_of(&status) == Some(Denial::Retired.code()),
     }
@@ -318,15 +261,10 @@ pub(crate) async fn notify_removed(node: &Node, member: &Member) -> Result<(), S
     let mut last = unreachable(member.id, &"it has no address");
     for address in &member.peer {
         let header = Some(node.header_to(member));
-        let notify = async {
-            client(node.channel_at(address, member.id))
-                .removed(RemovedRequest { header })
-                .await
-        };
-        match tokio::time::timeout(NOTIFY_WITHIN, notify).await {
-            Ok(Ok(_)) => return Ok(()),
-            Ok(Err(status)) => last = status,
-            Err(_) => last = unreachable(member.id, &"no response in time"),
+        let mut client = client(node.channel_at(address, member.id));
+        match in_time(member.id, NOTIFY_WITHIN, client.removed(RemovedRequest { header })).await {
+            Ok(_) => return Ok(()),
+            Err(status) => last = status,
         }
     }
     Err(last)

@@ -15,7 +15,7 @@ use crate::admin::trust_resets;
 use crate::admin::upgrade::Upgrade;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::endorsing::Endorsing;
-use crate::cluster::peers::RELAY_MESSAGE_BYTES_MAX;
+use crate::cluster::peers::{RELAY_MESSAGE_BYTES_MAX, Relayed};
 use crate::cluster::serving::Serving;
 use crate::events::cluster_events::ClusterEvents;
 use crate::routers::enrolment::Enroller;
@@ -24,7 +24,6 @@ use crate::transport::guard::caller;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::Role;
-use pilothouse_proto::peer::Header;
 use pilothouse_proto::relay::relay_server::{Relay, RelayServer};
 use pilothouse_proto::relay::{
     CheckpointsRequest, CheckpointsResponse, EndorseRequest, EndorseResponse, EventsRequest, EventsResponse,
@@ -65,14 +64,10 @@ impl RelayService {
     }
 
     /// Returns the request of a member, with its id. All others are rejected.
-    fn admit<T>(
-        &self,
-        request: Request<T>,
-        header: impl Fn(&T) -> Option<&Header>,
-    ) -> Result<(ControllerId, T), Status> {
+    fn admit<Q: Relayed>(&self, request: Request<Q>) -> Result<(ControllerId, Q), Status> {
         let caller = caller(request.extensions());
-        let request = request.into_inner();
-        Ok((self.node().admit(&caller, header(&request))?, request))
+        let mut request = request.into_inner();
+        Ok((self.node().admit(&caller, request.header().as_ref())?, request))
     }
 
     /// Each page also describes this controller.
@@ -102,7 +97,7 @@ impl Relay for RelayService {
     type SessionsStream = Pin<Box<dyn Stream<Item = Result<SessionsResponse, Status>> + Send>>;
 
     async fn register(&self, request: Request<RelayRegister>) -> Result<Response<RegisterResponse>, Status> {
-        let (by, request) = self.admit(request, |request| request.header.as_ref())?;
+        let (by, request) = self.admit(request)?;
         let wire = request
             .request
             .ok_or_else(|| Status::invalid_argument("a relayed registration without content"))?;
@@ -119,7 +114,7 @@ impl Relay for RelayService {
         &self,
         request: Request<RelayRegisterMany>,
     ) -> Result<Response<RelayRegisterManyResponse>, Status> {
-        let (by, request) = self.admit(request, |request| request.header.as_ref())?;
+        let (by, request) = self.admit(request)?;
         let register = async |wire| {
             let Ok(registration) = registration::from_wire(wire) else {
                 return Ok(None);
@@ -145,7 +140,7 @@ impl Relay for RelayService {
     }
 
     async fn redeem_token(&self, request: Request<RelayRedeemToken>) -> Result<Response<RedeemTokenResponse>, Status> {
-        let (_, request) = self.admit(request, |request| request.header.as_ref())?;
+        let (_, request) = self.admit(request)?;
         let hops = request.hops.max(1);
         let judgement = self.enroller.redeem(&token::from_wire(request)?, hops).await;
         let judgement = judgement.ok_or_else(|| Status::unavailable("no leader is available to check the token"))?;
@@ -153,7 +148,7 @@ impl Relay for RelayService {
     }
 
     async fn sessions(&self, request: Request<SessionsRequest>) -> Result<Response<Self::SessionsStream>, Status> {
-        let (_, request) = self.admit(request, |request| request.header.as_ref())?;
+        let (_, request) = self.admit(request)?;
         if request.confirm_leads {
             // A deposed leader may not know about it, and its applied index would be out of date.
             let confirmed = self.node().read_barrier(CONFIRMED_WITHIN).await;
@@ -169,24 +164,24 @@ impl Relay for RelayService {
     }
 
     async fn checkpoints(&self, request: Request<CheckpointsRequest>) -> Result<Response<CheckpointsResponse>, Status> {
-        self.admit(request, |request| request.header.as_ref())?;
+        self.admit(request)?;
         let answer = upgrade::checkpoints(&self.node().checkpoints().borrow());
         Ok(Response::new(answer))
     }
 
     async fn try_level(&self, request: Request<TryLevelRequest>) -> Result<Response<TryLevelResponse>, Status> {
-        let (_, request) = self.admit(request, |request| request.header.as_ref())?;
+        let (_, request) = self.admit(request)?;
         let level = FeatureLevel::new(request.level).ok_or(InvalidRequest::Level)?;
         Ok(Response::new(self.upgrade.try_level(level).await))
     }
 
     async fn events(&self, request: Request<EventsRequest>) -> Result<Response<EventsResponse>, Status> {
-        let (_, request) = self.admit(request, |request| request.header.as_ref())?;
+        let (_, request) = self.admit(request)?;
         Ok(Response::new(self.events.after(&request)))
     }
 
     async fn endorse(&self, request: Request<EndorseRequest>) -> Result<Response<EndorseResponse>, Status> {
-        let (by, request) = self.admit(request, |request| request.header.as_ref())?;
+        let (by, request) = self.admit(request)?;
         Ok(Response::new(off_worker(|| self.endorsing.endorse(by, request))))
     }
 
@@ -209,13 +204,13 @@ impl Relay for RelayService {
         &self,
         request: Request<RelayResetTrust>,
     ) -> Result<Response<RelayResetTrustResponse>, Status> {
-        let (_, request) = self.admit(request, |request| request.header.as_ref())?;
+        let (_, request) = self.admit(request)?;
         let ids = trust_resets::here(self.sessions.publisher(), &request.ids);
         Ok(Response::new(RelayResetTrustResponse { ids }))
     }
 
     async fn removed(&self, request: Request<RemovedRequest>) -> Result<Response<RemovedResponse>, Status> {
-        let (by, _) = self.admit(request, |request| request.header.as_ref())?;
+        let (by, _) = self.admit(request)?;
         let own = self.node().me().id;
         if !self.node().read(|state| state.accepts_removal_notice(own, by)) {
             return Err(Status::permission_denied("only a member can report a removal"));

@@ -128,7 +128,7 @@ impl ClusterEvents {
             async move {
                 (
                     id,
-                    peers::events(self.node(), id, request_after(&cursor), GATHER_WITHIN).await,
+                    peers::ask(self.node(), id, request_after(&cursor), GATHER_WITHIN).await,
                 )
             }
         });

@@ -116,6 +116,7 @@ pub fn live_session(live: &LiveSession) -> relay::LiveSession {
         outputs: facts.outputs,
         conditions: facts.conditions,
         zone: facts.zone.map(|zone| zone.to_string()).unwrap_or_default(),
+        alike: Vec::new(),
     }
 }
 

@@ -16,6 +16,7 @@ use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::upgrade::{RouterEffect, blockers, newest, router_effect};
 use pilothouse_proto::admin;
+use pilothouse_proto::relay::TryLevelRequest;
 use pilothouse_rpc::convert::upgrade as wire;
 
 /// Most router builds that are listed, the most frequent first.
@@ -67,7 +68,11 @@ impl Upgrade {
             let answer = if Some(id) == me {
                 Ok(self.try_level(level).await)
             } else {
-                peers::try_level(self.node(), id, level, TRIAL_WITHIN).await
+                let request = TryLevelRequest {
+                    header: None,
+                    level: level.get(),
+                };
+                peers::ask(self.node(), id, request, TRIAL_WITHIN).await
             };
             match answer {
                 Ok(answer) => admin::Trial {

@@ -95,19 +95,20 @@ impl Endorsing {
             own: own.clone(),
             bridge: self.bridge(),
         };
-        let asked = others.into_iter().map(async |id| {
-            match peers::endorse(&self.node, id, request.clone(), ANSWER_WITHIN).await {
-                Ok(answer) => {
-                    let taken = own.as_ref().is_none_or(|own| answer.endorsements.contains(own));
-                    self.take_endorsements(store, digest, answer);
-                    taken
-                }
-                Err(why) => {
-                    tracing::debug!(controller = %id, why = why.message(), "could not exchange endorsements");
-                    false
-                }
-            }
-        });
+        let asked =
+            others.into_iter().map(
+                async |id| match peers::ask(&self.node, id, request.clone(), ANSWER_WITHIN).await {
+                    Ok(answer) => {
+                        let taken = own.as_ref().is_none_or(|own| answer.endorsements.contains(own));
+                        self.take_endorsements(store, digest, answer);
+                        taken
+                    }
+                    Err(why) => {
+                        tracing::debug!(controller = %id, why = why.message(), "could not exchange endorsements");
+                        false
+                    }
+                },
+            );
         join_all(asked).await.into_iter().all(|taken| taken)
     }
 
