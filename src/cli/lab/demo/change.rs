@@ -5,16 +5,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use super::layout::Entry;
-use super::observe::admin_endpoint;
 use super::running::RunningDemo;
-use super::wait::until;
 use pilothouse_proto::admin::ChangeRequest;
 use pilothouse_proto::admin::change_request::Change;
 use pilothouse_proto::admin::{AddMember, ChangeProgress};
 use pilothouse_rpc::client::AdminClient;
 
-/// Time for a new controller to respond.
-const START_DEADLINE: Duration = Duration::from_secs(10);
 /// Time for one change to complete.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(15);
 
@@ -44,18 +40,7 @@ impl RunningDemo {
 
     /// Adds a new controller that is already started as a learner. Returns its id.
     pub(crate) async fn admit(&mut self, number: u16) -> anyhow::Result<u64> {
-        let endpoint = admin_endpoint(&self.layout, number);
-        let security = self.security.clone();
-        let answers = async || {
-            Ok(
-                AdminClient::connect(std::slice::from_ref(&endpoint), None, security.clone())
-                    .await
-                    .map(drop)?,
-            )
-        };
-        until(START_DEADLINE, answers)
-            .await
-            .with_context(|| format!("start controller-{number}"))?;
+        self.answers(number).await?;
         let peer = self.layout.endpoint(self.layout.ports(number).peer).to_string();
         let id = self.change(Change::Add(AddMember { peer })).await?;
         self.asked.insert(number);

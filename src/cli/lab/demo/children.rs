@@ -315,7 +315,7 @@ mod tests {
         let (mut children, layout) = children(folder.path(), slow);
         children.start(&layout, UNIT).unwrap();
         let log = || std::fs::read_to_string(layout.log_of(UNIT)).unwrap_or_default();
-        let ready = crate::lab::demo::wait::until(STOP_DEADLINE, async || {
+        let ready = crate::lab::demo::wait::until(async || {
             anyhow::ensure!(log().contains("ready"), "not ready");
             Ok(())
         });

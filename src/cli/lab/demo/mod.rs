@@ -35,6 +35,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use clap::Args;
+use tokio::time::timeout;
 
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -49,6 +50,8 @@ use view::ClusterView;
 
 /// Delay before the demo restarts a process that ended or that the user killed. Several elections fit into it.
 const RESTART_DELAY: Duration = Duration::from_secs(10);
+/// Time limit of the tour, and of a scenario. Each takes at most a fifth of this on two cores.
+const PLAY_DEADLINE: Duration = Duration::from_secs(120);
 /// Interval for polling the cluster.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 
@@ -196,14 +199,20 @@ async fn run_mode(demo: &mut RunningDemo, mode: &Mode) -> anyhow::Result<()> {
     demo.has_service = !matches!(mode, Mode::Scenario(_));
     demo.open(&choice)?;
     demo.print(&summary::listeners(&demo.layout))?;
-    match mode {
-        Mode::Tour => tour::run(demo).await,
-        Mode::Scenario(scenario) => scenario.run(demo).await,
+    let played = match mode {
+        Mode::Tour => timeout(PLAY_DEADLINE, tour::play(demo)).await,
+        Mode::Scenario(scenario) => timeout(PLAY_DEADLINE, scenario.play(demo)).await,
         Mode::Interactive => {
             demo.print(&format!("\n{}", summary::suggestions(&demo.layout, &demo.program)))?;
-            narrate_events(demo).await
+            return narrate_events(demo).await;
         }
+    };
+    // A process that ended unexpectedly is often the reason of a failure.
+    for (_, sentence) in demo.exit_reports().await {
+        demo.println(&sentence)?;
     }
+    let result = played.with_context(|| format!("the demo did not finish within {PLAY_DEADLINE:?}"))??;
+    Ok(demo.print(&format!("\n{result}"))?)
 }
 
 /// Prints the events of the cluster and restarts processes that end. It never returns.

@@ -19,7 +19,7 @@ const PAGES_MAX: usize = 16;
 /// Timeout of a request to a router.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
 
-pub(crate) fn admin_endpoint(layout: &Layout, number: u16) -> Endpoint {
+fn admin_endpoint(layout: &Layout, number: u16) -> Endpoint {
     layout.endpoint(layout.ports(number).admin)
 }
 

@@ -20,6 +20,8 @@ use pilothouse_proto::router::RegisterRequest;
 use pilothouse_proto::router::router_control_client::RouterControlClient;
 use pilothouse_tls::Security;
 
+/// Number of writes that must be acknowledged both before and after a disturbance.
+const ACKS_AROUND: usize = 20;
 /// Interval of the registrations at each controller.
 const PROBE_EVERY: Duration = Duration::from_millis(20);
 /// Number of routers that register in turn at each controller, because of the rate limit per router.
@@ -74,6 +76,16 @@ impl Prober {
     /// Number of acknowledged registrations.
     pub(crate) fn count(&self) -> usize {
         self.acks_ms.lock().len()
+    }
+
+    /// Fails until enough writes were acknowledged after the first `count`.
+    pub(crate) fn went_on_after(&self, count: usize) -> anyhow::Result<()> {
+        let since = self.count() - count;
+        anyhow::ensure!(
+            since > ACKS_AROUND,
+            "{since} writes were acknowledged, but more than {ACKS_AROUND} are expected"
+        );
+        Ok(())
     }
 
     /// Returns the times of all acknowledgements, and the current time, in milliseconds since the start.

@@ -11,7 +11,8 @@ use super::children::Children;
 use super::credentials;
 use super::layout::{Entry, Layout, RouterChoice, Unit};
 use super::observe;
-use super::view::ClusterView;
+use super::view::{ClusterView, Routers};
+use super::wait::until;
 use pilothouse_rpc::client::AdminClient;
 use pilothouse_tls::Security;
 
@@ -119,9 +120,38 @@ impl RunningDemo {
         seen
     }
 
-    /// Makes the next request connect to any controller that responds.
-    pub(crate) fn reconnect(&mut self) {
+    /// Sends no further request to this controller.
+    pub(crate) fn avoid(&mut self, number: u16) {
+        self.asked.remove(&number);
         self.client = None;
+    }
+
+    /// Stops a child. Fails if it has to be killed.
+    pub(crate) async fn stop(&mut self, unit: Unit) -> anyhow::Result<()> {
+        anyhow::ensure!(self.children.stop(unit).await?, "{unit} had to be killed");
+        Ok(())
+    }
+
+    /// Waits until a controller itself responds, because the reports of others may be older than its start.
+    pub(crate) async fn answers(&self, number: u16) -> anyhow::Result<()> {
+        let answers = async || {
+            let mut client = observe::admin(&self.layout, &[number].into(), &self.security).await?;
+            Ok(client.status().await.map(drop)?)
+        };
+        let answered = until(answers).await;
+        answered.with_context(|| format!("after the start of controller-{number}"))
+    }
+
+    /// The status of all routers, by name.
+    pub(crate) async fn routers(&self) -> anyhow::Result<Routers> {
+        let mut routers = Routers::new();
+        for number in 1..=self.layout.routers {
+            routers.insert(
+                Unit::Router(number).to_string(),
+                observe::router(&self.layout, number).await?,
+            );
+        }
+        Ok(routers)
     }
 
     /// Describes each child that ended unexpectedly, with its exit status and last log lines.

@@ -7,6 +7,9 @@ use serde::Deserialize;
 
 use pilothouse_proto::admin::{MemberStatus, RouterStatus, StatusResponse};
 
+/// The status of all routers, by name.
+pub(crate) type Routers = BTreeMap<String, RouterSelf>;
+
 /// The cluster, as the admin service reports it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ClusterView {

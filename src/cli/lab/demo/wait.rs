@@ -5,26 +5,25 @@ use std::time::Duration;
 use anyhow::bail;
 use tokio::time::{Instant, timeout_at};
 
+/// Longest wait for the result of a step, with elections and restarts on a busy machine.
+pub(crate) const STEP_DEADLINE: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Polls until `look` succeeds.
 ///
 /// # Errors
-/// The last error of `look`, after the deadline.
-pub(crate) async fn until<T>(
-    deadline: Duration,
-    mut look: impl AsyncFnMut() -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
-    let end = Instant::now() + deadline;
+/// The last error of `look`, after [`STEP_DEADLINE`].
+pub(crate) async fn until<T>(mut look: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let end = Instant::now() + STEP_DEADLINE;
     let mut last = anyhow::anyhow!("no result yet");
     loop {
         match timeout_at(end, look()).await {
             Ok(Ok(seen)) => return Ok(seen),
             Ok(Err(error)) => last = error,
-            Err(_) => bail!("not within {deadline:?}: {last:#}"),
+            Err(_) => bail!("not within {STEP_DEADLINE:?}: {last:#}"),
         }
         if Instant::now() >= end {
-            bail!("not within {deadline:?}: {last:#}");
+            bail!("not within {STEP_DEADLINE:?}: {last:#}");
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -34,19 +33,16 @@ pub(crate) async fn until<T>(
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn waits_for_success_and_reports_the_last_error() {
         let mut looks = 0;
-        let seen = until(Duration::from_secs(5), async || {
+        let seen = until(async || {
             looks += 1;
             anyhow::ensure!(looks == 3, "only {looks}");
             Ok(looks)
         });
         assert_eq!(seen.await.unwrap(), 3);
-        let error = until(Duration::from_millis(1), async || {
-            bail!("no leader") as anyhow::Result<()>
-        })
-        .await;
+        let error = until(async || bail!("no leader") as anyhow::Result<()>).await;
         assert!(error.unwrap_err().to_string().contains("no leader"));
     }
 }

@@ -5,16 +5,15 @@ mod incident;
 mod list_watcher;
 mod rolling_upgrade;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::ValueEnum;
 
-use super::layout::{Layout, RouterChoice, Unit};
-use super::observe;
+use super::layout::RouterChoice;
 use super::running::RunningDemo;
 use super::tour::checks;
-use super::view::{ClusterView, RouterSelf};
+use super::view::{ClusterView, Routers};
+use super::wait::until;
 use crate::shell::output::failure::Failure;
 use rolling_upgrade::Binaries;
 
@@ -38,9 +37,6 @@ pub(crate) enum PreparedScenario {
     RollingUpgrade(Binaries),
     Disaster,
 }
-
-/// Status of all routers by name.
-type Routers = BTreeMap<String, RouterSelf>;
 
 impl Scenario {
     /// Prepares a scenario. `older` is the value of `--older`, and `own` is this binary.
@@ -84,34 +80,24 @@ impl PreparedScenario {
         }
     }
 
-    /// Plays the scenario on a demo that was just started.
-    pub(crate) async fn run(&self, demo: &mut RunningDemo) -> anyhow::Result<()> {
-        let played = match self {
+    /// Plays the scenario on a demo that was just started. Returns its verdict.
+    pub(crate) async fn play(&self, demo: &mut RunningDemo) -> anyhow::Result<String> {
+        let verdict = match self {
             Self::Incident => incident::play(demo).await,
             Self::RollingUpgrade(binaries) => rolling_upgrade::play(demo, binaries).await,
             Self::Disaster => disaster::play(demo).await,
         };
-        // A process that ended unexpectedly is often the reason of a failure.
-        for (_, sentence) in demo.exit_reports().await {
-            demo.println(&sentence)?;
-        }
-        played
+        Ok(format!("verdict: {}\n", verdict?))
     }
 }
 
-/// Checks that the cluster has this number of voters, which all respond, and that all routers hold its committed list.
+/// Waits until the cluster has this number of voters, which all respond, and all routers hold its committed list.
 async fn settled(demo: &mut RunningDemo, voters: u16) -> anyhow::Result<(ClusterView, Routers)> {
-    let view = demo.cluster().await?;
-    checks::formed(&view, usize::from(voters))?;
-    agreed(&demo.layout, view).await
-}
-
-/// Checks that all routers hold the committed list of this view.
-async fn agreed(layout: &Layout, view: ClusterView) -> anyhow::Result<(ClusterView, Routers)> {
-    let mut routers = Routers::new();
-    for number in 1..=layout.routers {
-        routers.insert(Unit::Router(number).to_string(), observe::router(layout, number).await?);
-    }
-    checks::agreed(&view, &routers)?;
-    Ok((view, routers))
+    until(async || {
+        let view = demo.cluster().await?;
+        checks::formed(&view, usize::from(voters))?;
+        let routers = demo.routers().await?;
+        checks::agreed(&view, &routers).map(|_| (view, routers))
+    })
+    .await
 }

@@ -5,7 +5,6 @@ pub(crate) mod checks;
 mod steps;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::Context as _;
 
@@ -23,8 +22,6 @@ pub(crate) const CONTROLLERS_MIN: u16 = 3;
 const REPLACEMENTS: u16 = 3;
 /// Number of controllers that join during the tour: the fourth one, and the replacements.
 pub(crate) const EXTRA_CONTROLLERS: u16 = 1 + REPLACEMENTS;
-/// Time limit of the whole tour. It takes a third of this on two cores.
-const TOUR_DEADLINE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Tour<'a> {
     demo: &'a mut RunningDemo,
@@ -36,31 +33,19 @@ pub(crate) struct Tour<'a> {
     router_runs: usize,
 }
 
-/// Runs the steps until one fails.
-pub(crate) async fn run(demo: &mut RunningDemo) -> anyhow::Result<()> {
+/// Runs the steps until one fails. Returns the summary.
+pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<String> {
     let members = demo
         .layout
         .founders()
         .map(|number| (number, u64::from(number)))
         .collect();
-    let mut tour = Tour {
+    let tour = &mut Tour {
         demo,
         members,
         offers: Offers::default(),
         router_runs: 0,
     };
-    let walked = tokio::time::timeout(TOUR_DEADLINE, walk(&mut tour)).await;
-    let walked = walked
-        .with_context(|| format!("the tour did not finish within {TOUR_DEADLINE:?}"))
-        .flatten();
-    // A process that ended unexpectedly is often the reason of a failed step.
-    for (_, sentence) in demo.exit_reports().await {
-        demo.println(&sentence)?;
-    }
-    walked
-}
-
-async fn walk(tour: &mut Tour<'_>) -> anyhow::Result<()> {
     for (number, (name, step)) in (1..).zip(STEPS) {
         tour.demo.println(&format!("{number:>2}/{} {name}", STEPS.len()))?;
         let saw = step(tour)
@@ -81,12 +66,8 @@ async fn walk(tour: &mut Tour<'_>) -> anyhow::Result<()> {
         );
     }
     checks::offered(&tour.offers)?;
-    let text = format!(
-        "\nall {} steps succeeded\n{}",
-        STEPS.len(),
-        summary::offers(&tour.offers, tour.router_runs)
-    );
-    Ok(tour.demo.print(&text)?)
+    let offers = summary::offers(&tour.offers, tour.router_runs);
+    Ok(format!("all {} steps succeeded\n{offers}", STEPS.len()))
 }
 
 impl Tour<'_> {
@@ -103,15 +84,6 @@ impl Tour<'_> {
         1..=self.demo.layout.routers
     }
 
-    /// The status of all routers by name.
-    async fn selves(&self) -> anyhow::Result<BTreeMap<String, RouterSelf>> {
-        let mut selves = BTreeMap::new();
-        for number in self.routers() {
-            selves.insert(Unit::Router(number).to_string(), self.router(number).await?);
-        }
-        Ok(selves)
-    }
-
     /// Checks that all members are voters and respond, and one of them leads.
     async fn formed(&mut self) -> anyhow::Result<String> {
         checks::formed(&self.cluster().await?, self.members.len())
@@ -119,7 +91,7 @@ impl Tour<'_> {
 
     /// Checks that all routers hold the committed list.
     async fn agreed(&mut self) -> anyhow::Result<String> {
-        checks::agreed(&self.cluster().await?, &self.selves().await?)
+        checks::agreed(&self.cluster().await?, &self.demo.routers().await?)
     }
 
     /// The number of the controller with this member id.
@@ -140,9 +112,7 @@ impl Tour<'_> {
     /// Stops a router after reading its counters.
     async fn stop_router(&mut self, number: u16) -> anyhow::Result<()> {
         self.count_offers(number).await?;
-        let obeyed = self.demo.children.stop(Unit::Router(number)).await?;
-        anyhow::ensure!(obeyed, "router-{number} had to be killed");
-        Ok(())
+        self.demo.stop(Unit::Router(number)).await
     }
 
     /// Router settings with all members as seeds.
@@ -172,12 +142,10 @@ impl Tour<'_> {
             .members
             .remove(&number)
             .with_context(|| format!("controller-{number} is not a member"))?;
-        self.demo.asked.remove(&number);
-        self.demo.reconnect();
+        self.demo.avoid(number);
         self.demo.change(Change::Remove(id)).await?;
         self.demo.write_client_config(self.members.keys().copied())?;
-        let obeyed = self.demo.children.stop(Unit::Controller(number)).await?;
-        anyhow::ensure!(obeyed, "controller-{number} had to be killed");
+        self.demo.stop(Unit::Controller(number)).await?;
         Ok(id)
     }
 }

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
@@ -14,13 +13,9 @@ use crate::lab::demo::imposter::{Claim, Imposter};
 use crate::lab::demo::layout::{Entry, RouterChoice, Unit};
 use crate::lab::demo::prober::Prober;
 use crate::lab::demo::view::ClusterView;
-use crate::lab::demo::wait::until;
+use crate::lab::demo::wait::{STEP_DEADLINE, until};
 use crate::lab::demo::{credentials, observe};
 
-/// Longest wait for a result, with elections and restarts on a busy machine.
-const RESULT_DEADLINE: Duration = Duration::from_secs(20);
-/// Number of writes that must be acknowledged both before and after the failover.
-const ACKS_AROUND: usize = 20;
 /// The file that holds the newest list.
 const NEWEST_LIST: &str = "list.current";
 /// Number of the router that gets damaged files and an empty list.
@@ -58,16 +53,13 @@ pub(super) const STEPS: &[(&str, Step)] = &[
 
 /// Waits until all controllers are voters and one of them leads.
 async fn form(tour: &mut Tour<'_>) -> anyhow::Result<String> {
-    until(RESULT_DEADLINE, async || tour.formed().await).await
+    until(async || tour.formed().await).await
 }
 
 /// Waits until all routers are registered and have acknowledged the list.
 async fn register(tour: &mut Tour<'_>) -> anyhow::Result<String> {
-    until(RESULT_DEADLINE, async || {
-        observe::through_router(&tour.demo.layout, &tour.demo.security).await
-    })
-    .await?;
-    until(RESULT_DEADLINE, async || tour.agreed().await).await
+    until(async || observe::through_router(&tour.demo.layout, &tour.demo.security).await).await?;
+    until(async || tour.agreed().await).await
 }
 
 /// Kills the leader during writes, waits for the next one, and restarts the killed controller.
@@ -75,9 +67,8 @@ async fn fail_over(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     let killed = tour.cluster().await?.leader.context("there is no leader")?;
     let number = tour.number_of(killed)?;
     let prober = Prober::of(&tour.demo.layout, tour.members.keys().copied())?;
-    until(RESULT_DEADLINE, async || more_than(prober.count(), ACKS_AROUND)).await?;
-    tour.demo.asked.remove(&number);
-    tour.demo.reconnect();
+    until(async || prober.went_on_after(0)).await?;
+    tour.demo.avoid(number);
     tour.demo.children.kill(Unit::Controller(number)).await?;
     let before = prober.count();
     // One more than there are addresses, so that one tries the killed controller first.
@@ -85,34 +76,26 @@ async fn fail_over(tour: &mut Tour<'_>) -> anyhow::Result<String> {
         let through = observe::through_router(&tour.demo.layout, &tour.demo.security).await;
         through.context("a request through the router failed")?;
     }
-    let next = until(RESULT_DEADLINE, async || {
+    let next = until(async || {
         let view = tour.cluster().await?;
         anyhow::ensure!(
             view.leader.is_some_and(|leader| leader != killed),
             "there is no other leader yet"
         );
-        more_than(prober.count(), before + ACKS_AROUND)?;
+        prober.went_on_after(before)?;
         Ok(view)
     });
     let view = next.await.context("after the leader was killed")?;
     let (acks_ms, ended_ms) = prober.stop();
     let saw = checks::failed_over(killed, &view, &acks_ms, ended_ms)?;
     tour.demo.start_controller(number, Entry::Founds)?;
-    let again = until(RESULT_DEADLINE, async || tour.formed().await).await;
+    let again = until(async || tour.formed().await).await;
     again.context("after the restart of the killed controller")?;
     let admin = tour.demo.admin().await?;
     for probe in (1..=tour.members.len()).flat_map(Prober::ids) {
         admin.forget(&probe.parse()?).await?;
     }
     Ok(saw)
-}
-
-fn more_than(count: usize, expected: usize) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        count > expected,
-        "{count} registrations were acknowledged, but more than {expected} are expected"
-    );
-    Ok(())
 }
 
 /// Adds a new controller as a learner. It already serves routers.
@@ -146,10 +129,13 @@ async fn remove(tour: &mut Tour<'_>) -> anyhow::Result<String> {
 
 /// Waits until the change is visible and all routers have acknowledged the new list.
 async fn seen(tour: &mut Tour<'_>, check: impl Fn(&ClusterView) -> anyhow::Result<String>) -> anyhow::Result<String> {
-    until(RESULT_DEADLINE, async || {
+    until(async || {
         let view = tour.cluster().await?;
         let changed = check(&view)?;
-        Ok(format!("{changed}; {}", checks::agreed(&view, &tour.selves().await?)?))
+        Ok(format!(
+            "{changed}; {}",
+            checks::agreed(&view, &tour.demo.routers().await?)?
+        ))
     })
     .await
 }
@@ -184,7 +170,7 @@ async fn restart_after(tour: &mut Tour<'_>, damage: impl FnOnce(Vec<u8>) -> Vec<
     std::fs::write(&file, &damaged).with_context(|| format!("write {}", file.display()))?;
     let choice = tour.choice_of_members(2);
     tour.demo.start_router(VICTIM, &choice)?;
-    until(RESULT_DEADLINE, async || {
+    until(async || {
         let agreed = tour.agreed().await?;
         let restart = Restart {
             name: unit.to_string(),
@@ -242,11 +228,11 @@ async fn replace_all(tour: &mut Tour<'_>) -> anyhow::Result<String> {
             sessions: 2,
         },
     )?;
-    until(RESULT_DEADLINE, async || {
+    until(async || {
         let view = tour.cluster().await?;
         checks::formed(&view, usize::from(REPLACEMENTS))?;
         let rescued = checks::rescued(&knew, &view, &tour.router(away).await?)?;
-        checks::agreed(&view, &tour.selves().await?)?;
+        checks::agreed(&view, &tour.demo.routers().await?)?;
         Ok(rescued)
     })
     .await
@@ -257,7 +243,7 @@ async fn empty_list(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     tour.stop_router(VICTIM).await?;
     let choice = tour.choice_of_members(SESSIONS);
     tour.demo.start_router(VICTIM, &choice)?;
-    let before = until(RESULT_DEADLINE, async || {
+    let before = until(async || {
         tour.agreed().await?;
         tour.router(VICTIM).await
     });
@@ -266,13 +252,12 @@ async fn empty_list(tour: &mut Tour<'_>) -> anyhow::Result<String> {
         .context("after the restart of the router with more sessions")?;
     let (number, claim) = replaced_follower(tour).await?;
     let unit = Unit::Controller(number);
-    tour.demo.asked.remove(&number);
-    tour.demo.reconnect();
+    tour.demo.avoid(number);
     tour.demo.children.kill(unit).await?;
     // The imposter has a valid certificate, so routers must refuse the list because of its content.
     let security = credentials::as_controller(&tour.demo.layout, number)?;
     let mut imposter = Imposter::start(tour.demo.layout.ports(number).router, claim, security).await?;
-    let answer = tokio::time::timeout(RESULT_DEADLINE, imposter.answers.recv()).await;
+    let answer = tokio::time::timeout(STEP_DEADLINE, imposter.answers.recv()).await;
     let nack = answer
         .context("no router responded to the empty list")?
         .context("the imposter ended")?;
@@ -286,7 +271,7 @@ async fn empty_list(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     };
     tour.demo.start_controller(number, entry)?;
     tour.demo.asked.insert(number);
-    let whole = until(RESULT_DEADLINE, async || tour.formed().await).await;
+    let whole = until(async || tour.formed().await).await;
     whole.context("after the imposter was stopped")?;
     Ok(saw)
 }
@@ -308,7 +293,7 @@ async fn replaced_follower(tour: &mut Tour<'_>) -> anyhow::Result<(u16, Claim)> 
 
 /// Waits until all routers hold the committed list, then reads their counters.
 async fn agree(tour: &mut Tour<'_>) -> anyhow::Result<String> {
-    let saw = until(RESULT_DEADLINE, async || tour.agreed().await).await?;
+    let saw = until(async || tour.agreed().await).await?;
     for number in tour.routers() {
         tour.count_offers(number).await?;
     }

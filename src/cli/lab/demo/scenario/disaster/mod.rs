@@ -8,7 +8,6 @@ mod verdict;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::Context as _;
 
@@ -26,10 +25,6 @@ use crate::lab::demo::wait::until;
 use crate::shell::config_layers::quoted;
 use pilothouse_proto::admin::change_request::Change;
 
-/// Time limit of the scenario. It takes a fifth of this on two cores.
-const SCENARIO_DEADLINE: Duration = Duration::from_secs(120);
-/// Time limit of a step, with elections and restarts on a busy machine.
-const STEP_DEADLINE: Duration = Duration::from_secs(20);
 /// The controller that keeps its data when the others are lost.
 const SURVIVOR: u16 = CONTROLLERS;
 /// The controllers that join the survivor.
@@ -39,11 +34,8 @@ const RESTORED: u16 = 6;
 /// The controller that joins it. Routers accept the new list once two controllers have signed it.
 const SECOND_VOTER: u16 = 7;
 
-pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<()> {
-    let seen = tokio::time::timeout(SCENARIO_DEADLINE, Scenario { demo }.steps()).await;
-    let seen = seen.with_context(|| format!("the scenario did not finish within {SCENARIO_DEADLINE:?}"))??;
-    let said = verdict::verdict(&seen).context("routers did not survive the disasters")?;
-    Ok(demo.print(&format!("\nverdict: {said}\n"))?)
+pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<String> {
+    verdict::verdict(&Scenario { demo }.steps().await?).context("routers did not survive the disasters")
 }
 
 struct Scenario<'a> {
@@ -57,7 +49,7 @@ impl Scenario<'_> {
         let (_, routers) = self.until_settled(CONTROLLERS).await?;
         let load = Prober::of(&self.demo.layout, self.demo.layout.founders())?;
         let watcher = ListWatcher::of(&self.demo.layout, load.began());
-        until(STEP_DEADLINE, async || watcher.has_seen(&routers)).await?;
+        until(async || watcher.has_seen(&routers)).await?;
 
         self.demo
             .println("2/5  two controllers are lost with their data, and the third continues alone")?;
@@ -87,7 +79,7 @@ impl Scenario<'_> {
         self.demo.println("5/5  another new controller joins")?;
         self.join(SECOND_VOTER).await?;
         let (after, routers) = self.until_settled(2).await?;
-        until(STEP_DEADLINE, async || watcher.has_seen(&routers)).await?;
+        until(async || watcher.has_seen(&routers)).await?;
         let histories = watcher.histories();
         let (acks_ms, ended_ms) = load.stop();
         Ok(Observations {
@@ -102,7 +94,7 @@ impl Scenario<'_> {
 
     /// Waits until the cluster has this number of voters and all routers hold its list.
     async fn until_settled(&mut self, voters: u16) -> anyhow::Result<(ClusterView, Routers)> {
-        let seen = until(STEP_DEADLINE, async || settled(self.demo, voters).await).await?;
+        let seen = settled(self.demo, voters).await?;
         self.report(&checks::agreed(&seen.0, &seen.1)?)?;
         Ok(seen)
     }
@@ -111,10 +103,9 @@ impl Scenario<'_> {
     async fn lose(&mut self, numbers: impl IntoIterator<Item = u16>) -> anyhow::Result<()> {
         let numbers: Vec<u16> = numbers.into_iter().collect();
         for number in &numbers {
-            self.demo.asked.remove(number);
+            self.demo.avoid(*number);
             self.demo.children.kill(Unit::Controller(*number)).await?;
         }
-        self.demo.reconnect();
         for number in numbers {
             let folder = self.demo.layout.folder_of(Unit::Controller(number));
             std::fs::remove_dir_all(&folder).with_context(|| format!("delete {}", folder.display()))?;
@@ -124,7 +115,7 @@ impl Scenario<'_> {
 
     /// Waits until the survivor reports that there is no leader.
     async fn without_leader(&mut self, watcher: &ListWatcher) -> anyhow::Result<()> {
-        until(STEP_DEADLINE, async || match self.demo.cluster().await?.leader {
+        until(async || match self.demo.cluster().await?.leader {
             Some(leader) => anyhow::bail!("controller {leader} leads without a majority"),
             None => Ok(()),
         })
@@ -133,9 +124,8 @@ impl Scenario<'_> {
     }
 
     async fn recover(&mut self) -> anyhow::Result<()> {
-        let unit = Unit::Controller(SURVIVOR);
-        let obeyed = self.demo.children.stop(unit).await?;
-        anyhow::ensure!(obeyed, "{unit} had to be killed");
+        self.demo.avoid(SURVIVOR);
+        self.demo.stop(Unit::Controller(SURVIVOR)).await?;
         self.start_new_epoch(SURVIVOR, &["recover", "--yes"]).await
     }
 
@@ -152,11 +142,8 @@ impl Scenario<'_> {
         self.report(&format!("pilothouse controller {}: {said}", command[0]))?;
         self.demo.start_again(unit)?;
         self.demo.asked.insert(number);
-        self.demo.reconnect();
         let leads = async || checks::formed(&self.demo.cluster().await?, 1).map(drop);
-        until(STEP_DEADLINE, leads)
-            .await
-            .with_context(|| format!("after the start of {unit}"))
+        until(leads).await.with_context(|| format!("after the start of {unit}"))
     }
 
     /// Starts a new controller, adds it and promotes it to a voter.
@@ -181,10 +168,7 @@ impl Scenario<'_> {
     /// Waits for the first automatic backup.
     async fn backup(&self) -> anyhow::Result<PathBuf> {
         let folder = self.demo.layout.backups();
-        let saved = until(STEP_DEADLINE, async || {
-            saved_in(&folder)?.context("no controller saved a backup")
-        })
-        .await?;
+        let saved = until(async || saved_in(&folder)?.context("no controller saved a backup")).await?;
         let name = saved.file_name().unwrap_or_default().to_string_lossy().into_owned();
         self.report(&format!("a controller saved the backup {name}"))?;
         Ok(saved)

@@ -11,7 +11,7 @@ mod columns;
 mod unguarded;
 mod verdict;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::Context as _;
 
@@ -25,13 +25,9 @@ use crate::lab::demo::layout::{RouterChoice, Unit};
 use crate::lab::demo::running::RunningDemo;
 use crate::lab::demo::tour::checks;
 use crate::lab::demo::view::{ClusterView, RouterSelf};
-use crate::lab::demo::wait::until;
+use crate::lab::demo::wait::{STEP_DEADLINE, until};
 use crate::lab::demo::{credentials, observe};
 
-/// Time limit of the scenario. It takes a tenth of this on two cores.
-const SCENARIO_DEADLINE: Duration = Duration::from_secs(90);
-/// Time limit of a step, with elections and restarts on a busy machine.
-const STEP_DEADLINE: Duration = Duration::from_secs(20);
 /// Number of our affected router.
 const OURS: u16 = 1;
 /// Name of the other router.
@@ -45,7 +41,7 @@ pub(crate) fn choice() -> RouterChoice {
     }
 }
 
-pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<()> {
+pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<String> {
     demo.print(&format!(
         "\n{}",
         columns::heading(
@@ -53,15 +49,15 @@ pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<()> {
             &format!("OURS ({})", Unit::Router(OURS))
         )
     ))?;
-    let seen = Scenario {
+    let mut scenario = Scenario {
         demo,
         lines_printed: 0,
         entries: Vec::new(),
-    }
-    .run()
-    .await?;
-    let result = verdict::verdict(&seen).context("the scenario had an unexpected result")?;
-    Ok(demo.print(&format!("\nverdict: {result}\n"))?)
+    };
+    let seen = scenario.steps().await;
+    // Print the events before a failed step, too.
+    scenario.print_entries(None)?;
+    verdict::verdict(&seen?).context("the scenario had an unexpected result")
 }
 
 struct Scenario<'a> {
@@ -87,13 +83,6 @@ struct FakeUpgrade {
 }
 
 impl Scenario<'_> {
-    async fn run(mut self) -> anyhow::Result<Observations> {
-        let seen = tokio::time::timeout(SCENARIO_DEADLINE, self.steps()).await;
-        // Print the events before a failed step, too.
-        self.print_entries(None)?;
-        seen.with_context(|| format!("the scenario did not finish within {SCENARIO_DEADLINE:?}"))?
-    }
-
     async fn steps(&mut self) -> anyhow::Result<Observations> {
         self.begin("1/4  both routers are connected to a cluster of three")?;
         let configuration = self.configuration()?;
@@ -146,7 +135,7 @@ impl Scenario<'_> {
     }
 
     async fn served(&mut self, router: &UnguardedRouter) -> anyhow::Result<Baseline> {
-        let (served, their, our) = until(STEP_DEADLINE, async || {
+        let (served, their, our) = until(async || {
             let view = self.demo.cluster().await?;
             checks::formed(&view, usize::from(CONTROLLERS))?;
             let (theirs, ours) = (router.seen(), observe::router(&self.demo.layout, OURS).await?);
@@ -172,8 +161,7 @@ impl Scenario<'_> {
         let number = follower.context("there is no follower")?;
         let unit = Unit::Controller(number);
         self.begin(&format!("2/4  {unit} is upgraded"))?;
-        self.demo.asked.remove(&number);
-        self.demo.reconnect();
+        self.demo.avoid(number);
         self.demo.children.stop(unit).await?;
         // The imposter has a valid certificate, so routers must refuse the list because of its content.
         let security = credentials::as_controller(&self.demo.layout, number)?;
@@ -201,14 +189,14 @@ impl Scenario<'_> {
             .context("our router did not respond to the empty list")?
             .context("the imposter ended")?;
         // The router counts the refusal shortly after it has sent the NACK.
-        let (offered, result) = until(STEP_DEADLINE, async || {
+        let (offered, result) = until(async || {
             let now = observe::router(&self.demo.layout, OURS).await?;
             let result = verdict::kept(&served.ours, &nack, &now).context("our router")?;
             Ok((now, result))
         })
         .await?;
         self.record(Side::Right, &result);
-        let (stranded, result) = until(STEP_DEADLINE, async || {
+        let (stranded, result) = until(async || {
             let seen = router.seen();
             let result = verdict::stranded(&served.theirs, upgraded.claim.flat_index(), &seen);
             result.map(|result| (seen, result)).context("the router of 1.3.1")
@@ -232,7 +220,7 @@ impl Scenario<'_> {
     async fn restart_ours(&mut self, kept: &RouterSelf, upgraded: &FakeUpgrade) -> anyhow::Result<RouterSelf> {
         self.demo.children.stop(Unit::Router(OURS)).await?;
         self.demo.start_router(OURS, &choice())?;
-        let (back, result) = until(STEP_DEADLINE, async || {
+        let (back, result) = until(async || {
             let ours = observe::router(&self.demo.layout, OURS).await?;
             let result = verdict::back(kept, upgraded.claim.controller_id, &ours).context("our router")?;
             Ok((ours, result))
@@ -260,11 +248,11 @@ impl Scenario<'_> {
         imposter.stop().await;
         self.demo.start_controller(number, layout::Entry::Founds)?;
         let whole = async || checks::formed(&self.demo.cluster().await?, usize::from(CONTROLLERS));
-        until(STEP_DEADLINE, whole)
+        until(whole)
             .await
             .with_context(|| format!("repair controller {}", claim.controller_id))?;
         self.demo.add(joins).await?;
-        let (view, ours, result) = until(STEP_DEADLINE, async || {
+        let (view, ours, result) = until(async || {
             let view = self.demo.cluster().await?;
             verdict::all_answer(&view)?;
             let ours = observe::router(&self.demo.layout, OURS).await?;

@@ -8,32 +8,23 @@ mod verdict;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::Context as _;
 
 use self::verdict::Observations;
 use super::list_watcher::{ListWatcher, faults};
-use super::{CONTROLLERS, Routers, agreed, settled};
+use super::{CONTROLLERS, settled};
 use crate::lab::demo::layout::{Layout, Unit};
-use crate::lab::demo::observe;
 use crate::lab::demo::prober::Prober;
 use crate::lab::demo::running::RunningDemo;
 use crate::lab::demo::tour::checks;
-use crate::lab::demo::view::{ClusterView, RouterSelf};
+use crate::lab::demo::view::RouterSelf;
 use crate::lab::demo::wait::until;
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_proto::admin::Readdress;
 use pilothouse_proto::admin::change_request::Change;
-use pilothouse_rpc::client::AdminClient;
-
-/// Time limit of the scenario. It takes a sixth of this on two cores.
-const SCENARIO_DEADLINE: Duration = Duration::from_secs(120);
-/// Time limit of a step, with elections and restarts on a busy machine.
-const STEP_DEADLINE: Duration = Duration::from_secs(20);
-/// Number of writes that must be acknowledged both before the first upgrade and after the last one.
-const ACKS_AROUND: usize = 20;
 
 /// The older binary, and the versions of both binaries.
 #[derive(Debug, Clone)]
@@ -61,15 +52,12 @@ impl Binaries {
     }
 }
 
-pub(crate) async fn play(demo: &mut RunningDemo, binaries: &Binaries) -> anyhow::Result<()> {
+pub(crate) async fn play(demo: &mut RunningDemo, binaries: &Binaries) -> anyhow::Result<String> {
     let mut scenario = Scenario {
         demo,
         upgraded: BTreeSet::new(),
     };
-    let seen = tokio::time::timeout(SCENARIO_DEADLINE, scenario.steps(binaries)).await;
-    let seen = seen.with_context(|| format!("the scenario did not finish within {SCENARIO_DEADLINE:?}"))??;
-    let said = verdict::verdict(&seen).context("the upgrade disturbed the cluster")?;
-    Ok(demo.print(&format!("\nverdict: {said}\n"))?)
+    verdict::verdict(&scenario.steps(binaries).await?).context("the upgrade disturbed the cluster")
 }
 
 struct Scenario<'a> {
@@ -82,9 +70,9 @@ impl Scenario<'_> {
         let [older, newer] = &binaries.versions;
         self.demo
             .println(&format!("all processes run {older} ({})", binaries.older.display()))?;
-        let (before, _) = whole(self.demo).await?;
+        let (before, _) = settled(self.demo, CONTROLLERS).await?;
         let load = Prober::of(&self.demo.layout, self.demo.layout.founders())?;
-        until(STEP_DEADLINE, async || more_than(&load, ACKS_AROUND)).await?;
+        until(async || load.went_on_after(0)).await?;
         let watcher = ListWatcher::of(&self.demo.layout, load.began());
         let units: BTreeSet<Unit> = self.demo.layout.units().into_iter().collect();
         let mut changed = false;
@@ -97,10 +85,10 @@ impl Scenario<'_> {
         }
         self.demo.add(CONTROLLERS + 1).await?;
         let acks = load.count();
-        until(STEP_DEADLINE, async || more_than(&load, acks + ACKS_AROUND)).await?;
-        let (after, routers) = until(STEP_DEADLINE, async || {
-            let view = self.demo.cluster().await?;
-            agreed(&self.demo.layout, view).await
+        until(async || load.went_on_after(acks)).await?;
+        let (after, routers) = until(async || {
+            let (view, routers) = (self.demo.cluster().await?, self.demo.routers().await?);
+            checks::agreed(&view, &routers).map(|_| (view, routers))
         })
         .await?;
         self.demo.println(&format!(
@@ -130,14 +118,13 @@ impl Scenario<'_> {
     /// Restarts a process with this binary and the same data.
     async fn upgrade(&mut self, unit: Unit, newer: &str, load: &Prober) -> anyhow::Result<()> {
         let began = Instant::now();
-        let obeyed = self.demo.children.stop(unit).await?;
-        anyhow::ensure!(obeyed, "{unit} had to be killed");
+        self.demo.stop(unit).await?;
         self.demo.children.will_run_the_usual(unit);
         self.demo.start_again(unit)?;
         if let Unit::Controller(number) = unit {
-            self.answers(number).await?;
+            self.demo.answers(number).await?;
         }
-        let (_, routers) = whole(self.demo)
+        let (_, routers) = settled(self.demo, CONTROLLERS)
             .await
             .with_context(|| format!("after the upgrade of {unit}"))?;
         self.upgraded.insert(unit);
@@ -150,18 +137,6 @@ impl Scenario<'_> {
             began.elapsed().as_secs_f64(),
             lists.join(", "),
         ))?)
-    }
-
-    /// Waits until a controller itself responds, because the reports of others may be older than its restart.
-    async fn answers(&self, number: u16) -> anyhow::Result<()> {
-        let endpoint = observe::admin_endpoint(&self.demo.layout, number);
-        let answers = async || {
-            let asked = AdminClient::connect(std::slice::from_ref(&endpoint), None, self.demo.security.clone()).await;
-            Ok(asked?.status().await.map(drop)?)
-        };
-        until(STEP_DEADLINE, answers)
-            .await
-            .with_context(|| format!("after the restart of controller-{number}"))
     }
 
     /// Causes a new list while both versions are members, by changing the notation of the leader's address.
@@ -177,17 +152,12 @@ impl Scenario<'_> {
                 ..Readdress::default()
             }))
             .await?;
-        let (view, routers) = whole(self.demo).await?;
+        let (view, routers) = settled(self.demo, CONTROLLERS).await?;
         Ok(self.demo.println(&format!(
             "the list changes with both versions as members; {}",
             checks::agreed(&view, &routers)?
         ))?)
     }
-}
-
-/// Waits until all controllers are voters and respond, and all routers hold the committed list.
-async fn whole(demo: &mut RunningDemo) -> anyhow::Result<(ClusterView, Routers)> {
-    until(STEP_DEADLINE, async || settled(demo, CONTROLLERS).await).await
 }
 
 /// The order of the upgrades: half of the routers, the followers, the leader, the other routers.
@@ -201,15 +171,6 @@ fn order(layout: &Layout, leader: Option<u64>) -> Vec<Unit> {
         .chain(controllers)
         .chain(routers(early + 1..=layout.routers))
         .collect()
-}
-
-fn more_than(load: &Prober, count: usize) -> anyhow::Result<()> {
-    let acknowledged = load.count();
-    anyhow::ensure!(
-        acknowledged > count,
-        "{acknowledged} writes were acknowledged, more than {count} are expected"
-    );
-    Ok(())
 }
 
 #[cfg(test)]
