@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# guards.sh [NAME...]: removes one guard at a time (tests/guards/NAME.patch) and runs the test that must then fail.
+# guards.sh [FOLDER/NAME...]: removes one guard at a time, with its patch in tests/guards, and runs the test that must fail.
 # Works on a copy of the last commit, so that an interrupted run does not affect the sources; compiled files are kept.
-# Without names, SHARE=2/5 takes the second fifth of the patches. Prints the rows of the table in tests/guards/README.md.
+# Without names, SHARE=2/5 takes the second fifth of the patches. Prints a row for each.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -12,11 +12,11 @@ COPY=$TARGET/guards/source
 MINUTES_MAX=30
 
 # In the order of the patched files: cargo then compiles the crates below one crate once, and not for each of its guards.
-mapfile -t patches < <(grep --max-count=1 '^+++' tests/guards/*.patch | sort --field-separator=: --key=2 | cut -d: -f1)
+mapfile -t patches < <(grep --max-count=1 '^+++' tests/guards/*/*.patch | sort --field-separator=: --key=2 | cut -d: -f1)
 IFS=/ read -r share shares <<<"${SHARE:-1/1}"
 count=$(((${#patches[@]} + shares - 1) / shares))
 patches=("${patches[@]:(share - 1) * count:count}")
-(($#)) || set -- "${patches[@]##*/}"
+(($#)) || set -- "${patches[@]#tests/guards/}"
 rm -rf "$COPY"
 mkdir -p "$COPY"
 # With the times of the commit, cargo would reuse what it compiled with the last patch of an earlier run.
@@ -55,6 +55,7 @@ set -- "${@%.patch}"
 declare -A passed
 names=()
 for name; do
+    mkdir -p "$TARGET/guards/${name%/*}"
     test=$(head -n 1 "tests/guards/$name.patch")
     [[ ${passed[$test]:-} ]] || run_test "$name" || { fail "$name" "its test fails even with the guard"; continue; }
     passed[$test]=yes

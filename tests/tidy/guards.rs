@@ -6,9 +6,10 @@ use std::process::Command;
 #[test]
 fn every_guard_can_still_be_removed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let patches = std::fs::read_dir(root.join("tests/guards"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
+    let entries = |folder| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let patches = entries(root.join("tests/guards"))
+        .filter(|path| path.is_dir())
+        .flat_map(entries);
     let patches: Vec<_> = patches
         .filter(|path| path.extension().is_some_and(|kind| kind == "patch"))
         .collect();
