@@ -1,16 +1,19 @@
 """Clusters of three members on loopback, with empty data folders. Settings are the defaults unless stated."""
 
 import os
+import pathlib
 import signal
-import socket
 import ssl
 import subprocess
+import sys
 import time
 import urllib.error
 import urllib.request
 
-# Below the ports that the kernel gives to outgoing connections.
-PORTS = range(21000, 32000)
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "python"))
+from harness import controller_keys, founder, free_ports
+
+FIRST_PORT = 21_000
 READY_S_MAX = 60
 # A member of etcd responds only after it has caught up.
 METRICS_S_MAX = 60
@@ -61,22 +64,6 @@ def wait_until(condition, what, seconds_max=READY_S_MAX):
     return value
 
 
-def free_ports(count):
-    """Returns ports on which no other program listens."""
-    ports = []
-    for port in PORTS:
-        with socket.socket() as listener:
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                listener.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        ports.append(port)
-        if len(ports) == count:
-            return ports
-    raise OSError(f"fewer than {count} free ports from {PORTS.start} on")
-
-
 class Cluster:
     """Members are numbered from 0; each has a log beside the folder."""
 
@@ -87,7 +74,7 @@ class Cluster:
     def __init__(self, program, client, folder):
         self.program, self.client, self.folder = program, client, folder
         self.system = self.NAME.lower()
-        ports = iter(free_ports(self.MEMBERS_MAX * len(self.PORT_NAMES)))
+        ports = iter(free_ports(self.MEMBERS_MAX * len(self.PORT_NAMES), FIRST_PORT))
         self.ports = [{name: next(ports) for name in self.PORT_NAMES} for _ in range(self.MEMBERS_MAX)]
         self.processes = {}
         # For the members that start next: flags of etcd, or lines of the table `raft` of Pilothouse.
@@ -319,16 +306,12 @@ class Pilothouse(Cluster):
         return router
 
     def command(self, member):
-        members = ", ".join(
-            f'{{ id = {other + 1}, name = "controller-{other + 1}", peer = "{self.url(other, "peer")}" }}'
-            for other in self.MEMBERS
-        )
+        peers = [self.url(other, "peer") for other in self.MEMBERS]
+        bootstrap = "join = true" if member >= self.LEARNER else founder(member + 1, peers)
         lines = [
-            f'name = "controller-{member + 1}"',
+            controller_keys(member + 1, bootstrap, self.ports[member]),
             f'data_dir = "{self.folder}/{member}"',
-            "join = true" if member >= self.LEARNER else f"id = {member + 1}\ninitial_members = [{members}]",
             self.tls_setting("controller", member + 1, "--ip", "127.0.0.1"),
-            *(f'listen.{port} = "{self.address(member, port)}"' for port in self.PORT_NAMES),
             "[raft]",
             *self.settings,
         ]

@@ -16,7 +16,7 @@ import grpc
 from switch import address, on
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "python"))
-from check import PROTO, wait_for
+from harness import PROTO, controller_keys, founder, wait_for
 from router import generated
 
 MESSAGES, STUBS = generated(PROTO)
@@ -72,13 +72,11 @@ class Controller(Daemon):
         (library,) = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
         faked = f"LD_PRELOAD={library} FAKETIME_TIMESTAMP_FILE={self.clock} FAKETIME_CACHE_DURATION=1 DONT_FAKE_MONOTONIC=1"
         self.command = [*on(host), "env", *faked.split(), *self.command]
-        founders = ", ".join(f'{{ id = {n}, name = "host-{n}", peer = "http://{address(n)}:7001" }}' for n in HOSTS)
-        self.enter(f"id = {host}\ninitial_members = [{founders}]")
+        self.enter(founder(host, [f"http://{address(other)}:7001" for other in HOSTS]))
 
     def enter(self, bootstrap):
-        ports = enumerate(("peer", "router", "admin"), 7001)
-        listen = "".join(f'listen.{name} = "{address(self.host)}:{port}"\n' for port, name in ports)
-        self.configure(f'name = "host-{self.host}"\n{bootstrap}\n{listen}raft.snapshot_every_entries = 200')
+        keys = controller_keys(self.host, bootstrap, {"peer": 7001, "router": 7002, "admin": 7003}, address(self.host))
+        self.configure(f"{keys}raft.snapshot_every_entries = 200")
 
 
 class Router(Daemon):

@@ -17,7 +17,7 @@ import tempfile
 import time
 import urllib.request
 
-from check import Cluster, SecureCluster, free_ports, running, wait_for
+from harness import Cluster, SecureCluster, free_ports, running, wait_for
 
 ROUTERS = int(os.environ.get("ROUTERS", 60))
 TAB, ENTER = "\ue004", "\ue007"

@@ -12,10 +12,10 @@ import subprocess
 import sys
 
 import grpc
-from check import PROTO, SOON_S, SecureCluster, run, wait_for
 from google.protobuf import descriptor_pool, json_format, message_factory
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import proto_reflection_descriptor_database as reflection
+from harness import PROTO, SOON_S, SecureCluster, run, wait_for
 
 from router import SERVER_NAME, generated
 

@@ -16,7 +16,7 @@ import tempfile
 import urllib.parse
 import urllib.request
 
-from check import HERE, free_ports, running, wait_for
+from harness import HERE, free_ports, running, wait_for
 
 SHIPPED = HERE.parent.parent / "docker" / "observability"
 
