@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use prost::Message;
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
 
 use crate::bare;
@@ -31,6 +31,10 @@ const MOVE_SPREAD: Duration = Duration::from_millis(250);
 const REGISTER_AGAIN: Duration = Duration::from_millis(500);
 /// Candidates that a router tries before the first seed.
 const SEED_PLACE_MAX: usize = 2;
+
+/// Routers of a fleet that dial at a time in this process. Real ones have a processor each. Here, thousands would use up
+/// their timeouts while they wait for each other.
+static DIALING: Semaphore = Semaphore::const_new(32);
 
 /// More rounds over the other members than fit into a measurement.
 const ROUNDS_MAX: u32 = 20;
@@ -137,8 +141,12 @@ impl Streams {
             let listed = &self.followers[0].session.controllers;
             let mut pause = Duration::MAX;
             for member in candidates(listed, &seeds, move_to.take(), &failures) {
-                let began = Instant::now();
-                let _ = self.follow(member).await;
+                let turn = DIALING.acquire().await;
+                let (began, link) = (Instant::now(), timeout(DIAL_TIMEOUT, self.open(member)).await);
+                drop(turn);
+                if let Ok(Ok(link)) = link {
+                    let _ = self.serve(link, member).await;
+                }
                 let Follower { session, reported, .. } = &mut self.followers[0];
                 let advice = std::mem::take(&mut session.advice);
                 pause = pause.min(Duration::from_millis(advice.retry_after_ms.into()));
@@ -170,7 +178,11 @@ impl Streams {
                 self.report(0, member).await;
             }
         }
-        let mut link = timeout(DIAL_TIMEOUT, self.open(member)).await??;
+        let link = timeout(DIAL_TIMEOUT, self.open(member)).await??;
+        self.serve(link, member).await
+    }
+
+    async fn serve(&mut self, mut link: Link, member: SocketAddr) -> io::Result<()> {
         loop {
             link.flush().await?;
             let events = if self.kind == Kind::Session {
