@@ -65,13 +65,13 @@ class Cluster:
     scheme = "http"
     # Scripts that run at the same time use different ranges.
     first_port = 10_000
-    client = {"PILOTHOUSE_INSECURE": "yes"}
 
     def __init__(self, binary, folder):
         self.binary, self.folder = binary, pathlib.Path(folder)
         ports = free_ports(16, self.first_port)
         self.ports = [dict(zip(("peer", "router", "admin", "http"), ports[at : at + 4])) for at in range(0, 16, 4)]
         self.running = {}
+        self.client = {"PILOTHOUSE_INSECURE": "yes"}
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("PILOTHOUSE_")}
 
     def start(self, place, bootstrap):
@@ -111,7 +111,9 @@ class Cluster:
         endpoints = ",".join(self.address(place, "admin") for place in self.running)
         environment = {**self.environment, "PILOTHOUSE_ENDPOINT": endpoints, **self.client}
         command = [self.binary, *arguments]
-        return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=environment)
+        return subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=environment, check=False
+        )
 
     def done(self, *arguments):
         answer = self.cli(*arguments)
