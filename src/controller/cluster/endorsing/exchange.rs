@@ -141,7 +141,7 @@ impl Endorsing {
             .and_then(|digest| digest_from_wire(digest).ok().flatten());
         if listed == Some(digest) {
             // Without a sender, because the response may be older than what its sender has sent since.
-            self.take(store, None, answer.endorsements.iter());
+            self.take(store, digest, None, answer.endorsements.iter());
         }
     }
 
@@ -170,7 +170,7 @@ impl Endorsing {
         let derived = self.gathered.lock().derived().map(|derived| derived.digest);
         if let (Some(listed), Some(own)) = (listed, &request.own) {
             if Some(listed) == derived {
-                self.take(store, Some(by), [own].into_iter());
+                self.take(store, listed, Some(by), [own].into_iter());
             } else if let Some(early) = endorsement_from_wire(own) {
                 self.gathered.lock().take_early(by, listed, early);
             }
@@ -190,16 +190,12 @@ impl Endorsing {
     pub(super) fn take<'a>(
         &self,
         store: &CredentialStore,
+        list: Digest,
         sender: Option<ControllerId>,
         endorsements: impl Iterator<Item = &'a Endorsement>,
     ) {
-        let mut gathered = self.gathered.lock();
         let endorsements = endorsements.filter_map(endorsement_from_wire);
-        let taken = endorsements
-            .filter(|one| gathered.take(sender, one.clone(), store))
-            .count();
-        drop(gathered);
-        if taken > 0 {
+        if self.gathered.lock().take_for(list, sender, endorsements, store) {
             self.gathered_more();
         }
     }

@@ -112,6 +112,19 @@ impl EndorsementSet {
         good
     }
 
+    /// Accepts what was sent as endorsements of `list`, and returns whether any was new. If another list was derived
+    /// meanwhile, they are late, not forged.
+    pub(super) fn take_for(
+        &mut self,
+        list: Digest,
+        sender: Option<ControllerId>,
+        endorsements: impl Iterator<Item = Endorsement>,
+        store: &CredentialStore,
+    ) -> bool {
+        let is_derived = self.derived.as_ref().is_some_and(|derived| derived.digest == list);
+        is_derived && endorsements.filter(|one| self.take(sender, one.clone(), store)).count() > 0
+    }
+
     /// Keeps a controller's endorsement of a list that is not applied here yet.
     pub(super) fn take_early(&mut self, by: ControllerId, digest: Digest, endorsement: Endorsement) {
         let room = self.early.len() < EARLY_MAX || self.early.contains_key(&by);
@@ -125,5 +138,61 @@ impl EndorsementSet {
         let Some(derived) = &self.derived else { return };
         let (good, _) = store.signers(&derived.bytes, &self.endorsements());
         self.endorsements.retain(|signer, _| good.contains(signer));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::time::{Duration, SystemTime};
+
+    use super::*;
+    use pilothouse_domain::fixtures::Draft;
+    use pilothouse_domain::principal::{Principal, RoleKind};
+    use pilothouse_tls::CredentialFiles;
+    use pilothouse_tls::authority::{
+        Issuer, LeafSpec, Request, ValidityPeriod, make_request, write_certificates, write_key,
+    };
+
+    fn controller(folder: &Path) -> CredentialStore {
+        let valid = ValidityPeriod::starting(SystemTime::now(), Duration::from_hours(24));
+        let issuer = Issuer::create(&"example.org".parse().unwrap(), RoleKind::Controller, valid).unwrap();
+        let principal: Principal = "spiffe://example.org/controller/1".parse().unwrap();
+        let made = make_request(&principal).unwrap();
+        let leaf = LeafSpec {
+            principal,
+            dns: Vec::new(),
+            ips: Vec::new(),
+            valid,
+        };
+        let chain = issuer.sign(&Request::from_der(&made.request_der).unwrap(), &leaf);
+        let files = CredentialFiles {
+            certificate: folder.join("chain"),
+            key: folder.join("key"),
+            ca_controllers: folder.join("anchors"),
+            ca_routers: None,
+            ca_admins: None,
+            router_issuer: None,
+            trust_domain: None,
+            expected: RoleKind::Controller,
+        };
+        write_certificates(&files.certificate, &chain.unwrap()).unwrap();
+        write_certificates(&files.ca_controllers, &issuer.certificate_pem()).unwrap();
+        write_key(&files.key, &made.key).unwrap();
+        CredentialStore::open(files).unwrap()
+    }
+
+    #[test]
+    fn answer_about_an_earlier_list_is_not_judged_against_the_new_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = controller(folder.path());
+        let list = |index| Draft::new(&[&[1, 2, 3]], &[]).version(1, index).list();
+        let [earlier, new] = [7, 8].map(|index| DerivedList::new(&list(index)));
+        let signed = || store.current().endorse(&new.bytes).into_iter();
+        let mut gathered = EndorsementSet::default();
+        gathered.derive(&new.list, &store);
+
+        assert!(!gathered.take_for(earlier.digest, None, signed(), &store));
+        assert!(gathered.take_for(new.digest, None, signed(), &store));
     }
 }

@@ -184,7 +184,8 @@ impl Endorsing {
         if self.gathered.lock().derive(list, store) {
             // After a restart, the saved signature of a voter that has left cannot be collected again.
             if let Some(saved) = published.as_ref().filter(|published| *published.held().list == *list) {
-                self.take(store, None, keeping::to_wire(saved).endorsements.iter());
+                let endorsements = keeping::to_wire(saved).endorsements;
+                self.take(store, saved.held().digest, None, endorsements.iter());
             }
             self.gathered_more();
         }
