@@ -32,7 +32,9 @@ impl Node {
                 return Ok(());
             }
             if !self.voters().contains(&to) {
-                return Err(unfit("does not vote"));
+                let is_member =
+                    self.read(|state| state.membership.iter().any(|now| now.membership.member(to).is_some()));
+                return Err(unfit(if is_member { "does not vote" } else { "is not a member" }));
             }
             let status = self
                 .leading_when(|now| check_fit(now, to, self.lease()).is_ok())

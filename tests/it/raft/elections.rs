@@ -175,6 +175,8 @@ async fn rejects_transfer_to_a_dead_or_unknown_member_or_a_learner() {
         let refused = node.transfer_leadership(unfit).await.unwrap_err();
         assert!(matches!(refused, ChangeError::UnfitSuccessor { .. }), "{refused}");
     }
+    let stranger = node.transfer_leadership(ControllerId::new(9).unwrap()).await;
+    assert!(stranger.unwrap_err().to_string().ends_with("is not a member"));
     // Writes still succeed.
     node.propose(registrations("edge", 1, 0)).await.unwrap();
 }
