@@ -104,8 +104,8 @@ pub struct PkiInit {
 /// `pki issue`
 #[derive(Debug, Args)]
 pub struct PkiIssue {
-    /// Directory of the issuers
-    #[arg(long, value_name = "DIR")]
+    /// Directory of the issuers [default: that of `cluster init`]
+    #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::homes::authority(), hide_default_value = true)]
     pub dir: PathBuf,
     /// Role in the certificate: a viewer reads what an admin reads, and changes nothing
     #[arg(value_name = "ROLE", value_parser = ["controller", "router", "admin", "viewer"])]
@@ -155,8 +155,8 @@ pub struct PkiCluster {
 /// `pki renew`
 #[derive(Debug, Args)]
 pub struct PkiRenew {
-    /// Directory of the issuers
-    #[arg(long, value_name = "DIR")]
+    /// Directory of the issuers [default: that of `cluster init`]
+    #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::homes::authority(), hide_default_value = true)]
     pub dir: PathBuf,
     /// Output directory of `pki issue`: it gets a new key and certificate for the same identity, and current ca-*.pem
     /// files

@@ -39,7 +39,7 @@ pub const HEARTBEAT_MS_MIN: u64 = 100;
 pub const HEARTBEATS_PER_ELECTION_MIN: u64 = 3;
 /// Longest election timeout: with a longer one, a lost leader is noticed too late to be useful.
 pub const ELECTION_MS_MAX: u64 = 60_000;
-/// Longest soak time of an upgrade: 90 days. Without a soak time, upgrades are never finalized automatically.
+/// Longest wait before an upgrade is finalized automatically: 90 days. Without such a wait, it never is.
 pub const FINALIZE_AFTER_MAX: Duration = Duration::from_secs(90 * 24 * 3_600);
 /// Longest time over which a stopping controller sends its routers to others.
 pub const DRAIN_MAX: Duration = Duration::from_secs(300);

@@ -93,10 +93,13 @@ async fn commands_of_the_recovery_guide_work() {
         fleet.controllers[lost].1.kill().await;
     }
     let (data, config) = (fleet.data("controller-4"), fleet.controllers[3].1.config.clone());
-    let survey = guide
-        .run("survey", &[("/var/lib/pilothouse/controller", text(&data))])
-        .await;
-    assert!(survey.out.contains("1,2,4"), "{survey:?}");
+    // An invitation puts the data beside the configuration.
+    let home = tempfile::tempdir().unwrap();
+    std::fs::copy(&config, home.path().join("controller.toml")).unwrap();
+    std::os::unix::fs::symlink(&data, home.path().join("data")).unwrap();
+    let both = format!("{} {}", text(&data), text(home.path()));
+    let survey = guide.run("survey", &[("/var/lib/pilothouse/controller", &both)]).await;
+    assert_eq!(survey.out.matches("1,2,4").count(), 2, "{survey:?}");
     let yes = format!("--yes --config {}", text(&config));
     guide.run("recover", &[("--config controller.toml", &yes)]).await;
     fleet.controllers[3].1.run();
@@ -127,6 +130,8 @@ async fn commands_of_the_recovery_guide_work() {
         ("/backup/*.snapshot", text(&backup)),
         ("--config controller.toml", &yes),
     ];
+    let with_authority = "pilothouse pki init --dir ca --trust-domain example.org\npilothouse pki issue --dir ca";
+    guide.run("issue", &[("pilothouse pki issue", with_authority)]).await;
     guide.run("restore", &own).await;
     fleet.controllers[4].1.run();
     fleet.settled(1).await;
@@ -187,11 +192,16 @@ async fn run_beside_a_cluster(script: &str) {
     let script = script.replace("[listen]\n", &format!("{}[listen]\n", steady()));
     let folder = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
+    // Commands without `--dir` look for the authority where `cluster init` puts it.
+    let home = folder.path().join("config/pilothouse");
+    std::fs::create_dir_all(&home).unwrap();
+    std::os::unix::fs::symlink(folder.path().join("ca"), home.join("ca")).unwrap();
     let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
     let mut shell = tokio::process::Command::new("timeout");
     shell
         .args(["--foreground", "180", "bash", "-euxc", &script])
         .current_dir(folder.path())
+        .env("XDG_CONFIG_HOME", folder.path().join("config"))
         .env("PATH", path);
     let Output { status, stdout, stderr } = shell.output().await.unwrap();
     let said = [stdout, stderr].concat();

@@ -1,5 +1,7 @@
 //! `controller recover` and `controller restore`: one controller continues alone. They print how to add the others.
 
+use std::path::{Path, PathBuf};
+
 use crate::daemon::arguments::{ControllerRecover, ControllerRestore};
 use crate::shell::configured::configured;
 use crate::shell::output::confirm::confirm;
@@ -21,9 +23,9 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
     (accepted.loss, accepted.answers) = (asked.accept_loss, asked.despite_answers);
     if !asked.survey.is_empty() {
         let mut found = Vec::new();
-        for data_dir in &asked.survey {
-            let (id, state) = survey_with(data_dir, accepted).map_err(Failure::of)?;
-            found.push((data_dir.as_path(), id, state));
+        for named in &asked.survey {
+            let (id, state) = survey_with(&data_in(named), accepted).map_err(Failure::of)?;
+            found.push((named.as_path(), id, state));
         }
         console.data(&render::survey(found, console.style()))?;
         console.note("recover the first one, which has the most complete state");
@@ -39,6 +41,13 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
         console.note(&to_repeat(&plan, "the salvaged log"));
     }
     carry_out(plan, asked.yes, console).await
+}
+
+/// The directory of an invited controller has its data beside its configuration.
+fn data_in(dir: &Path) -> PathBuf {
+    let data = dir.join("data");
+    let is_home = dir.join("controller.toml").is_file() && data.is_dir();
+    if is_home { data } else { dir.to_owned() }
 }
 
 fn refused(why: RecoveryError) -> Failure {

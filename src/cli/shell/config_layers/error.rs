@@ -63,7 +63,7 @@ impl LoadError {
         match self {
             Self::Unreadable { .. } => {
                 "give the file with --config; `pilothouse controller example-config` and `pilothouse router \
-                 example-config` print examples"
+                 example-config` print examples, and `pilothouse help by-hand` shows an operator's file"
                     .into()
             }
             Self::TooLarge { .. } | Self::TooManyKeys { .. } => "check that this is a configuration file".into(),
