@@ -28,7 +28,8 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
             found.push((named.as_path(), id, state));
         }
         console.data(&render::survey(found, console.style()))?;
-        console.note("recover the first one, which has the most complete state");
+        console
+            .note("survey every host, and recover the controller with the most complete state; here it is the first");
         return Ok(ExitStatus::Done);
     }
     let config = configured::<ControllerFile>(asked.flags.file(), asked.flags.values())?;
