@@ -112,13 +112,20 @@ tests:
     input_series:
       - {series: 'pilothouse_certificate_not_after_timestamp_seconds{job="pilothouse-good"}', values: 700000+0x20}
       - {series: 'pilothouse_certificate_not_after_timestamp_seconds{job="pilothouse-bad"}', values: 600000+0x20}
+      - {series: 'pilothouse_certificate_not_before_timestamp_seconds{job="pilothouse-good"}', values: -7000000+0x20}
+      - {series: 'pilothouse_certificate_not_before_timestamp_seconds{job="pilothouse-bad"}', values: -7000000+0x20}
+      # Half of a life of one day is left.
+      - {series: 'pilothouse_certificate_not_after_timestamp_seconds{job="pilothouse-brief"}', values: 43200+0x20}
+      - {series: 'pilothouse_certificate_not_before_timestamp_seconds{job="pilothouse-brief"}', values: -43200+0x20}
     alert_rule_test:
       - {alertname: PilothouseCertificateExpires, eval_time: 0m}
       - alertname: PilothouseCertificateExpires
         eval_time: 15m
         exp_alerts:
           - exp_labels: {job: pilothouse-bad, severity: warning}
-            exp_annotations: {summary: Certificates expire within a week, hint: pilothouse pki renew}
+            exp_annotations:
+              summary: Certificates have less than a week and a sixth of their life left
+              hint: pilothouse pki rotate
   - interval: 1m
     input_series:
       - {series: 'pilothouse_events_lasting{job="pilothouse-good",kind="backup_old"}', values: 0+0x20}
