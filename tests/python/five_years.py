@@ -160,7 +160,7 @@ def rotate(day, roles, chance):
 
 def strand_two():
     """Returns what a banned router and a discarded disk have, which must never change."""
-    shutil.copytree("repaired", "discarded")
+    shutil.copytree("repaired", "discarded", ignore=shutil.ignore_patterns("*.sock"))
     config = pathlib.Path("discarded/router.toml")
     config.write_text(config.read_text().replace("/repaired/", "/discarded/"))
     enroll("repaired", "--again")
