@@ -93,9 +93,9 @@ async fn commands_of_the_recovery_guide_work() {
         fleet.controllers[lost].1.kill().await;
     }
     let (data, config) = (fleet.data("controller-4"), fleet.controllers[3].1.config.clone());
-    // An invitation puts the data beside the configuration.
+    // An invitation puts the data into `data`, but an unrelated folder of that name does not mislead.
     let home = tempfile::tempdir().unwrap();
-    std::fs::copy(&config, home.path().join("controller.toml")).unwrap();
+    std::fs::create_dir(data.join("data")).unwrap();
     std::os::unix::fs::symlink(&data, home.path().join("data")).unwrap();
     let both = format!("{} {}", text(&data), text(home.path()));
     let survey = guide.run("survey", &[("/var/lib/pilothouse/controller", &both)]).await;

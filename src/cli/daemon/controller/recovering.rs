@@ -44,10 +44,10 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
     carry_out(plan, asked.yes, console).await
 }
 
-/// The directory of an invited controller has its data beside its configuration.
+/// The directory of an invited controller has its data in `data`. A data directory may have such a folder too.
 fn data_in(dir: &Path) -> PathBuf {
     let data = dir.join("data");
-    let is_home = dir.join("controller.toml").is_file() && data.is_dir();
+    let is_home = data.is_dir() && !dir.join("log").exists();
     if is_home { data } else { dir.to_owned() }
 }
 
