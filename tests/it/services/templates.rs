@@ -103,6 +103,28 @@ async fn a_hanging_command_delays_no_other_output_and_runs_again_after_a_kill() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_program_that_ignores_reloads_while_it_loads_gets_the_last_list() {
+    let mut fleet = serving(3, 9).await;
+    let [source, out, loaded] = ["source", "out", "loaded"].map(|name| fleet.data(name));
+    write(&source, "{{ 'drained' if services.api[2].drained else 'serving' }}").unwrap();
+    let is_loading = format!("find {} -newermt -1second | grep .", loaded.display());
+    let reload = format!("{is_loading} || cp {} {}", out.display(), loaded.display());
+    let template = format!("{{ source = {source:?}, destination = {out:?}, reload = {reload:?} }}");
+    fleet.router_with("edge", &format!("output.template = [{template}]"));
+    let has_loaded = async |wanted: &str| {
+        eventually(wanted, SOON, || async {
+            expect(read_to_string(&loaded).is_ok_and(|text| text == wanted), String::new)
+        })
+        .await;
+    };
+    has_loaded("serving").await;
+    cli(&fleet, "cluster drain 3 --yes").await.is(0, "is drained");
+    has_loaded("drained").await;
+    cli(&fleet, "cluster undrain 3").await.is(0, "");
+    has_loaded("serving").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renders_built_in_templates_and_names_the_line_of_an_error() {
     let mut fleet = serving(3, 9).await;
     let [source, destination] = ["source", "out"].map(|name| fleet.data(name));

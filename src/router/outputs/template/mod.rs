@@ -8,6 +8,7 @@ mod rendering;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 pub use self::rendering::{TemplateError, render};
 use super::files::{blocking, replace, replace_like};
@@ -17,6 +18,9 @@ use pilothouse_domain::text::excerpt;
 use pilothouse_ops::command::run_captured;
 use pilothouse_ops::files::{open_regular, replaceable};
 
+/// Time that the data plane gets to load a file before the next one. Most reload commands only send a signal, and
+/// HAProxy drops a signal that arrives while it loads.
+const RELOAD_PAUSE: Duration = Duration::from_secs(2);
 /// Characters at the end of a command's output that an event has room for.
 const SHOWN_CHARS_MAX: usize = 200;
 /// Precedes the previous content. Without it the hidden file is empty: there was no destination.
@@ -60,6 +64,9 @@ pub(super) async fn apply(template: &Template, view: ListView) -> Result<(), Str
                 end_of(&output)
             ));
         }
+    }
+    if template.reload.is_some() {
+        tokio::time::sleep(RELOAD_PAUSE).await;
     }
     let ended = blocking(move || std::fs::remove_file(trial.marker)).await;
     ended.map_err(|error| format!("cannot remove the copy of the previous file: {error}"))
