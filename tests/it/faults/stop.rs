@@ -26,6 +26,8 @@ async fn stopped_leader_hands_over_and_exits_with_0() {
         .1
         .says("stopping: leadership handed over")
         .await;
+    let log = fleet.controllers[leader].1.log();
+    assert!(!log.contains("raft stopped"), "a stop is no error: {log}");
     probe.continues().await;
     // The router is connected to the other controllers and still holds its list.
     let port = fleet.routers[0].0;

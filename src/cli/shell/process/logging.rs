@@ -20,8 +20,8 @@ pub const FILTER_BYTES_MAX: usize = 1024;
 /// heartbeat that a member misses, ten times a second; our peer channel logs it once.
 const VERBOSE_LIBRARIES: [(&str, &str); 7] = [
     ("openraft", "error"),
-    // It logs an error if a follower is asked to change the membership, but the caller gets that error anyway.
-    ("openraft::raft::api::management", "off"),
+    // Its API logs errors that the caller gets anyway, as for a request that arrives while the member stops.
+    ("openraft::raft", "off"),
     ("sled", "warn"),
     ("h2", "warn"),
     ("hyper", "warn"),
@@ -124,7 +124,7 @@ fn with_libraries_quiet(filter: &str) -> String {
     if base.is_some_and(|base| base > LevelFilter::WARN) {
         for (library, level) in VERBOSE_LIBRARIES
             .iter()
-            .filter(|(library, _)| !filter.contains(library))
+            .filter(|(target, _)| !filter.contains(target.split(':').next().unwrap_or(target)))
         {
             whole.push_str(&format!(",{library}={level}"));
         }
@@ -140,6 +140,7 @@ mod tests {
     fn limits_verbose_libraries_unless_the_filter_names_them() {
         assert!(with_libraries_quiet("info").starts_with("info,openraft=error,openraft::raft"));
         assert!(!with_libraries_quiet("debug,openraft=debug").contains("openraft=error"));
+        assert!(!with_libraries_quiet("info,openraft=debug").contains("=off"));
         for filter in ["error", "warn", "off", "pilothouse=debug"] {
             assert_eq!(with_libraries_quiet(filter), filter);
         }
