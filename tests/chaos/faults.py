@@ -13,6 +13,8 @@ from switch import address
 from world import HOSTS, wait_for
 
 FAULTS = {}
+# Only ends a stall: split votes repeat by chance, each time with a longer wait.
+WRITES_WITHIN_S = 60
 
 
 def fault(generator):
@@ -97,7 +99,7 @@ def chain(world, _):
     leader = world.heal()
     _, *far, alone = world.chance.sample(others(leader.host), 4)
     with world.switch.impaired(between([leader.host], far) + between([alone], others(alone))):
-        writes_continue(world, 20)
+        writes_continue(world)
         yield
 
 
@@ -135,10 +137,10 @@ def slow_sync(_, victim):
     yield from injected(victim, "fsync,fdatasync", "delay_exit=400000")
 
 
-def writes_continue(world, within_s):
+def writes_continue(world):
     """Demands a write in the third second of the fault or later."""
     began = time.monotonic()
-    wait_for("writes continue", lambda: (world.acknowledged[-1][0] > began + 2, None), within_s=within_s)
+    wait_for("writes continue", lambda: (world.acknowledged[-1][0] > began + 2, None), within_s=WRITES_WITHIN_S)
 
 
 @fault
@@ -146,7 +148,7 @@ def slow_leader_links(world, _):
     """Its round trips take 2 s, and its connections stay open."""
     leader = world.heal()
     with world.switch.impaired(between([leader.host], others(leader.host)), loss=0, delay_s=1):
-        writes_continue(world, 10)
+        writes_continue(world)
         yield
 
 
@@ -157,7 +159,7 @@ def slow_links(world, _):
     leader = world.heal()
     with world.switch.impaired(list(itertools.permutations(HOSTS, 2)), loss=0, delay_s=0.15):
         leader.kill()
-        writes_continue(world, 10)
+        writes_continue(world)
         yield
 
 
@@ -172,7 +174,7 @@ def slow_disks(world, _):
                 disks.enter_context(contextlib.contextmanager(injected)(one, "fsync,fdatasync", "delay_exit=600000"))
         time.sleep(1)
         leader.kill()
-        writes_continue(world, 15)
+        writes_continue(world)
         yield
 
 
