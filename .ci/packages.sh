@@ -66,8 +66,8 @@ tools() {
     need xz xz-utils
     [[ -f /usr/share/keyrings/debian-archive-keyring.gpg ]] \
         || from_distribution "Debian's archive keys" debian-archive-keyring
-    mmdebstrap --quiet --variant=essential --include=systemd,systemd-sysv,dbus,polkitd,haproxy --dpkgopt=force-unsafe-io \
-        --dpkgopt='path-exclude=/usr/share/locale/*' "$SUITE" "$work/root.tar"
+    mmdebstrap --quiet --variant=essential --include=systemd,systemd-sysv,dbus,polkitd,haproxy,procps \
+        --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/locale/*' "$SUITE" "$work/root.tar"
 }
 tools >"$work/tools.log" 2>&1 &
 rooting=$!
