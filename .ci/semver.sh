@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Compares the public Rust API of each crate with that of every listed release from 0.5 on. Earlier releases had one
-# crate without a stable API: tests/it/surface compiles what a program with an embedded router used of it.
+# Compares the public Rust API of each crate with that of every listed release from 0.5 on. Earlier releases had no
+# stable API: tests/it/surface compiles what a program with an embedded router used of it.
 
 source "$(dirname "$0")/stages.sh"
 
@@ -23,8 +23,8 @@ describe() {
 
 describe . current
 failed=0
-while read -r commit _; do
-    git cat-file -e "$commit:src/router/Cargo.toml" 2>/dev/null || continue
+while read -r commit version _; do
+    [[ $version != 0.[1-4].* ]] || continue
     rm -rf "$work/source"
     mkdir "$work/source"
     git archive "$commit" | tar -x --touch -C "$work/source"

@@ -39,8 +39,7 @@ use tokio::time::Instant;
 pub use case::{Case, Dialect};
 pub use identities::Identities;
 pub use liar::lie;
-pub use pilothouse_domain::text::xml_escaped;
-pub use report::{CaseReport, Outcome, Report};
+pub use report::{CaseReport, Outcome, Report, escaped as xml_escaped};
 
 use self::harness::{Harness, TEXT_CHARS_MAX};
 use self::lists::{CLUSTER, FIRST_EPOCH};

@@ -1,6 +1,5 @@
 //! The results of a run, also as JUnit XML.
 
-use pilothouse_domain::text::xml_escaped as escaped;
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -101,6 +100,12 @@ impl Report {
         }
         xml + "</testsuite>\n"
     }
+}
+
+/// Escapes text for XML elements and attributes. Characters that XML forbids become question marks.
+pub fn escaped(text: &str) -> String {
+    // No re-export: cargo-semver-checks does not follow one into another crate.
+    pilothouse_domain::text::xml_escaped(text)
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@ const AS_JSON: &str = "admin.v1.StatusResponse admin.v1.View admin.v1.VoterSet a
     admin.v1.TokenStatus admin.v1.Inspection admin.v1.Probe admin.v1.Certificate admin.v1.EventsResponse admin.v1.Event \
     admin.v1.NotAsked router.v1.ReportedEvent router.v1.Fact router.v1.Diagnosis router.v1.Candidate \
     router.v1.Service admin.v1.RouterCertificate";
+/// Messages that a release could hash, and those in them. prost stops deriving that once a repeated message is added.
+const AS_KEYS: &str = "router.v1.Hello router.v1.Outputs router.v1.ReportedEvent relay.v1.LiveSession";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `schemas` links to `proto/`, so that the packaged crate contains these files.
@@ -22,12 +24,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone())?;
     let messages = pool.all_messages().filter(|message| !message.is_map_entry());
     std::fs::write(out.join("schemas.rs"), messages.map(schema).collect::<String>())?;
-    let serialized = |builder: tonic_prost_build::Builder, name| {
-        builder.message_attribute(format!(".pilothouse.{name}"), "#[derive(serde::Serialize)]")
-    };
-    AS_JSON
-        .split_whitespace()
-        .fold(tonic_prost_build::configure(), serialized)
+    let mut builder = tonic_prost_build::configure();
+    for (names, traits) in [(AS_JSON, "serde::Serialize"), (AS_KEYS, "Eq, Hash")] {
+        for name in names.split_whitespace() {
+            builder = builder.message_attribute(format!(".pilothouse.{name}"), format!("#[derive({traits})]"));
+        }
+    }
+    builder
         // JSON has the id as text, not as bytes.
         .field_attribute(".pilothouse.admin.v1.StatusResponse.cluster_id", "#[serde(skip)]")
         .codec_path("crate::codec::Codec")

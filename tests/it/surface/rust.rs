@@ -15,6 +15,12 @@ macro_rules! methods {
 include!("../../data/surface/items.txt");
 include!("../../data/surface/methods.txt");
 
+const _: fn() = || {
+    fn is_key<T: Eq + std::hash::Hash>() {}
+    is_key::<proto::router::Hello>();
+    is_key::<proto::relay::LiveSession>();
+};
+
 /// Written against version 0.2, with the names of its documentation.
 #[tokio::test]
 async fn program_of_version_0_2_embeds_a_router() {
