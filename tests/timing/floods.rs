@@ -323,8 +323,11 @@ impl Rude {
 async fn reset_for_ever(mut stream: pilothouse::tls::Stream, patient: bool, opened: &Cell<usize>) -> io::Result<()> {
     const PATH: &[u8] = b"/pilothouse.router.v1.RouterControl/Watch";
     const CANCEL: [u8; 4] = [0, 0, 0, 8];
-    // From the static table of RFC 7541: the method POST, the scheme https, and the name `:path`.
-    let request = [&[0x83, 0x87, 0x04, PATH.len() as u8], PATH].concat();
+    // Anything else is refused at once, so there would be nothing left to cancel.
+    const GRPC: &[u8] = b"application/grpc";
+    // From the static table of RFC 7541: the method POST, the scheme https, and the names `:path` and `content-type`.
+    let (path, kind) = ([0x83, 0x87, 0x04, PATH.len() as u8], [0x0f, 0x10, GRPC.len() as u8]);
+    let request = [&path, PATH, &kind, GRPC].concat();
     let preface = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &[])].concat();
     stream.write_all(&preface).await?;
     for first in (1..).step_by(2 * STREAMS_AT_ONCE) {
