@@ -224,6 +224,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::tests::cases(256))]
         #[test]
         fn a_few_moves_balance_any_cluster(counts in prop::collection::vec(0..16_000_u64, 1..8)) {
             let mut sessions: BTreeMap<_, _> = (1..).map(id).zip(counts).collect();

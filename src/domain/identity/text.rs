@@ -55,6 +55,14 @@ mod tests {
     }
 
     #[test]
+    fn text_cannot_become_markup() {
+        assert_eq!(
+            xml_escaped("<a b='é'>&\"\0\u{fffe}\u{ffff}"),
+            "&lt;a b=&apos;é&apos;&gt;&amp;&quot;???"
+        );
+    }
+
+    #[test]
     fn only_one_is_singular() {
         assert_eq!(
             [0, 1, 11].map(|count| counted(count, "seed")),

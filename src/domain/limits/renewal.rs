@@ -132,6 +132,12 @@ mod tests {
         assert_eq!(corrections(true), [Some(DAY), Some(0), None, Some(DAY), None]);
     }
 
+    #[test]
+    fn five_minutes_between_clocks_are_tolerated() {
+        let differ = [-301, -300, 300, 301].map(|offset_s| clocks_differ(offset_s, 0));
+        assert_eq!(differ, [true, false, false, true]);
+    }
+
     proptest! {
         #![proptest_config(crate::tests::cases(256))]
         #[test]

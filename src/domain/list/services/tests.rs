@@ -80,6 +80,7 @@ fn last_address_is_held_back_until_the_service_is_retired() {
 }
 
 proptest! {
+    #![proptest_config(crate::tests::cases(256))]
     #[test]
     fn no_configuration_costs_a_service(masks in prop::collection::vec(any::<[u32; 2]>(), 1..4)) {
         let of = |member, mask: u32| {
@@ -92,9 +93,8 @@ proptest! {
     }
 }
 
-#[test]
-fn plan_refuses_to_take_the_last_address() {
-    let before = services(&[(1, &["api"])]);
+/// Plans a change of the services of a cluster with one member.
+fn planned(before: &Services, next: Services) -> Result<(), Refusal> {
     let current = Current {
         membership: &membership(&[&[1]], &[]).with_services(before.clone()),
         position: LogPosition { term: 1, index: 9 },
@@ -104,12 +104,30 @@ fn plan_refuses_to_take_the_last_address() {
         live: &ids(&[1]),
         lag_entries: &BTreeMap::new(),
     };
-    let planned = |next| plan(&current, &Request::SetServices(next), &|_| Ok(())).map(drop);
+    plan(&current, &Request::SetServices(next), &|_| Ok(())).map(drop)
+}
+
+#[test]
+fn plan_refuses_to_take_the_last_address() {
+    let before = services(&[(1, &["api"])]);
     assert_eq!(
-        planned(Services::default()),
+        planned(&before, Services::default()),
         Err(Refusal::LastAddress { service: name("api") })
     );
-    assert_eq!(planned(before.with_retired([name("api")].into())), Ok(()));
+    assert_eq!(
+        planned(&before, before.clone().with_retired([name("api")].into())),
+        Ok(())
+    );
+}
+
+#[test]
+fn retired_services_have_a_limit() {
+    let retire = |count| {
+        let names = (0..count).map(|n| name(&format!("s{n}"))).collect();
+        planned(&Services::default(), Services::default().with_retired(names))
+    };
+    assert_eq!(retire(RETIRED_SERVICES_MAX), Ok(()));
+    assert_eq!(retire(RETIRED_SERVICES_MAX + 1), Err(Refusal::TooManyRetiredServices));
 }
 
 #[test]
