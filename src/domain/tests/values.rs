@@ -9,7 +9,11 @@ use crate::identity::negotiation::ProtocolRange;
 use crate::identity::principal::Principal;
 use crate::limits::timing::millis;
 use crate::list::controller_list::{ControllerList, Defect, ListVersion, OfferedList};
+use crate::list::services::Services;
 use crate::replicated::access::{Bearer, Caller};
+use crate::replicated::feature::FeatureLevel;
+use crate::replicated::invitation::{Opener, shares_ports};
+use crate::replicated::state::{ClusterState, LogPosition};
 
 #[test]
 fn verified_caller_has_the_role_and_date_of_its_certificate() {
@@ -17,6 +21,7 @@ fn verified_caller_has_the_role_and_date_of_its_certificate() {
     let (caller, Principal { domain, role }) = (Caller::Verified(principal.clone(), 7), principal);
     assert_eq!((caller.role(), caller.made_s()), (Some(&role), Some(7)));
     assert_eq!(caller.bearer(), Some(Bearer { role, made_s: 7 }));
+    assert!(!caller.is_stranger() && Caller::Anonymous.is_stranger());
     assert_eq!(domain.as_str(), "example.org");
     assert_eq!(String::from(domain), "example.org");
 }
@@ -30,6 +35,32 @@ fn endpoint_keeps_its_host_and_port_in_plain_text() {
         "the trailing dot does not count"
     );
     assert_eq!(String::from(plain), "http://ctl.test:7002");
+}
+
+#[test]
+fn controllers_on_one_host_need_four_ports_each() {
+    let shares = |other: &str| shares_ports(&endpoint("https://a:7001"), &endpoint(&format!("https://{other}")));
+    assert_eq!(
+        ["a:6998", "a:7004", "a:7005", "b:7001"].map(shares),
+        [true, true, false, false]
+    );
+}
+
+#[test]
+fn opener_of_an_invitation_stays_out_of_logs() {
+    assert_eq!(format!("{:?}", Opener([7; 32])), "(not shown)");
+}
+
+#[test]
+fn state_reports_its_newest_member_its_services_and_whether_it_takes_notes() {
+    let (mut state, services) = (ClusterState::default(), Services::default().with_drained(ids(&[2])));
+    let members = membership(&[&[1, 2]], &[5]).with_services(services.clone());
+    state.apply_membership(LogPosition { term: 1, index: 1 }, members);
+    assert_eq!((state.newest_controller(), state.services()), (5, services));
+    for (level, takes_notes) in [(FeatureLevel::SIX, false), (FeatureLevel::SEVEN, true)] {
+        state.level = Some(level);
+        assert_eq!(state.takes_notes(), takes_notes);
+    }
 }
 
 #[test]

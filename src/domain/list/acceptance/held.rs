@@ -200,7 +200,69 @@ impl HeldVersion {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{Draft, held, ids};
     use crate::list::controller_list::Epoch;
+
+    /// A list of the highest rank.
+    fn signed(voters: &[u64], signers: &[u64], index: u64, retired: &[u64]) -> HeldList {
+        HeldList {
+            rank: Rank::Majority,
+            signers: ids(signers),
+            ..held(&Draft::new(&[voters], &[]).version(1, index).retired(retired).list())
+        }
+    }
+
+    fn by_two(index: u64) -> HeldList {
+        signed(&[1, 2, 3], &[1, 2], index, &[])
+    }
+
+    fn alone(index: u64) -> HeldList {
+        signed(&[1], &[1], index, &[2, 3])
+    }
+
+    fn cosigned(index: u64, retired: &[u64]) -> Cosigned {
+        Cosigned::new(by_two(index).list.version(), ids(retired))
+    }
+
+    #[test]
+    fn inherited_rank_is_no_second_signature() {
+        let (shrunk, unsigned) = (signed(&[1], &[1, 2], 5, &[]), held(&by_two(5).list));
+        let lists = [by_two(5), shrunk, alone(5), unsigned];
+        assert_eq!(lists.map(|list| list.is_cosigned()), [true, true, false, false]);
+    }
+
+    #[test]
+    fn only_two_signers_change_what_is_kept_unless_it_was_lost() {
+        let before = || Some(cosigned(5, &[3, 4]));
+        assert_eq!(Cosigned::after(before(), &alone(6)), before());
+        let next = signed(&[1, 3], &[1, 3], 6, &[2]);
+        assert_eq!(Cosigned::after(before(), &next), Some(cosigned(6, &[2, 4])));
+        assert_eq!(Cosigned::after(None, &alone(6)), Some(cosigned(6, &[2, 3])));
+        assert_eq!(Cosigned::after(None, &held(&next.list)), None);
+    }
+
+    #[test]
+    fn later_list_of_two_signers_overrules_a_sole_voter() {
+        let overrules = |floor, list| cosigned(5, &[]).overrules(&alone(floor).floor(), &list);
+        assert_eq!([4, 5, 6].map(|index| overrules(9, by_two(index))), [false, false, true]);
+        assert_eq!([4, 5, 6].map(|floor| overrules(floor, by_two(6))), [false, false, true]);
+        assert!(!overrules(9, alone(6)));
+    }
+
+    #[test]
+    fn list_is_worth_offering_if_it_continues_or_overrules_a_sole_voter() {
+        let theirs = by_two(5).held_version();
+        let continues = [4, 5, 6].map(|index| alone(index).may_replace(&theirs, 1));
+        assert_eq!(continues, [false, false, true]);
+        assert!(by_two(4).may_replace(&theirs, 1) && !by_two(6).may_replace(&theirs, 2));
+    }
+
+    #[test]
+    fn list_is_not_ahead_of_itself_at_a_lower_rank() {
+        let lapsed = |index| held(&alone(index).list).held_version();
+        let ahead = [5, 6].map(|index| alone(5).held_version().is_ahead_of(&lapsed(index)));
+        assert_eq!(ahead, [false, true]);
+    }
 
     #[test]
     fn rank_is_compared_before_version() {

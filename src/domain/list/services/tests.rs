@@ -9,6 +9,7 @@ use super::*;
 use crate::change::membership_change::{Current, Refusal, Request, plan};
 use crate::fixtures::{self, id, identity, ids, membership};
 use crate::list::controller_list::{Backend, Catalog, ControllerList, KEPT_ADDRESSES_MAX, KEPT_SERVICES_MAX};
+use crate::list::membership::{Member, Membership};
 use crate::replicated::state::LogPosition;
 
 fn name(text: &str) -> ServiceName {
@@ -51,6 +52,8 @@ fn names_and_addresses_cannot_become_syntax() {
     ] {
         assert!(bad.parse::<Address>().is_err(), "{bad:?}");
     }
+    assert_eq!("h/path:1".parse::<Address>(), Err(InvalidService::Form));
+    assert!(matches!("h;x:1".parse::<Address>(), Err(InvalidService::Host(_))));
     assert_eq!("[0::1]:80".parse::<Address>().unwrap().to_string(), "[::1]:80");
 }
 
@@ -61,9 +64,20 @@ fn services_of_a_controller_have_limits() {
         ServiceAddresses::new((0..services).map(|n| (name(&format!("s{n}")), at.clone())).collect())
     };
     assert!(made(16, 2, "h").is_ok() && made(3, 0, "h").unwrap().is_empty());
+    assert!(made(1, 32, &"h".repeat(61)).is_ok());
     for too_large in [made(17, 1, "h"), made(1, 33, "h"), made(1, 32, &"h".repeat(62))] {
         assert_eq!(too_large, Err(InvalidService::TooLarge));
     }
+}
+
+#[test]
+fn services_of_several_members_are_joined() {
+    let other = services(&[(2, &["web"])]).with_drained(ids(&[2]));
+    let both = services(&[(1, &["api"])]).merged(other);
+    assert_eq!(both, services(&[(1, &["api"]), (2, &["web"])]).with_drained(ids(&[2])));
+    assert!(!both.is_empty() && Services::default().is_empty());
+    let texts: Vec<_> = both.of(id(2)).texts().collect();
+    assert_eq!(texts, [("web".into(), vec!["10.0.0.2:80".into()])]);
 }
 
 #[test]
@@ -156,8 +170,28 @@ fn router_keeps_a_missing_service_until_it_returns_or_is_retired() {
     assert_eq!(Catalog::of(&third).get(&name("web")).unwrap()[0].controller, id(2));
     let returned = list(&services(&[(3, &["api", "web"])])).after(&third);
     let retired = list(&web.with_retired([name("api")].into())).after(&third);
-    assert!(returned.kept_services().is_empty());
+    assert!(returned.kept_services().is_empty() && !third.kept_services().is_empty());
     assert_eq!(Catalog::of(&retired).names(), "web");
+}
+
+#[test]
+fn shared_address_belongs_to_its_first_member_in_service() {
+    let mut draft = fixtures::Draft::new(&[&[1, 2, 3]], &[]);
+    let zoned = (1..=3).map(|n| Member {
+        zone: format!("zone-{n}").parse().ok(),
+        ..fixtures::member(n)
+    });
+    draft.membership = Membership::new(vec![ids(&[1, 2, 3])], zoned);
+    let shared = (1..=3).fold(Services::default(), |all, n| all.with_addresses(id(n), on(9, &["api"])));
+    for (drained, owner, is_drained) in [(&[2][..], 1, false), (&[1], 2, false), (&[1, 2, 3], 1, true)] {
+        let list = draft.list().with_services(&shared.clone().with_drained(ids(drained)));
+        let expected = Backend {
+            zone: format!("zone-{owner}").parse().ok(),
+            drained: is_drained,
+            ..Backend::new("10.0.0.9:80".parse().unwrap(), id(owner), fixtures::member(owner).name)
+        };
+        assert_eq!(Catalog::of(&list).get(&name("api")).unwrap(), [expected]);
+    }
 }
 
 #[test]
@@ -216,6 +250,11 @@ fn an_application_that_stops_answering_is_avoided_for_a_while() {
     beside_others.expect_answers();
     (0..3).for_each(|_| beside_others.checked(false, true));
     assert_eq!(beside_others.health(), Health::Mute);
+    assert!(beside_others.has_answered() && !seen.has_answered());
+    let mut idle = seen;
+    idle.checked(true, false);
+    (0..3).for_each(|_| idle.checked(false, false));
+    assert_eq!(idle.health(), Health::Up, "nobody waits for an answer");
     seen.checked(true, true);
     let healths = [(); 29].map(|()| {
         seen.checked(false, false);
@@ -235,4 +274,15 @@ fn connections_to_a_drained_member_end_only_if_they_can_move() {
     assert!(ends(Standing::Drained, 30, true) && ends(Standing::Withdrawn, 30, false));
     assert!(!ends(Standing::Drained, 29, true) && !ends(Standing::Drained, 99, false));
     assert!(ends(Standing::Removed, 0, false) && !ends(Standing::Serving, 99, true));
+}
+
+#[test]
+fn new_connections_use_only_listed_addresses() {
+    let all = [
+        Standing::Serving,
+        Standing::Drained,
+        Standing::Withdrawn,
+        Standing::Removed,
+    ];
+    assert_eq!(all.map(Standing::is_listed), [true, true, false, false]);
 }

@@ -97,6 +97,7 @@ fn grace_is_for_the_last_key_of_a_registered_router() {
     register(&mut state, 2);
     assert_eq!([false, true].map(|former| renews(&state, 456, 1, former)), [Ok(()); 2]);
     assert_eq!(renews(&state, 457, 1, false), Err(GraceRefusal::GraceOver));
+    assert_eq!(GraceRefusal::GraceOver.code(), "grace_over");
     assert_eq!(renews(&state, 99, 2, true), Err(GraceRefusal::CertificateSuperseded));
     let lapsed = Lapsed::new(router(), certificate(1, 1), false);
     assert_eq!(policy(99).renews(&state, &lapsed, [2; 32]), Err(GraceRefusal::OtherKey));
@@ -119,6 +120,19 @@ fn enrolment_ends_the_grace_of_earlier_certificates() {
     note(&mut state, certificate(2, 19), Upkeep::Unknown);
     let known = state.routers.get(router()).unwrap().notes.certificate;
     assert_eq!(known, Some(certificate(2, 19)), "the issuer's clock may be behind");
+
+    enroll(&mut state, 30, 3, false).unwrap();
+    note(&mut state, certificate(4, 31), Upkeep::Unknown);
+    assert_eq!(renews(&state, 99, 4, false), Ok(()), "a later key may be made by hand");
+}
+
+#[test]
+fn only_a_later_certificate_replaces_the_known_one() {
+    let known = certificate(1, 5);
+    for key in [1, 2] {
+        let replaces = [4, 5, 6].map(|day| certificate(key, day).replaces(&known));
+        assert_eq!(replaces, [false, false, true], "key {key}");
+    }
 }
 
 #[test]
@@ -139,6 +153,29 @@ fn shared_token_enrolls_a_registered_router_only_with_its_key() {
 }
 
 #[test]
+fn forgotten_id_is_free_for_a_shared_token_from_level_7() {
+    for was_shared in [false, true] {
+        let forgotten = |level| {
+            let mut state = ClusterState {
+                level: Some(level),
+                ..ClusterState::default()
+            };
+            enroll(&mut state, 1, 1, was_shared).unwrap();
+            register(&mut state, 1);
+            apply(&mut state, 1, Change::Forget(router()));
+            state
+        };
+        assert_eq!(
+            enroll(&mut forgotten(FeatureLevel::SIX), 1, 2, true),
+            Err(TokenRefusal::IdTaken)
+        );
+        let mut state = forgotten(FeatureLevel::SEVEN);
+        assert_eq!(state.tokens.len(), usize::from(was_shared), "a shared token stays");
+        assert_eq!(enroll(&mut state, 1, 2, true), Ok(()));
+    }
+}
+
+#[test]
 fn standing_follows_the_time_and_the_issuers() {
     use Standing::{Expired, Expiring, Renewable, Untrusted, Valid};
     let of = |upkeep, policy: &Policy, is_connected| {
@@ -147,9 +184,15 @@ fn standing_follows_the_time_and_the_issuers() {
         let record = state.routers.get(router()).unwrap();
         policy.standing(&record, is_connected).unwrap().0
     };
-    let away = |upkeep| [77, 78, 92, 443, 457].map(|day| of(upkeep, &policy(day), false));
-    assert_eq!(away(Upkeep::Manual), [Valid, Expiring, Expired, Expired, Expired]);
-    assert_eq!(away(Upkeep::Follows(0)), [Valid, Valid, Renewable, Expiring, Expired]);
+    let away = |upkeep| [77, 78, 91, 92, 443, 457].map(|day| of(upkeep, &policy(day), false));
+    assert_eq!(
+        away(Upkeep::Manual),
+        [Valid, Expiring, Expiring, Expired, Expired, Expired]
+    );
+    assert_eq!(
+        away(Upkeep::Follows(0)),
+        [Valid, Valid, Valid, Renewable, Expiring, Expired]
+    );
     assert_eq!(of(Upkeep::Manual, &policy(92), true), Valid);
     let mut rotated = policy(2);
     rotated.former_issuers = std::mem::take(&mut rotated.issuers);
@@ -157,4 +200,21 @@ fn standing_follows_the_time_and_the_issuers() {
     assert_eq!(both(&rotated), [Untrusted, Renewable]);
     let dropped = Policy::default();
     assert_eq!(both(&dropped), [Untrusted; 2]);
+}
+
+#[test]
+fn short_certificate_is_expiring_in_its_last_sixth() {
+    let standing = |not_after_s, day| {
+        let mut state = registered();
+        note(
+            &mut state,
+            RouterCertificate::new([1; 32], 0, not_after_s, ISSUER),
+            Upkeep::Manual,
+        );
+        let found = policy(day).standing(&state.routers.get(router()).unwrap(), false);
+        found.map(|(standing, _)| standing)
+    };
+    assert_eq!(standing(12 * DAY, 10), Some(Standing::Valid));
+    assert_eq!(standing(12 * DAY, 11), Some(Standing::Expiring));
+    assert_eq!(standing(0, 11), None, "its end is not known");
 }

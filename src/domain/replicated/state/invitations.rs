@@ -117,6 +117,7 @@ mod tests {
         (4..beyond).for_each(|controller| _ = invite(&mut state, 0, controller).unwrap());
         assert_eq!(invite(&mut state, 99, beyond), Err(TokenRefusal::Full));
         assert_eq!(invite(&mut state, 100, 4), Err(TokenRefusal::Exists));
+        assert_eq!(invite(&mut state, 100, beyond + 1), Err(TokenRefusal::Exists));
         assert_eq!(invite(&mut state, 100, beyond), Ok(200));
         assert_eq!((state.invitations.len(), state.next_id()), (1, id(beyond + 1)));
     }

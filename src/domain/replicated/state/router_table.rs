@@ -420,6 +420,12 @@ mod tests {
     }
 
     #[test]
+    fn chunk_can_begin_with_the_longest_id() {
+        let longest = "r".repeat(NAME_BYTES_MAX);
+        assert!(table_of(&[(longest.clone(), 0)].into()).contains(longest.as_str()));
+    }
+
+    #[test]
     fn record_of_the_same_size_replaces_the_old_one() {
         let mut table = of_one_kib(3);
         let (mut changed, history) = (table.get("0001").unwrap().registration(), RouterHistory::default());
