@@ -3,7 +3,7 @@
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-use pilothouse::raft::RAFT_STOP_MS_MAX;
+use pilothouse::raft::{ProposeError, RAFT_STOP_MS_MAX};
 use pilothouse::storage::SyncDelay;
 
 use super::nodes::{Nodes, registrations, without_elections};
@@ -92,15 +92,17 @@ async fn stop_that_outlasts_its_deadline_causes_no_panic() {
         .unwrap();
     let waits = async || expect(slow.node().sync_times().is_hung(), || "its disk is idle".to_owned());
     eventually("it saves a vote", SOON, waits).await;
-    let mut both = Box::pin(futures::future::join(
-        slow.node().read_barrier(SOON),
-        slow.node().shutdown(),
-    ));
+    let mut stopping = Box::pin(slow.node().shutdown());
     let beyond_the_deadline = Duration::from_millis(RAFT_STOP_MS_MAX + 200);
-    assert!(
-        tokio::time::timeout(beyond_the_deadline, &mut both).await.is_err(),
-        "both wait for the disk"
-    );
+    let stopped = tokio::time::timeout(beyond_the_deadline, &mut stopping).await;
+    assert!(stopped.is_err(), "it waits for the disk");
     slow.disk.release();
-    assert!(both.await.0.is_err());
+    stopping.await;
+    eventually("a later call learns of the stop", SOON, async || {
+        let read = slow.node().read_barrier(SOON).await;
+        expect(matches!(read, Err(ProposeError::NotRunning { .. })), || {
+            format!("{read:?}")
+        })
+    })
+    .await;
 }

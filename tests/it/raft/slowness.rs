@@ -19,9 +19,14 @@ async fn writes_without(nodes: &Nodes, others: &[usize]) {
 async fn a_cluster_forms_and_writes_over_links_that_are_slower_than_its_heartbeat() {
     let nodes = Nodes::apart(3, Distance::of(300), brisk).await;
     writes_without(&nodes, &[]).await;
-    let leader = &nodes.controllers[nodes.leader().await];
+    // Answers to new entries and to their commit confirm reads too.
     eventually("answers to heartbeats count", SOON, async || {
-        leader.node().read_barrier(SOON).await
+        let leader = &nodes.controllers[nodes.leader().await];
+        let last_log = leader.status().last_log;
+        for _ in 0..3 {
+            leader.node().read_barrier(SOON).await.map_err(|why| why.to_string())?;
+        }
+        expect(leader.status().last_log == last_log, || "the log has grown".to_owned())
     })
     .await;
 }

@@ -254,7 +254,7 @@ fn an_application_that_stops_answering_is_avoided_for_a_while() {
     let mut idle = seen;
     idle.checked(true, false);
     (0..3).for_each(|_| idle.checked(false, false));
-    assert_eq!(idle.health(), Health::Up, "nobody waits for an answer");
+    assert_eq!(idle.health(), Health::Up, "no client waits for an answer");
     seen.checked(true, true);
     let healths = [(); 29].map(|()| {
         seen.checked(false, false);
