@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# docker/older.sh TAG: builds an image of the newest build listed in tests/compat/builds.txt, compiled from its own
-# sources in this clone's history. Has the requirements of docker/build.sh and takes minutes.
+# docker/older.sh TAG: builds an image of the previous version in tests/compat/builds.txt, compiled from its own sources
+# in this clone's history. Has the requirements of docker/build.sh and takes minutes.
 
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 tag=${1:?usage: docker/older.sh TAG}
-read -r commit version _ < <(grep -v -e '^#' -e '^$' tests/compat/builds.txt | tail -1)
+this=$(sed -n '0,/^version = "\(.*\)"/s//\1/p' Cargo.toml)
+read -r commit version _ < <(awk -v this="$this" '/^[0-9a-f]/ && $2 != this' tests/compat/builds.txt | tail -1)
 git cat-file -e "$commit^{commit}" 2>/dev/null || {
     echo "error: commit $commit, Pilothouse $version, is not in this clone" >&2
     echo "hint: in a shallow clone, fetch the history with \`git fetch --unshallow\`" >&2

@@ -2,7 +2,7 @@
 """five_years.py BINARY OLDER [SEED]: five years of a fleet under libfaketime, in steps of up to 20 days.
 
 Only `pki rotate` looks after certificates, and no file of a router is touched after its enrollment. All issuers are
-replaced twice, and all controllers once, at new addresses. OLDER runs one router, which cannot take new anchors.
+replaced twice, and all controllers once, at new addresses. OLDER, of 0.5, runs a router that cannot take new anchors.
 """
 
 import contextlib
