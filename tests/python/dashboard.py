@@ -155,6 +155,7 @@ def use(cluster, browser):
     browser.post("/refresh")
     browser.shows("#routers", "last contact")
     browser.shows("#events li", "leads since")
+    browser.shows("#figures", "3 of 3")
     browser.run("location.hash = `open=${arguments[0]}`", first)
 
     act(browser, "Demote controller-3", "pilothouse cluster demote 3", "1 now, 0 afterwards")
