@@ -223,3 +223,54 @@ inside test ! -e /run/pilothouse-router || fail "the purge left /run/pilothouse-
 inside getent passwd pilothouse-controller >/dev/null \
     || fail "the purge deleted the users, so their ids could be reused"
 say "a purge leaves only the users"
+
+# The lines of docker/README.md, on one host whose controller is at 127.0.0.1.
+inside mkdir /root/readme
+inside bash -e -c "
+    cd /root/readme
+    cp ../debs/*-1_*.deb .
+    $(grep '^dpkg --install' docker/README.md | sed "s/_amd64/_$architecture/")
+    pilothouse cluster init 127.0.0.1
+    $(grep -A 2 '^install -o pilothouse-controller' docker/README.md | sed 's/10\.0\.0\.1:6443/127.0.0.1:7004/; s/10\.0\.0\.1/127.0.0.1/')
+" >"$work/readme.log" 2>&1 || { cat "$work/readme.log"; fail "the README's controller does not start"; }
+until_so "the invited controller leads" status_is controller 'leader, *'
+inside bash -e -c "
+    cd /root/readme
+    pilothouse token create --role router --prefix edge- --uses 300 >token
+    rm -r /root/.config/pilothouse
+    $(grep -A 2 '^install -o pilothouse-router' docker/README.md)
+" >"$work/readme.log" 2>&1 || { cat "$work/readme.log"; fail "the README's router does not start"; }
+both_work() {
+    until_so "the forwarder leads to the controller's HTTP port" inside bash -c '[[ $(pilothouse router list) == *127.0.0.1:7004* ]] && : </dev/tcp/127.0.0.1/6443'
+    until_so "root's commands find the controller" inside pilothouse cluster status
+    until_so "the router has a session" status_is router '*1 session'
+}
+at_home() {
+    inside test -e /var/lib/pilothouse/controller/data/FORMAT -a -e /var/lib/pilothouse/router/tls/key.pem \
+        || fail "a daemon does not live in its own directory"
+    [[ -z $(inside find /var/lib/pilothouse/{backups,outputs} -mindepth 1) ]] || fail "a daemon has files in another directory"
+}
+both_work
+at_home
+say "the README's lines start both daemons in their own directories"
+
+inside bash -e -c '
+    systemctl stop pilothouse-controller pilothouse-router
+    cd /var/lib/pilothouse
+    for pair in controller:backups router:outputs; do
+        mv ${pair%:*}/* ${pair#*:}
+        sed -i "s,/${pair%:*}/,/${pair#*:}/," ${pair#*:}/*.toml
+    done
+    systemctl start pilothouse-controller pilothouse-router
+'
+both_work
+inside bash -e -c '
+    systemctl stop pilothouse-controller pilothouse-router
+    journalctl --output cat | sed -n "s/.*stop it, and move them: //p" | bash -e
+    systemctl start pilothouse-controller pilothouse-router
+'
+both_work
+at_home
+say "both open the homes that 0.6 misplaced, and the commands in their warnings move them"
+[[ $(inside dpkg --purge pilothouse 2>&1) == *'a member never comes back without them'* ]] \
+    || fail "the purge of an invited controller does not report what it deletes"

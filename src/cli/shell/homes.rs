@@ -36,16 +36,46 @@ pub(crate) fn client() -> Option<PathBuf> {
     Some(operator().join(CLIENT)).filter(|file| file.exists())
 }
 
-/// The directory of a daemon. systemd names the one that a unit may write to.
+/// The directory of a daemon.
 pub(crate) fn of(role: &str) -> PathBuf {
-    let of_unit = var_os("STATE_DIRECTORY").and_then(|all| std::env::split_paths(&all).next());
-    match of_unit.filter(|path| path.is_absolute()) {
-        Some(path) => path,
+    let usual = usual(role);
+    misplaced(role, &usual).unwrap_or(usual)
+}
+
+/// systemd names the directories that a unit may write to, in alphabetical order.
+fn usual(role: &str) -> PathBuf {
+    let named = var_os("STATE_DIRECTORY").unwrap_or_default();
+    let of_unit: Vec<_> = std::env::split_paths(&named).filter(|path| path.is_absolute()).collect();
+    match of_unit.iter().find(|path| path.ends_with(role)).or(of_unit.first()) {
+        Some(path) => path.clone(),
         None if nix::unistd::geteuid().is_root() && var_os("XDG_STATE_HOME").is_none() => {
             Path::new("/var/lib/pilothouse").join(role)
         }
         None => base("XDG_STATE_HOME", ".local/state").join(role),
     }
+}
+
+/// A home that 0.6 made in another directory of the unit. Without it the daemon would start blank.
+fn misplaced(role: &str, usual: &Path) -> Option<PathBuf> {
+    if config_in(usual, role).exists() {
+        return None;
+    }
+    let named = var_os("STATE_DIRECTORY").unwrap_or_default();
+    // Root's commands run outside of the unit.
+    let packaged = usual.with_file_name(if role == CONTROLLER { "backups" } else { "outputs" });
+    let mut others = std::env::split_paths(&named).take(1).chain([packaged]);
+    others.find(|home| home.is_absolute() && config_in(home, role).exists() && home.join("tls").exists())
+}
+
+/// Says how to move the home of the daemon with this configuration, if it is misplaced.
+pub(crate) fn misplacement(role: &str, config: Option<PathBuf>) -> Option<String> {
+    let usual = usual(role);
+    let home = misplaced(role, &usual).filter(|home| config == Some(config_in(home, role)))?;
+    let [from, to] = [&home, &usual].map(|path| path.display());
+    Some(format!(
+        "the keys and data of this {role} are in {from}, which is meant for other files; stop it, and move them: \
+         cd {from} && mv {role}.toml data tls {to} && sed -Ei 's,{from}/(data|tls)([^a-z._-]),{to}/\\1\\2,' {to}/{role}.toml"
+    ))
 }
 
 pub(crate) fn config_in(home: &Path, role: &str) -> PathBuf {

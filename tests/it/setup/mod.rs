@@ -1,6 +1,7 @@
 //! `cluster init`, invitations, `router run --token-file` and `dashboard`, with real processes.
 
 mod dashboard;
+mod homes;
 mod invitations;
 mod readme;
 mod routers;

@@ -16,6 +16,7 @@ use super::arguments::{ControllerCommand, ControllerFlags};
 use super::process;
 use crate::shell::config_layers::RawConfig;
 use crate::shell::configured::{Daemon, configured};
+use crate::shell::homes;
 use crate::shell::output::checks::Findings;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
@@ -83,6 +84,9 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
         &flags.common,
         console,
         |ready, stop| async move {
+            if let Some(warning) = homes::misplacement(homes::CONTROLLER, flags.file()) {
+                tracing::warn!("{warning}");
+            }
             let run = async {
                 let listeners = Listeners::bind(&config).await?;
                 pilothouse_controller::run(config, listeners, ready, stop).await

@@ -14,6 +14,7 @@ use crate::routers::render::endorsement;
 use crate::shell::config_layers::RawConfig;
 use crate::shell::configured::{Daemon, configured};
 use crate::shell::flags::Output;
+use crate::shell::homes;
 use crate::shell::output::checks::{Findings, Grade, Line};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
@@ -105,6 +106,9 @@ fn run(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
         &flags.common,
         console,
         |ready, stop| async move {
+            if let Some(warning) = homes::misplacement(homes::ROUTER, flags.file()) {
+                tracing::warn!("{warning}");
+            }
             log_checks(config.clone());
             pilothouse_router::run(config, ready, stop).await.map_err(Failure::of)
         },
