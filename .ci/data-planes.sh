@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# data-planes.sh [BINARY [--short]]: runs tests/python/data_planes.py with Debian's nginx, HAProxy and etcd. Without
+# data-planes.sh [SCRIPT BINARY [ARGUMENT…]]: runs tests/python/SCRIPT.py with Debian's nginx, HAProxy and etcd. Without
 # arguments, it only fetches them. They are unpacked and not installed, so that no service starts on this machine.
 
 source "$(dirname "$0")/stages.sh"
@@ -19,4 +19,4 @@ fi
 (($#)) || exit 0
 machine=$(gcc -dumpmachine)
 PATH=$root/usr/sbin:$root/usr/bin:$PATH LD_LIBRARY_PATH=$root/usr/lib/$machine:$root/lib/$machine:$root/usr/lib \
-    python3 tests/python/data_planes.py "$@"
+    python3 "tests/python/$1.py" "${@:2}"

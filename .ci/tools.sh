@@ -10,4 +10,6 @@ need mount mount
 need unshare util-linux
 need chrt util-linux
 need setpriv util-linux
+need prlimit util-linux
+need setfacl acl
 .ci/data-planes.sh

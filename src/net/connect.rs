@@ -23,7 +23,7 @@ pub const ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between attempts, as RFC 8305 recommends.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
 /// After this time the last good addresses are tried while the look-up still runs. Healthy nameservers answer sooner.
-const LATE_AFTER: Duration = Duration::from_millis(500);
+pub(super) const LATE_AFTER: Duration = Duration::from_millis(500);
 
 /// What must succeed on a TCP connection before it counts, such as a TLS handshake. An error names the failed stage and
 /// the reason.
@@ -81,6 +81,7 @@ pub async fn connect<T>(
                 Progress {
                     outcome: None,
                     addresses,
+                    ..
                 } if addresses.is_empty() => Some("the look-up was cancelled".to_owned()),
                 _ => None,
             };
@@ -167,7 +168,7 @@ impl Addresses {
 }
 
 /// The next untried address, alternating between the families and starting with IPv6.
-fn choose(addresses: &[IpAddr], given: &[IpAddr]) -> Option<IpAddr> {
+pub(super) fn choose(addresses: &[IpAddr], given: &[IpAddr]) -> Option<IpAddr> {
     let wants_ipv6 = given.last().is_none_or(IpAddr::is_ipv4);
     let left = || addresses.iter().copied().filter(|address| !given.contains(address));
     left()

@@ -9,6 +9,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | [`resolver`] | resolves names, with a deadline, and remembers the last good addresses |
+//! | `cached_name` | the addresses of a name that is needed often, for as long as their TTL lasts |
 //! | [`mod@connect`] | tries all addresses of an endpoint, staggered, each with a timeout |
 //! | [`stagger`] | runs attempts in parallel, started one after the other |
 //! | [`error`] | connection errors with the stage that failed |
@@ -18,6 +19,7 @@
 //! The product never calls `getaddrinfo`: in a static binary it would load the modules of `/etc/nsswitch.conf`, and
 //! with them a second libc. Only the hosts file and DNS are used.
 
+mod cached_name;
 pub mod connect;
 pub mod error;
 mod host_files;
@@ -27,6 +29,8 @@ pub mod stagger;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use cached_name::CachedName;
 pub use connect::{ADDRESS_TIMEOUT, Handshake, connect, connect_to};
 pub use error::{DialError, Failure, Stage};
 pub use resolver::{AddressSink, Lookup, Resolver};

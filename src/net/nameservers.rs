@@ -18,7 +18,7 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::xfer::DnsHandle as _;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::{DnsRequestOptions, Query};
-use hickory_resolver::proto::rr::{Name, RecordType};
+use hickory_resolver::proto::rr::{Name, Record, RecordType};
 use hickory_resolver::{NameServerPool, PoolContext, TlsConfig};
 use tokio::time::timeout;
 
@@ -133,7 +133,12 @@ fn server(ip: IpAddr, port: u16, only_tcp: bool) -> NameServerConfig {
 async fn ask_both(servers: &[NameServerConfig], name: &str, found: &AddressSink) -> Result<bool, String> {
     let name = Name::from_ascii(name).map_err(|why| why.to_string())?;
     let one = async |kind| {
-        let addresses = ask(servers, &name, kind).await?;
+        let records = ask(servers, &name, kind).await?;
+        let addresses: Vec<_> = records.iter().filter_map(|record| record.data.ip_addr()).collect();
+        // An alias expires too.
+        for record in &records {
+            found.limit(Duration::from_secs(record.ttl.into()));
+        }
         found.add(&addresses);
         Ok::<_, String>(!addresses.is_empty())
     };
@@ -155,7 +160,7 @@ async fn ask_both(servers: &[NameServerConfig], name: &str, found: &AddressSink)
 }
 
 /// Queries the nameservers, staggered, and returns the first answer.
-async fn ask(servers: &[NameServerConfig], name: &Name, kind: RecordType) -> Result<Vec<IpAddr>, String> {
+async fn ask(servers: &[NameServerConfig], name: &Name, kind: RecordType) -> Result<Vec<Record>, String> {
     let questions = servers
         .iter()
         .map(|server| ask_one(server.clone(), Query::query(name.clone(), kind)));
@@ -164,14 +169,14 @@ async fn ask(servers: &[NameServerConfig], name: &Name, kind: RecordType) -> Res
         concurrent_max: servers.len(),
     };
     match stagger::first(stream::iter(questions), schedule).await {
-        Ok((addresses, _)) => Ok(addresses),
+        Ok((records, _)) => Ok(records),
         Err(refusals) => Err(refusals.join("; ")),
     }
 }
 
 /// Queries one nameserver. An empty answer means that the name has no such address. Repeats the query while the server
 /// is silent.
-async fn ask_one(server: NameServerConfig, question: Query) -> Result<Vec<IpAddr>, String> {
+async fn ask_one(server: NameServerConfig, question: Query) -> Result<Vec<Record>, String> {
     let ip = server.ip;
     let failed = |why: NetError| format!("nameserver {ip}: {why}");
     let mut options = ResolverOpts::default();
@@ -181,11 +186,7 @@ async fn ask_one(server: NameServerConfig, question: Query) -> Result<Vec<IpAddr
     loop {
         let answer = pool.lookup(question.clone(), DnsRequestOptions::default()).next().await;
         return match answer {
-            Some(Ok(answer)) => Ok(answer
-                .answers
-                .iter()
-                .filter_map(|record| record.data.ip_addr())
-                .collect()),
+            Some(Ok(answer)) => Ok(answer.answers.clone()),
             Some(Err(NetError::Dns(DnsError::NoRecordsFound(_)))) => Ok(Vec::new()),
             Some(Err(NetError::Timeout)) => continue,
             Some(Err(why)) => Err(failed(why)),

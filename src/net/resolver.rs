@@ -47,6 +47,12 @@ impl AddressSink {
             progress.addresses.len() > before
         });
     }
+
+    /// Notes for how long an answer may be used. The shortest time counts.
+    pub(super) fn limit(&self, ttl: Duration) {
+        self.0
+            .send_modify(|progress| progress.ttl = Some(progress.ttl.map_or(ttl, |known| known.min(ttl))));
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -54,6 +60,8 @@ pub(super) struct Progress {
     pub(super) addresses: Vec<IpAddr>,
     /// `None` while the look-up runs.
     pub(super) outcome: Option<Result<(), String>>,
+    /// `None` if no nameserver gave the addresses.
+    pub(super) ttl: Option<Duration>,
 }
 
 /// Resolves names. Clones share their look-ups and remembered addresses.
@@ -101,6 +109,7 @@ impl Resolver {
             return watch::channel(Progress {
                 addresses,
                 outcome: Some(Ok(())),
+                ttl: None,
             })
             .1;
         }

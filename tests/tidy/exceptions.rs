@@ -3,6 +3,16 @@
 /// Rule, path and reason.
 pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
     (
+        "file-length",
+        "src/ops/events/event.rs",
+        "it is one enum, with a variant for each event",
+    ),
+    (
+        "function-length",
+        "src/ops/events/properties.rs",
+        "`facts` is a table, with a row for each event",
+    ),
+    (
         "sleeping-test",
         "tests/timing/storms.rs",
         "it simulates many routers and an attacker, whose actions take time",

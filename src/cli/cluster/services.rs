@@ -125,7 +125,11 @@ async fn retire(name: &ServiceName, lift: bool, reach: &Reach, console: Console)
 }
 
 /// Prints one template, or all that are configured. It writes nothing and runs no command.
-pub(crate) fn render(source: Option<TemplateSource>, config: &RouterConfig, console: Console) -> Result<(), Failure> {
+pub(crate) async fn render(
+    source: Option<TemplateSource>,
+    config: &RouterConfig,
+    console: Console,
+) -> Result<(), Failure> {
     let configured = config.output.template.iter().map(|template| template.source.clone());
     let sources: Vec<_> = source.map_or_else(|| configured.collect(), |source| vec![source]);
     if sources.is_empty() {
@@ -146,7 +150,7 @@ pub(crate) fn render(source: Option<TemplateSource>, config: &RouterConfig, cons
         if sources.len() > 1 {
             console.note(&format!("==> {source}"));
         }
-        console.data(&outputs::render(source, &list).map_err(Failure::of)?)?;
+        console.data(&outputs::resolve_and_render(source, &list).await.map_err(Failure::of)?)?;
     }
     Ok(())
 }

@@ -45,7 +45,9 @@ pub(crate) fn of(role: &str) -> PathBuf {
 /// systemd names the directories that a unit may write to, in alphabetical order.
 fn usual(role: &str) -> PathBuf {
     let named = var_os("STATE_DIRECTORY").unwrap_or_default();
-    let of_unit: Vec<_> = std::env::split_paths(&named).filter(|path| path.is_absolute()).collect();
+    let of_unit: Vec<_> = std::env::split_paths(&named)
+        .filter(|path| path.is_absolute())
+        .collect();
     match of_unit.iter().find(|path| path.ends_with(role)).or(of_unit.first()) {
         Some(path) => path.clone(),
         None if nix::unistd::geteuid().is_root() && var_os("XDG_STATE_HOME").is_none() => {

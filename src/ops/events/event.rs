@@ -496,4 +496,14 @@ pub enum Event {
     RouterTwice { router: String },
     #[error("alerts do not reach {to}: {message}")]
     AlertsUndelivered { to: String, message: String },
+    /// `reason` is what the forwarder lacks: `places`, `descriptors` or `ports`.
+    #[error("the forwarder on {at} refuses clients for lack of {reason}")]
+    ClientsRefused {
+        at: String,
+        reason: &'static str,
+        hint: &'static str,
+    },
+    #[error("the templates lack addresses: {message}")]
+    #[strum(message = "repair the name or the nameserver; the agent renders the templates again once it resolves")]
+    NameUnresolved { message: String },
 }

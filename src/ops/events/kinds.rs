@@ -90,6 +90,11 @@ kinds! {
     ServicesKept: Router, Lasting, Warning,
         "The list lacks a service without retiring it, so the router keeps its last addresses. Ends when a \
          controller has the service, or it is retired.";
+    ClientsRefused: Router, Measured, Error,
+        "A forwarder has refused a client for lack of places, descriptors or source ports. Ends after 30 s without \
+         a refusal.";
+    NameUnresolved: Router, Measured, Warning,
+        "A host name of a service has never resolved, so the templates leave its address out. Ends when all resolve.";
     ClockWrong: Router, Measured, Warning,
         "The router's clock differs from the controllers' by more than five minutes. Ends when it is correct.";
     CertificateReplaced: Both, Once, Info, "New certificate files are in use.";

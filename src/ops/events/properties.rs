@@ -83,7 +83,9 @@ impl Event {
             Self::LimitNear { what, .. } => Subject::Limit(what),
             Self::FileSetAside { path, .. } => Subject::File(path.clone()),
             Self::CertificateExpires { certificate, .. } => Subject::Certificate((*certificate).to_owned()),
-            Self::NotListening { at, .. } | Self::AlertsUndelivered { to: at, .. } => Subject::Address(at.clone()),
+            Self::NotListening { at, .. }
+            | Self::ClientsRefused { at, .. }
+            | Self::AlertsUndelivered { to: at, .. } => Subject::Address(at.clone()),
             // The router name of a request with an unknown token is worth nothing.
             Self::EnrolmentRefused {
                 reason: UNKNOWN_TOKEN, ..
@@ -141,7 +143,7 @@ impl Event {
             Self::EnrolmentRefused { hint, .. } | Self::UpgradeBlocked { hint, .. } | Self::LimitNear { hint, .. } => {
                 hint
             }
-            Self::ServicesHeldBack { hint, .. } => hint,
+            Self::ServicesHeldBack { hint, .. } | Self::ClientsRefused { hint, .. } => hint,
             Self::ServicesKept { .. } => {
                 "add them to [services] of a controller, or end them with `pilothouse cluster services retire NAME`"
             }
@@ -220,6 +222,7 @@ impl Event {
             BackupOld { age_s, every_s },
             LeaderUnsteady { controller, times },
             ServicesKept { services },
+            ClientsRefused { at, reason },
             RouterCertificatesEnd { routers, examples },
             LimitNear { what, used, limit },
             CapacityShort { sessions, capacity },
@@ -238,7 +241,7 @@ impl Event {
                 let theirs = theirs.map_or_else(|| "unknown".to_owned(), |epoch| epoch.to_string());
                 facts![controller, at, theirs, own]
             },
-            Self::Removed | Self::DiskHangs | Self::ServicesHeldBack { .. } => Vec::new(),
+            Self::Removed | Self::DiskHangs | Self::ServicesHeldBack { .. } | Self::NameUnresolved { .. } => Vec::new(),
             Self::NotSaved { .. } | Self::CertificateUnusable { .. } | Self::BackupFailed { .. } => Vec::new(),
         }
     }

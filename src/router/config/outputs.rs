@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
@@ -15,6 +16,8 @@ use pilothouse_ops::config::Problems;
 const OUTPUTS_MAX: usize = 32;
 const GRACE_S_DEFAULT: u64 = 30;
 const GRACE_S_MAX: u64 = 24 * 3_600;
+const LOST_AFTER_S_DEFAULT: u64 = 30;
+const LOST_AFTER_S: RangeInclusive<u64> = 5..=3_600;
 const CONNECTIONS_DEFAULT: usize = 8_192;
 const CONNECTIONS_MAX: usize = 1_000_000;
 
@@ -31,6 +34,9 @@ pub struct ForwardFile {
     pub grace_s: Option<u64>,
     /// Most connections at a time; further ones are reset. Default: 8,192.
     pub connections_max: Option<usize>,
+    /// Seconds within which a connection is reset if its peer's host answers nothing; 5 to 3,600. Default: 30.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_after_s: Option<u64>,
 }
 
 /// A template, as written.
@@ -55,6 +61,7 @@ pub struct Forward {
     pub(crate) listen: SocketAddr,
     pub(crate) grace: Duration,
     pub(crate) connections_max: usize,
+    pub(crate) lost_after: Duration,
 }
 
 /// A validated [`TemplateFile`].
@@ -154,62 +161,59 @@ fn each<W, T>(
     valid
 }
 
+impl ForwardFile {
+    /// Where clients connect; `None` if `listen` is malformed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn address(&self) -> Option<SocketAddr> {
+        let port = self.listen.strip_prefix("localhost:").unwrap_or(&self.listen);
+        let on_loopback = port.parse::<u16>().map(|port| (Ipv4Addr::LOCALHOST, port).into());
+        let address = on_loopback.or_else(|_| self.listen.parse());
+        address.ok().filter(|at: &SocketAddr| at.port() != 0)
+    }
+}
+
 pub(super) fn forwards(written: Vec<ForwardFile>, problems: &mut Problems) -> Vec<Forward> {
-    each(
-        "output.forward",
-        written,
-        problems,
-        |file, before: &[Forward], complain| {
-            let service = file.service.parse::<ServiceName>();
-            if let Err(why) = &service {
-                complain(
-                    "service",
-                    format!("{:?} {why}", file.service),
-                    "name one of `pilothouse cluster services`",
-                );
-            }
-            let port = file
-                .listen
-                .strip_prefix("localhost:")
-                .unwrap_or(&file.listen)
-                .parse::<u16>();
-            let listen = port
-                .map(|port| (Ipv4Addr::LOCALHOST, port).into())
-                .or_else(|_| file.listen.parse());
-            let listen = listen.ok().filter(|at: &SocketAddr| at.port() != 0);
-            if listen.is_none() {
-                complain(
-                    "listen",
-                    format!("{:?} is not ADDRESS:PORT", file.listen),
-                    "write it as in \"127.0.0.1:6443\"",
-                );
-            } else if before.iter().any(|other| Some(other.listen) == listen) {
-                complain(
-                    "listen",
-                    format!("{} is used twice", file.listen),
-                    "give each forwarder its own port",
-                );
-            }
-            let grace_s = file.grace_s.unwrap_or(GRACE_S_DEFAULT);
-            if grace_s > GRACE_S_MAX {
-                complain("grace_s", format!("is {grace_s}"), "choose 0 to 86400");
-            }
-            let connections_max = file.connections_max.unwrap_or(CONNECTIONS_DEFAULT);
-            if !(1..=CONNECTIONS_MAX).contains(&connections_max) {
-                complain(
-                    "connections_max",
-                    format!("is {connections_max}"),
-                    "choose 1 to 1000000",
-                );
-            }
-            Some(Forward {
-                service: service.ok()?,
-                listen: listen?,
-                grace: Duration::from_secs(grace_s),
-                connections_max,
-            })
-        },
-    )
+    each("output.forward", written, problems, forward)
+}
+
+fn forward(file: ForwardFile, before: &[Forward], complain: Complain<'_>) -> Option<Forward> {
+    let service = file.service.parse::<ServiceName>();
+    if let Err(why) = &service {
+        let reason = format!("{:?} {why}", file.service);
+        complain("service", reason, "name one of `pilothouse cluster services`");
+    }
+    let listen = file.address();
+    if listen.is_none() {
+        let reason = format!("{:?} is not ADDRESS:PORT", file.listen);
+        complain("listen", reason, "write it as in \"127.0.0.1:6443\"");
+    } else if before.iter().any(|other| Some(other.listen) == listen) {
+        let reason = format!("{} is used twice", file.listen);
+        complain("listen", reason, "give each forwarder its own port");
+    }
+    let grace_s = file.grace_s.unwrap_or(GRACE_S_DEFAULT);
+    if grace_s > GRACE_S_MAX {
+        complain("grace_s", format!("is {grace_s}"), "choose 0 to 86400");
+    }
+    let connections_max = file.connections_max.unwrap_or(CONNECTIONS_DEFAULT);
+    if !(1..=CONNECTIONS_MAX).contains(&connections_max) {
+        complain(
+            "connections_max",
+            format!("is {connections_max}"),
+            "choose 1 to 1000000",
+        );
+    }
+    let lost_after_s = file.lost_after_s.unwrap_or(LOST_AFTER_S_DEFAULT);
+    if !LOST_AFTER_S.contains(&lost_after_s) {
+        complain("lost_after_s", format!("is {lost_after_s}"), "choose 5 to 3600");
+    }
+    Some(Forward {
+        service: service.ok()?,
+        listen: listen?,
+        grace: Duration::from_secs(grace_s),
+        connections_max,
+        lost_after: Duration::from_secs(lost_after_s),
+    })
 }
 
 /// `taken` are the data directory and the JSON file.

@@ -1,11 +1,11 @@
 //! Outputs for the data plane on the router's host. Each follows the list in a task of its own, so that one that hangs
-//! delays neither the others nor the list. A failed output is retried.
+//! delays neither the others nor the list. A failed output is retried, and a changed file is written again.
 //!
 //! | module | content |
 //! |---|---|
 //! | `view` | the list as the data plane reads it |
 //! | `forward` | a TCP forwarder to the addresses of a service |
-//! | `template` | renders a file, and has the data plane check and reload it |
+//! | `template` | renders the files of a program, and has it check and reload them |
 //! | `files` | replaces a file that the data plane reads |
 //! | `progress` | which list each output has applied, for the status and for the cluster |
 
@@ -23,11 +23,14 @@ use std::time::Duration;
 
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
-use self::forward::{ForwardMetrics, Forwarder};
+use self::files::Written;
+pub use self::files::check_destination;
+use self::forward::ForwardMetrics;
 use self::progress::{Progress, Reporter};
 #[cfg(feature = "templates")]
-pub use self::template::{TemplateError, render};
+pub use self::template::{TemplateError, render, resolve_and_render};
 pub use self::view::{AddressView, ControllerView, ListView};
 use super::config::RouterConfig;
 use super::side_tasks::SideTasks;
@@ -45,18 +48,30 @@ const AGAIN: Backoff = Backoff {
     base: Duration::from_secs(1),
     cap: Duration::from_secs(60),
 };
+/// Time between two comparisons of the files with what was written, and of the host names in them with their addresses.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
 /// Tells a command the version of the list.
 const VERSION_VARIABLE: &str = "CONTROLLER_LIST_VERSION";
 
 type Lists = watch::Receiver<Option<HeldList>>;
 
 /// An output that is brought up to date once for each list.
+#[derive(Clone)]
 enum Output {
-    /// Passes each list on once it is in the file, because the command may read that.
-    JsonFile(PathBuf, watch::Sender<Option<HeldList>>),
-    OnChange(String, Option<PathBuf>),
+    JsonFile {
+        path: PathBuf,
+        written: Option<Written>,
+        /// Passes each list on once it is in the file, because the command may read that.
+        for_command: watch::Sender<Option<HeldList>>,
+        reporter: Reporter,
+    },
+    OnChange {
+        line: String,
+        json_file: Option<PathBuf>,
+        reporter: Reporter,
+    },
     #[cfg(feature = "templates")]
-    Template(super::config::Template),
+    Templates(template::Program),
 }
 
 /// Starts all configured outputs. The forwarders have tried to listen when it returns.
@@ -68,103 +83,131 @@ pub(super) fn start(
     registry: &mut Registry,
 ) {
     let (outputs, progress) = (&config.output, Progress::new(telemetry.clone()));
-    let spawn = |reporter: Reporter, output: Output, lists: Lists| {
-        let (output, zone, random) = (Arc::new(output), config.zone.clone(), tasks.random.clone());
+    let spawn = |output: Output, lists: Lists| {
+        let (zone, random) = (config.zone.clone(), tasks.random.clone());
         tasks.spawn("output", move || {
-            follow(
-                output.clone(),
-                lists.clone(),
-                zone.clone(),
-                reporter.clone(),
-                random.clone(),
-            )
+            follow(output.clone(), lists.clone(), zone.clone(), random.clone())
         });
     };
-    let mut for_command = lists.clone();
+    let mut command_lists = lists.clone();
     if let Some(path) = &outputs.json_file {
-        let written;
-        (written, for_command) = watch::channel(None);
-        let output = Output::JsonFile(path.clone(), written);
-        spawn(
-            progress.add("json_file", path.display().to_string()),
-            output,
-            lists.clone(),
-        );
+        let for_command = watch::Sender::default();
+        command_lists = for_command.subscribe();
+        let output = Output::JsonFile {
+            path: path.clone(),
+            written: None,
+            for_command,
+            reporter: progress.add("json_file", path.display().to_string()),
+        };
+        spawn(output, lists.clone());
     }
     if let Some(line) = &outputs.on_change {
-        // The command line may contain a secret.
-        let output = Output::OnChange(line.clone(), outputs.json_file.clone());
-        spawn(progress.add("on_change", String::new()), output, for_command);
+        let output = Output::OnChange {
+            line: line.clone(),
+            json_file: outputs.json_file.clone(),
+            // The command line may contain a secret.
+            reporter: progress.add("on_change", String::new()),
+        };
+        spawn(output, command_lists);
     }
     #[cfg(feature = "templates")]
-    for template in &outputs.template {
-        let reporter = progress.add("template", template.destination.display().to_string());
-        spawn(reporter, Output::Template(template.clone()), lists.clone());
+    {
+        let templates = outputs.template.iter();
+        let templates = templates.map(|one| {
+            (
+                one.clone(),
+                progress.add("template", one.destination.display().to_string()),
+            )
+        });
+        for program in template::Program::all(templates, &tasks.events) {
+            spawn(Output::Templates(program), lists.clone());
+        }
     }
     let metrics = ForwardMetrics::new(registry);
     for forward in &outputs.forward {
         let reporter = progress.add("forward", format!("{} on {}", forward.service, forward.listen));
-        let forwarder = Forwarder::new(forward, config, reporter, &metrics, tasks);
-        let lists = lists.clone();
-        tasks.spawn("forwarder", move || forwarder.clone().run(lists.clone()));
+        forward::start(forward, config, lists, reporter, &metrics, tasks);
     }
 }
 
 /// Applies each list, until the list's sender is gone.
-async fn follow(
-    output: Arc<Output>,
-    mut lists: Lists,
-    zone: Option<Zone>,
-    reporter: Reporter,
-    random: Arc<dyn Fn() -> u32 + Send + Sync>,
-) {
+async fn follow(mut output: Output, mut lists: Lists, zone: Option<Zone>, random: Arc<dyn Fn() -> u32 + Send + Sync>) {
     let mut attempt = 0;
     loop {
         let held = lists.borrow_and_update().clone();
-        let mut has_failed = false;
-        if let Some(held) = held {
-            let applied = output.apply(&held, zone.as_ref()).await;
-            has_failed = applied.is_err();
-            reporter.report(applied.map(|()| held.list));
-        }
+        let has_failed = match held {
+            Some(held) => !output.apply(&held, &ListView::in_zone(&held, zone.as_ref())).await,
+            None => false,
+        };
         tokio::select! {
             changed = lists.changed() => match changed {
                 Ok(()) => attempt = 0,
                 Err(_) => return,
             },
-            () = tokio::time::sleep(retry::delay(AGAIN, attempt, random())), if has_failed => {
-                attempt = attempt.saturating_add(1);
-            }
+            () = sleep(retry::delay(AGAIN, attempt, random())), if has_failed => attempt = attempt.saturating_add(1),
+            () = output.outdated(), if !has_failed => attempt = 0,
         }
     }
 }
 
 impl Output {
-    /// Fails with a message for the operator.
-    async fn apply(&self, held: &HeldList, zone: Option<&Zone>) -> Result<(), String> {
-        let view = ListView::in_zone(held, zone);
-        match self {
-            Self::JsonFile(path, written) => {
-                let mut bytes = serde_json::to_vec_pretty(&view).map_err(|error| error.to_string())?;
-                bytes.push(b'\n');
-                let path = path.clone();
-                files::blocking(move || files::replace(&path, &bytes))
-                    .await
-                    .map_err(|error| error.to_string())?;
-                written.send_replace(Some(held.clone()));
-                Ok(())
+    /// Reports the outcome, and returns whether it is a success.
+    async fn apply(&mut self, held: &HeldList, view: &ListView) -> bool {
+        let (reporter, outcome) = match self {
+            Self::JsonFile {
+                path,
+                written,
+                for_command,
+                reporter,
+            } => {
+                let outcome = write_json(path.clone(), view).await.map(|file| *written = Some(file));
+                let is_new = |known: &HeldList| !Arc::ptr_eq(&known.list, &held.list);
+                if outcome.is_ok() && for_command.borrow().as_ref().is_none_or(is_new) {
+                    for_command.send_replace(Some(held.clone()));
+                }
+                (reporter, outcome.map_err(|error| error.to_string()))
             }
-            Self::OnChange(line, file) => {
+            Self::OnChange {
+                line,
+                json_file,
+                reporter,
+            } => {
                 let mut variables = vec![(VERSION_VARIABLE, OsStr::new(&view.version))];
-                variables.extend(file.as_ref().map(|file| ("CONTROLLER_LIST_FILE", file.as_os_str())));
-                command::run(line, COMMAND_MAX, &variables)
-                    .await
-                    .map_err(|error| error.to_string())
+                variables.extend(
+                    json_file
+                        .as_ref()
+                        .map(|file| ("CONTROLLER_LIST_FILE", file.as_os_str())),
+                );
+                let outcome = command::run(line, COMMAND_MAX, &variables).await;
+                (reporter, outcome.map_err(|error| error.to_string()))
             }
             #[cfg(feature = "templates")]
-            Self::Template(template) => template::apply(template, view).await,
+            Self::Templates(program) => return program.apply(held, view).await,
+        };
+        reporter.report(outcome.clone().map(|()| held.list.clone()));
+        outcome.is_ok()
+    }
+
+    /// Returns when the same list has to be applied again.
+    async fn outdated(&self) {
+        loop {
+            sleep(COMPARISON_INTERVAL).await;
+            match self {
+                Self::JsonFile {
+                    written: Some(file), ..
+                } if file.is_changed().await => return,
+                #[cfg(feature = "templates")]
+                Self::Templates(program) if program.is_outdated().await => return,
+                _ => {}
+            }
         }
     }
+}
+
+async fn write_json(path: PathBuf, view: &ListView) -> std::io::Result<Written> {
+    let mut bytes = serde_json::to_vec_pretty(view)?;
+    bytes.push(b'\n');
+    files::blocking(move || files::replace(&path, &bytes).map(|()| Written::new(&path, &bytes))).await
 }
 
 #[doc(hidden)]

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{applied, cli, on_router, reconfigure, router_shows, serving};
-use crate::support::fleet::Fleet;
+use crate::support::fleet::{Fleet, run};
 use crate::support::ports::free_port;
 use crate::support::{SOON, eventually, expect, http};
 
@@ -70,6 +70,11 @@ async fn connected_to(number: u8, port: u16) -> TcpStream {
 
 async fn echoes(stream: &mut TcpStream) -> bool {
     stream.write_u8(7).await.is_ok() && stream.read_u8().await.is_ok()
+}
+
+async fn is_reset(stream: &mut TcpStream) -> bool {
+    let read = timeout(SOON, stream.read(&mut [0])).await.unwrap();
+    read.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset)
 }
 
 /// Starts a router with a forwarder, and returns its port.
@@ -175,22 +180,77 @@ async fn connections_get_a_grace_after_a_drain_and_end_with_a_removal() {
     let mut short = connected_to(2, hurried).await;
     cli(&fleet, "cluster drain 2 --yes").await.is(0, "is drained");
     assert_eq!(answering(port).await, [1, 3], "the command waits for the outputs");
-    assert_eq!(timeout(SOON, short.read(&mut [0])).await.unwrap().unwrap(), 0);
+    assert!(is_reset(&mut short).await);
     assert!(echoes(&mut patient).await);
     cli(&fleet, "cluster remove 2 --yes").await.is(0, "removed");
-    assert_eq!(timeout(SOON, patient.read(&mut [0])).await.unwrap().unwrap(), 0);
+    assert!(is_reset(&mut patient).await);
     assert!(echoes(&mut staying).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn closes_connections_to_a_host_that_answers_nothing() {
+async fn the_most_silent_half_closed_connection_gives_way() {
     let at = free_port();
-    let (mut fleet, listener) = (serving(1, at).await, listen(1, at, 0));
+    let (mut fleet, listener) = (serving(1, at).await, listen(1, at, 8));
+    let port = forward(&mut fleet, "", ", connections_max = 3").await;
+    let pair = async || {
+        let serve = async {
+            let (mut stream, _) = listener.accept().await?;
+            stream.write_u8(1).await.map(|()| stream)
+        };
+        tokio::try_join!(connect(port), serve).map(|((_, client), server)| (client, server))
+    };
+    let (mut open, mut older, mut newer) = (pair().await.unwrap(), pair().await.unwrap(), pair().await.unwrap());
+    assert!(connect(port).await.is_err(), "an open connection keeps its place");
+    router_shows(&fleet, "conditions", |all| all.to_string().contains("lack of places")).await;
+    for (client, server) in [&mut older, &mut newer] {
+        client.shutdown().await.unwrap();
+        assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
+    }
+    let _newcomer = eventually("a place", SOON, || async {
+        pair().await.map_err(|error| error.to_string())
+    })
+    .await;
+    assert!(is_reset(&mut older.0).await);
+    for (client, server) in [&mut open, &mut newer] {
+        server.write_u8(2).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reset_during_an_upload_is_never_passed_on_as_an_end() {
+    let at = free_port();
+    let (mut fleet, listener) = (serving(1, at).await, listen(1, at, 8));
     let port = forward(&mut fleet, "", "").await;
-    let mut client = connect_to(([127, 0, 0, 1], port).into()).await.unwrap();
-    let _server = listener.accept().await.unwrap();
-    let _queued = connect_to(([127, 0, 0, 1], at).into()).await.unwrap();
-    assert_eq!(timeout(2 * SOON, client.read(&mut [0])).await.unwrap().unwrap(), 0);
+    for _ in 0..20 {
+        let client = connect_to(([127, 0, 0, 1], port).into()).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        // Only so much that no write of the client can take the error.
+        while client.try_write(&[0; 65_536]).map_err(|error| error.kind()) != Err(ErrorKind::WouldBlock) {}
+        server.read_u8().await.unwrap();
+        server.set_zero_linger().unwrap();
+        drop(server);
+        assert!(is_reset(&mut { client }).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flag_adds_to_the_forwarders_of_the_file_and_wins_for_its_port() {
+    let folder = tempfile::tempdir().unwrap();
+    let config = folder.path().join("router.toml");
+    let keys = "id = 'edge'\ndata_dir = 'data'\nseeds = ['http://127.0.0.1:1']\ntls.insecure = true";
+    let tables = "output.forward = [{ service = 'kept', listen = '1001' }, { service = 'lost', listen = '1002' }]";
+    std::fs::write(&config, format!("{keys}\n{tables}")).unwrap();
+    let check = async |flags: &str| {
+        let line = format!("router check --config {} {flags}", config.display());
+        run(&line.split(' ').collect::<Vec<_>>(), &[]).await
+    };
+    let checked = check("--forward won=127.0.0.2:1002 --forward added=1003").await.out;
+    let found = ["1:1001", "1:1002", "2:1002", "1:1003"].map(|end| checked.contains(&format!("127.0.0.{end}")));
+    assert_eq!(found, [true, false, true, true], "{checked}");
+    check("--forward Wrong=1003")
+        .await
+        .is(1, "output.forward[2].service (flag --forward)");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -203,7 +263,7 @@ async fn reports_a_used_port_an_unknown_service_and_a_loop() {
     let reasons = [
         "cannot listen",
         "no such service; its services: api",
-        "no address but that of the forwarder",
+        "left to the application on this host",
     ];
     let says = |own: &serde_json::Value, nth: usize| own["outputs"][nth]["error"].to_string().contains(reasons[nth]);
     router_shows(&fleet, "status", |own| (0..3).all(|nth| says(own, nth))).await;

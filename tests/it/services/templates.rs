@@ -5,7 +5,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 
 use serde_json::{Value, json};
 
-use super::{applied, cli, on_router, router_shows, serving};
+use super::{applied, cli, on_router, reconfigure, router_shows, serving};
 use crate::support::fleet::Fleet;
 use crate::support::{SOON, eventually, expect};
 
@@ -148,6 +148,17 @@ async fn renders_built_in_templates_and_names_the_line_of_an_error() {
             "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}",
             "fuel",
         ),
+        (" \n", "source:1: the template is empty"),
+        (
+            "\n{{ services.api | map(attribute='adress') | join }}",
+            "source:2: there is no attribute \"adress\"",
+        ),
+        (
+            "{{ controllers | rejectattr('drain') | length }}",
+            "source:1: there is no attribute",
+        ),
+        ("\n{{ none }}", "source:2: it prints a null"),
+        ("{{ services.items() }}", "write `services | items`"),
         ("{{ 'x' * 5000000 }}", "more than 4194304 bytes"),
         (&"x".repeat(300_000), "more than 262144 bytes"),
     ] {
@@ -174,4 +185,91 @@ async fn renders_built_in_templates_and_names_the_line_of_an_error() {
     let targets: Value = serde_json::from_str(&rendered("prometheus").await).unwrap();
     let labels = json!({ "service": "api", "controller": "controller-3", "zone": "" });
     assert_eq!(targets[2], json!({ "targets": ["127.0.0.3:9"], "labels": labels }));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn printed_null_is_an_error_except_for_a_zone() {
+    let mut fleet = serving(1, 9).await;
+    reconfigure(&mut fleet, 0, |config| config.replace("127.0.0.1:9'", "localhost:9'")).await;
+    let template = table(&fleet, "out", "true");
+    fleet.router_with("edge", &format!("output.template = [{template}]"));
+    router_shows(&fleet, "controllers", |list| {
+        list["services"]["api"][0]["host"] == "localhost"
+    })
+    .await;
+    applied(&fleet).await;
+    for (text, code, words) in [
+        ("{{ one.ip }}", 1, "source:1: it prints a null"),
+        ("{{ one.ip ~ ':' ~ one.port }}", 1, "it prints a null"),
+        (
+            "{{ services.api | map(attribute='ip') | join(',') }}",
+            1,
+            "it prints a null",
+        ),
+        (
+            "{{ one.ip or one.host }} {{ one.zone }} {{ one.ip is none }}",
+            0,
+            "localhost None True",
+        ),
+        ("{{ one.weight | default(3) }} {{ one.size is defined }}", 0, "3 False"),
+        (
+            "{{ one | tojson }} {{ one.resolved | join(' ') }}",
+            0,
+            "} 127.0.0.1:9 [::1]:9",
+        ),
+    ] {
+        write(fleet.data("source"), format!("{{% set one = services.api[0] %}}{text}")).unwrap();
+        on_router(&fleet, "router render").await.is(code, words);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn templates_of_one_program_are_reloaded_and_taken_back_together() {
+    let mut fleet = serving(1, 9).await;
+    let [folder, source, loads, json] = ["", "source", "loads", "list.json"].map(|name| fleet.data(name));
+    write(&source, SOURCE).unwrap();
+    // The program rejects the second address.
+    let reload = format!("cd {}; echo $(cat a b) >>loads; ! grep -q 0.2:9 b", folder.display());
+    let table = |name| {
+        format!(
+            "{{ source = {source:?}, destination = {:?}, reload = {reload:?} }}",
+            fleet.data(name)
+        )
+    };
+    let tables = format!(
+        "output = {{ json_file = {json:?}, template = [{}, {}] }}",
+        table("a"),
+        table("b")
+    );
+    fleet.router_with("edge", &tables);
+    applied(&fleet).await;
+    let (old, new) = (
+        "127.0.0.1:9 127.0.0.1:9",
+        "127.0.0.1:9 127.0.0.2:9 127.0.0.1:9 127.0.0.2:9",
+    );
+    assert_eq!(read_to_string(&loads).unwrap().trim(), old);
+
+    std::fs::remove_file(&json).unwrap();
+    eventually("the deleted file", SOON, || async {
+        expect(json.exists(), String::new)
+    })
+    .await;
+    add_member(&mut fleet).await;
+    eventually(
+        "a retry, which does not reload the previous files again",
+        SOON,
+        || async {
+            let seen = read_to_string(&loads).unwrap();
+            expect(
+                seen.lines().take(4).eq([old, new, old, new]) && seen.lines().nth(4) == Some(new),
+                || seen.clone(),
+            )
+        },
+    )
+    .await;
+    eventually("the previous files", SOON, || async {
+        let files = ["a", "b"].map(|name| read_to_string(fleet.data(name)).unwrap());
+        expect(files == ["127.0.0.1:9\n"; 2], || format!("{files:?}"))
+    })
+    .await;
 }

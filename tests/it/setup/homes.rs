@@ -9,7 +9,11 @@ use crate::support::process::Process;
 async fn start(site: &Site, role: &str, directories: &[&str]) -> Process {
     let (flags, asked, answer) = match role {
         "controller" => ("--invitation 1", "cluster status", "leader"),
-        _ => ("--token-file token --id edge-1", "routers convergence --wait 100%", "1 of 1"),
+        _ => (
+            "--token-file token --id edge-1",
+            "routers convergence --wait 100%",
+            "1 of 1",
+        ),
     };
     let paths: Vec<_> = directories.iter().map(|name| site.at(name)).collect();
     paths.iter().for_each(|path| fs::create_dir_all(path).unwrap());

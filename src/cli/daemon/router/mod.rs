@@ -4,6 +4,11 @@ pub(crate) mod enroll;
 pub(crate) mod prepare;
 pub mod render;
 
+use std::io::ErrorKind;
+use std::path::Path;
+
+use serde_json::Value;
+
 use self::enroll::{before_run, enroll};
 use self::prepare::prepare;
 use super::arguments::{RouterCommand, RouterFlags};
@@ -30,13 +35,16 @@ use pilothouse_ops::config::{AlertsFile, InvalidConfig, LogFile};
 use pilothouse_ops::events::Severity;
 use pilothouse_ops::files;
 use pilothouse_router::NO_CONTROLLER_AFTER;
-use pilothouse_router::config::{HttpListen, RouterConfig, RouterFile, SESSIONS_DEFAULT};
+use pilothouse_router::config::{ForwardFile, HttpListen, RouterConfig, RouterFile, SESSIONS_DEFAULT};
 use pilothouse_router::list_store::{FileState, FloorPolicy, Inspection, LOCK, inspect, trust};
-use pilothouse_router::outputs::render;
+use pilothouse_router::outputs::{check_destination, render};
 use pilothouse_tls::TlsFile;
 
 /// Variables with which other programs find a proxy. The router connects directly.
 const PROXIES: [&str; 4] = ["ALL_PROXY", "all_proxy", "HTTPS_PROXY", "https_proxy"];
+
+/// systemd creates these at the first start.
+const UNIT_DIRECTORIES: [&str; 2] = ["/run/pilothouse-router", "/var/lib/pilothouse/outputs"];
 
 /// Free space that a router should have: many times its largest lists.
 const SPACE_WANTED_BYTES: u64 = 16 * 1024 * 1024;
@@ -85,7 +93,14 @@ pub(crate) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitS
             )?;
         }
         RouterCommand::ExampleConfig => console.data(EXAMPLE)?,
-        RouterCommand::Render { source, flags } => services::render(source, &configured_router(&flags)?, console)?,
+        RouterCommand::Render { source, flags } => {
+            let config = configured_router(&flags)?;
+            return wait_for(async {
+                services::render(source, &config, console)
+                    .await
+                    .map(|()| ExitStatus::Done)
+            });
+        }
     }
     Ok(ExitStatus::Done)
 }
@@ -172,6 +187,10 @@ pub(crate) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
     for forward in &config.output.forward {
         findings.port("forwarder", forward.listen(), running_process(&config));
     }
+    let destinations = config.output.template.iter().map(|template| &template.destination);
+    for path in destinations.chain(&config.output.json_file) {
+        destination(path, &mut findings);
+    }
     if let Some(http) = config.http.as_ref().filter(|_| running_process(&config).is_some()) {
         for (at, why) in router_failures(http).await.unwrap_or_default() {
             findings.push(Grade::Warn, "sessions", &format!("{at}, last attempt: {why}"), "");
@@ -183,6 +202,19 @@ pub(crate) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
         findings.add("proxy", Ok::<_, String>(text));
     }
     Ok(findings)
+}
+
+fn destination(path: &Path, findings: &mut Findings) {
+    let is_of_unit = UNIT_DIRECTORIES.iter().any(|one| path.parent() == Some(Path::new(one)));
+    let (grade, finding) = match check_destination(path) {
+        Ok(()) => (Grade::Ok, "can be replaced".to_owned()),
+        Err(why) if why.kind() == ErrorKind::NotFound && is_of_unit => (
+            Grade::Warn,
+            "needs a directory that only the packaged unit creates".to_owned(),
+        ),
+        Err(why) => (Grade::Fail, format!("cannot be replaced: {why}")),
+    };
+    findings.push(grade, "destination", &format!("{} {finding}", path.display()), "");
 }
 
 /// The process that last locked the data directory.
@@ -313,6 +345,14 @@ impl RawConfig for RouterFile {
             },
             ..Self::default()
         }
+    }
+
+    fn replaces(flag: &str) -> Option<fn(&Value, &Value) -> bool> {
+        (flag == "--forward").then_some(|upper, lower| {
+            let address = |table: &Value| serde_json::from_value::<ForwardFile>(table.clone()).ok()?.address();
+            let both = address(upper).zip(address(lower));
+            both.is_some_and(|(upper, lower)| upper.port() == lower.port())
+        })
     }
 }
 

@@ -37,6 +37,13 @@ const KEY_PARTS_MAX: usize = 16;
 /// A raw configuration, as it is written in a file. Serializing it yields all keys.
 pub trait RawConfig: Serialize + DeserializeOwned {
     fn defaults() -> Self;
+
+    /// For a flag that adds to a list of the lower layers: whether its element `upper` replaces `lower`. Other flags
+    /// replace the whole value.
+    #[doc(hidden)]
+    fn replaces(_flag: &str) -> Option<fn(upper: &Value, lower: &Value) -> bool> {
+        None
+    }
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -108,6 +115,17 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
     loop {
         let (mut merged, mut origins) = (merged.clone(), origins.clone());
         for Override { key, origin, value, .. } in &overrides {
+            if let Origin::Flag(flag) = origin
+                && let Some(replaces) = T::replaces(flag)
+                && let Some(Value::Array(lower)) = merged.pointer_mut(&format!("/{}", key.replace('.', "/")))
+                && !lower.is_empty()
+            {
+                let upper = value.as_array().map(Vec::as_slice).unwrap_or_default();
+                for place in join(lower, upper, replaces) {
+                    origins.add(&json!({ format!("{key}[{place}]"): null }), origin);
+                }
+                continue;
+            }
             // `a.b` becomes `{a: {b: value}}`.
             let values = key
                 .rsplitn(KEY_PARTS_MAX, '.')
@@ -202,6 +220,21 @@ fn overlay(lower: &mut Value, upper: Value) {
         }
         (lower, upper) => *lower = upper,
     }
+}
+
+/// Adds elements to a list, each in place of one that it replaces, so that the others keep their origins. Returns their
+/// places.
+fn join(lower: &mut Vec<Value>, upper: &[Value], replaces: fn(&Value, &Value) -> bool) -> Vec<usize> {
+    let (written, mut places) = (lower.len(), Vec::new());
+    for one in upper {
+        let replaced = (0..written).find(|place| !places.contains(place) && replaces(one, &lower[*place]));
+        places.push(replaced.unwrap_or(lower.len()));
+        match replaced {
+            Some(place) => lower[place] = one.clone(),
+            None => lower.push(one.clone()),
+        }
+    }
+    places
 }
 
 /// Lists the keys in `table` with their values. The elements of lists have no keys of their own.

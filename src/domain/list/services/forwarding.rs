@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-/// Checks without a sign of life after which an address with open connections is probed.
-const QUIET_CHECKS_MAX: u32 = 5;
-/// Probes in a row that no host answers, after which its connections are closed.
-const DEAD_AFTER_PROBES: u32 = 2;
+use crate::controller_list::Backend;
+use crate::ids::Zone;
+
+/// Most checks between two probes of an address that is down. The pause doubles up to that.
+const PROBE_CHECKS_MAX: u32 = 8;
 /// Checks after the first bytes of a connection, within which the application has to send something to any client.
 const ANSWER_CHECKS_MAX: u32 = 3;
 /// Checks after which a mute address gets new connections again. Only a client's bytes can show that it works.
@@ -19,12 +20,22 @@ const MUTE_CHECKS_MAX: u32 = 30;
 #[strum(serialize_all = "lowercase")]
 #[non_exhaustive]
 pub enum Health {
-    /// Nothing speaks against it.
+    /// The last attempt to connect succeeded.
     Up,
     /// Its host accepts connections, but the application has stopped answering them.
     Mute,
     /// The last attempt to connect failed, or a later one to another address overtook it.
     Down,
+    /// No client has tried it yet.
+    Unknown,
+}
+
+impl Health {
+    /// Whether the forwarder has found a fault.
+    #[must_use]
+    pub const fn is_faulty(self) -> bool {
+        matches!(self, Self::Mute | Self::Down)
+    }
 }
 
 /// The result of an attempt to connect.
@@ -42,20 +53,22 @@ pub enum Attempt {
 /// The observations of one address. The forwarder checks it about once a second.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Observations {
-    is_down: bool,
+    is_tried: bool,
+    /// Checks since it went down; `None` while it is not.
+    down_checks: Option<u32>,
     has_answered: bool,
     unanswered_attempts: u32,
-    quiet_checks: u32,
     /// Checks since a new connection sent its first bytes, while no connection has received any.
     awaited_checks: u32,
 }
 
 impl Observations {
-    /// Records an attempt to connect. That of a client is never `Unanswered`: only probes count towards death.
+    /// Records an attempt to connect.
     pub fn attempted(&mut self, attempt: Attempt) {
-        self.is_down = attempt != Attempt::Connected;
+        self.is_tried = true;
+        self.down_checks = (attempt != Attempt::Connected).then(|| self.down_checks.unwrap_or(0));
         match attempt {
-            Attempt::Connected => (self.unanswered_attempts, self.quiet_checks) = (0, 0),
+            Attempt::Connected => self.unanswered_attempts = 0,
             Attempt::Failed => {}
             Attempt::Unanswered => self.unanswered_attempts = self.unanswered_attempts.saturating_add(1),
         }
@@ -63,11 +76,11 @@ impl Observations {
 
     /// Records a check: whether bytes have arrived since the last one, and whether a new connection awaits its first.
     pub fn checked(&mut self, has_received: bool, is_awaited: bool) {
+        self.down_checks = self.down_checks.map(|checks| checks.wrapping_add(1));
         if has_received {
-            (self.has_answered, self.unanswered_attempts) = (true, 0);
-            (self.quiet_checks, self.awaited_checks) = (0, 0);
-        } else {
-            self.quiet_checks = self.quiet_checks.saturating_add(1);
+            self.has_answered = true;
+            self.unanswered_attempts = 0;
+            self.awaited_checks = 0;
         }
         // Some applications, such as those for logs, never answer.
         if self.has_answered && (is_awaited || self.awaited_checks > 0) {
@@ -89,37 +102,59 @@ impl Observations {
     /// The verdict on the address.
     #[must_use]
     pub const fn health(&self) -> Health {
-        if self.is_down {
+        if self.down_checks.is_some() {
             Health::Down
         } else if self.awaited_checks >= ANSWER_CHECKS_MAX {
             Health::Mute
-        } else {
+        } else if self.is_tried {
             Health::Up
+        } else {
+            Health::Unknown
         }
     }
 
-    /// Whether to connect without a client. An address that works, or that no client uses, gets no probes from the fleet.
+    /// Whether to probe it at this check. Only an address that is down is probed, with or without connections.
     #[must_use]
-    pub const fn needs_probe(&self, has_connections: bool) -> bool {
-        self.is_down || has_connections && self.quiet_checks >= QUIET_CHECKS_MAX
+    pub const fn needs_probe(&self, _has_connections: bool) -> bool {
+        matches!(self.down_checks, Some(checks) if checks.is_power_of_two() || checks.is_multiple_of(PROBE_CHECKS_MAX))
     }
 
-    /// Whether the host is gone, so that its connections would hang for minutes.
+    #[doc(hidden)]
+    #[deprecated(note = "a full queue looks the same: judge each connection by itself")]
     #[must_use]
     pub const fn is_dead(&self) -> bool {
-        self.unanswered_attempts >= DEAD_AFTER_PROBES
+        self.unanswered_attempts >= 2
     }
 }
 
-/// The order in which a new connection tries all addresses: by health, then by rank. The best take turns.
+/// Orders addresses by health, then by rank. The best take turns.
 #[must_use]
 pub fn order<T, R: Ord + Copy>(addresses: impl Iterator<Item = (T, Health, R)>, turn: usize) -> Vec<T> {
     let key = |health, rank| (health == Health::Down, health == Health::Mute, rank);
-    let mut ranked: Vec<_> = addresses.map(|(at, health, rank)| (key(health, rank), at)).collect();
-    ranked.sort_by_key(|(key, _)| *key);
-    let best = ranked.iter().take_while(|(key, _)| *key == ranked[0].0).count();
+    in_turn(addresses.map(|(at, health, rank)| (at, key(health, rank))), turn)
+}
+
+/// What a new connection prefers: the least. A mute address may only be slow, but a drained one may be stopped at any time.
+#[doc(hidden)]
+#[must_use]
+pub fn preference(backend: &Backend, health: Health, zone: Option<&Zone>) -> impl Ord + Copy + use<> {
+    (
+        health == Health::Down,
+        backend.drained,
+        health == Health::Mute,
+        backend.rank(zone),
+    )
+}
+
+/// Orders addresses by their keys. Those with the least take turns.
+#[doc(hidden)]
+#[must_use]
+pub fn in_turn<T, K: Ord + Copy>(addresses: impl Iterator<Item = (T, K)>, turn: usize) -> Vec<T> {
+    let mut ranked: Vec<_> = addresses.collect();
+    ranked.sort_by_key(|(_, key)| *key);
+    let best = ranked.iter().take_while(|(_, key)| *key == ranked[0].1).count();
     ranked[..best].rotate_left(turn.checked_rem(best).unwrap_or(0));
-    ranked.into_iter().map(|(_, at)| at).collect()
+    ranked.into_iter().map(|(at, _)| at).collect()
 }
 
 /// What the list says about an address that may have connections.
@@ -145,7 +180,7 @@ impl Standing {
     }
 
     /// Whether its connections end, after it has been out of service for the time `since`. `has_alternative`: a serving
-    /// address is up.
+    /// address has no fault.
     #[must_use]
     pub fn ends_connections(self, since: Duration, grace: Duration, has_alternative: bool) -> bool {
         match self {

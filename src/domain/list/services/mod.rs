@@ -9,6 +9,8 @@
 
 mod address;
 pub mod forwarding;
+#[doc(hidden)]
+pub mod silence;
 #[cfg(test)]
 mod tests;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::forwarding::{Attempt, Health, Observations, Standing, order};
+use super::forwarding::{Attempt, Health, Observations, Standing, in_turn, order, preference};
 use super::*;
 use crate::change::membership_change::{Current, Refusal, Request, plan};
 use crate::fixtures::{self, id, identity, ids, membership};
@@ -225,25 +225,57 @@ fn connections_prefer_health_then_service_then_zone_and_take_turns() {
 }
 
 #[test]
-fn only_a_host_that_answers_nothing_is_dead() {
+fn a_mute_address_comes_before_a_drained_one() {
+    let all = [
+        ("down", Health::Down, false),
+        ("drained", Health::Up, true),
+        ("mute", Health::Mute, false),
+        ("untried", Health::Unknown, false),
+        ("up", Health::Up, false),
+    ];
+    let plain = Backend::new("h:1".parse().unwrap(), id(1), "c".parse().unwrap());
+    let backend = |drained| Backend {
+        drained,
+        ..plain.clone()
+    };
+    let keyed = all.map(|(name, health, drained)| (name, preference(&backend(drained), health, None)));
+    assert_eq!(
+        in_turn(keyed.into_iter(), 1),
+        ["up", "untried", "mute", "drained", "down"]
+    );
+    assert_eq!(
+        all.map(|(_, health, _)| health.is_faulty()),
+        [true, false, true, false, false]
+    );
+}
+
+#[test]
+fn only_a_failed_address_is_probed_with_growing_pauses() {
+    let probed = |seen: &mut Observations| {
+        let due = |_: &u32| {
+            seen.checked(false, false);
+            seen.needs_probe(true)
+        };
+        (1..=30).filter(due).collect::<Vec<_>>()
+    };
     let mut seen = Observations::default();
-    (0..5).for_each(|_| seen.checked(false, false));
-    assert!(seen.needs_probe(true) && !seen.needs_probe(false));
-    (0..9).for_each(|_| seen.attempted(Attempt::Failed));
-    assert!(!seen.is_dead() && seen.needs_probe(false), "it only refuses");
+    assert_eq!((probed(&mut seen), seen.health()), (vec![], Health::Unknown));
+    seen.attempted(Attempt::Failed);
+    assert_eq!(probed(&mut seen), [1, 2, 4, 8, 16, 24]);
     seen.attempted(Attempt::Unanswered);
-    seen.checked(true, false);
-    seen.attempted(Attempt::Unanswered);
-    assert!(!seen.is_dead(), "its queue is full, but it serves");
-    seen.attempted(Attempt::Unanswered);
-    assert!(seen.is_dead());
+    assert_eq!(
+        probed(&mut seen),
+        [2, 10, 18, 26],
+        "failed clients do not shorten the pause"
+    );
     seen.attempted(Attempt::Connected);
-    assert_eq!((seen.is_dead(), seen.health()), (false, Health::Up));
+    assert_eq!((probed(&mut seen), seen.health()), (vec![], Health::Up));
 }
 
 #[test]
 fn an_application_that_stops_answering_is_avoided_for_a_while() {
     let mut seen = Observations::default();
+    seen.attempted(Attempt::Connected);
     (0..9).for_each(|_| seen.checked(false, true));
     assert_eq!(seen.health(), Health::Up, "it has never answered");
     let mut beside_others = seen;

@@ -13,6 +13,7 @@ pub(super) fn one_of_each() -> Vec<Event> {
         operational_events(),
         member_findings(),
         other_findings(),
+        service_events(),
         cluster_events(),
     ]
     .concat()
@@ -235,7 +236,6 @@ fn other_findings() -> Vec<Event> {
             routers: 2,
             examples: "edge-1, edge-2".into(),
         },
-        Event::ServicesKept { services: "api".into() },
         Event::BackupOld {
             age_s: 200,
             every_s: 60,
@@ -249,6 +249,20 @@ fn other_findings() -> Vec<Event> {
         Event::CapacityShort {
             sessions: 30,
             capacity: 20,
+        },
+    ]
+}
+
+fn service_events() -> Vec<Event> {
+    vec![
+        Event::ServicesKept { services: "api".into() },
+        Event::ClientsRefused {
+            at: "127.0.0.1:6443".into(),
+            reason: "places",
+            hint: "raise connections_max",
+        },
+        Event::NameUnresolved {
+            message: "cannot resolve api.example".into(),
         },
     ]
 }

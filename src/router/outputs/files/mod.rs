@@ -1,29 +1,111 @@
 //! Replaces files that the data plane reads.
 
-use std::io::{self, Write as _};
-use std::path::Path;
+mod readers;
 
-use pilothouse_ops::files::NewFile;
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::unistd::geteuid;
+use rustix::fs::{AtFlags, CWD, Mode, StatxAttributes, StatxFlags, statx};
+
+use pilothouse_ops::files::{NewFile, open_regular};
 
 /// Mode of a new file, less the umask: the data plane may run as another user.
 const MODE: u32 = 0o644;
+/// Largest file that is read: twice the largest that an output writes.
+const FILE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// Replaces a file atomically and durably, so that a reader never sees a part of it. It keeps its mode.
+/// A file as an output has left it.
+#[derive(Debug, Clone)]
+pub(super) struct Written {
+    path: PathBuf,
+    checksum: u32,
+}
+
+impl Written {
+    pub(super) fn new(path: &Path, bytes: &[u8]) -> Self {
+        Self {
+            path: path.to_owned(),
+            checksum: crc32c::crc32c(bytes),
+        }
+    }
+
+    /// Whether another program has deleted or changed it.
+    pub(super) async fn is_changed(&self) -> bool {
+        let path = self.path.clone();
+        let found = blocking(move || read(&path)).await;
+        // An unreadable file, for example without a free descriptor, may well be right.
+        let is_changed = found.is_ok_and(|bytes| bytes.map(|bytes| crc32c::crc32c(&bytes)) != Some(self.checksum));
+        if is_changed {
+            tracing::warn!(path = ?self.path, "another program has deleted or changed an output; writing it again");
+        }
+        is_changed
+    }
+}
+
+/// Replaces a file atomically and durably, so that a reader never sees a part of it. Its readers can still read it.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_like(path, path, bytes)
 }
 
-/// The same, with the mode and owner of the file `model`.
+/// The same, with the readers of the file `model`.
 pub(super) fn replace_like(path: &Path, model: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = NewFile::begin(path, MODE)?;
-    // Only root can give a file away, and the data plane needs the new content more than the old owner.
-    let _ = new.keep_owner();
-    if let Ok(old) = std::fs::metadata(model) {
-        new.file().set_permissions(old.permissions())?;
-    }
+    let new = stage(path, model)?;
     new.file().write_all(bytes)?;
     new.file().sync_all()?;
     new.commit().map_err(|failed| failed.why)
+}
+
+/// Checks whether this user can replace a file, and leaves it as it is.
+///
+/// # Errors
+/// The reason, with its remedy.
+#[doc(hidden)]
+pub fn check_destination(path: &Path) -> io::Result<()> {
+    stage(path, path).map(drop)
+}
+
+fn stage(path: &Path, model: &Path) -> io::Result<NewFile> {
+    let new = NewFile::begin(path, MODE).map_err(|error| {
+        let remedy = match error.kind() {
+            ErrorKind::NotFound => "create its directory",
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => "let the router write to its directory",
+            _ => return error,
+        };
+        io::Error::new(error.kind(), format!("{error}: {remedy}"))
+    })?;
+    if let Ok(old) = statx(CWD, new.target(), AtFlags::empty(), StatxFlags::UID) {
+        let directory = std::fs::metadata(new.target().with_file_name("."))?;
+        let may_remove = [0, old.stx_uid, directory.uid()].contains(&geteuid().as_raw());
+        if old.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
+            return Err(io::Error::other("it is mounted singly: mount its directory instead"));
+        } else if directory.mode() & Mode::SVTX.bits() != 0 && !may_remove {
+            return Err(io::Error::other(
+                "its directory is sticky: give the file to the router's user",
+            ));
+        }
+    }
+    // Only root can give a file away.
+    let _ = new.keep_owner();
+    readers::keep(model, new.file())?;
+    Ok(new)
+}
+
+/// The content of a file; `None` if it does not exist.
+pub(super) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let mut file = match open_regular(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        file => file?.take(FILE_BYTES_MAX),
+    };
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    if file.limit() == 0 {
+        return Err(io::Error::other(
+            "it is far larger than any rendered file: choose another destination",
+        ));
+    }
+    Ok(Some(bytes))
 }
 
 /// Runs on a thread that may wait for a disk.

@@ -3,26 +3,20 @@
 //! Bytes pass through a buffer of the thread. A connection has memory of its own only while its reader is slow.
 
 use std::cell::RefCell;
-use std::future::poll_fn;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::Instant;
 
-use super::targets::Connection;
+use super::sockets;
+use super::target::Link;
 
 const BUFFER_BYTES: usize = 64 * 1024;
 /// Most reads in one direction before the other gets its turn.
 const READS_PER_TURN_MAX: usize = 16;
-/// A connection that has to end is closed after this long without bytes, if the server sent the last ones: then probably
-/// no request is in flight.
-const QUIET_INTERVAL: Duration = Duration::from_millis(20);
-/// Intervals to wait for that, after which it is reset.
-const QUIET_INTERVALS_MAX: u32 = 100;
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; BUFFER_BYTES]);
@@ -36,88 +30,97 @@ struct Pipe {
     offset: usize,
     read_bytes: u64,
     is_done: bool,
-    /// Whether its reader has stopped accepting bytes.
-    is_broken: bool,
+    /// Why its reader has stopped accepting bytes.
+    broken: Option<ErrorKind>,
 }
 
-struct Relay<'a> {
+/// Dropping it resets both sides, unless both have ended in order.
+pub(super) struct Relay {
     client: TcpStream,
-    server: TcpStream,
+    pub(super) server: TcpStream,
+    pub(super) link: Link,
     up: Pipe,
     down: Pipe,
     awaits_server: bool,
-    connection: &'a Connection<'a>,
+    /// When the last bytes passed.
+    pub(super) moved_at: Instant,
 }
 
-/// Runs until both directions have ended, or the forwarder ends the connection.
-pub(super) async fn run(client: TcpStream, server: TcpStream, connection: &Connection<'_>) {
-    let mut relay = Relay {
-        client,
-        server,
-        up: Pipe::default(),
-        down: Pipe::default(),
-        awaits_server: false,
-        connection,
-    };
-    let ended = tokio::select! {
-        biased;
-        ended = poll_fn(|cx| relay.poll(cx)) => ended,
-        () = connection.closing.cancelled() => Box::pin(relay.until_quiet()).await,
-    };
-    // An orderly end would make a truncated stream look complete.
-    if ended.is_err() {
-        let _ = (relay.client.set_zero_linger(), relay.server.set_zero_linger());
+impl Relay {
+    pub(super) fn new(client: TcpStream, server: TcpStream, link: Link) -> Self {
+        Self {
+            client,
+            server,
+            link,
+            up: Pipe::default(),
+            down: Pipe::default(),
+            awaits_server: false,
+            moved_at: Instant::now(),
+        }
     }
-}
 
-impl Relay<'_> {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let [sent, received] = self.moved();
-        let up = self.up.poll(cx, &mut self.client, &mut self.server)?;
-        let down = self.down.poll(cx, &mut self.server, &mut self.client)?;
-        if self.up.read_bytes > sent {
-            self.connection
-                .sent(self.up.read_bytes - sent, [sent, received] == [0, 0]);
+    /// Ready when both directions have ended, or one side has failed.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let before = self.moved();
+        let up = self.up.poll(cx, &mut self.client, &mut self.server, &self.down);
+        let down = self.down.poll(cx, &mut self.server, &mut self.client, &self.up);
+        self.count(before);
+        let has_ended = up?.is_ready() & down?.is_ready();
+        // A side that only writes would never learn that the other is gone.
+        let is_stuck = |broken: &Pipe, other: &Pipe| broken.broken.is_some() && (has_ended || other.is_blocked());
+        if is_stuck(&self.up, &self.down) || is_stuck(&self.down, &self.up) {
+            return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
+        } else if !has_ended {
+            return Poll::Pending;
         }
-        if self.down.read_bytes > received {
-            self.connection.received(self.down.read_bytes - received);
-        }
-        if self.moved() != [sent, received] {
-            self.awaits_server = self.up.read_bytes > sent;
-        }
-        ready!(up);
-        ready!(down);
-        let is_broken = self.up.is_broken || self.down.is_broken;
-        Poll::Ready(if is_broken {
-            Err(io::ErrorKind::BrokenPipe.into())
-        } else {
-            Ok(())
-        })
+        sockets::end_in_order(&self.client);
+        sockets::end_in_order(&self.server);
+        Poll::Ready(Ok(()))
     }
 
     const fn moved(&self) -> [u64; 2] {
         [self.up.read_bytes, self.down.read_bytes]
     }
 
-    async fn until_quiet(&mut self) -> io::Result<()> {
-        for _ in 0..QUIET_INTERVALS_MAX {
-            let before = self.moved();
-            if let Ok(ended) = timeout(QUIET_INTERVAL, poll_fn(|cx| self.poll(cx))).await {
-                return ended;
-            }
-            if self.moved() == before && !self.awaits_server && self.down.unsent.is_empty() {
-                return Ok(());
-            }
+    fn count(&mut self, [sent, received]: [u64; 2]) {
+        if self.up.read_bytes > sent {
+            self.link.sent(self.up.read_bytes - sent, [sent, received] == [0, 0]);
         }
-        Err(io::ErrorKind::TimedOut.into())
+        if self.down.read_bytes > received {
+            self.link.received(self.down.read_bytes - received);
+        }
+        if self.moved() != [sent, received] {
+            self.awaits_server = self.up.read_bytes > sent;
+            self.moved_at = Instant::now();
+        }
+    }
+
+    /// Whether the server has sent the last bytes, and all are passed on.
+    pub(super) fn is_answered(&self) -> bool {
+        !self.awaits_server && !self.down.is_blocked()
+    }
+
+    /// Whether one side has ended. A client's end may wait behind bytes that the server does not read.
+    pub(super) fn is_half_closed(&self) -> bool {
+        self.up.is_done || self.down.is_done || self.up.is_blocked() && sockets::has_ended(&self.client)
     }
 }
 
 impl Pipe {
-    /// Fails if `from` was reset. If `to` was, it only ends: `to` may have sent a last answer, which the other pipe passes.
-    fn poll(&mut self, cx: &mut Context<'_>, from: &mut TcpStream, to: &mut TcpStream) -> Poll<io::Result<()>> {
+    fn is_blocked(&self) -> bool {
+        !self.is_done && self.offset < self.unsent.len()
+    }
+
+    /// Fails if `from` was reset. If `to` was, it only ends: `to` may have sent a last answer, which `reverse` passes.
+    fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut TcpStream,
+        to: &mut TcpStream,
+        reverse: &Self,
+    ) -> Poll<io::Result<()>> {
         for _ in 0..READS_PER_TURN_MAX {
-            while !self.is_done && self.offset < self.unsent.len() {
+            while self.is_blocked() {
                 let written = ready!(Pin::new(&mut *to).poll_write(cx, &self.unsent[self.offset..]));
                 self.offset += self.count(written);
             }
@@ -125,44 +128,47 @@ impl Pipe {
                 return Poll::Ready(Ok(()));
             }
             (self.unsent, self.offset) = (Vec::new(), 0);
-            ready!(BUFFER.with_borrow_mut(|buffer| self.pass(cx, from, to, buffer)))?;
+            if ready!(BUFFER.with_borrow_mut(|buffer| self.pass(cx, from, to, buffer)))? > 0 {
+                continue;
+            }
+            // Once a write has taken a socket's error, a read finds an end. Only a broken pipe follows a real one.
+            if let Some(error) = reverse.broken.filter(|error| *error != ErrorKind::BrokenPipe) {
+                return Poll::Ready(Err(error.into()));
+            }
+            // If `to` is gone, the other pipe notices it.
+            let _ = ready!(Pin::new(&mut *to).poll_shutdown(cx));
+            self.is_done = true;
         }
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 
-    /// Reads once, and writes as much of that as `to` takes at once.
+    /// Reads once, and writes as much of that as `to` takes at once. Returns the bytes read.
     fn pass(
         &mut self,
         cx: &mut Context<'_>,
         from: &mut TcpStream,
         to: &mut TcpStream,
         buffer: &mut [u8],
-    ) -> Poll<io::Result<()>> {
+    ) -> Poll<io::Result<usize>> {
         let mut read = ReadBuf::new(buffer);
         ready!(Pin::new(from).poll_read(cx, &mut read))?;
         let bytes = read.filled();
-        self.read_bytes += bytes.len() as u64;
-        if bytes.is_empty() {
-            // If `to` is gone, the other pipe notices it.
-            let _ = ready!(Pin::new(to).poll_shutdown(cx));
-            self.is_done = true;
-        } else {
+        if !bytes.is_empty() {
+            self.read_bytes += bytes.len() as u64;
             let written = match Pin::new(to).poll_write(cx, bytes) {
                 Poll::Ready(written) => self.count(written),
                 Poll::Pending => 0,
             };
             self.unsent.extend_from_slice(&bytes[written..]);
         }
-        Poll::Ready(Ok(()))
+        Poll::Ready(Ok(bytes.len()))
     }
 
     /// The bytes that a write has taken. A failed one ends this direction.
     fn count(&mut self, written: io::Result<usize>) -> usize {
-        let written = written.unwrap_or(0);
-        if written == 0 {
-            (self.is_done, self.is_broken) = (true, true);
-        }
-        written
+        self.broken = written.as_ref().err().map(io::Error::kind);
+        self.is_done = self.broken.is_some();
+        written.unwrap_or(0)
     }
 }

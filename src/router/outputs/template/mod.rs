@@ -1,75 +1,229 @@
-//! Renders a template, replaces its destination, and has the data plane check and reload it.
-//!
-//! Until both commands have succeeded, a hidden file beside the destination holds the previous content. So a router that
-//! is killed in between runs them again, and can still go back.
+//! Renders the templates of one program, replaces their destinations, and has the program check and reload them.
 
+mod names;
 mod rendering;
+mod trial;
+mod variables;
 
 use std::ffi::OsStr;
-use std::io::{self, ErrorKind, Read as _};
-use std::path::{Path, PathBuf};
+use std::io;
 use std::time::Duration;
 
+use self::names::{Names, Resolved};
 pub use self::rendering::{TemplateError, render};
-use super::files::{blocking, replace, replace_like};
+use self::trial::Trial;
+use super::files::{Written, blocking};
+use super::progress::Reporter;
 use super::{COMMAND_MAX, ListView, VERSION_VARIABLE};
-use crate::config::Template;
+use crate::config::{Template, TemplateSource};
+use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::command::run_captured;
-use pilothouse_ops::files::{open_regular, replaceable};
+use pilothouse_ops::events::{Event, Events, Kind, Subject};
 
 /// Time that the data plane gets to load a file before the next one. Most reload commands only send a signal, and
 /// HAProxy drops a signal that arrives while it loads.
 const RELOAD_PAUSE: Duration = Duration::from_secs(2);
 /// Characters at the end of a command's output that an event has room for.
 const SHOWN_CHARS_MAX: usize = 200;
-/// Precedes the previous content. Without it the hidden file is empty: there was no destination.
-const EXISTED: &[u8] = b"# previous content:\n";
+const DESTINATION_VARIABLE: &str = "TEMPLATE_DESTINATION";
 
-/// A destination that has content which the data plane has not accepted yet.
-struct Trial {
-    destination: PathBuf,
-    marker: PathBuf,
-    previous: Option<Vec<u8>>,
+/// The templates that share a `check` or a `reload`.
+#[derive(Clone)]
+pub(super) struct Program {
+    templates: Vec<(Template, Reporter)>,
+    events: Events,
+    names: Names,
+    /// What the destinations were last rendered with.
+    resolved: Resolved,
+    written: Vec<Written>,
+    /// Checksum of files that the program did not reload, while it did reload the previous ones.
+    rejected: Option<u32>,
 }
 
-/// Brings the destination and the data plane up to date. Fails with a message for the operator.
-pub(super) async fn apply(template: &Template, view: ListView) -> Result<(), String> {
-    let (owned, version) = (template.clone(), view.version.clone());
-    let begun = blocking(move || {
-        let text = render(&owned.source, &view).map_err(|error| error.to_string())?;
-        Trial::begin(&owned.destination, text.as_bytes()).map_err(|error| format!("cannot write it: {error}"))
-    });
-    let Some(trial) = begun.await? else { return Ok(()) };
-    let variables = [
-        (VERSION_VARIABLE, OsStr::new(&version)),
-        ("TEMPLATE_DESTINATION", template.destination.as_os_str()),
-    ];
-    for (key, line) in [("check", &template.check), ("reload", &template.reload)] {
-        let Some(line) = line else { continue };
-        if let Err((error, output)) = run_captured(line, COMMAND_MAX, &variables).await {
-            // A program that needs the file for its first start cannot be reloaded yet.
-            let stays = key == "reload" && trial.previous.is_none();
-            let undone = if stays {
-                Ok(())
-            } else {
-                blocking(move || trial.undo()).await
+/// The templates whose destinations change for one list.
+struct Change<'a> {
+    trials: Vec<(&'a Template, Trial)>,
+    version: &'a str,
+}
+
+/// Like [`render`], with the host names resolved as the agent does.
+#[doc(hidden)]
+pub async fn resolve_and_render(source: &TemplateSource, list: &ListView) -> Result<String, TemplateError> {
+    let mut names = Names::default();
+    if rendering::needs_names(source) {
+        names.follow(list);
+    }
+    rendering::render_with(source, list, &names.resolve().await)
+}
+
+impl Program {
+    pub(super) fn all(templates: impl Iterator<Item = (Template, Reporter)>, events: &Events) -> Vec<Self> {
+        let mut groups: Vec<Vec<(Template, Reporter)>> = Vec::new();
+        for (new, reporter) in templates {
+            let shares = |(other, _): &(Template, _)| {
+                new.check.is_some() && new.check == other.check || new.reload.is_some() && new.reload == other.reload
             };
-            let stuck = undone
-                .err()
-                .map(|error| format!(" (cannot put the previous file back: {error})"));
-            return Err(format!(
-                "{key}: {error}{}{}",
-                stuck.unwrap_or_default(),
-                end_of(&output)
-            ));
+            let mut joined: Vec<_> = groups
+                .extract_if(.., |group| group.iter().any(shares))
+                .flatten()
+                .collect();
+            joined.push((new, reporter));
+            groups.push(joined);
+        }
+        let program = |templates| Self {
+            templates,
+            events: events.clone(),
+            names: Names::default(),
+            resolved: Resolved::new(),
+            written: Vec::new(),
+            rejected: None,
+        };
+        groups.into_iter().map(program).collect()
+    }
+
+    /// Brings the destinations and the program up to date, and reports that. Returns whether all succeeded.
+    pub(super) async fn apply(&mut self, held: &HeldList, view: &ListView) -> bool {
+        self.resolve(view).await;
+        self.written.clear();
+        let mut change = Change {
+            trials: Vec::new(),
+            version: &view.version,
+        };
+        let mut waiting = Vec::new();
+        for (template, reporter) in &self.templates {
+            let (owned, view, resolved) = (template.clone(), view.clone(), self.resolved.clone());
+            match blocking(move || begin(&owned, &view, &resolved)).await {
+                Ok((written, trial)) => {
+                    self.written.push(written);
+                    waiting.push((reporter, trial.is_some()));
+                    change.trials.extend(trial.map(|trial| (template, trial)));
+                }
+                Err(error) => reporter.report(Err(error)),
+            }
+        }
+        let installed = change.install(&mut self.rejected).await;
+        for (reporter, has_changed) in &waiting {
+            let outcome = if *has_changed { installed.clone() } else { Ok(()) };
+            reporter.report(outcome.map(|()| held.list.clone()));
+        }
+        installed.is_ok() && waiting.len() == self.templates.len()
+    }
+
+    async fn resolve(&mut self, view: &ListView) {
+        let sources: Vec<_> = self.templates.iter().map(|(one, _)| one.source.clone()).collect();
+        if !blocking(move || sources.iter().any(rendering::needs_names)).await {
+            return;
+        }
+        self.names.follow(view);
+        self.resolved = self.names.resolve().await;
+        match self.resolved.values().find_map(|found| found.clone().err()) {
+            Some(message) => self.events.raise(Event::NameUnresolved { message }),
+            None => self.events.resolve(Kind::NameUnresolved, &Subject::Itself),
         }
     }
-    if template.reload.is_some() {
-        tokio::time::sleep(RELOAD_PAUSE).await;
+
+    /// Whether a destination or a name has changed since the last list was applied.
+    pub(super) async fn is_outdated(&self) -> bool {
+        for written in &self.written {
+            if written.is_changed().await {
+                return true;
+            }
+        }
+        let now = self.names.resolve().await;
+        !now.values()
+            .map(Result::as_ref)
+            .map(Result::ok)
+            .eq(self.resolved.values().map(|before| before.as_ref().ok()))
     }
-    let ended = blocking(move || std::fs::remove_file(trial.marker)).await;
-    ended.map_err(|error| format!("cannot remove the copy of the previous file: {error}"))
+}
+
+fn begin(template: &Template, view: &ListView, resolved: &Resolved) -> Result<(Written, Option<Trial>), String> {
+    let text = rendering::render_with(&template.source, view, resolved).map_err(|error| error.to_string())?;
+    let written = Written::new(&template.destination, text.as_bytes());
+    let trial = Trial::begin(&template.destination, text.into_bytes());
+    Ok((written, trial.map_err(|error| format!("cannot write it: {error}"))?))
+}
+
+impl Change<'_> {
+    /// Fails with a message for the operator.
+    async fn install(&self, rejected: &mut Option<u32>) -> Result<(), String> {
+        if let Err(failure) = self.check().await {
+            return Err(with_cause(failure, self.each(Trial::undo).await));
+        }
+        match self.reload().await {
+            Ok(()) => self
+                .each(Trial::end)
+                .await
+                .map_err(|error| format!("cannot remove the previous file: {error}")),
+            Err(failure) => Err(with_cause(failure, self.go_back_if_it_helps(rejected).await)),
+        }
+    }
+
+    /// A program that does not run reloads nothing, and may need the new files to start.
+    async fn go_back_if_it_helps(&self, rejected: &mut Option<u32>) -> io::Result<()> {
+        let trials = || self.trials.iter().map(|(_, trial)| trial);
+        if trials().any(Trial::has_previous) {
+            self.each(Trial::put_previous).await?;
+            let checksum = trials().fold(0, |sum, trial| crc32c::crc32c_append(sum, &trial.new));
+            // Each reload of a running proxy leaves processes behind, so the retries do not repeat it.
+            if *rejected == Some(checksum) || self.reload().await.is_ok() {
+                *rejected = Some(checksum);
+                return self.each(Trial::end).await;
+            }
+            self.each(Trial::put_new).await?;
+        }
+        if self.trials.iter().any(|(template, _)| template.check.is_some()) {
+            self.each(Trial::forget_previous).await?;
+        }
+        Ok(())
+    }
+
+    async fn check(&self) -> Result<(), String> {
+        for (template, _) in &self.trials {
+            self.run("check", template.check.as_deref(), template).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs each command once, or for each file if it names the file.
+    async fn reload(&self) -> Result<(), String> {
+        let mut done = Vec::new();
+        for (template, _) in &self.trials {
+            let is_due = |line: &&str| !done.contains(line) || line.contains(DESTINATION_VARIABLE);
+            let Some(line) = template.reload.as_deref().filter(is_due) else {
+                continue;
+            };
+            self.run("reload", Some(line), template).await?;
+            done.push(line);
+            tokio::time::sleep(RELOAD_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn run(&self, key: &str, line: Option<&str>, template: &Template) -> Result<(), String> {
+        let Some(line) = line else { return Ok(()) };
+        let variables = [
+            (VERSION_VARIABLE, OsStr::new(self.version)),
+            (DESTINATION_VARIABLE, template.destination.as_os_str()),
+        ];
+        let ended = run_captured(line, COMMAND_MAX, &variables).await;
+        ended.map_err(|(error, output)| format!("{key}: {error}{}", end_of(&output)))
+    }
+
+    /// Takes a step with every file, even if it fails for one.
+    async fn each(&self, step: fn(&Trial) -> io::Result<()>) -> io::Result<()> {
+        let trials: Vec<_> = self.trials.iter().map(|(_, trial)| trial.clone()).collect();
+        let outcomes: Vec<_> = blocking(move || trials.iter().map(step).collect()).await;
+        outcomes.into_iter().collect()
+    }
+}
+
+fn with_cause(failure: String, restored: io::Result<()>) -> String {
+    match restored {
+        Ok(()) => failure,
+        Err(error) => format!("(cannot put a file back: {error}) {failure}"),
+    }
 }
 
 /// The end of a command's output, on one line.
@@ -81,56 +235,4 @@ fn end_of(output: &str) -> String {
         Some(at) => format!(": …{}", excerpt(&output[at..], usize::MAX)),
         None => format!(": {}", excerpt(output, usize::MAX)),
     }
-}
-
-impl Trial {
-    /// Replaces the destination; `None` if it has these bytes, and the data plane has accepted them.
-    fn begin(destination: &Path, bytes: &[u8]) -> io::Result<Option<Self>> {
-        let destination = replaceable(destination)?;
-        let name = destination.file_name().unwrap_or_default().to_string_lossy();
-        let marker = destination.with_file_name(format!(".{name}.pilothouse-previous"));
-        let current = read(&destination)?;
-        let is_same = current.as_deref() == Some(bytes);
-        let previous = match read(&marker)? {
-            Some(saved) => saved.strip_prefix(EXISTED).map(<[u8]>::to_vec),
-            None if is_same => return Ok(None),
-            None => {
-                let saved = current.as_ref().map(|current| [EXISTED, current].concat());
-                replace_like(&marker, &destination, &saved.unwrap_or_default())?;
-                current
-            }
-        };
-        if !is_same {
-            replace(&destination, bytes)?;
-        }
-        Ok(Some(Self {
-            destination,
-            marker,
-            previous,
-        }))
-    }
-
-    fn undo(self) -> io::Result<()> {
-        match &self.previous {
-            Some(previous) => replace(&self.destination, previous)?,
-            None => std::fs::remove_file(&self.destination)?,
-        }
-        std::fs::remove_file(&self.marker)
-    }
-}
-
-/// The content of a file; `None` if it does not exist.
-fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    let mut file = match open_regular(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        file => file?.take(2 * rendering::RENDERED_BYTES_MAX as u64),
-    };
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    if file.limit() == 0 {
-        return Err(io::Error::other(
-            "it is far larger than any rendered file: choose another destination",
-        ));
-    }
-    Ok(Some(bytes))
 }

@@ -1,94 +1,72 @@
-//! Renders a template with the list. The only module that uses minijinja.
+//! Renders a template with the list, and explains its mistakes. Only this module and `variables` use minijinja.
 
-use std::collections::BTreeMap;
-use std::io::Read as _;
-use std::sync::{Arc, OnceLock};
+use std::io::{self, Read as _};
+use std::sync::Arc;
 
 use minijinja::syntax::SyntaxConfig;
-use minijinja::value::{Enumerator, Object, Serde};
-use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value, context};
+use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value, escape_formatter};
+use parking_lot::Mutex;
 
+use super::names::Resolved;
+use super::variables::{self, Notes, RESOLVED};
 use crate::config::TemplateSource;
 use crate::outputs::ListView;
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::files::open_regular;
 
 const SOURCE_BYTES_MAX: u64 = 256 * 1024;
-pub(super) const RENDERED_BYTES_MAX: usize = 4 * 1024 * 1024;
+const RENDERED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Most instructions of one rendering: many times what the largest list needs.
 const FUEL_MAX: u64 = 2_000_000;
 /// Longest part of a template's line that an error repeats.
 const LINE_CHARS_MAX: usize = 60;
+/// How minijinja prints a null.
+const NULL: &str = "None";
+/// What follows an attribute, without spaces, in a template that expects it to be missing.
+const GUARDS: [&str; 5] = ["isdefined", "isnotdefined", "isundefined", "|default", "|d("];
 
 /// Why a template cannot be rendered. The text names its file, and its line if there is one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct TemplateError(String);
 
-/// The variable `services`. It notices when a template asks for what is not there, even if a filter hides that.
-#[derive(Debug)]
-struct Services {
-    all: BTreeMap<String, Value>,
-    missed: OnceLock<String>,
-}
-
-impl Object for Services {
-    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
-        let found = key.as_str().and_then(|name| self.all.get(name)).cloned();
-        if found.is_none() {
-            self.missed.get_or_init(|| key.to_string());
-        }
-        found
-    }
-
-    fn enumerate(self: &Arc<Self>) -> Enumerator {
-        if self.all.is_empty() {
-            self.missed.get_or_init(String::new);
-        }
-        Enumerator::Values(self.all.keys().map(Value::from).collect())
-    }
-}
-
-/// Renders a template. It reads the template's file, so it may block.
+/// Renders a template. It reads the template's file, so it may block. Host names are not resolved.
 ///
 /// # Errors
-/// If the file is unreadable or has more than 256 KiB, if the template does not parse, if it uses a variable or a service
-/// that does not exist, or if the result has more than 4 MiB.
+/// If the file is unreadable, empty or has more than 256 KiB, if the template does not parse, if it uses a variable, an
+/// attribute or a service that does not exist, if it prints a null other than `zone`, or if the result has more than 4 MiB.
 pub fn render(source: &TemplateSource, list: &ListView) -> Result<String, TemplateError> {
-    let text = read(source).map_err(|error| TemplateError(format!("cannot read {source}: {error}")))?;
-    let each = list
-        .services
-        .iter()
-        .map(|(name, all)| (name.to_string(), Value::from(Serde(all))));
-    let services = Arc::new(Services {
-        all: each.collect(),
-        missed: OnceLock::new(),
-    });
-    let variables = context! {
-        cluster => list.cluster.to_string(),
-        version => &list.version,
-        controllers => Serde(&list.controllers),
-        services => Value::from_dyn_object(Arc::clone(&services)),
-    };
-    let rendered = environment().and_then(|jinja| jinja.render_str(&text, variables));
+    render_with(source, list, &Resolved::new())
+}
+
+pub(super) fn needs_names(source: &TemplateSource) -> bool {
+    read(source).is_ok_and(|text| text.contains(RESOLVED))
+}
+
+pub(super) fn render_with(source: &TemplateSource, list: &ListView, names: &Resolved) -> Result<String, TemplateError> {
+    let text = read(source)?;
+    let notes = Arc::default();
+    let variables = variables::of(list, names, &notes);
+    let rendered = environment(&text, notes.clone()).and_then(|jinja| jinja.render_str(&text, variables));
     let failed_at = rendered.as_ref().err().and_then(Error::line);
-    let (line, reason) = match (rendered, services.missed.get()) {
-        (_, Some(name)) if services.all.is_empty() && name.is_empty() => (None, "the list has no service".to_owned()),
-        (_, Some(name)) => {
-            let names: Vec<_> = services.all.keys().map(String::as_str).collect();
-            let first_use = text
-                .lines()
-                .position(|line| line.contains("services") && line.contains(name));
-            let reason = format!(
-                "the list has no service {:?}; it has [{}]",
-                excerpt(name, LINE_CHARS_MAX),
-                names.join(", ")
-            );
-            (failed_at.or(first_use.map(|at| at + 1)), reason)
+    let first_use = |words: [&str; 2]| {
+        let uses = |line: &str| words.iter().all(|word| line.contains(word));
+        failed_at.or(text.lines().position(uses).map(|at| at + 1))
+    };
+    let notes = notes.lock();
+    let (line, reason) = match (rendered, &notes.service, misspelt(&notes, &text)) {
+        (_, Some(name), _) if name.is_empty() && list.services.is_empty() => {
+            (None, "the list has no service".to_owned())
         }
-        (Ok(rendered), None) if rendered.len() <= RENDERED_BYTES_MAX => return Ok(rendered),
-        (Ok(_), None) => (None, format!("the result has more than {RENDERED_BYTES_MAX} bytes")),
-        (Err(error), None) => {
+        (_, Some(name), _) => (first_use(["services", name]), no_service(name, list)),
+        (Ok(_), None, Some(name)) => {
+            let quoted = first_use([&format!("\"{name}\""), ""]).or(first_use([&format!("'{name}'"), ""]));
+            let reason = format!("there is no attribute {:?}", excerpt(name, LINE_CHARS_MAX));
+            (quoted.or(first_use([name, ""])), reason)
+        }
+        (Ok(rendered), None, None) if rendered.len() <= RENDERED_BYTES_MAX => return Ok(rendered),
+        (Ok(_), None, None) => (None, format!("the result has more than {RENDERED_BYTES_MAX} bytes")),
+        (Err(error), None, _) => {
             let shown = failed_at.and_then(|line| text.lines().nth(line.saturating_sub(1)));
             let shown = excerpt(shown.unwrap_or_default().trim(), LINE_CHARS_MAX);
             let what = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
@@ -102,7 +80,29 @@ pub fn render(source: &TemplateSource, list: &ListView) -> Result<String, Templa
     Err(TemplateError(format!("{source}{line}: {reason}")))
 }
 
-fn environment() -> Result<Environment<'static>, Error> {
+/// A missing attribute that the template does not test for.
+fn misspelt<'a>(notes: &'a Notes, text: &str) -> Option<&'a str> {
+    let dense = text.replace(char::is_whitespace, "");
+    let is_guarded = |name: &&str| GUARDS.iter().any(|guard| dense.contains(&format!(".{name}{guard}")));
+    notes
+        .attributes
+        .iter()
+        .map(String::as_str)
+        .find(|name| !is_guarded(name))
+}
+
+fn no_service(name: &str, list: &ListView) -> String {
+    let names: Vec<_> = list.services.keys().map(ToString::to_string).collect();
+    let hint = match names.iter().find(|other| other.starts_with(&format!("{name}-"))) {
+        Some(other) => format!("; write services[\"{other}\"]"),
+        None if name == "items" => "; write `services | items`".to_owned(),
+        None => String::new(),
+    };
+    let name = excerpt(name, LINE_CHARS_MAX);
+    format!("the list has no service {name:?}; it has [{}]{hint}", names.join(", "))
+}
+
+fn environment(text: &str, notes: Arc<Mutex<Notes>>) -> Result<Environment<'static>, Error> {
     let mut jinja = Environment::new();
     jinja.set_syntax(SyntaxConfig::builder().keep_trailing_newline(true).build()?);
     jinja.set_undefined_behavior(UndefinedBehavior::Strict);
@@ -111,10 +111,21 @@ fn environment() -> Result<Environment<'static>, Error> {
     jinja.add_function("fail", |reason: String| -> Result<Value, Error> {
         Err(Error::new(ErrorKind::InvalidOperation, reason))
     });
+    let spells_null = text.contains(NULL);
+    jinja.set_formatter(move |output, state, value| {
+        let null = notes.lock().null.clone();
+        // `join` and `~` turn a null into text.
+        let is_joined = null.is_some() && !spells_null && value.as_str().is_some_and(|text| text.contains(NULL));
+        if (value.is_none() || is_joined) && null.as_deref() != Some("zone") {
+            let reason = "it prints a null; `ip` is null for a host name";
+            return Err(Error::new(ErrorKind::InvalidOperation, reason));
+        }
+        escape_formatter(output, state, value)
+    });
     Ok(jinja)
 }
 
-fn read(source: &TemplateSource) -> std::io::Result<String> {
+fn read(source: &TemplateSource) -> Result<String, TemplateError> {
     let path = match source {
         TemplateSource::Nginx => return Ok(include_str!("nginx.j2").to_owned()),
         TemplateSource::Haproxy => return Ok(include_str!("haproxy.j2").to_owned()),
@@ -122,12 +133,21 @@ fn read(source: &TemplateSource) -> std::io::Result<String> {
         TemplateSource::Hosts => return Ok(include_str!("hosts.j2").to_owned()),
         TemplateSource::File(path) => path,
     };
-    let (mut file, mut text) = (open_regular(path)?.take(SOURCE_BYTES_MAX + 1), String::new());
-    file.read_to_string(&mut text)?;
-    if file.limit() == 0 {
-        return Err(std::io::Error::other(format!(
-            "it has more than {SOURCE_BYTES_MAX} bytes"
-        )));
+    let mut bytes = Vec::new();
+    let read = open_regular(path).and_then(|file| match file.take(SOURCE_BYTES_MAX + 1).read_to_end(&mut bytes)? {
+        length if length as u64 > SOURCE_BYTES_MAX => {
+            Err(io::Error::other(format!("it has more than {SOURCE_BYTES_MAX} bytes")))
+        }
+        _ => Ok(()),
+    });
+    read.map_err(|error| TemplateError(format!("cannot read {source}: {error}")))?;
+    let text = str::from_utf8(&bytes).map_err(|error| {
+        let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
+        TemplateError(format!("{source}:{line}: it is not UTF-8: save it as UTF-8"))
+    })?;
+    let text = text.trim_start_matches('\u{feff}');
+    if text.trim().is_empty() {
+        return Err(TemplateError(format!("{source}:1: the template is empty")));
     }
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    Ok(text.to_owned())
 }

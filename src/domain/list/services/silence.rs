@@ -1,0 +1,132 @@
+//! When a forwarded connection is lost. Keepalive decides that for an idle one. It is off while bytes are in flight, and
+//! then a [`Stall`] does.
+
+use std::time::Duration;
+
+/// Longest pause before the first keepalive, so that a NAT sees packets.
+const IDLE_S_MAX: u32 = 8;
+/// Least number of keepalives that may be lost, if the time allows one a second.
+const KEEPALIVES: u32 = 10;
+/// How long an address has to ignore probes until it counts as silent.
+pub const TRACE_TIMEOUT: Duration = Duration::from_secs(7);
+/// Silence after which an address is probed. Single losses are repaired sooner.
+const TRACE_AFTER: Duration = Duration::from_secs(2);
+/// A forwarder looks at its connections about once a second, so it has to decide this much before a deadline.
+const MARGIN: Duration = Duration::from_secs(2);
+
+/// The options of TCP keepalive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Keepalive {
+    pub idle: Duration,
+    pub interval: Duration,
+    pub count: u32,
+}
+
+impl Keepalive {
+    /// Options that end a connection shortly before its peer has been silent for `limit`, which is 5 s or more.
+    #[must_use]
+    pub fn within(limit: Duration) -> Self {
+        let limit_s = u32::try_from(limit.as_secs()).unwrap_or(u32::MAX);
+        let idle_s = (limit_s / 3).min(IDLE_S_MAX);
+        // The kernel's timers fire late.
+        let rest_s = limit_s - idle_s - limit_s.div_ceil(16);
+        let interval_s = (rest_s / KEEPALIVES).max(1);
+        Self {
+            idle: Duration::from_secs(idle_s.into()),
+            interval: Duration::from_secs(interval_s.into()),
+            count: rest_s / interval_s,
+        }
+    }
+}
+
+/// What probes have found out about the address of a stalled connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Path {
+    /// Its host answers.
+    Open,
+    /// Its host is silent, and so are the other addresses: the fault may be the router's own link.
+    Closed,
+    /// Its host is silent, while another address connects.
+    HostLost,
+}
+
+/// What is known about a connection whose bytes are not acknowledged.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Stall {
+    #[default]
+    Unexplained,
+    Outage,
+    /// The outage is over, but the kernel's pauses between retransmissions have grown.
+    Recovering,
+    Lost,
+}
+
+impl Stall {
+    /// Whether to probe the address, after this time without a packet from it.
+    #[must_use]
+    pub fn needs_trace(silence: Duration) -> bool {
+        silence >= TRACE_AFTER
+    }
+
+    /// Takes in the result of probes. `has_source`: this host still has the connection's own address.
+    #[must_use]
+    pub fn traced(self, path: Path, silence: Duration, has_source: bool) -> Self {
+        match path {
+            Path::Open if !has_source => Self::Lost,
+            Path::Open if self == Self::Outage => Self::Recovering,
+            Path::Open => self,
+            // The connection has heard from the host while the probes did not.
+            _ if silence < TRACE_TIMEOUT => self,
+            Path::Closed => Self::Outage,
+            Path::HostLost => Self::Lost,
+        }
+    }
+
+    /// Whether to reset the connection.
+    #[must_use]
+    pub fn is_lost(self, silence: Duration, limit: Duration) -> bool {
+        match self {
+            Self::Lost => true,
+            Self::Recovering => silence + MARGIN >= limit + limit / 2,
+            Self::Unexplained | Self::Outage => silence + MARGIN >= limit,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn seconds(count: u64) -> Duration {
+        Duration::from_secs(count)
+    }
+
+    #[test]
+    fn keepalive_ends_shortly_before_each_limit() {
+        let usual = Keepalive::within(seconds(30));
+        assert_eq!((usual.idle, usual.interval, usual.count), (seconds(8), seconds(2), 10));
+        for limit in (5..=3_600).map(seconds) {
+            let Keepalive { idle, interval, count } = Keepalive::within(limit);
+            assert!((limit * 4 / 5..limit).contains(&(idle + interval * count)), "{limit:?}");
+            assert!((seconds(1)..=seconds(8)).contains(&idle) && (1..=127).contains(&count));
+        }
+    }
+
+    #[test]
+    fn stalled_connection_ends_early_only_for_a_lost_host_or_source() {
+        use Path::{Closed, HostLost, Open};
+        let lost_after_s = |paths: &[Path], silence_s, has_source| {
+            let trace = |stall: Stall, path: &Path| stall.traced(*path, seconds(silence_s), has_source);
+            let stall = paths.iter().fold(Stall::default(), trace);
+            (0..).find(|after_s| stall.is_lost(seconds(*after_s), seconds(30)))
+        };
+        assert_eq!(lost_after_s(&[], 7, true), Some(28));
+        assert_eq!(lost_after_s(&[HostLost], 7, true), Some(0));
+        assert_eq!(lost_after_s(&[HostLost], 6, true), Some(28), "only the queue is full");
+        assert_eq!(lost_after_s(&[Open], 2, false), Some(0), "the edge has another address");
+        assert_eq!(lost_after_s(&[Closed], 7, false), Some(28), "the address may return");
+        assert_eq!(lost_after_s(&[Open, Open], 7, true), Some(28), "a NAT has forgotten it");
+        assert_eq!(lost_after_s(&[Closed, Open, Open], 7, true), Some(43));
+        assert!(Stall::needs_trace(seconds(2)) && !Stall::needs_trace(seconds(1)));
+    }
+}

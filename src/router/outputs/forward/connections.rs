@@ -1,0 +1,169 @@
+//! The open connections of a forwarder. Each has a task that only passes bytes; all that ends one early happens here.
+
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slab::Slab;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep};
+
+use super::relay::Relay;
+use super::sockets;
+use super::target::Target;
+use pilothouse_domain::services::silence::{Keepalive, Path, Stall};
+
+/// A connection that has to end is reset after this long without bytes, if the server sent the last ones: then probably
+/// no request is in flight.
+const QUIET_INTERVAL: Duration = Duration::from_millis(20);
+/// Longest wait for that.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(2);
+/// Least silence of a half-closed connection that gives way, and the longest use of one search for such connections.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(super) struct Connections {
+    all: Mutex<Slab<Slot>>,
+    /// When the half-closed connections were found, and those not evicted since, the most silent last.
+    half_closed: Mutex<Option<(Instant, Vec<Slot>)>>,
+}
+
+/// It is empty once the connection has ended.
+type Slot = Arc<Mutex<Option<Connection>>>;
+
+struct Connection {
+    relay: Relay,
+    task: Waker,
+    has_keepalive: bool,
+    is_closing: bool,
+    stall: Stall,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.task.wake_by_ref();
+    }
+}
+
+impl Connections {
+    /// Adds a connection, and returns the future that passes its bytes until it ends.
+    pub(super) fn add(&self, relay: Relay, place: OwnedSemaphorePermit) -> impl Future<Output = ()> {
+        let slot = Arc::new(Mutex::new(Some(Connection {
+            relay,
+            task: Waker::noop().clone(),
+            has_keepalive: false,
+            is_closing: false,
+            stall: Stall::default(),
+            _place: place,
+        })));
+        let key = self.all.lock().insert(slot.clone());
+        poll_fn(move |cx| {
+            let mut held = slot.lock();
+            if let Some(connection) = &mut *held {
+                connection.task.clone_from(cx.waker());
+                if connection.relay.poll(cx).is_pending() {
+                    return Poll::Pending;
+                }
+                connection.task = Waker::noop().clone();
+            }
+            *held = None;
+            self.all.lock().remove(key);
+            Poll::Ready(())
+        })
+    }
+
+    fn slots(&self) -> Vec<Slot> {
+        self.all.lock().iter().map(|(_, slot)| slot.clone()).collect()
+    }
+
+    pub(super) fn reset_all(&self) {
+        self.slots().iter().for_each(|slot| *slot.lock() = None);
+    }
+
+    /// Resets the connections to these targets, each at its next pause.
+    pub(super) fn close(&self, targets: &[Arc<Target>]) {
+        if targets.iter().all(|target| target.metrics.open.get() == 0) {
+            return;
+        }
+        let begin = |connection: &mut Connection| {
+            let is_over = |target| Arc::ptr_eq(target, &connection.relay.link.target);
+            let begins = !connection.is_closing && targets.iter().any(is_over);
+            connection.is_closing |= begins;
+            begins
+        };
+        let mut closing = self.slots();
+        closing.retain(|slot| slot.lock().as_mut().is_some_and(begin));
+        tokio::spawn(async move {
+            let began = Instant::now();
+            let is_due = |Connection { relay, .. }: &mut Connection| {
+                relay.is_answered() && relay.moved_at.elapsed() >= QUIET_INTERVAL || began.elapsed() >= QUIET_TIMEOUT
+            };
+            while !closing.is_empty() {
+                sleep(QUIET_INTERVAL).await;
+                closing.retain(|slot| {
+                    let mut held = slot.lock();
+                    held.take_if(is_due);
+                    held.is_some()
+                });
+            }
+        });
+    }
+
+    /// Resets the half-closed connection that is silent longest. Returns whether there was one.
+    pub(super) fn evict(&self) -> bool {
+        let silent_since = |Connection { relay, .. }: &Connection| {
+            (relay.moved_at.elapsed() >= EVICTION_INTERVAL && relay.is_half_closed()).then_some(relay.moved_at)
+        };
+        let mut half_closed = self.half_closed.lock();
+        half_closed.take_if(|(found_at, _)| found_at.elapsed() >= EVICTION_INTERVAL);
+        let (_, slots) = half_closed.get_or_insert_with(|| {
+            let dated = |slot: Slot| Some((silent_since(slot.clone().lock().as_ref()?)?, slot));
+            let mut found: Vec<_> = self.slots().into_iter().filter_map(dated).collect();
+            found.sort_by_key(|(since, _)| std::cmp::Reverse(*since));
+            (Instant::now(), found.into_iter().map(|(_, slot)| slot).collect())
+        });
+        std::iter::from_fn(|| slots.pop()).any(|slot| slot.lock().take_if(|one| silent_since(one).is_some()).is_some())
+    }
+
+    /// Resets the connections whose bytes have been ignored for `lost_after`. Returns the servers that ignore some.
+    pub(super) async fn inspect(&self, lost_after: Duration) -> BTreeSet<SocketAddr> {
+        let (keepalive, mut stalled) = (Keepalive::within(lost_after), BTreeSet::new());
+        for slot in self.slots() {
+            tokio::task::consume_budget().await;
+            slot.lock().take_if(|connection| {
+                // Most connections end before they need it.
+                if !connection.has_keepalive {
+                    connection.has_keepalive = sockets::keep_alive(&connection.relay.server, keepalive).is_ok();
+                }
+                let Some(silence) = sockets::stalled_for(&connection.relay.server) else {
+                    connection.stall = Stall::default();
+                    return false;
+                };
+                if Stall::needs_trace(silence) {
+                    stalled.insert(connection.relay.link.peer);
+                }
+                connection.stall.is_lost(silence, lost_after)
+            });
+        }
+        stalled
+    }
+
+    /// Applies what probes have found out about a server to its stalled connections.
+    pub(super) fn judge(&self, server: SocketAddr, path: Path) {
+        for slot in self.slots() {
+            slot.lock().take_if(|Connection { relay, stall, .. }| {
+                let silence = (relay.link.peer == server).then(|| sockets::stalled_for(&relay.server));
+                if let Some(silence) = silence.flatten() {
+                    let has_source = relay.server.local_addr().is_ok_and(|at| sockets::is_own(at.ip()));
+                    *stall = stall.traced(path, silence, has_source);
+                }
+                *stall == Stall::Lost
+            });
+        }
+    }
+}

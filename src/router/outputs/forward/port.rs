@@ -1,0 +1,62 @@
+//! The port of a forwarder. It gives way to the service's application on the same host, which could not start otherwise.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use tokio::net::TcpListener;
+
+use super::sockets;
+use pilothouse_domain::services::silence::Keepalive;
+
+pub(super) struct Port {
+    at: SocketAddr,
+    keepalive: Keepalive,
+    listener: Option<TcpListener>,
+    /// The application and the forwarder have listened at the same time, so the application does not bind all addresses.
+    is_shared: bool,
+}
+
+impl Port {
+    pub(super) const fn new(at: SocketAddr, keepalive: Keepalive) -> Self {
+        Self {
+            at,
+            keepalive,
+            listener: None,
+            is_shared: false,
+        }
+    }
+
+    pub(super) const fn listener(&self) -> Option<&TcpListener> {
+        self.listener.as_ref()
+    }
+
+    /// Listens, unless one of the service's addresses needs the port. Fails with a message for the operator.
+    pub(super) fn update(&mut self, service: &[SocketAddr]) -> Result<(), String> {
+        let is_own = |at: &&SocketAddr| at.port() == self.at.port() && sockets::is_own(at.ip());
+        let own: Vec<_> = service.iter().filter(is_own).copied().collect();
+        let is_running = || own.iter().any(|at| sockets::is_in_use(*at));
+        let covered = own.iter().find(|at| covers(self.at, **at));
+        if let Some(at) = covered.or(own.first().filter(|_| !self.is_shared && !is_running())) {
+            self.listener = None;
+            return Err(format!(
+                "the port is left to the application on this host, at {at}: change `listen`"
+            ));
+        }
+        if self.listener.is_none() {
+            let listener = sockets::listen(self.at, self.keepalive);
+            self.listener = Some(listener.map_err(|error| format!("cannot listen: {error}"))?);
+        }
+        self.is_shared = !own.is_empty() && (self.is_shared || is_running());
+        Ok(())
+    }
+}
+
+/// Whether a connection to `at` would reach a listener on `listen`.
+pub(super) fn covers(listen: SocketAddr, at: SocketAddr) -> bool {
+    let ip: IpAddr = match at.ip().to_canonical() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
+    };
+    let takes_family = listen.ip().is_unspecified() && (listen.is_ipv6() || ip.is_ipv4());
+    at.port() == listen.port() && (ip == listen.ip().to_canonical() || takes_family && sockets::is_own(ip))
+}

@@ -1,0 +1,76 @@
+//! Counts and reports the clients that a forwarder cannot serve.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::metrics::ForwardMetrics;
+use pilothouse_ops::KeyedLogThrottle;
+use pilothouse_ops::events::{Event, Events, Kind, Subject};
+
+/// Time without a shortage after which the condition ends.
+const SHORTAGE_INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Refusal {
+    Unreachable,
+    Places,
+    Descriptors,
+    Ports,
+}
+
+pub(super) struct Refusals {
+    listen: SocketAddr,
+    metrics: ForwardMetrics,
+    events: Events,
+    log_throttle: KeyedLogThrottle,
+    last_shortage: Mutex<Option<Instant>>,
+}
+
+impl Refusals {
+    pub(super) fn new(listen: SocketAddr, metrics: ForwardMetrics, events: Events) -> Self {
+        Self {
+            listen,
+            metrics,
+            events,
+            log_throttle: KeyedLogThrottle::new(),
+            last_shortage: Mutex::default(),
+        }
+    }
+
+    pub(super) fn add(&self, refusal: Refusal) {
+        let (label, reason, hint) = match refusal {
+            Refusal::Unreachable => return self.unreachable(),
+            Refusal::Places => ("limit", "places", "raise connections_max, or the limit of open files"),
+            Refusal::Descriptors => ("descriptors", "descriptors", "raise the limit of open files"),
+            Refusal::Ports => (
+                "ports",
+                "ports",
+                "widen net.ipv4.ip_local_port_range, or let clients reuse connections",
+            ),
+        };
+        self.metrics.refused(label);
+        *self.last_shortage.lock() = Some(Instant::now());
+        let at = self.listen.to_string();
+        self.events.raise(Event::ClientsRefused { at, reason, hint });
+    }
+
+    fn unreachable(&self) {
+        let (reason, hint) = ("unreachable", "`pilothouse status` shows the addresses");
+        self.metrics.refused(reason);
+        if let Some(count) = self.log_throttle.allow(reason) {
+            tracing::warn!(listen = %self.listen, reason, count, hint, "cannot forward a connection");
+        }
+    }
+
+    /// Ends the condition when it is over.
+    pub(super) fn check(&self) {
+        let mut last = self.last_shortage.lock();
+        if last.take_if(|at| at.elapsed() >= SHORTAGE_INTERVAL).is_some() {
+            let subject = Subject::Address(self.listen.to_string());
+            self.events.resolve(Kind::ClientsRefused, &subject);
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The sockets of a forwarder: their options, what the kernel knows about them, and probes.
+//!
+//! Each has zero linger from its start, so that it is reset however it ends, also with the process. Only
+//! [`end_in_order`] takes that back.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use nix::sys::socket::getsockopt;
+use nix::{getsockopt_impl, libc, sockopt_impl};
+use rustix::net::sockopt;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::timeout;
+
+use pilothouse_domain::services::silence::Keepalive;
+
+/// Timeout of one attempt to connect: a round trip of 3 s, and a lost SYN.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const BACKLOG: u32 = 4_096;
+const ESTABLISHED: u8 = 1;
+
+/// The start of Linux's `struct tcp_info`, which only grows at its end.
+#[derive(Debug, Clone, Copy)]
+#[repr(C)]
+#[allow(unreachable_pub, reason = "the option that nix declares below is public")]
+pub struct TcpInfo {
+    state: u8,
+    _congestion: u8,
+    retransmits: u8,
+    probes: u8,
+    backoff: u8,
+    _others: [u8; 47],
+    last_data_recv_ms: u32,
+    last_ack_recv_ms: u32,
+}
+
+sockopt_impl!(Info, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, TcpInfo);
+
+fn socket(at: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if at.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
+    socket.set_zero_linger()?;
+    socket.set_nodelay(true)?;
+    Ok(socket)
+}
+
+fn bind(at: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = socket(at)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(at)?;
+    Ok(socket)
+}
+
+/// Accepted connections inherit the options.
+pub(super) fn listen(at: SocketAddr, keepalive: Keepalive) -> io::Result<TcpListener> {
+    let socket = bind(at)?;
+    keep_alive(&socket, keepalive)?;
+    socket.listen(BACKLOG)
+}
+
+/// Whether a program listens at an address of this host. The program does not notice the question.
+pub(super) fn is_in_use(at: SocketAddr) -> bool {
+    bind(at).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+}
+
+pub(super) async fn connect(at: SocketAddr) -> io::Result<TcpStream> {
+    timeout(CONNECT_TIMEOUT, socket(at)?.connect(at)).await?
+}
+
+/// Finds out whether an address accepts connections, without its application seeing one: the kernel holds back the last
+/// packet of the handshake, and a reset follows instead. Servers such as MariaDB block hosts that connect and leave.
+pub(super) async fn probe(at: SocketAddr) -> io::Result<()> {
+    let socket = socket(at)?;
+    sockopt::set_tcp_quickack(&socket, false)?;
+    timeout(CONNECT_TIMEOUT, socket.connect(at)).await?.map(drop)
+}
+
+pub(super) fn keep_alive(socket: &impl AsFd, keepalive: Keepalive) -> io::Result<()> {
+    sockopt::set_tcp_keepidle(socket, keepalive.idle)?;
+    sockopt::set_tcp_keepintvl(socket, keepalive.interval)?;
+    sockopt::set_tcp_keepcnt(socket, keepalive.count)?;
+    Ok(sockopt::set_socket_keepalive(socket, true)?)
+}
+
+/// Lets the kernel deliver the remaining bytes after the socket is closed.
+pub(super) fn end_in_order(stream: &TcpStream) {
+    // It cannot fail on an open socket.
+    let _ = sockopt::set_socket_linger(stream, None);
+}
+
+/// The time since the peer's last packet, if bytes are waiting and it has ignored the kernel's attempts to send them. A
+/// peer that merely does not read answers the probes of its window.
+pub(super) fn stalled_for(stream: &TcpStream) -> Option<Duration> {
+    let info = getsockopt(stream, Info).ok()?;
+    // One probe may be on its way. Keepalives count as probes too, but have no backoff.
+    let is_ignored = info.retransmits > 0 || info.probes > 1 && info.backoff > 0;
+    let silence_ms = info.last_ack_recv_ms.min(info.last_data_recv_ms);
+    is_ignored.then(|| Duration::from_millis(silence_ms.into()))
+}
+
+/// Whether either side has ended the connection, even if bytes before that end are still unread.
+pub(super) fn has_ended(stream: &TcpStream) -> bool {
+    getsockopt(stream, Info).is_ok_and(|info| info.state != ESTABLISHED)
+}
+
+/// The source address of packets to `to`. It sends none.
+fn source(from: IpAddr, to: IpAddr) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind((from, 0))?;
+    socket.connect((to, 9))?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// Whether an address belongs to this host. That it can be bound does not show it: keepalived's hosts allow any.
+pub(super) fn is_own(ip: IpAddr) -> bool {
+    let ip = ip.to_canonical();
+    // IPv4 refuses to send from a foreign address. IPv6 does not, but it sends to an own address from that address.
+    let from = if ip.is_ipv4() { ip } else { Ipv6Addr::UNSPECIFIED.into() };
+    ip.is_loopback() || ip.is_unspecified() || source(from, ip).is_ok_and(|source| source == ip)
+}
+
+/// Whether an attempt to connect to `ip` failed for lack of a source port. A missing source address has the same error.
+pub(super) fn lacks_ports(error: &io::Error, ip: IpAddr) -> bool {
+    let has_source = || ip.is_ipv4() || source(Ipv6Addr::UNSPECIFIED.into(), ip).is_ok();
+    error.kind() == ErrorKind::AddrNotAvailable && has_source()
+}

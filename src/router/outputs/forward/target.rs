@@ -1,0 +1,187 @@
+//! One address of a service: how to connect to it, and what the forwarder has observed of it.
+
+use std::fmt::Display;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures::stream;
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+
+use super::metrics::AddressMetrics;
+use super::refusals::Refusal;
+use super::{port, sockets};
+use pilothouse_domain::services::Address;
+use pilothouse_domain::services::forwarding::{Attempt, Health, Observations};
+use pilothouse_net::stagger::{self, Schedule};
+use pilothouse_net::{CachedName, Resolver};
+use pilothouse_ops::descriptors;
+
+/// The next address is tried beside one that has not answered within the interval, as RFC 8305 recommends.
+pub(super) const ATTEMPTS: Schedule = Schedule {
+    interval: Duration::from_millis(250),
+    concurrent_max: 4,
+};
+/// Bits of `Target::signs`: bytes have arrived, and a new connection has sent some since and waits for its first.
+const RECEIVED: u8 = 1;
+const AWAITED: u8 = 2;
+
+/// An address, shared with its connections.
+pub(super) struct Target {
+    pub(super) address: Address,
+    /// `None` for an IP address.
+    name: Option<CachedName>,
+    /// Where the forwarder listens.
+    listen: SocketAddr,
+    pub(super) observations: Mutex<Observations>,
+    /// What connections have noticed since the last check.
+    signs: AtomicU8,
+    pub(super) metrics: AddressMetrics,
+}
+
+/// One connection to a target, counted until it is dropped.
+pub(super) struct Link {
+    pub(super) target: Arc<Target>,
+    /// Where it leads, even if the name has moved since.
+    pub(super) peer: SocketAddr,
+}
+
+impl Target {
+    pub(super) fn new(address: &Address, listen: SocketAddr, metrics: AddressMetrics) -> Arc<Self> {
+        let at = address.endpoint();
+        let name = || CachedName::new(Resolver::system(), at.name_to_resolve());
+        Arc::new(Self {
+            address: address.clone(),
+            name: at.address().is_none().then(name),
+            listen,
+            observations: Mutex::default(),
+            signs: AtomicU8::new(0),
+            metrics,
+        })
+    }
+
+    pub(super) fn health(&self) -> Health {
+        self.observations.lock().health()
+    }
+
+    /// Where it was last known to lead.
+    pub(super) fn known(&self) -> Vec<SocketAddr> {
+        let at = self.address.endpoint();
+        let ips = self.name.as_ref().map(CachedName::known).unwrap_or_default();
+        let ips = ips.into_iter().chain(at.address());
+        ips.map(|ip| SocketAddr::new(ip, at.port())).collect()
+    }
+
+    /// Whether it is a name that the operator has pointed at the forwarder, so that clients can verify certificates.
+    pub(super) fn is_alias(&self) -> bool {
+        self.name.is_some() && self.listen.ip().is_loopback() && self.known().contains(&self.listen)
+    }
+
+    /// Where it leads now, except to the forwarder: one connection there would open all the others.
+    pub(super) async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
+        if let Some(name) = &self.name {
+            Box::pin(name.addresses()).await.map_err(io::Error::other)?;
+        }
+        let mut all = self.known();
+        all.retain(|at| !port::covers(self.listen, *at));
+        if all.is_empty() {
+            return Err(io::Error::other("it leads to the forwarder itself"));
+        }
+        Ok(all)
+    }
+
+    /// Connects for a client.
+    pub(super) async fn connect(self: Arc<Self>) -> Result<(TcpStream, Link), Refusal> {
+        let error = match self.first(sockets::connect).await {
+            Ok((server, peer)) => return Ok((server, self.link(peer))),
+            Err(error) => error,
+        };
+        // A shortage on this host says nothing about the address.
+        if descriptors::is_exhausted(&error) {
+            return Err(Refusal::Descriptors);
+        } else if self.known().iter().any(|at| sockets::lacks_ports(&error, at.ip())) {
+            return Err(Refusal::Ports);
+        }
+        self.failed(&error);
+        Err(Refusal::Unreachable)
+    }
+
+    /// Brings the address back if it accepts connections again.
+    pub(super) async fn probe(self: Arc<Self>) {
+        let _ = self.first(sockets::probe).await;
+    }
+
+    /// Tries the IP addresses of the target until one succeeds.
+    async fn first<T, F>(&self, attempt: impl Fn(SocketAddr) -> F) -> io::Result<(T, SocketAddr)>
+    where
+        F: Future<Output = io::Result<T>>,
+    {
+        let all = self.resolve().await?;
+        let attempts = (0..all.len()).map(|place| {
+            let (at, running) = (all[place], attempt(all[place]));
+            async move { io::Result::Ok((running.await?, at)) }
+        });
+        let won = stagger::first(stream::iter(attempts), ATTEMPTS).await;
+        let ((result, at), _) = won.map_err(|mut errors| errors.pop().unwrap_or_else(|| ErrorKind::NotFound.into()))?;
+        if let Some(name) = self.name.as_ref().filter(|_| at != all[0]) {
+            name.prefer(at.ip());
+        }
+        if self.record(Attempt::Connected) == Health::Down {
+            tracing::info!(address = %self.address, "an address accepts connections again");
+        }
+        Ok((result, at))
+    }
+
+    pub(super) fn failed(&self, reason: &dyn Display) {
+        if self.record(Attempt::Failed) != Health::Down {
+            tracing::warn!(address = %self.address, %reason, "cannot connect to an address; preferring the others");
+        }
+    }
+
+    /// Returns the health before.
+    fn record(&self, attempt: Attempt) -> Health {
+        let mut observations = self.observations.lock();
+        let before = observations.health();
+        observations.attempted(attempt);
+        before
+    }
+
+    /// Takes in what the connections have noticed. Returns whether a probe is due.
+    pub(super) fn check(&self) -> bool {
+        let signs = self.signs.swap(0, Relaxed);
+        let mut observations = self.observations.lock();
+        observations.checked(signs & RECEIVED != 0, signs & AWAITED != 0);
+        observations.needs_probe(false)
+    }
+
+    fn link(self: Arc<Self>, peer: SocketAddr) -> Link {
+        self.metrics.connections.inc();
+        self.metrics.open.inc();
+        Link { target: self, peer }
+    }
+}
+
+impl Link {
+    /// Notes bytes from the server.
+    pub(super) fn received(&self, bytes: u64) {
+        self.target.metrics.bytes.inc_by(bytes);
+        self.target.signs.store(RECEIVED, Relaxed);
+    }
+
+    /// Notes bytes from the client. `are_first`: the connection has carried none before.
+    pub(super) fn sent(&self, bytes: u64, are_first: bool) {
+        self.target.metrics.bytes.inc_by(bytes);
+        if are_first {
+            self.target.signs.fetch_or(AWAITED, Relaxed);
+        }
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.target.metrics.open.dec();
+    }
+}

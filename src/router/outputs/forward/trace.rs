@@ -1,0 +1,54 @@
+//! Finds out why a server ignores a connection's bytes: only its host may be lost, or the router's own link.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::time::{sleep, timeout};
+
+use super::sockets;
+use super::target::Target;
+use pilothouse_domain::services::silence::{Path, TRACE_TIMEOUT};
+
+/// Time between two probes of the server, which gets the first alone.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Another address must answer this early. A link that has just returned then carries some probes of the server too.
+const ALTERNATIVE_TIMEOUT: Duration = Duration::from_millis(4_500);
+
+pub(super) async fn trace(server: SocketAddr, listed: Vec<Arc<Target>>) -> Path {
+    let answers = async |nth| {
+        sleep(PROBE_INTERVAL * nth).await;
+        let probed = sockets::probe(server).await;
+        probed
+            .err()
+            .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused)
+    };
+    let connects = async |target: Arc<Target>| {
+        sleep(PROBE_INTERVAL).await;
+        let all = target.resolve().await.unwrap_or_default();
+        // An address of this host says nothing about its link.
+        let others = all.into_iter().filter(|at| *at != server && !sockets::is_own(at.ip()));
+        any(others.map(async |at| sockets::probe(at).await.is_ok())).await
+    };
+    let is_silent = async {
+        let has_alternative = timeout(ALTERNATIVE_TIMEOUT, any(listed.into_iter().map(connects)));
+        let (has_alternative, ()) = tokio::join!(has_alternative, sleep(TRACE_TIMEOUT));
+        if has_alternative == Ok(true) {
+            Path::HostLost
+        } else {
+            Path::Closed
+        }
+    };
+    tokio::select! {
+        true = any((0..TRACE_TIMEOUT.as_secs() as u32).map(answers)) => Path::Open,
+        path = is_silent => path,
+    }
+}
+
+/// Runs all at once, until one is true.
+fn any(all: impl Iterator<Item = impl Future<Output = bool>>) -> impl Future<Output = bool> {
+    all.collect::<FuturesUnordered<_>>().any(std::future::ready)
+}

@@ -1,0 +1,86 @@
+//! A destination with content that the data plane has not accepted yet.
+//!
+//! Until it has, a hidden file beside the destination holds the previous content. So a router that is killed in between
+//! runs the commands again, and can still go back.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::outputs::files::{read, replace, replace_like};
+use pilothouse_ops::files::replaceable;
+
+/// Precedes the previous content. Without it the hidden file is empty: there was no destination.
+const EXISTED: &[u8] = b"# previous content:\n";
+
+#[derive(Clone)]
+pub(super) struct Trial {
+    destination: PathBuf,
+    marker: PathBuf,
+    previous: Option<Vec<u8>>,
+    pub(super) new: Vec<u8>,
+}
+
+impl Trial {
+    /// Replaces the destination; `None` if it has these bytes, and the data plane has accepted them.
+    pub(super) fn begin(destination: &Path, new: Vec<u8>) -> io::Result<Option<Self>> {
+        let destination = replaceable(destination)?;
+        let name = destination.file_name().unwrap_or_default().to_string_lossy();
+        let marker = destination.with_file_name(format!(".{name}.pilothouse-previous"));
+        let current = read(&destination)?;
+        let is_same = current.as_ref() == Some(&new);
+        let previous = match read(&marker)? {
+            Some(saved) => saved.strip_prefix(EXISTED).map(<[u8]>::to_vec),
+            None if is_same => return Ok(None),
+            None => {
+                let saved = current.as_ref().map(|current| [EXISTED, current].concat());
+                replace_like(&marker, &destination, &saved.unwrap_or_default())?;
+                current
+            }
+        };
+        let trial = Self {
+            destination,
+            marker,
+            previous,
+            new,
+        };
+        if !is_same {
+            trial.put_new()?;
+        }
+        Ok(Some(trial))
+    }
+
+    pub(super) fn has_previous(&self) -> bool {
+        self.previous.as_ref().is_some_and(|previous| *previous != self.new)
+    }
+
+    pub(super) fn put_new(&self) -> io::Result<()> {
+        replace(&self.destination, &self.new)
+    }
+
+    pub(super) fn put_previous(&self) -> io::Result<()> {
+        match &self.previous {
+            Some(previous) => replace(&self.destination, previous),
+            None => std::fs::remove_file(&self.destination),
+        }
+    }
+
+    /// Makes the new content the one to go back to. The trial goes on.
+    pub(super) fn forget_previous(&self) -> io::Result<()> {
+        replace_like(&self.marker, &self.destination, &[EXISTED, &self.new].concat())
+    }
+
+    /// Notes that the data plane uses the destination as it is.
+    pub(super) fn end(&self) -> io::Result<()> {
+        std::fs::remove_file(&self.marker)
+    }
+
+    /// Goes back after a failed check. Content that was never reloaded stays on trial.
+    pub(super) fn undo(&self) -> io::Result<()> {
+        self.put_previous()?;
+        if self.previous.as_ref() == Some(&self.new) {
+            Ok(())
+        } else {
+            self.end()
+        }
+    }
+}

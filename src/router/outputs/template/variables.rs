@@ -1,0 +1,104 @@
+//! The variables of a template. They note what it asks for in vain, because filters hide that even in strict mode.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use minijinja::value::{Enumerator, Object, Serde};
+use minijinja::{Value, context};
+use parking_lot::Mutex;
+use serde::Serialize;
+
+use super::names::Resolved;
+use crate::outputs::{AddressView, ListView};
+
+/// The attribute of an address with its IP addresses and ports. It is not among those that a template can list.
+pub(super) const RESOLVED: &str = "resolved";
+
+/// What one rendering has asked for.
+#[derive(Debug, Default)]
+pub(super) struct Notes {
+    /// The first missing service; empty if the template lists the services, and there is none.
+    pub(super) service: Option<String>,
+    pub(super) attributes: BTreeSet<String>,
+    /// The last attribute that was null.
+    pub(super) null: Option<String>,
+}
+
+#[derive(Debug)]
+struct Services {
+    all: BTreeMap<String, Value>,
+    notes: Arc<Mutex<Notes>>,
+}
+
+/// An address or a controller.
+#[derive(Debug)]
+struct Record {
+    fields: Value,
+    resolved: Option<Value>,
+    notes: Arc<Mutex<Notes>>,
+}
+
+pub(super) fn of(list: &ListView, names: &Resolved, notes: &Arc<Mutex<Notes>>) -> Value {
+    fn record(fields: &impl Serialize, resolved: Option<Value>, notes: &Arc<Mutex<Notes>>) -> Value {
+        let (fields, notes) = (Value::from(Serde(fields)), notes.clone());
+        Value::from_object(Record {
+            fields,
+            resolved,
+            notes,
+        })
+    }
+    let address = |one: &AddressView| {
+        let resolved = match names.get(&one.backend.address) {
+            Some(found) => found.iter().flatten().map(ToString::to_string).collect(),
+            None => vec![one.backend.address.to_string()],
+        };
+        record(one, Some(resolved.into()), notes)
+    };
+    let services = list.services.iter();
+    let services = Services {
+        all: services
+            .map(|(name, all)| (name.to_string(), all.iter().map(address).collect()))
+            .collect(),
+        notes: notes.clone(),
+    };
+    context! {
+        cluster => list.cluster.to_string(),
+        version => &list.version,
+        controllers => list.controllers.iter().map(|one| record(one, None, notes)).collect::<Value>(),
+        services => Value::from_object(services),
+    }
+}
+
+impl Object for Services {
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        let found = key.as_str().and_then(|name| self.all.get(name)).cloned();
+        if found.is_none() {
+            self.notes.lock().service.get_or_insert_with(|| key.to_string());
+        }
+        found
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        if self.all.is_empty() {
+            self.notes.lock().service.get_or_insert_default();
+        }
+        Enumerator::Values(self.all.keys().map(Value::from).collect())
+    }
+}
+
+impl Object for Record {
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        let field = self.fields.get_item(key).ok().filter(|value| !value.is_undefined());
+        let found = field.or_else(|| self.resolved.clone().filter(|_| key.as_str() == Some(RESOLVED)));
+        match &found {
+            None => drop(self.notes.lock().attributes.insert(key.to_string())),
+            Some(value) if value.is_none() => self.notes.lock().null = Some(key.to_string()),
+            Some(_) => {}
+        }
+        found
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Values(self.fields.try_iter().into_iter().flatten().collect())
+    }
+}

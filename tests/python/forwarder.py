@@ -1,0 +1,341 @@
+#!/usr/bin/env python3
+"""forwarder.py BINARY [--long] [CASE…]: a forwarded connection in the faults of a network, beside a direct one.
+
+The servers have host names in half of the cases. With --long, the silence lasts 55 minutes, not 45 s.
+"""
+
+import contextlib
+import functools
+import pathlib
+import signal
+import socket
+import sys
+import time
+
+import hosts
+from hosts import EDGE, ONE, TWO, Nameserver, beside, sh, status, until
+
+PORT, TCP_REPAIR = 5432, 19
+FORWARDER = ("127.0.0.1", PORT)
+SILENCE_S = 3300 if "--long" in sys.argv else 45
+# The default of lost_after_s, and what a busy machine may add.
+LOST_AFTER_S, SLACK_S = 30, 10
+
+
+class Server:
+    """Accepts connections, and answers the first byte of each with its address. The case does the rest."""
+
+    def __init__(self, network, address, backlog=128):
+        self.address, self.listener, self.accepted = address, network.listen(address, PORT, backlog), []
+        self.is_accepting = True
+        beside(self.serve)
+
+    def serve(self):
+        while self.is_accepting:
+            self.accepted.append(self.listener.accept()[0])
+            beside(self.greet, self.accepted[-1])
+
+    def greet(self, connection):
+        connection.recv(1)
+        connection.sendall(self.address.encode())
+
+    def pair(self, via=FORWARDER):
+        """Both ends of a connection to this server, whose client has keepalive."""
+        for _ in range(9):
+            client, answer = ask(via)
+            if answer == self.address:
+                return client, self.accepted[-1]
+        raise AssertionError(f"{via} does not lead to {self.address}")
+
+    def pairs(self):
+        return {"direct": self.pair((self.address, PORT)), "forwarded": self.pair()}
+
+
+def ask(via=FORWARDER):
+    client = socket.create_connection(via, 30)
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for option, value in (socket.TCP_KEEPIDLE, 8), (socket.TCP_KEEPINTVL, 2), (socket.TCP_KEEPCNT, 10):
+        client.setsockopt(socket.IPPROTO_TCP, option, value)
+    client.sendall(b"?")
+    return client, client.recv(99).decode()
+
+
+def outcome(connection, within_s=60):
+    """How the next read ends: with bytes, an `end`, a `reset`, or not at all."""
+    connection.settimeout(within_s)
+    try:
+        return connection.recv(99) or "end"
+    except OSError as error:
+        return "reset" if error.errno else "hangs"
+
+
+def answer():
+    try:
+        return ask()[1]
+    except OSError:
+        return None
+
+
+def forward(addresses, keys="", *before):
+    hosts.controller({"db": [f"{address}:{PORT}" for address in addresses]})
+    return hosts.router(f'[[output.forward]]\nservice = "db"\nlisten = "{PORT}"\n{keys}', *before)
+
+
+def serve(network, by_name, keys="", count=2):
+    """Returns the first server, and the router."""
+    Nameserver({"one": ONE, "two": TWO})
+    servers = [Server(network, address) for address in (ONE, TWO)]
+    return servers[0], forward((["one.test", "two.test"] if by_name else [ONE, TWO])[:count], keys)
+
+
+def assert_works(pairs):
+    for name, (client, server) in pairs.items():
+        for sender, receiver in (client, server), (server, client):
+            sender.sendall(b"!")
+            assert outcome(receiver) == b"!", name
+
+
+def healths():
+    return [address["health"] for address in status()["outputs"][0]["addresses"]]
+
+
+def every_cut_is_a_reset(network):
+    server, router = serve(network, False, "grace_s = 0")
+    tables = pathlib.Path("r.toml").read_text().split("insecure = true")[1]
+    for how in signal.SIGTERM, signal.SIGKILL, "retire":
+        ends = server.pair()
+        if how == "retire":
+            hosts.operate("cluster services retire db --yes")
+        else:
+            router.send_signal(how)
+            router.wait()
+            router = hosts.router(tables)
+        assert [outcome(end) for end in ends] == ["reset", "reset"], how
+
+
+def reboot(network, server):
+    for connection in server.accepted:
+        # In this mode, closing sends nothing.
+        connection.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+        connection.close()
+
+
+def vanish(network, server):
+    network.lost.add(server.address)
+
+
+def renumber(network, server):
+    sh(f"ip address del {EDGE}/16 dev wire && ip address add 10.9.1.3/16 dev wire")
+
+
+def idle_client_is_reset(fault, by_name, network):
+    server, _ = serve(network, by_name)
+    pairs = server.pairs()
+    # A delayed acknowledgement would find the fault.
+    time.sleep(1)
+    fault(network, server)
+    began = time.monotonic()
+    assert outcome(pairs["forwarded"][0], LOST_AFTER_S + SLACK_S) == "reset"
+    took_s = time.monotonic() - began
+    assert outcome(pairs["direct"][0]) == "reset"
+    return f"{took_s:.1f} s"
+
+
+def sending_client_is_reset(fault, by_name, count, network):
+    """With a second address, the limit is out of reach: only the probes can end the connection."""
+    server, _ = serve(network, by_name, "lost_after_s = 3600" if count > 1 else "", count)
+    client, _ = server.pair()
+    fault(network, server)
+    client.sendall(b"!")
+    began = time.monotonic()
+    assert outcome(client, LOST_AFTER_S + SLACK_S) == "reset"
+    return f"{time.monotonic() - began:.1f} s"
+
+
+def outlasts_an_outage(is_link, by_name, network):
+    server, _ = serve(network, by_name)
+    idle, sending = server.pairs(), server.pairs()
+    # The worst moment: just before a keepalive.
+    time.sleep(7)
+    network.lost = {EDGE}
+    if is_link:
+        sh("ip link set wire down")
+    for client, _ in sending.values():
+        client.sendall(b"!")
+    time.sleep(15)
+    network.lost = set()
+    sh("ip link set wire up")
+    for name, (_, end) in sending.items():
+        assert outcome(end) == b"!", name
+    assert_works(idle)
+    assert_works(sending)
+
+
+def outlasts_a_full_queue(network):
+    server, _ = Server(network, ONE, backlog=0), Server(network, TWO)
+    forward([ONE, TWO])
+    pairs = server.pairs()
+    server.is_accepting = False
+    waiting = [socket.socket() for _ in range(4)]
+    for one in waiting:
+        one.setblocking(False)
+        one.connect_ex((ONE, PORT))
+        time.sleep(0.2)
+    assert [answer() for _ in range(4)] == [TWO] * 4
+    time.sleep(LOST_AFTER_S + 5)
+    assert healths() == ["down", "up"]
+    assert_works(pairs)
+
+
+def fill(connection):
+    """Sends until the peer's buffers are full, and returns the bytes sent."""
+    connection.settimeout(2)
+    sent = 0
+    with contextlib.suppress(TimeoutError):
+        while True:
+            sent += connection.send(bytes(65536))
+    return sent
+
+
+def outlasts_silence_behind_a_nat(network):
+    network.forgets_after_s = 30
+    server, _ = serve(network, True, count=1)
+    idle = server.pairs()
+    time.sleep(SILENCE_S)
+    assert_works(idle)
+    assert len(server.accepted) == 2, "the server saw a probe"
+
+
+def outlasts_peers_that_do_not_read(network):
+    server, _ = serve(network, False, "lost_after_s = 10")
+    (client, reader), (late, writer), (last, closer) = server.pair(), server.pair(), server.pair()
+    seen = len(server.accepted)
+    unread = {reader: fill(client), late: fill(writer), last: fill(closer)}
+    closer.close()
+    time.sleep(min(SILENCE_S - 10, 600))
+    for connection, count in unread.items():
+        connection.settimeout(180)
+        assert len(connection.makefile("rb").read(count)) == count
+    assert outcome(last) == "end"
+    assert_works({"upload": (client, reader), "download": (late, writer)})
+    assert len(server.accepted) == seen, "the server saw a probe"
+
+
+def connects_over_a_slow_link(network):
+    server, _ = serve(network, True)
+    network.delay_s = 1.5
+    assert_works(server.pairs())
+
+
+def server_does_not_see_the_probe_that_brings_it_back(network):
+    Server(network, TWO)
+    forward([ONE, TWO])
+    assert healths() == ["unknown", "unknown"]
+    assert [answer(), answer()] == [TWO, TWO]
+    until("the failure", lambda: healths() == ["down", "up"])
+    server = Server(network, ONE)
+    until("the probe", lambda: healths() == ["up", "up"])
+    assert not server.accepted
+
+
+def follows_a_name_that_moves(network):
+    old, _ = Server(network, ONE), Server(network, TWO)
+    nameserver = Nameserver({"one": ONE}, ttl_s=10)
+    forward(["one.test"], "lost_after_s = 3600")
+    kept, doomed, asked = old.pair(), old.pair(), nameserver.questions
+    assert {answer() for _ in range(20)} == {ONE} and nameserver.questions <= asked + 4
+    nameserver.names["one"] = TWO
+    until("the new address", lambda: answer() == TWO)
+    assert_works({"kept": kept})
+    vanish(network, old)
+    doomed[0].sendall(b"!")
+    assert outcome(doomed[0]) == "reset"
+
+
+def dials_neither_itself_nor_too_few(network):
+    sh("echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind")
+    Nameserver({"alias": "127.0.0.1"})
+    server = Server(network, ONE)
+    hosts.controller({"db": [f"alias.test:{PORT}", f"{ONE}:{PORT}"], "other": [f"{TWO}:80"]})
+    hosts.router(f'output.forward = [{{ service = "db", listen = "{PORT}" }}, {{ service = "other", listen = "0.0.0.0:80" }}]')
+    assert [answer() for _ in range(4)] == [ONE] * 4 and len(server.accepted) == 4
+    until("the failure", lambda: healths() == ["down", "up"])
+    assert status()["outputs"][1]["error"] is None, "the other host is not this one"
+
+
+def leaves_the_port_to_the_application(by_name, network):
+    Nameserver({"edge": EDGE})
+    Server(network, ONE)
+    forward(["edge.test" if by_name else EDGE, ONE])
+
+    def error():
+        return status()["outputs"][0]["error"] or ""
+
+    for _ in range(2):
+        until("the reason", lambda: "left to the application" in error())
+        with socket.create_server(("0.0.0.0", PORT)):
+            until("the conflict", lambda: "cannot listen" in error())
+    with socket.create_server((EDGE, PORT)):
+        until("a port for both", lambda: not error())
+    time.sleep(3)
+    assert answer() == ONE, "the application binds only its own address"
+
+
+def names_what_it_lacks(network):
+    Server(network, ONE)
+    router = forward([ONE], "", "prlimit", "--nofile=256")
+    clients = [ask() for _ in range(8)]
+
+    def refuses(reason):
+        until(reason, lambda: answer() is None and f"lack of {reason}" in str(status()["conditions"]))
+
+    # The commands need ports too, but to other addresses.
+    sh("echo 40000 40019 >/proc/sys/net/ipv4/ip_local_port_range")
+    with contextlib.suppress(OSError):
+        for port in range(20000, 20030):
+            clients.append(socket.create_connection(FORWARDER, source_address=("127.0.0.1", port)))
+    until("no ports", lambda: 'reason="ports"' in metrics())
+    sh("echo 32768 60999 >/proc/sys/net/ipv4/ip_local_port_range")
+    assert "lack of ports" in str(status()["conditions"]) and healths() == ["up"]
+    until("the end", lambda: "lack of" not in str(status()["conditions"]))
+    with contextlib.suppress(OSError):
+        while True:
+            clients.append(ask())
+    refuses("places")
+    assert router.poll() is None
+
+
+def metrics():
+    with socket.create_connection(("127.0.0.1", 7080), 30) as connection:
+        connection.sendall(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")
+        return connection.makefile().read()
+
+
+PLAIN = (
+    every_cut_is_a_reset,
+    outlasts_silence_behind_a_nat,
+    outlasts_peers_that_do_not_read,
+    outlasts_a_full_queue,
+    connects_over_a_slow_link,
+    server_does_not_see_the_probe_that_brings_it_back,
+    follows_a_name_that_moves,
+    dials_neither_itself_nor_too_few,
+    names_what_it_lacks,
+)
+VARIED = {
+    "reboot, idle": (idle_client_is_reset, reboot, False),
+    "lost host, idle": (idle_client_is_reset, vanish, True),
+    "new edge address, idle": (idle_client_is_reset, renumber, False),
+    "reboot, sending": (sending_client_is_reset, reboot, True, 2),
+    "lost host, sending": (sending_client_is_reset, vanish, False, 2),
+    "lost host with a name, sending": (sending_client_is_reset, vanish, True, 2),
+    "lost only host, sending": (sending_client_is_reset, vanish, False, 1),
+    "new edge address, sending": (sending_client_is_reset, renumber, True, 2),
+    "outage of the link": (outlasts_an_outage, True, False),
+    "outage behind the link": (outlasts_an_outage, False, True),
+    "port of the application": (leaves_the_port_to_the_application, False),
+    "port of an application with a name": (leaves_the_port_to_the_application, True),
+}
+
+if __name__ == "__main__":
+    hosts.main({case.__name__: case for case in PLAIN} | {name: functools.partial(*case) for name, case in VARIED.items()})

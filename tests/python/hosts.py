@@ -1,0 +1,193 @@
+"""An edge host and a far host in network namespaces, with a wire between them that delays and drops packets.
+
+    edge: 10.9.1.2, with router, controller and clients  ---  far: 10.9.2.1 to 10.9.2.9, with the applications
+
+`main` runs the cases of a script side by side, each in namespaces and a folder of its own. Its processes end with it.
+"""
+
+import concurrent.futures
+import contextlib
+import ctypes
+import fcntl
+import json
+import os
+import pathlib
+import queue
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+
+from harness import controller_keys, founder, wait_for
+
+BINARY = os.path.abspath(sys.argv[1])
+EDGE, ONE, TWO = "10.9.1.2", "10.9.2.1", "10.9.2.2"
+CLONE_NEWNET, TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x40000000, 0x400454CA, 0x1, 0x1000
+PORTS = {"peer": 7001, "router": 7002, "admin": 7003, "http": 7004}
+CASES_AT_ONCE = 24
+
+
+def sh(line):
+    return subprocess.run(line, shell=True, check=True, capture_output=True, text=True).stdout
+
+
+def beside(work, *arguments):
+    def quietly():
+        with contextlib.suppress(OSError):
+            work(*arguments)
+
+    threading.Thread(target=quietly, daemon=True).start()
+
+
+def until(what, condition, within_s=60):
+    """Polls until the condition returns a result."""
+
+    def attempt():
+        try:
+            return condition(), None
+        except (OSError, ValueError, LookupError, subprocess.CalledProcessError) as error:
+            return None, error
+
+    return wait_for(what, attempt, within_s)
+
+
+def tunnel():
+    device = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH", b"wire", IFF_TUN | IFF_NO_PI))
+    return device
+
+
+class Network:
+    def __init__(self):
+        # Addresses whose packets are dropped, the delay in each direction, and the idle time after which a flow is.
+        self.lost, self.delay_s, self.forgets_after_s, self.flows = set(), 0, None, {}
+        self.far_thread = concurrent.futures.ThreadPoolExecutor(1)
+        assert self.far(ctypes.CDLL(None).unshare, CLONE_NEWNET) == 0
+        near, far = tunnel(), self.far(tunnel)
+        sh(f"ip link set lo up && ip address add {EDGE}/16 dev wire && ip link set wire up")
+        self.far(sh, "ip link set lo up && ip link set wire up && seq -f 'address add 10.9.2.%g/16 dev wire' 9 | ip -b -")
+        for source, sink in (near, far), (far, near):
+            packets = queue.SimpleQueue()
+            beside(self.receive, source, packets)
+            beside(self.deliver, packets, sink)
+
+    def far(self, work, *arguments):
+        """Calls a function on the far host."""
+        return self.far_thread.submit(work, *arguments).result()
+
+    def receive(self, device, packets):
+        while True:
+            packet, now = os.read(device, 2048), time.monotonic()
+            ends = {(socket.inet_ntoa(packet[12 + 4 * n : 16 + 4 * n]), packet[20 + 2 * n : 22 + 2 * n]) for n in (0, 1)}
+            idle_s = now - self.flows.get(frozenset(ends), now)
+            if not any(address in self.lost for address, _ in ends) and idle_s <= (self.forgets_after_s or idle_s):
+                self.flows[frozenset(ends)] = now
+                packets.put((now + self.delay_s, packet))
+
+    def deliver(self, packets, device):
+        while True:
+            due, packet = packets.get()
+            time.sleep(max(0, due - time.monotonic()))
+            # The link may be down.
+            with contextlib.suppress(OSError):
+                os.write(device, packet)
+
+    def listen(self, address, port, backlog=128):
+        return self.far(lambda: socket.create_server((address, port), backlog=backlog))
+
+
+class Nameserver:
+    """Answers with `names`, for a TTL of `ttl_s`, and counts the questions."""
+
+    def __init__(self, names, ttl_s=1):
+        self.names, self.ttl_s, self.questions = names, ttl_s, 0
+        self.socket = socket.socket(type=socket.SOCK_DGRAM)
+        self.socket.bind(("127.0.0.1", 53))
+        beside(self.serve)
+
+    def serve(self):
+        while True:
+            query, client = self.socket.recvfrom(512)
+            self.questions += 1
+            end = query.index(0, 12)
+            address = self.names.get(query[13 : 13 + query[12]].decode().lower())
+            has_answer = bool(address) and query[end + 1 : end + 3] == b"\0\1"
+            header = query[:2] + struct.pack(">5H", 0x8180 if address else 0x8183, 1, has_answer, 0, 0)
+            answer = struct.pack(">3HIH", 0xC00C, 1, 1, self.ttl_s, 4) + socket.inet_aton(address) if has_answer else b""
+            self.socket.sendto(header + query[12 : end + 5] + answer, client)
+
+
+def start(name, *command):
+    with open(f"{name}.log", "a") as log:
+        return subprocess.Popen(list(map(str, command)), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+
+def pilothouse(*arguments):
+    return subprocess.run([BINARY, *arguments], capture_output=True, text=True, timeout=120, check=False)
+
+
+def operate(line):
+    done = pilothouse(*line.split(), "--insecure", "--endpoint", f"http://127.0.0.1:{PORTS['admin']}")
+    done.check_returncode()
+    return done.stdout
+
+
+def controller(services, tables=""):
+    """A cluster of one, whose list has these addresses by service."""
+    keys = controller_keys(1, founder(1, [f"http://127.0.0.1:{PORTS['peer']}"]), PORTS)
+    lines = "".join(f"{name} = {json.dumps(addresses)}\n" for name, addresses in services.items())
+    pathlib.Path("c.toml").write_text(f'data_dir = "c"\ntls.insecure = true\n{keys}[services]\n{lines}{tables}')
+    process = start("controller", BINARY, "controller", "run", "--config", "c.toml")
+    wanted = [address for addresses in services.values() for address in addresses]
+    until("the services", lambda: all(address in operate("cluster services -o json") for address in wanted))
+    return process
+
+
+def router(tables, *before):
+    """Starts the router with the command `before`, and waits until it holds a list."""
+    keys = f'id = "edge"\ndata_dir = "r/data"\nseeds = ["http://127.0.0.1:{PORTS["router"]}"]\nhttp = "127.0.0.1:7080"'
+    pathlib.Path("r.toml").write_text(f"{keys}\ntls.insecure = true\n{tables}")
+    process = start("router", *before, BINARY, "router", "run", "--config", "r.toml")
+    until("the router's list", lambda: all(one["applied"] or one["error"] for one in status()["outputs"]) and status()["held"])
+    return process
+
+
+def status():
+    return json.loads(pilothouse("status", "--config", "r.toml", "-o", "json").stdout)
+
+
+def main(cases):
+    """`cases` are functions by name. Arguments after the binary select some; those with `--` are for the script."""
+    if name := os.environ.get("CASE"):
+        for file, text in ("hosts", "127.0.0.1 localhost\n"), ("resolv.conf", "nameserver 127.0.0.1\n"):
+            pathlib.Path(file).write_text(text)
+            sh(f"mount --bind {file} /etc/{file}")
+        print(cases[name](Network()) or "", flush=True)
+        os._exit(0)
+    words = [word for word in sys.argv[2:] if not word.startswith("--")]
+    names = [name for name in cases if not words or any(word in name for word in words)]
+    with concurrent.futures.ThreadPoolExecutor(CASES_AT_ONCE) as pool:
+        failed = [name for name, has_passed in zip(names, pool.map(run, names)) if not has_passed]
+    sys.exit(f"failed: {failed}" if failed or not names else 0)
+
+
+def run(name):
+    user = ["--map-root-user"] if os.geteuid() else []
+    command = ["unshare", *user, "--net", "--mount", "--pid", "--mount-proc", "--kill-child", sys.executable]
+    variables = {key: value for key, value in os.environ.items() if not key.startswith("PILOTHOUSE_")}
+    with tempfile.TemporaryDirectory() as folder:
+        # Some programs run as another user if root starts them.
+        os.chmod(folder, 0o755)
+        arguments = [*command, os.path.abspath(sys.argv[0]), BINARY, *sys.argv[2:]]
+        variables |= {"CASE": name, "HOME": folder, "PATH": f"{os.environ['PATH']}:/usr/sbin"}
+        done = subprocess.run(arguments, cwd=folder, env=variables, capture_output=True, text=True, check=False)
+        lines = [f"{'FAILED' if done.returncode else 'ok':6} {name}: {done.stdout.strip()}"]
+        if done.returncode:
+            lines.append(done.stderr)
+            for log in sorted(pathlib.Path(folder).glob("*.log")):
+                lines += [f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-12:]]
+        print("\n".join(lines), flush=True)
+    return done.returncode == 0
