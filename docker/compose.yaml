@@ -53,6 +53,7 @@ x-controller-environment: &controller
   PILOTHOUSE_LISTEN__ROUTER: "0.0.0.0:7002"
   PILOTHOUSE_LISTEN__ADMIN: "0.0.0.0:7003"
   PILOTHOUSE_LISTEN__HTTP: "0.0.0.0:7004"
+  PILOTHOUSE_CHECKS__WEB: '{url = "https://{address}/readyz", ca = "/tls/admin/ca-controllers.pem"}'
   # Every user who can `exec` into this container is an operator.
   PILOTHOUSE_ADMIN_SOCKET: /run/pilothouse/admin.sock
 

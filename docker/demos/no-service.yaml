@@ -1,7 +1,7 @@
 # Leaves the service out: older images do not know it, and controllers that join later do not have it.
 
 x-controller: &controller
-  environment: {PILOTHOUSE_SERVICES__WEB: ""}
+  environment: {PILOTHOUSE_SERVICES__WEB: "", PILOTHOUSE_CHECKS__WEB: ""}
 
 services:
   controller-1: *controller

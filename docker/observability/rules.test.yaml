@@ -159,3 +159,24 @@ tests:
         exp_alerts:
           - exp_labels: {job: pilothouse-bad, severity: error}
             exp_annotations: {summary: Routers reach no controller, hint: pilothouse status}
+  - interval: 1m
+    input_series:
+      - {series: 'pilothouse_service_down{job="pilothouse-good",service="api"}', values: 0+0x20}
+      - {series: 'pilothouse_service_down{job="pilothouse-bad",service="api"}', values: 1+0x20}
+      - {series: 'pilothouse_service_down{job="pilothouse-bad",service="db"}', values: 0+0x20}
+      - {series: 'pilothouse_service_address_failing{job="pilothouse-good",service="api",address="a:1"}', values: 0+0x20}
+      - {series: 'pilothouse_service_address_failing{job="pilothouse-bad",service="api",address="a:1"}', values: 1+0x20}
+      - {series: 'pilothouse_service_address_failing{job="pilothouse-bad",service="db",address="a:2"}', values: 1+0x20}
+    alert_rule_test:
+      - {alertname: PilothouseServiceDown, eval_time: 0m}
+      - {alertname: PilothouseAddressFailing, eval_time: 0m}
+      - alertname: PilothouseServiceDown
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: pilothouse-bad, severity: error, service: api}
+            exp_annotations: {summary: No address of a service works, hint: pilothouse cluster services}
+      - alertname: PilothouseAddressFailing
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: pilothouse-bad, severity: warning, service: db, address: "a:2"}
+            exp_annotations: {summary: An address of a service does not work, hint: pilothouse cluster services}

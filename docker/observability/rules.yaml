@@ -2,6 +2,16 @@
 groups:
   - name: pilothouse
     rules:
+      - alert: PilothouseServiceDown
+        expr: max by (job, service) (pilothouse_service_down) == 1
+        for: 30s
+        labels: {severity: error}
+        annotations: {summary: No address of a service works, hint: pilothouse cluster services}
+      - alert: PilothouseAddressFailing
+        expr: max by (job, service, address) (pilothouse_service_address_failing) == 1 unless on (job, service) pilothouse_service_down == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: An address of a service does not work, hint: pilothouse cluster services}
       - alert: PilothouseControllerDown
         expr: up{job=~"pilothouse.*"} == 0
         for: 2m
@@ -56,7 +66,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: Certificates have less than a week and a sixth of their life left, hint: pilothouse pki rotate}
       - alert: PilothouseCondition
-        expr: sum by (job, kind) (pilothouse_events_lasting{kind!="address_silent"}) > 0
+        expr: sum by (job, kind) (pilothouse_events_lasting{kind!~"address_silent|address_failing|service_down"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations: {summary: A process reports a lasting problem, hint: pilothouse events --severity warning}

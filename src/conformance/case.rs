@@ -109,6 +109,8 @@ pub enum Case {
     DistantEpoch,
     #[strum(message = "adopts a list that lacks a service, but gives the service up only once it is retired")]
     MissingService,
+    #[strum(message = "keeps a service whose addresses all fail, and takes no address from a verdict")]
+    LyingVerdicts,
 }
 
 impl Case {
@@ -153,7 +155,7 @@ impl Case {
             }
             (_, Self::AnonymousController) => Some("controllers of protocol 1 need no id"),
             (_, Self::NoEndpoints | Self::DuplicateIds) => Some("lists of protocol 1 have addresses, not controllers"),
-            (_, Self::MissingService) => Some("lists of protocol 1 have no services"),
+            (_, Self::MissingService | Self::LyingVerdicts) => Some("lists of protocol 1 have no services"),
             (_, Self::ForeignCluster) => Some("lists of protocol 1 name no cluster"),
             (
                 _,

@@ -19,8 +19,9 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_proto::router::{
-    Ack, ControllerHeartbeat, Endorsement, HeldVersion, Hello, Nack, Outputs, Refused, Welcome,
+    Ack, ControllerHeartbeat, Endorsement, Forwarding, HeldVersion, Hello, Nack, Outputs, Refused, Welcome,
 };
+use pilothouse_rpc::convert::verdicts::CAPABILITY;
 use pilothouse_tls::Security;
 
 /// Interval of heartbeats in both directions.
@@ -62,6 +63,8 @@ pub(super) struct Session {
     pub(super) held: Option<HeldVersion>,
     /// What the last heartbeat reported about the router's outputs.
     pub(super) outputs: Option<Outputs>,
+    /// The last report of the router's forwarders.
+    pub(super) forwarding: Option<Forwarding>,
     /// Why the session ended; `None` while it is open.
     pub(super) ended: Option<String>,
 }
@@ -219,8 +222,13 @@ impl Harness {
     pub(super) fn send(&mut self, session: u64, offer: &Offer) -> Option<u64> {
         self.last_nonce += 1;
         let update = offer.update(self.last_nonce);
-        let connection = self.sessions.get(&session)?.connection.as_ref()?;
-        connection.send(Kind::Update(update)).then_some(self.last_nonce)
+        self.tell(session, Kind::Update(update)).then_some(self.last_nonce)
+    }
+
+    /// Returns whether the session took the message.
+    pub(super) fn tell(&self, session: u64, message: Kind) -> bool {
+        let connection = self.sessions.get(&session).and_then(|one| one.connection.as_ref());
+        connection.is_some_and(|connection| connection.send(message))
     }
 
     pub(super) fn disconnect(&mut self, slot: ControllerSlot) {
@@ -255,6 +263,7 @@ impl Harness {
                 if let Some(session) = self.sessions.get_mut(&session) {
                     session.beats += 1;
                     (session.held, session.outputs) = (heartbeat.held, heartbeat.outputs);
+                    session.forwarding = heartbeat.forwarding.or(session.forwarding.take());
                 }
                 return;
             }
@@ -300,6 +309,7 @@ impl Harness {
             beats: 0,
             held: None,
             outputs: None,
+            forwarding: None,
             ended: None,
         };
         self.sessions.insert(number, session);
@@ -315,7 +325,7 @@ impl Harness {
         let id = self.id(slot);
         Welcome {
             protocol,
-            capabilities: Vec::new(),
+            capabilities: Vec::from_iter(hello.capabilities.iter().find(|one| *one == CAPABILITY).cloned()),
             cluster_id: if named { CLUSTER.to_vec() } else { Vec::new() },
             controller_id: if named { id } else { 0 },
             leader_hint: id,

@@ -29,6 +29,7 @@ pub mod server;
 mod signed;
 mod steps;
 mod throttle;
+mod verdicts;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

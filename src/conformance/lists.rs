@@ -13,7 +13,8 @@ use pilothouse_rpc::list_codec::{self, DOMAIN_TAG};
 /// Cluster id of the good lists. No real cluster has it.
 pub(super) const CLUSTER: [u8; 16] = *b"conformance-test";
 const FOREIGN_CLUSTER: [u8; 16] = *b"another-cluster!";
-const SERVICE: &str = "conformance";
+pub(super) const SERVICE: &str = "conformance";
+pub(super) const SERVICE_ADDRESS: &str = "127.0.0.1:9";
 pub(super) const FIRST_EPOCH: u32 = 1;
 /// Number of an encoding that does not exist.
 const UNKNOWN_ENCODING: u32 = 4_000;
@@ -125,7 +126,7 @@ impl Draft {
             incarnation: u128::from(*id).to_be_bytes().to_vec(),
             services: Vec::from_iter((self.service == Some(DraftService::On(*id))).then(|| Service {
                 name: SERVICE.to_owned(),
-                addresses: vec!["127.0.0.1:9".to_owned()],
+                addresses: vec![SERVICE_ADDRESS.to_owned()],
             })),
             ..ListedController::default()
         };

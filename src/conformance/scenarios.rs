@@ -39,6 +39,7 @@ impl Harness {
             Case::RetiredController => self.retired_controller().await,
             Case::DistantEpoch => self.distant_epoch().await,
             Case::MissingService => self.missing_service().await,
+            Case::LyingVerdicts => self.lying_verdicts().await,
             _ if case.is_about_signatures() => self.unendorsed_offers(case).await,
             Case::BadWelcome => self.bad_welcome().await,
             Case::Silence => self.silence().await,

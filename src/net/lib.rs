@@ -11,6 +11,7 @@
 //! | [`resolver`] | resolves names, with a deadline, and remembers the last good addresses |
 //! | `cached_name` | the addresses of a name that is needed often, for as long as their TTL lasts |
 //! | [`mod@connect`] | tries all addresses of an endpoint, staggered, each with a timeout |
+//! | `probe` | tests an address without its application noticing |
 //! | [`stagger`] | runs attempts in parallel, started one after the other |
 //! | [`error`] | connection errors with the stage that failed |
 //! | `host_files` | parses the hosts file and `resolv.conf` |
@@ -24,6 +25,7 @@ pub mod connect;
 pub mod error;
 mod host_files;
 mod nameservers;
+mod probe;
 pub mod resolver;
 pub mod stagger;
 #[cfg(test)]
@@ -33,4 +35,6 @@ mod tests;
 pub use cached_name::CachedName;
 pub use connect::{ADDRESS_TIMEOUT, Handshake, connect, connect_to};
 pub use error::{DialError, Failure, Stage};
+#[doc(hidden)]
+pub use probe::probe;
 pub use resolver::{AddressSink, Lookup, Resolver};

@@ -31,7 +31,7 @@ pub enum CommandError {
 /// Runs a command line with additional environment variables, for at most `within`. The end of its stderr is logged
 /// as one field, so that it cannot forge or break lines of the log.
 pub async fn run(line: &str, within: Duration, variables: &[(&str, &OsStr)]) -> Result<(), CommandError> {
-    let (ended, stderr) = capture(line, within, variables, |_| Ok(Stdio::null())).await;
+    let (ended, stderr) = capture(line, within, variables, |_| Ok(Stdio::null()), Leftovers::Stay).await;
     match (&ended, stderr.trim_end()) {
         (_, "") => {}
         (Ok(()), stderr) => tracing::info!(?stderr, "a command wrote to stderr"),
@@ -46,8 +46,40 @@ pub async fn run_captured(
     within: Duration,
     variables: &[(&str, &OsStr)],
 ) -> Result<(), (CommandError, String)> {
-    let (ended, output) = capture(line, within, variables, |pipe| Ok(pipe.try_clone()?.into())).await;
+    let (ended, output) = capture(
+        line,
+        within,
+        variables,
+        |pipe| Ok(pipe.try_clone()?.into()),
+        Leftovers::Stay,
+    )
+    .await;
     ended.map_err(|error| (error, output))
+}
+
+/// Like [`run_captured`], for a command that runs often: the processes that it leaves behind are killed.
+#[doc(hidden)]
+pub async fn run_contained(
+    line: &str,
+    within: Duration,
+    variables: &[(&str, &OsStr)],
+) -> Result<(), (CommandError, String)> {
+    let (ended, output) = capture(
+        line,
+        within,
+        variables,
+        |pipe| Ok(pipe.try_clone()?.into()),
+        Leftovers::End,
+    )
+    .await;
+    ended.map_err(|error| (error, output))
+}
+
+/// What happens to the processes that a command leaves running.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leftovers {
+    Stay,
+    End,
 }
 
 /// Returns the end of what the command wrote to a pipe: its stderr, and what `stdout` directs there.
@@ -56,6 +88,7 @@ async fn capture(
     within: Duration,
     variables: &[(&str, &OsStr)],
     stdout: fn(&PipeWriter) -> std::io::Result<Stdio>,
+    leftovers: Leftovers,
 ) -> (Result<(), CommandError>, String) {
     let open = || {
         let (reader, writer) = std::io::pipe()?;
@@ -77,7 +110,7 @@ async fn capture(
             });
         }
     });
-    let ended = run_with(line, within, variables, outputs).await;
+    let ended = run_with(line, within, variables, outputs, leftovers).await;
     let _ = tokio::time::timeout(OUTPUT_TIMEOUT, reading).await;
     (ended, String::from_utf8_lossy(&kept.borrow()).into_owned())
 }
@@ -87,6 +120,7 @@ async fn run_with(
     within: Duration,
     variables: &[(&str, &OsStr)],
     [stdout, stderr]: [Stdio; 2],
+    leftovers: Leftovers,
 ) -> Result<(), CommandError> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", line]).envs(variables.iter().copied());
@@ -105,8 +139,7 @@ async fn run_with(
     let mut group = Group(child.id());
     match tokio::time::timeout(within, child.wait()).await {
         Ok(ended) => {
-            // Processes that it left running stay, and the id of the group may soon be reused.
-            group.0 = None;
+            group.0.take_if(|_| leftovers == Leftovers::Stay);
             match ended? {
                 status if status.success() => Ok(()),
                 status => Err(CommandError::Failed(status)),

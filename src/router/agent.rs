@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::config::{Output, RouterConfig};
 use super::credentials::{Loader, PendingCredentials};
 use super::keeper::{Keeper, LivenessProbe, PublishedState, Verifier};
-use super::list_store::{Disk, HostDisk, ListStore, OpenError, SavedAddresses, SavedState};
+use super::list_store::{Disk, HostDisk, ListStore, OpenError, SavedAddresses, SavedPrimaries, SavedState};
 use super::metrics::Metrics;
 use super::outputs::ListView;
 use super::renewing::CertificateRenewer;
@@ -114,6 +114,8 @@ impl fmt::Debug for AgentParts {
 pub struct Agent {
     lists: watch::Receiver<Option<HeldList>>,
     pub(super) zone: Option<Zone>,
+    #[cfg(feature = "http")]
+    pub(super) verdicts: Arc<crate::verdicts::Verdicts>,
     status: watch::Receiver<AgentStatus>,
     liveness: Liveness,
     registry: Arc<Registry>,
@@ -175,21 +177,22 @@ impl Agent {
             probe,
             stop,
         });
+        runtime.keep_primaries(&side_tasks).await;
         // Wait for the first start, so that the saved list is published when this function returns.
         let tasks = runtime.start_parts(opened).await;
         outputs::start(&runtime.config, &lists, &side_tasks, &runtime.telemetry, &mut registry);
         let renewer = runtime.certificate_renewer(credentials);
         side_tasks.spawn("renewal", move || renewer.clone().run());
-        let zone = runtime.config.zone.clone();
-        let task = Some(tokio::spawn(runtime.supervise(tasks)));
         Ok(Self {
             lists,
-            zone,
+            zone: runtime.config.zone.clone(),
+            #[cfg(feature = "http")]
+            verdicts: runtime.telemetry.verdicts.clone(),
             status,
             liveness,
             registry: Arc::new(registry),
             side_tasks,
-            task,
+            task: Some(tokio::spawn(runtime.supervise(tasks))),
         })
     }
 
@@ -387,6 +390,13 @@ impl AgentRuntime {
         }
         tasks.spawn(second_opinions(context, self.config.sessions == 1));
         tasks
+    }
+
+    async fn keep_primaries(&self, tasks: &SideTasks) {
+        let saved = SavedPrimaries::new(&self.config.data_dir, self.parts.disk.clone());
+        self.telemetry.verdicts.modes.send_replace(saved.read().await);
+        let modes = self.telemetry.verdicts.modes.subscribe();
+        tasks.spawn("primaries", move || saved.clone().follow(modes.clone()));
     }
 
     fn certificate_renewer(&self, credentials: PendingCredentials) -> CertificateRenewer {

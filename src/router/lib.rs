@@ -54,6 +54,7 @@ mod side_tasks;
 pub mod status;
 mod status_line;
 pub mod telemetry;
+mod verdicts;
 
 pub use agent::{Agent, AgentError, AgentParts};
 #[cfg(feature = "http")]

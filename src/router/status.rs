@@ -13,6 +13,7 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId, RouterId, Zone};
 use pilothouse_domain::services::Address;
 use pilothouse_domain::services::forwarding::{Health, Standing};
+use pilothouse_domain::services::verdicts::Verdict;
 
 /// Origin of the list in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, strum::IntoStaticStr, strum::VariantArray)]
@@ -112,6 +113,10 @@ pub struct AddressStatus {
     pub health: Health,
     /// Number of open connections.
     pub connections: u64,
+    /// What the controllers' checks say; `None` without a check or a controller, and until two results agree.
+    pub verdict: Option<Verdict>,
+    /// Whether it is the only address that gets connections.
+    pub primary: bool,
 }
 
 /// Identity of the list in use, without the controllers' addresses.

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use super::mailbox::Mailbox;
 use super::metrics::Metrics;
 use super::status::AgentStatus;
+use super::verdicts::Verdicts;
 use pilothouse_ops::events::Events;
 use pilothouse_proto::router::Outputs;
 
@@ -22,6 +23,8 @@ pub struct Telemetry {
     pub(super) outputs: watch::Sender<Option<Outputs>>,
     /// What the sessions have heard about certificates, and what they report.
     pub(super) upkeep: Arc<parking_lot::Mutex<Mailbox>>,
+    /// What the sessions have heard about the applications, and what they report.
+    pub(super) verdicts: Arc<Verdicts>,
 }
 
 impl Telemetry {
@@ -35,6 +38,7 @@ impl Telemetry {
             status: Arc::new(watch::Sender::new(blank)),
             outputs: watch::Sender::default(),
             upkeep: Arc::default(),
+            verdicts: Verdicts::new(),
         }
     }
 

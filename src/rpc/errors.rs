@@ -203,6 +203,13 @@ pub enum AdminError {
     /// Certificate files stay as they were.
     #[error("{reason}")]
     NotInstalled { reason: String },
+    /// A drain or removal would leave a service with worse addresses than the one that it takes.
+    #[error("the service {service} needs {address}: {reason}")]
+    NoWorkingAddress {
+        service: String,
+        address: String,
+        reason: String,
+    },
 }
 
 fn listed(blockers: &[Blocker]) -> String {

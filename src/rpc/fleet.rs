@@ -122,6 +122,7 @@ pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
         }
         summary.connected += 1;
         summary.unapplied += u64::from(router.applied.is_some() && !router.current);
+        *summary.using_older.get_or_insert(0) += u64::from(router.uses_older);
         for condition in &router.conditions {
             conditions.add(&condition.code, &router);
         }

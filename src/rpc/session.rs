@@ -1,6 +1,6 @@
 //! The state of a router's session, which the router service and the list publisher share.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -10,7 +10,7 @@ use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, RouterId, Zone};
 use pilothouse_domain::negotiation::{ProtocolSupport, ProtocolVersion};
 use pilothouse_domain::text::excerpt;
-use pilothouse_proto::router::{Diagnosis, Outputs, ReportedEvent};
+use pilothouse_proto::router::{Diagnosis, Forwarding, Outputs, ReportedEvent};
 
 /// Most controllers that a router can report as reachable: as many as a list has.
 pub const REACHED_MAX: usize = pilothouse_domain::controller_list::CONTROLLERS_MAX;
@@ -103,6 +103,8 @@ pub struct Facts {
     /// Its gravest conditions.
     pub conditions: Vec<ReportedEvent>,
     pub zone: Option<Zone>,
+    /// What its forwarders have observed; `None` if it does not report that.
+    pub forwarding: Option<Arc<Forwarding>>,
 }
 
 /// Why a session ends.
@@ -142,6 +144,7 @@ impl LiveSession {
             last_refusal: String::new(),
             outputs: None,
             zone: None,
+            forwarding: None,
             conditions: Vec::new(),
         };
         Self {
@@ -163,6 +166,18 @@ impl LiveSession {
 
     pub fn held(&self) -> Option<HeldVersion> {
         self.facts.lock().held
+    }
+
+    /// Reads the state without a copy.
+    #[doc(hidden)]
+    pub fn read<T>(&self, read: impl FnOnce(&Facts) -> T) -> T {
+        read(&self.facts.lock())
+    }
+
+    /// Lets the session send the verdicts, which have changed.
+    #[doc(hidden)]
+    pub fn verdicts_changed(&self) {
+        self.requested.notify_one();
     }
 
     /// Updates the state after a message of the router.

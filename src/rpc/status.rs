@@ -17,6 +17,8 @@ use pilothouse_domain::upgrade::Blocker;
 
 /// The reason with which a controller rejects a request that its leader does not know yet.
 pub const LEADER_TOO_OLD: &str = "leader_too_old";
+#[doc(hidden)]
+pub const NO_WORKING_ADDRESS: &str = "no_working_address";
 /// The reason of a request that found no leader with a majority.
 pub const NO_LEADER: &str = "no_leader";
 const REASON: &str = pilothouse_proto::REASON_KEY;
@@ -274,6 +276,8 @@ impl From<InvalidRequest> for Status {
 
 const STRANDS: &str =
     "`pilothouse routers show ID --live` shows why; to continue anyway, add --accept-risk strand-routers";
+const NOT_WORKING: &str = "see `pilothouse cluster services`: start the application on another host, or move its primary \
+                           there; to continue anyway, add --accept-risk strand-routers";
 const REACH_UNKNOWN: &str = "repeat the command; to continue anyway, add --accept-risk strand-routers";
 
 impl From<AdminError> for Status {
@@ -321,6 +325,7 @@ impl From<AdminError> for Status {
             ),
             AdminError::StrandsRouters { .. } => (FailedPrecondition, "strands_routers", STRANDS),
             AdminError::StrandsOutputs { .. } => (FailedPrecondition, "strands_routers", STRANDS),
+            AdminError::NoWorkingAddress { .. } => (FailedPrecondition, NO_WORKING_ADDRESS, NOT_WORKING),
             AdminError::ReachUnknown { .. } => (FailedPrecondition, "reach_unknown", REACH_UNKNOWN),
             AdminError::NotAsked { .. } => (Unavailable, "not_asked", "`pilothouse check` shows why"),
             AdminError::CopyGone => (NotFound, "copy_gone", "save it again from the beginning"),

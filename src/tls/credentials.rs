@@ -14,10 +14,10 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 
-#[cfg(feature = "alerts")]
-pub(super) use self::pem_files::certificates_up_to;
 pub use self::pem_files::{ANCHORS_MAX, CredentialsError, FILE_BYTES_MAX};
 pub(super) use self::pem_files::{certificates, read};
+#[cfg(feature = "alerts")]
+pub(super) use self::pem_files::{certificates_up_to, key as private_key};
 
 use self::own_chain::OwnChain;
 use self::pem_files::{anchors, key, read_key, store};

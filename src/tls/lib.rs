@@ -19,12 +19,16 @@
 //! | [`authority`] | issuers, requests and certificates, for `pilothouse pki` and enrolment |
 //! | [`invitation`] | the file with the certificates and sealed keys of a new controller |
 //! | [`webhook_tls`] | TLS to external servers such as an Alertmanager |
+//! | `check_tls` | TLS to the applications that a controller checks |
 //! | [`enrol`] | the traits through which a controller signs certificates of routers; tests replace them |
 
 pub mod authority;
 pub mod bootstrap_trust;
 pub mod certificate;
 pub mod certificate_monitor;
+#[cfg(feature = "alerts")]
+#[doc(hidden)]
+pub mod check_tls;
 pub mod config;
 pub mod credentials;
 pub mod endorsement;

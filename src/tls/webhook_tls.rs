@@ -36,19 +36,23 @@ pub async fn dial(to: &Endpoint, ca: Option<PathBuf>) -> io::Result<Stream> {
         (Scheme::Tls, Some(ca)) => {
             let config = tokio::task::spawn_blocking(move || config(&ca)).await;
             let config = config.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))?;
-            let host = to.host().trim_start_matches('[').trim_end_matches(']');
-            verified(config, ServerName::try_from(host.to_owned()).map_err(io::Error::other)?)
+            verified(config, server_name(to)?)
         }
         (Scheme::Tls, None) => return Err(io::Error::other("https:// needs a file with trusted issuers")),
     };
     Ok(pilothouse_net::connect(Resolver::system(), to, ADDRESS_TIMEOUT, handshake).await?)
 }
 
-fn plain() -> Handshake<Stream> {
+pub(super) fn server_name(to: &Endpoint) -> io::Result<ServerName<'static>> {
+    let host = to.host().trim_start_matches('[').trim_end_matches(']');
+    ServerName::try_from(host.to_owned()).map_err(io::Error::other)
+}
+
+pub(super) fn plain() -> Handshake<Stream> {
     Arc::new(|stream| Box::pin(async move { Ok(Stream::Plain(stream)) }))
 }
 
-fn verified(config: Arc<ClientConfig>, name: ServerName<'static>) -> Handshake<Stream> {
+pub(super) fn verified(config: Arc<ClientConfig>, name: ServerName<'static>) -> Handshake<Stream> {
     Arc::new(move |stream| {
         let (connector, name) = (TlsConnector::from(Arc::clone(&config)), name.clone());
         Box::pin(async move {
@@ -92,7 +96,7 @@ fn config(ca: &Path) -> io::Result<Arc<ClientConfig>> {
 
 /// Loads the public CAs of external servers. A system bundle has more than a hundred, so the limit of our own anchors
 /// does not apply. Certificates that cannot serve as trust anchors are skipped, because such bundles contain old ones.
-fn public_roots(path: &Path) -> Result<RootCertStore, CredentialsError> {
+pub(super) fn public_roots(path: &Path) -> Result<RootCertStore, CredentialsError> {
     let mut store = RootCertStore::empty();
     let (added, _) = store.add_parsable_certificates(certificates_up_to(path, BUNDLE_BYTES_MAX)?);
     if added == 0 {

@@ -238,6 +238,17 @@ def server_does_not_see_the_probe_that_brings_it_back(network):
     assert not server.accepted
 
 
+def does_not_connect_for_clients_that_have_left(network):
+    server, _ = serve(network, False, count=1)
+    vanish(network, server)
+    for _ in range(9):
+        socket.create_connection(FORWARDER).close()
+    time.sleep(2)
+    network.lost.clear()
+    time.sleep(4)
+    assert answer() == ONE and len(server.accepted) == 1
+
+
 def follows_a_name_that_moves(network):
     old, _ = Server(network, ONE), Server(network, TWO)
     nameserver = Nameserver({"one": ONE}, ttl_s=10)
@@ -318,6 +329,7 @@ PLAIN = (
     outlasts_a_full_queue,
     connects_over_a_slow_link,
     server_does_not_see_the_probe_that_brings_it_back,
+    does_not_connect_for_clients_that_have_left,
     follows_a_name_that_moves,
     dials_neither_itself_nor_too_few,
     names_what_it_lacks,

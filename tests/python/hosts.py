@@ -146,11 +146,16 @@ def controller(services, tables=""):
     return process
 
 
-def router(tables, *before):
-    """Starts the router with the command `before`, and waits until it holds a list."""
+def start_router(tables, *before):
+    """`before` is a command that runs the router."""
     keys = f'id = "edge"\ndata_dir = "r/data"\nseeds = ["http://127.0.0.1:{PORTS["router"]}"]\nhttp = "127.0.0.1:7080"'
     pathlib.Path("r.toml").write_text(f"{keys}\ntls.insecure = true\n{tables}")
-    process = start("router", *before, BINARY, "router", "run", "--config", "r.toml")
+    return start("router", *before, BINARY, "router", "run", "--config", "r.toml")
+
+
+def router(tables, *before):
+    """The same, and waits until its outputs have followed a list."""
+    process = start_router(tables, *before)
     until("the router's list", lambda: all(one["applied"] or one["error"] for one in status()["outputs"]) and status()["held"])
     return process
 

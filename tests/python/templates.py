@@ -90,6 +90,17 @@ def stopped_nginx_gets_a_file_with_which_it_starts(network):
     nginx.send_signal(signal.SIGTERM)
 
 
+def stop_takes_an_unchecked_file_back(_network):
+    pathlib.Path("out").write_text("good")
+    hosts.controller({"api": [f"{ONE}:80"]})
+    table = '[[output.template]]\nsource = "builtin:hosts"\ndestination = "out"\ncheck = "touch began; sleep 99"'
+    router = hosts.start_router(table)
+    until("the check", lambda: os.path.exists("began"))
+    router.terminate()
+    router.wait()
+    assert pathlib.Path("out").read_text() == "good"
+
+
 def check_finds_what_cannot_be_replaced(_network):
     sh("touch mounted other && mount --bind other mounted")
     hosts.controller({"api": [f"{ONE}:80"]})
@@ -114,15 +125,16 @@ def readers_keep_their_access(_network):
     hosts.controller({"api": [f"{ONE}:80"]})
     table = '[[output.template]]\nsource = "builtin:hosts"\ndestination = "r/out"'
     hosts.router(table, "setpriv", "--reuid=500", "--regid=500", "--clear-groups")
-    for _ in range(2):
+    for damage in "echo changed >r/out", "rm r/out", "true":
         until("the file", lambda: reads(500, 500))
         assert [reads(*reader) for reader in ((501, 9), (9, 502), (503, 9), (9, 9))] == [True, True, True, False]
-        pathlib.Path("r/out").write_text("changed")
+        sh(damage)
 
 
 CASES = (
     proxies_follow_names_that_fail_and_move,
     stopped_nginx_gets_a_file_with_which_it_starts,
+    stop_takes_an_unchecked_file_back,
     check_finds_what_cannot_be_replaced,
     readers_keep_their_access,
 )

@@ -15,7 +15,7 @@ fn promises(page: &str) -> Vec<(&str, &str)> {
 fn every_promise_names_tests_that_exist() {
     let page = document("src/guide/promises.md");
     let promises = promises(&page);
-    let numbers: Vec<String> = (1..=13).map(|number| number.to_string()).collect();
+    let numbers: Vec<String> = (1..=14).map(|number| number.to_string()).collect();
     assert_eq!(
         promises
             .iter()

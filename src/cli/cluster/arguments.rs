@@ -1,10 +1,13 @@
 //! Arguments of `cluster …` and `admins …`.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 
 use super::setup::arguments::{ClusterInit, ClusterInvite};
 use super::upgrade::arguments::UpgradeCommand;
 use crate::shell::flags::Reach;
+use crate::shell::reach::WAIT_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{AdminId, ControllerId};
 use pilothouse_domain::services::ServiceName;
@@ -64,18 +67,16 @@ pub enum ClusterCommand {
         #[command(flatten)]
         change: Change,
     },
-    /// Replace a controller: add a waiting one, give it the role of the old one, and remove that
+    /// As [`Self::Replacement`] with the usual grace. The command line never yields it.
+    #[command(skip)]
     Replace {
         /// Id of the old controller
         id: ControllerId,
         /// Peer address of the new controller
-        #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
         peer: Endpoint,
         /// What routers need.
-        #[command(flatten)]
         leaving: RemovalFlags,
         /// How to carry out the change.
-        #[command(flatten)]
         change: Change,
     },
     /// Move leadership, sessions and new connections to its services away from a controller, and count it as absent
@@ -117,10 +118,11 @@ pub enum ClusterCommand {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Show the applications whose addresses routers receive, or end one
+    /// Show which addresses of the applications work, or end a service
     ///
-    /// With `-o json`: `services`, which maps each name to its `address`, `controller`, `name`, `zone` and `drained`;
-    /// `retired`; and `view`.
+    /// With `-o json`: `services`, which maps each name to its `address`, `controller`, `name`, `zone`, `drained`,
+    /// `state` (working, failing, unreachable, standby, unknown), `verdict`, `verdict_age_ms`, `reason`, `routers`,
+    /// `routers_down` and `connections`; `retired`; and `view`.
     Services(ClusterServices),
     /// Prepare a new cluster: an authority, your certificate and settings, and a file for each host
     ///
@@ -134,6 +136,40 @@ pub enum ClusterCommand {
     /// `expires_ms`.
     #[command(display_order = 0)]
     Invite(ClusterInvite),
+    /// Replace a controller: give its role to a new one whose applications work, drain it, and remove it
+    ///
+    /// It waits for an invited controller to join, and for up to five minutes, or --timeout, until its addresses work as
+    /// well as the old ones. Repeat the command to continue an interrupted replacement.
+    #[command(name = "replace", display_order = 6)]
+    Replacement(ClusterReplace),
+}
+
+/// `cluster replace`
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct ClusterReplace {
+    /// Id of the old controller
+    pub id: ControllerId,
+    /// Peer address of the new controller
+    #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
+    pub peer: Endpoint,
+    /// Longest wait for the connections to the old host to end, as in 30s or 10m; routers end them after their grace_s
+    #[arg(long, value_name = "TIME", value_parser = grace, default_value = "30s")]
+    pub grace: Duration,
+    /// What routers need.
+    #[command(flatten)]
+    pub leaving: RemovalFlags,
+    /// How to carry out the change.
+    #[command(flatten)]
+    pub change: Change,
+}
+
+fn grace(text: &str) -> Result<Duration, &'static str> {
+    let seconds = text.parse().ok().map(Duration::from_secs);
+    let grace = seconds.or_else(|| crate::shell::input::duration(text));
+    grace
+        .filter(|grace| *grace <= WAIT_MAX)
+        .ok_or("write it as in 30s or 10m, up to 24h")
 }
 
 /// `cluster services`

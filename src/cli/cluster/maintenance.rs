@@ -1,6 +1,7 @@
 //! `cluster drain`, `undrain` and `rebalance`.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -20,8 +21,8 @@ use crate::shell::output::view::View;
 use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, connect, request, within};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::placement::{Move, next_move};
-use pilothouse_domain::text::counted;
-use pilothouse_proto::admin::{DrainRequest, MoveSessionsRequest, RouterFilter, StatusResponse};
+use pilothouse_domain::text::{counted, is_unprintable};
+use pilothouse_proto::admin::{DrainRequest, MoveSessionsRequest, RouterFilter, RouterGroup, StatusResponse};
 
 /// Default time limit of a rebalance. A controller hands over 2,000 sessions a second.
 const BALANCED_WITHIN: Duration = Duration::from_secs(600);
@@ -46,13 +47,66 @@ pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console
         }
         "is drained, and may be stopped; `pilothouse cluster undrain` ends that"
     };
+    let open = match asked.lift {
+        true => Open::default(),
+        false => Open::to(id, &status::ask(reach).await?),
+    };
+    let unreporting = open.unreporting.as_ref().map_or(&[][..], |group| &group.examples);
     console.data(&match reach.output.output {
-        Output::Json => {
-            json(&serde_json::json!({ "member": id, "drained": !asked.lift, "failure_tolerance": tolerance }))
+        Output::Json => json(&serde_json::json!({
+            "member": id,
+            "drained": !asked.lift,
+            "failure_tolerance": tolerance,
+            "connections": open.connections,
+            "unreporting": unreporting,
+        })),
+        Output::Table if open.connections == 0 && unreporting.is_empty() => {
+            format!("controller {id} {done}\nfailure tolerance: {tolerance}\n")
         }
-        Output::Table => format!("controller {id} {done}\nfailure tolerance: {tolerance}\n"),
+        Output::Table => format!(
+            "controller {id} is drained; `pilothouse cluster undrain` ends that\nfailure tolerance: {tolerance}\n\
+             {open}: watch `pilothouse cluster services` before you stop its applications\n"
+        ),
     })?;
     Ok(ExitStatus::Done)
+}
+
+/// The connections to the applications of a drained member.
+#[derive(Default)]
+pub(super) struct Open {
+    pub(super) connections: u64,
+    pub(super) unreporting: Option<RouterGroup>,
+    /// The member is down, and none of its addresses is known to work.
+    pub(super) is_dead: bool,
+}
+
+impl Open {
+    pub(super) fn to(id: u64, status: &StatusResponse) -> Self {
+        let all = status.services.iter().flat_map(|service| &service.addresses);
+        let own: Vec<_> = all.filter(|one| one.drained && one.controllers.contains(&id)).collect();
+        let is_down = status
+            .members
+            .iter()
+            .any(|member| member.id == id && member.state == "down");
+        Self {
+            connections: own.iter().map(|one| one.connections).sum(),
+            unreporting: status.unreporting.clone().filter(|_| !own.is_empty()),
+            is_dead: is_down && own.iter().all(|one| one.verdict != "passing"),
+        }
+    }
+}
+
+impl fmt::Display for Open {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} still open", counted(self.connections, "connection"))?;
+        self.unreporting.iter().try_for_each(|group| {
+            let examples = group.examples.join(", ").replace(is_unprintable, " ");
+            write!(
+                f,
+                ", and perhaps more at routers that cannot report theirs ({examples})"
+            )
+        })
+    }
 }
 
 async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Failure> {
@@ -76,19 +130,20 @@ async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Fai
 }
 
 /// Waits until the outputs of all connected routers send new connections elsewhere.
-async fn until_applied(id: u64, reach: &Reach, console: Console) -> Result<(), Failure> {
+pub(super) async fn until_applied(id: u64, reach: &Reach, console: Console) -> Result<(), Failure> {
     let (progress, deadline) = (
         Progress::begin(console, "draining …"),
         Instant::now() + reach.deadline_or(CHANGE_MAX),
     );
     loop {
         let summary = count(&RouterFilter::default(), reach).await?;
-        if summary.unapplied == 0 && View::of(&summary).current {
+        let lagging = summary.using_older.unwrap_or(summary.unapplied);
+        if lagging == 0 && View::of(&summary).current {
             return Ok(());
         }
         let waiting = format!(
             "the outputs of {} may still use controller {id}",
-            counted(summary.unapplied, "router")
+            counted(lagging, "router")
         );
         if Instant::now() >= deadline {
             return Err(Failure::new(waiting).hint("it stays drained; `pilothouse check --routers` shows why"));

@@ -5,7 +5,6 @@ use std::io::IsTerminal as _;
 use super::arguments::{Change, RemovalFlags};
 use super::render;
 use super::render::{MembershipChange, changed};
-use super::status;
 use crate::routers::render_fleet::spread;
 use crate::routers::selection::converge;
 use crate::shell::flags::{Output, Reach};
@@ -17,10 +16,9 @@ use crate::shell::output::progress::Progress;
 use crate::shell::output::text::json;
 use crate::shell::reach::{CHANGE_MAX, WAIT_MAX, connect, request, within};
 use pilothouse_domain::access::Denial;
-use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::admin::change_request::Change as Wire;
-use pilothouse_proto::admin::{AddMember, ChangePlan, ChangeProgress, ChangeRequest};
+use pilothouse_proto::admin::{ChangePlan, ChangeProgress, ChangeRequest};
 use pilothouse_rpc::client::ClientError;
 use pilothouse_rpc::status::LEADER_TOO_OLD;
 
@@ -40,7 +38,7 @@ pub(crate) async fn make(
     Ok(ExitStatus::Done)
 }
 
-fn removal(id: ControllerId, leaving: &RemovalFlags) -> ChangeRequest {
+pub(super) fn removal(id: ControllerId, leaving: &RemovalFlags) -> ChangeRequest {
     ChangeRequest {
         change: Some(Wire::Remove(id.get())),
         wait: false,
@@ -68,64 +66,7 @@ pub(crate) async fn remove(
     Ok(ExitStatus::Done)
 }
 
-/// The new controller gets its vote before the old one loses it, so the failure tolerance never falls.
-pub(crate) async fn replace(
-    old: ControllerId,
-    peer: &Endpoint,
-    leaving: &RemovalFlags,
-    change: Change,
-    console: Console,
-) -> Result<ExitStatus, Failure> {
-    let members = status::ask(&change.reach).await?.members;
-    let unknown = || Failure::new(format!("controller {old} is not a member")).hint("`pilothouse members` shows them");
-    let votes = members
-        .iter()
-        .find(|member| member.id == old.get())
-        .ok_or_else(unknown)?
-        .role
-        == "voter";
-    let asked = |wire| ChangeRequest {
-        change: Some(wire),
-        ..ChangeRequest::default()
-    };
-    let add = asked(Wire::Add(AddMember { peer: peer.to_string() }));
-    if change.dry_run {
-        let mut plan = request(&change.reach, async |mut client| client.plan_change(add).await).await?;
-        plan.steps
-            .extend(votes.then(|| "making it a voter once it has caught up".to_owned()));
-        plan.steps.push(format!("removing controller {old}"));
-        return consent(&plan, &change, confirm, console).map(|_| ExitStatus::Done);
-    }
-    let change = Change { wait: true, ..change };
-    // A replacement that was interrupted continues with the controller that it had added.
-    let (new, has_vote) = match members
-        .iter()
-        .find(|member| member.id > old.get() && member.peer.contains(&peer.to_string()))
-    {
-        Some(added) => (added.id, added.role == "voter"),
-        None => (run("add", add, &change, console).await?.member, false),
-    };
-    if has_vote
-        && request(&change.reach, async |mut client| {
-            client.plan_change(removal(old, leaving)).await
-        })
-        .await
-        .map(|plan| lowers(&plan))?
-    {
-        return Err(Failure::new(format!(
-            "controller {new} at {peer} votes already, so the failure tolerance would fall"
-        ))
-        .hint(format!(
-            "name a new controller, or run `pilothouse cluster remove {old}`"
-        )));
-    }
-    if votes && !has_vote {
-        run("promote", asked(Wire::Promote(new)), &change, console).await?;
-    }
-    remove(old, leaving, &change, console).await
-}
-
-const fn lowers(plan: &ChangePlan) -> bool {
+pub(super) const fn lowers(plan: &ChangePlan) -> bool {
     plan.failure_tolerance_after < plan.failure_tolerance_before
 }
 
@@ -181,7 +122,7 @@ async fn is_wanted(asked: &ChangeRequest, change: &Change, console: Console) -> 
 }
 
 /// Makes a membership change and prints its progress to stderr.
-async fn run(
+pub(super) async fn run(
     name: &'static str,
     asked: ChangeRequest,
     change: &Change,

@@ -6,12 +6,13 @@ pub(crate) mod maintenance;
 pub(crate) mod membership;
 pub mod render;
 pub mod render_daemon;
+mod replace;
 pub(crate) mod services;
 pub(crate) mod setup;
 pub(crate) mod status;
 pub(crate) mod upgrade;
 
-use self::arguments::{ClusterCommand, ClusterSetAddress, TimeCommand};
+use self::arguments::{ClusterCommand, ClusterReplace, ClusterSetAddress, TimeCommand};
 use self::membership::make;
 use crate::shell::flags::{Output, Reach};
 use crate::shell::output::console::Console;
@@ -29,10 +30,10 @@ const INTERRUPTED: &str = "error: interrupted: the controllers continue a change
     hint: `pilothouse cluster status` shows its progress";
 
 pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Result<ExitStatus, Failure> {
-    use ClusterCommand::{Add, Demote, Promote, Remove, Replace, SetAddress};
+    use ClusterCommand::{Add, Demote, Promote, Remove, Replace, Replacement, SetAddress};
     if matches!(
         command,
-        Add { .. } | Promote { .. } | Demote { .. } | Remove { .. } | Replace { .. } | SetAddress(_)
+        Add { .. } | Promote { .. } | Demote { .. } | Remove { .. } | Replace { .. } | Replacement(_) | SetAddress(_)
     ) {
         signals::explain_interruption(INTERRUPTED, console)?;
     }
@@ -63,7 +64,8 @@ pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Resul
             peer,
             leaving,
             change,
-        } => membership::replace(id, &peer, &leaving, change, console).await,
+        } => replace::run(ClusterReplace::with_usual_grace(id, peer, leaving, change), console).await,
+        ClusterCommand::Replacement(asked) => replace::run(asked, console).await,
         ClusterCommand::Drain {
             id,
             accept_risk,

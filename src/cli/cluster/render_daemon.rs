@@ -91,7 +91,14 @@ pub fn router(own: &Value, style: Style) -> String {
         ),
     ];
     lines.extend(each("outputs").flat_map(output));
-    with_problems(style, lines, conditions.chain(failures).collect())
+    with_problems(
+        style,
+        lines,
+        conditions
+            .chain(each("outputs").filter_map(without_address))
+            .chain(failures)
+            .collect(),
+    )
 }
 
 /// One line for an output of a router, and one for each address of a forwarder.
@@ -106,10 +113,15 @@ fn output(own: &Value) -> Vec<(&'static str, String)> {
             .unwrap_or_default();
         let [address, health, standing] = ["address", "health", "standing"].map(|key| text(&one[key]));
         let connections = counted(&one["connections"], "connection");
+        let verdict = one["verdict"]
+            .as_str()
+            .map(|verdict| format!(", {verdict}"))
+            .unwrap_or_default();
+        let primary = if one["primary"] == true { ", primary" } else { "" };
         (
             "",
             format!(
-                "  {address} (controller {}{zone}): {health}, {standing}, {connections}",
+                "  {address} (controller {}{zone}): {health}, {standing}, {connections}{verdict}{primary}",
                 one["controller"]
             ),
         )
@@ -122,6 +134,18 @@ fn output(own: &Value) -> Vec<(&'static str, String)> {
         .into_iter()
         .chain(own["addresses"].as_array().into_iter().flatten().map(address))
         .collect()
+}
+
+/// The problem of a forwarder whose addresses all have a fault. It is no condition, or each router would raise an alert.
+fn without_address(output: &Value) -> Option<String> {
+    let addresses = output["addresses"].as_array().filter(|all| !all.is_empty())?;
+    let has_fault = |one: &Value| one["health"] == "down" || one["verdict"] == "failing";
+    let (target, primary) = (
+        output["target"].as_str()?,
+        addresses.iter().find(|one| one["primary"] == true),
+    );
+    let is_lost = primary.map_or_else(|| addresses.iter().all(has_fault), has_fault);
+    is_lost.then(|| format!("{target} has no working address (hint: see `pilothouse cluster services`)"))
 }
 
 fn with_problems(style: Style, mut lines: Vec<(&str, String)>, problems: Vec<String>) -> String {

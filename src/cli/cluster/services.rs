@@ -2,22 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::arguments::{ClusterServices, ServicesCommand};
 use super::status;
 use crate::shell::flags::{Output, Reach};
 use crate::shell::output::confirm::confirm;
-use crate::shell::output::console::{Console, Tone};
+use crate::shell::output::console::{Console, Style, Tone};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::staleness;
 use crate::shell::output::table::Table;
-use crate::shell::output::text::{json, known, listed, or_hyphen};
+use crate::shell::output::text::{ago, json, known, listed, or_hyphen};
 use crate::shell::output::view::View;
 use crate::shell::reach::request;
 use pilothouse_domain::services::ServiceName;
-use pilothouse_proto::admin::{MemberStatus, RetireServiceRequest, StatusResponse};
+use pilothouse_domain::text::is_unprintable;
+use pilothouse_proto::admin::{AddressStatus, MemberStatus, RetireServiceRequest, StatusResponse};
 use pilothouse_router::config::{RouterConfig, TemplateSource};
 use pilothouse_router::list_store::inspect;
 use pilothouse_router::outputs;
@@ -40,6 +41,12 @@ pub(crate) async fn dispatch(asked: ClusterServices, console: Console) -> Result
     Ok(ExitStatus::Done)
 }
 
+/// What the cluster knows about an address; `None` if its controllers are too old.
+fn found<'a>(cluster: &'a StatusResponse, service: &str, address: &str) -> Option<&'a AddressStatus> {
+    let service = cluster.services.iter().find(|one| one.name == service)?;
+    service.addresses.iter().find(|one| one.address == address)
+}
+
 /// Each address with its member.
 fn by_service(cluster: &StatusResponse) -> BTreeMap<&str, Vec<(&String, &MemberStatus)>> {
     let mut services = BTreeMap::<_, Vec<_>>::new();
@@ -52,47 +59,98 @@ fn by_service(cluster: &StatusResponse) -> BTreeMap<&str, Vec<(&String, &MemberS
     services
 }
 
+/// A row for each address, with all members that list it. The reasons of failures follow the table.
+fn table(cluster: &StatusResponse, style: Style) -> String {
+    let mut table = Table::new(&[
+        "SERVICE",
+        "ADDRESS",
+        "CONTROLLER",
+        "ZONE",
+        "STATE",
+        "CHECK",
+        "DOWN FOR",
+        "OPEN",
+    ]);
+    let mut reasons = String::new();
+    for (service, listed_by) in by_service(cluster) {
+        let is_checked = cluster.services.iter().any(|one| one.name == service && one.checked);
+        for (place, (address, _)) in listed_by.iter().enumerate() {
+            if listed_by[..place].iter().any(|(before, _)| before == address) {
+                continue;
+            }
+            let members: Vec<_> = listed_by
+                .iter()
+                .filter(|(at, _)| at == address)
+                .map(|(_, member)| *member)
+                .collect();
+            let serving = members.iter().find(|member| !member.drained);
+            let seen = found(cluster, service, address).cloned().unwrap_or_default();
+            let tone = match seen.state.as_str() {
+                _ if serving.is_none() => Tone::Doubtful,
+                "failing" | "unreachable" => Tone::Bad,
+                _ => Tone::Plain,
+            };
+            let since = ago(Some(seen.verdict_age_ms)).replace(" ago", "");
+            let cells = vec![
+                service.to_owned(),
+                address.to_string(),
+                match members[..] {
+                    [only] => format!("{} ({})", only.id, only.name),
+                    _ => listed(&Vec::from_iter(members.iter().map(|member| member.id))),
+                },
+                or_hyphen(known(&serving.unwrap_or(&members[0]).zone)),
+                if serving.is_some() { "serving" } else { "drained" }.to_owned(),
+                match seen.verdict.as_str() {
+                    "" => or_hyphen(is_checked.then_some("unknown")),
+                    _ if seen.state == "standby" => format!("standby for {since}"),
+                    verdict => format!("{verdict} for {since}"),
+                },
+                or_hyphen((seen.routers > 0).then(|| format!("{} of {}", seen.routers_down, seen.routers))),
+                or_hyphen((seen.routers > 0).then_some(seen.connections)),
+            ];
+            table.row(tone, cells);
+            if seen.state == "failing" {
+                reasons += &format!("{service} {address}: {}\n", seen.reason.replace(is_unprintable, " "));
+            }
+        }
+    }
+    table.render(style) + if reasons.is_empty() { "" } else { "\n" } + &reasons
+}
+
+fn object(member: &MemberStatus, address: &str, seen: Option<&AddressStatus>) -> Value {
+    let judged = seen.filter(|seen| !seen.verdict.is_empty());
+    json!({
+        "address": address,
+        "controller": member.id,
+        "name": member.name,
+        "zone": known(&member.zone),
+        "drained": member.drained,
+        "state": seen.map_or("unknown", |seen| &seen.state),
+        "verdict": judged.map(|seen| &seen.verdict),
+        "verdict_age_ms": judged.map(|seen| seen.verdict_age_ms),
+        "reason": judged.and_then(|seen| known(&seen.reason)),
+        "routers": seen.map(|seen| seen.routers),
+        "routers_down": seen.map(|seen| seen.routers_down),
+        "connections": seen.map(|seen| seen.connections),
+    })
+}
+
 async fn show(reach: &Reach, console: Console) -> Result<(), Failure> {
     let cluster = status::ask(reach).await?;
     let (view, services) = (View::of(&cluster), by_service(&cluster));
     staleness::warn(&view, console);
-    let mut table = Table::new(&["SERVICE", "ADDRESS", "CONTROLLER", "ZONE", "STATE"]);
-    let mut objects = BTreeMap::<_, Vec<_>>::new();
-    for (service, addresses) in &services {
-        for (
-            address,
-            MemberStatus {
-                id,
-                name,
-                zone,
-                drained,
-                ..
-            },
-        ) in addresses
-        {
-            let (tone, state) = if *drained {
-                (Tone::Doubtful, "drained")
-            } else {
-                (Tone::Plain, "serving")
-            };
-            let cells: [&str; 5] = [
-                service,
-                address.as_str(),
-                &format!("{id} ({name})"),
-                &or_hyphen(known(zone)),
-                state,
-            ];
-            table.row(tone, cells.map(str::to_owned).into());
-            let object =
-                json!({ "address": address, "controller": id, "name": name, "zone": known(zone), "drained": drained });
-            objects.entry(service).or_default().push(object);
-        }
-    }
+    let objects = services.iter().map(|(service, all)| {
+        let each = all
+            .iter()
+            .map(|(address, member)| object(member, address, found(&cluster, service, address)));
+        (service, each.collect::<Vec<_>>())
+    });
+    let (objects, table) = (BTreeMap::from_iter(objects), table(&cluster, console.style()));
     let retired = &cluster.retired_services;
     console.data(&match reach.output.output {
         Output::Json => json(&json!({ "services": objects, "retired": retired, "view": view })),
-        Output::Table if retired.is_empty() => table.render(console.style()),
-        Output::Table => format!("{}\nretired: {}\n", table.render(console.style()), listed(retired)),
+        Output::Table if retired.is_empty() => table,
+        Output::Table => format!("{table}\nretired: {}\n", listed(retired)),
     })?;
     let mut conditions = cluster.members.iter().flat_map(|member| &member.conditions);
     match conditions.find(|one| one.code == pilothouse_ops::events::Kind::ServicesHeldBack.as_str()) {

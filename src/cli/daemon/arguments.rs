@@ -163,6 +163,9 @@ pub struct ControllerFlags {
     /// An application on this host, for the routers' list (repeatable)
     #[arg(long = "service", value_name = "NAME=HOST:PORT", value_parser = pair)]
     pub services: Vec<(String, String)>,
+    /// How to check a service: a URL as in `http://{address}/readyz`, or a table as in `[checks]` (repeatable)
+    #[arg(long = "check", value_name = "NAME=URL", value_parser = pair)]
+    pub checks: Vec<(String, String)>,
     /// Name of the controller
     #[arg(long)]
     pub name: Option<String>,
@@ -275,7 +278,12 @@ impl ControllerFlags {
             text("admin_socket", "--admin-socket", self.admin_socket.as_deref()),
             services(&self.services),
         ];
-        named.into_iter().flatten().chain(self.common.values()).collect()
+        named
+            .into_iter()
+            .flatten()
+            .chain(self.checks.iter().map(check))
+            .chain(self.common.values())
+            .collect()
     }
 }
 
@@ -307,6 +315,16 @@ impl RouterFlags {
             .chain(self.common.values())
             .collect()
     }
+}
+
+fn check((name, text): &(String, String)) -> FlagValue {
+    let is_table = text.starts_with('{') && text.contains('=');
+    let table = if is_table {
+        text.as_str().into()
+    } else {
+        serde_json::json!({ "url": text })
+    };
+    FlagValue::new(&format!("checks.{name}"), "--check", table)
 }
 
 fn text(key: &str, flag: &str, value: Option<&str>) -> Option<FlagValue> {

@@ -59,6 +59,13 @@ pub fn router_json(router: &RouterStatus) -> impl Serialize {
         registered_ms: known(&router.registered_ms),
         updated_ms: known(&router.updated_ms),
         certificate: &router.certificate,
+        forwarding: Vec::from_iter(router.forwarding.iter().map(|one| object! {
+            service: &one.service,
+            address: &one.address,
+            health: &one.health,
+            verdict: known(&one.verdict),
+            connections: one.connections,
+        })),
         conditions: Vec::from_iter(router.conditions.iter().map(|one| object! {
             code: &one.code,
             severity: &one.severity,
@@ -209,6 +216,19 @@ pub fn show(router: &RouterStatus, style: Style) -> String {
             .as_ref()
             .map(|known| ("certificate", certificate(known))),
     );
+    for one in &router.forwarding {
+        let verdict = known(&one.verdict)
+            .map(|verdict| format!(", {verdict}"))
+            .unwrap_or_default();
+        let connections = pilothouse_domain::text::counted(one.connections, "connection");
+        lines.push((
+            "forwards",
+            format!(
+                "{} to {}: {}, {connections}{verdict}",
+                one.service, one.address, one.health
+            ),
+        ));
+    }
     let problems = router
         .conditions
         .iter()

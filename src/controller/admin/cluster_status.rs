@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::applications::overview::{Answers, Overview};
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::LIVE_WITHIN;
 use crate::cluster::peers::count_request;
@@ -29,9 +30,6 @@ const FIRST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// A member that is silent for this many heartbeats, and refuses connections, has just ended.
 const SILENT_HEARTBEATS: u32 = 3;
 
-/// The response of each other member; `None` for those that did not respond.
-type Answers = BTreeMap<ControllerId, Option<SessionsResponse>>;
-
 #[derive(Clone)]
 pub(crate) struct ClusterStatus {
     pub(crate) serving: Serving,
@@ -45,8 +43,8 @@ impl ClusterStatus {
 
     pub(crate) async fn response(&self) -> admin::StatusResponse {
         let began = Instant::now();
-        let (answers, view) = tokio::join!(self.sessions.ask_members(count_request()), View::of(&self.serving));
-        let answers: Answers = answers.into_iter().collect();
+        let (answers, view) = tokio::join!(self.sessions.ask_all(count_request()), View::of(&self.serving));
+        let overview = Overview::of(&self.node().read(Overview::listed), &answers);
         let kept_out = self.kept_out();
         let raft = self
             .first_answers(|id| answers.get(&id).is_some_and(Option::is_some) && !kept_out.contains(&id))
@@ -96,15 +94,12 @@ impl ClusterStatus {
             feature_level: level,
             routers: routers as u64,
             members: members(&membership, healths),
-            retired_services: membership
-                .services()
-                .retired()
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
+            retired_services: Vec::from_iter(membership.services().retired().iter().map(ToString::to_string)),
             voter_sets: status::voter_sets(&membership),
             committed_index: index(raft.committed),
-            routers_ahead: self.routers_ahead(&answers),
+            routers_ahead: answers.values().flatten().map(|answer| answer.routers_ahead).sum(),
+            services: overview.to_wire(),
+            unreporting: overview.unreporting,
             next_id: me
                 .cluster
                 .map_or(0, |_| self.node().read(|state| state.next_id()).get()),
@@ -119,11 +114,6 @@ impl ClusterStatus {
             .filter(|member| !member.beside_original)
             .map(|member| member.controller)
             .collect()
-    }
-
-    fn routers_ahead(&self, answers: &Answers) -> u64 {
-        let elsewhere: u64 = answers.values().flatten().map(|answer| answer.routers_ahead).sum();
-        elsewhere + self.sessions.publisher().ahead().0 as u64
     }
 
     /// The status of Raft. A new leader first waits, for a limited time, until each of the awaited members has

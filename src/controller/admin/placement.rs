@@ -8,16 +8,17 @@ use tokio::time::Instant;
 
 use super::membership::MembershipChanges;
 use super::membership::services::ServiceCopier;
+use crate::applications::overview::Answers;
 use crate::cluster::certificates::write_notes;
 use crate::cluster::maintenance::{membership, tolerance};
 use crate::cluster::peers::count_request;
+use crate::health::services::ServiceWatch;
 use crate::list_publisher::send_away;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::Request;
 use pilothouse_domain::placement::{LeaderPreference, Reigns};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
-use pilothouse_proto::relay::SessionsResponse;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Shortest time between two changes of one member's zone. Each is a new list for all routers, which a member that lies
@@ -29,8 +30,6 @@ const ZONE_CHANGED_EVERY: Duration = Duration::from_secs(60);
 const DOUBLINGS_MAX: u32 = 8;
 /// One short reign may be a restart.
 const SHORT_REIGNS_REPORTED: u32 = 2;
-
-type Answers = BTreeMap<ControllerId, Option<SessionsResponse>>;
 
 /// Runs until the controller stops. A voter must be fit for the time `steady` before its priority counts.
 pub(crate) async fn follow(changes: MembershipChanges, steady: Duration, events: Events) {
@@ -70,6 +69,7 @@ async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Rei
     let (sessions, node, began) = (&changes.sessions, changes.leader.node(), Instant::now());
     let (mut preference, mut zones_changed) = (LeaderPreference::default(), BTreeMap::new());
     let (mut failures, mut reported, mut services) = (0, None, ServiceCopier::new(events.clone()));
+    let mut applications = ServiceWatch::default();
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         if sessions.serving.is_drained() {
@@ -79,9 +79,11 @@ async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Rei
             preference = LeaderPreference::default();
             report(events, &mut reported, None);
             services.report(None);
+            applications.look(sessions, None, events);
             continue;
         };
         let answers = sessions.ask_all(count_request()).await;
+        applications.look(sessions, Some(&answers), events);
         copy_zones(changes, &answers, &mut zones_changed).await;
         services.copy(changes, &answers).await;
         write_notes(&changes.leader, &answers).await;

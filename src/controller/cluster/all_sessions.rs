@@ -10,6 +10,7 @@ use super::certificates::Certificates;
 use super::peers;
 use super::presence::{ClusterSessions, grouped};
 use super::serving::Serving;
+use crate::applications::Applications;
 use crate::config::ControllerConfig;
 use crate::list_publisher::ListPublisher;
 use crate::transport::connection_quotas::session_capacity;
@@ -33,6 +34,7 @@ pub(crate) struct Sessions {
     pub(crate) publisher: Arc<ListPublisher>,
     pub(crate) config: Arc<ControllerConfig>,
     pub(crate) certificates: Certificates,
+    pub(crate) applications: Arc<Applications>,
 }
 
 impl Sessions {
@@ -66,11 +68,15 @@ impl Sessions {
                 conditions: self.serving.conditions(),
                 notes: self.certificates.notes.next(),
                 services: services::to_wire(&self.config.services),
+                applications: Some(self.applications.to_wire()),
                 ..own
             };
         }
-        let shown = |session: &Arc<Session>| {
-            let mut session = live_session(session);
+        let shown = |live: &Arc<Session>| {
+            let mut session = live_session(live);
+            if !only.is_empty() {
+                session.forwarding = live.read(|facts| facts.forwarding.as_deref().cloned());
+            }
             // A whole fleet may have the same condition.
             for condition in session.conditions.iter_mut().filter(|_| only.is_empty()) {
                 (condition.message, condition.hint) = Default::default();

@@ -289,6 +289,18 @@ impl Leader {
             leader: member,
             reason: "its address is unknown".into(),
         };
+        // A newcomer knows its leader before it knows the membership. The command then asks another controller.
+        let is_member = |id| {
+            self.node.read(|state| {
+                state
+                    .membership
+                    .as_ref()
+                    .is_some_and(|all| all.membership.member(id).is_some())
+            })
+        };
+        if endpoints.is_none() && !self.node.me().id.is_some_and(is_member) {
+            return Err(AdminError::NotMember);
+        }
         let endpoints = endpoints.ok_or_else(unknown)?;
         let mut kept = self.client.lock();
         if !kept

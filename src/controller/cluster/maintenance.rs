@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
 use tokio::time::Instant;
 
 use super::all_sessions::{GATHER_WITHIN, Sessions, members, those};
 use super::leader::{LIVE_WITHIN, Leader};
 use super::peers;
 use super::presence::RouterPresence;
+use super::working_addresses;
 use crate::list_publisher::send_away;
 use crate::transport::tasks::blocking;
 use pilothouse_domain::command::Change;
@@ -45,7 +47,11 @@ pub(crate) fn tolerance(membership: &Membership, present: &BTreeSet<ControllerId
 }
 
 /// Checks, on the leader, that every service, and every recently seen router with its outputs, can do without `leaving`.
-pub(crate) async fn check_reach(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
+pub(crate) async fn check_reach(
+    sessions: &Sessions,
+    leaving: ControllerId,
+    successor: Option<ControllerId>,
+) -> Result<(), AdminError> {
     if let Some(service) = sessions
         .serving
         .node()
@@ -56,7 +62,8 @@ pub(crate) async fn check_reach(sessions: &Sessions, leaving: ControllerId) -> R
     }
     let deadline = Instant::now() + REACH_SETTLES_WITHIN;
     loop {
-        match check_reach_now(sessions, leaving).await {
+        let working = working_addresses::check(sessions, leaving, successor);
+        match working.and_then(|()| check_reach_now(sessions, leaving)).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(REACH_CHECKED_EVERY).await,
             checked => return checked,
         }
@@ -137,7 +144,7 @@ pub(crate) async fn left_behind(sessions: &Sessions, leaving: ControllerId) -> S
 /// Outputs that have applied no list since the router's start may use any.
 fn strands_outputs(outputs: &Outputs, leaving: ControllerId, in_service: &BTreeSet<ControllerId>) -> bool {
     let ids = |set: &Providers| set.ids.iter().copied().filter_map(ControllerId::new).collect();
-    outputs.applied.is_none()
+    outputs.applied.is_none() && outputs.followed.is_none()
         || outputs
             .providers
             .iter()
@@ -157,6 +164,7 @@ pub(crate) async fn drain(
             lift,
             dry_run,
             accept_stranded_routers,
+            successor,
             ..
         },
     ) = (leader.node(), request);
@@ -179,11 +187,15 @@ pub(crate) async fn drain(
     } else {
         (
             format!("moving leadership and sessions away from controller {id}"),
-            placement::without(&members, &before, id)?,
+            match placement::without(&members, &before, id) {
+                // A member that is being replaced votes until its removal.
+                Err(_) if successor != 0 => before.clone(),
+                left => left?,
+            },
         )
     };
     if !lift && !accept_stranded_routers {
-        check_reach(sessions, id).await?;
+        check_reach(sessions, id, ControllerId::new(successor)).await?;
     }
     if !dry_run {
         leader.propose(Change::Drain { controller: id, lift }).await?;

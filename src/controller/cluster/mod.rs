@@ -13,3 +13,4 @@ pub(crate) mod presence;
 pub(crate) mod removal;
 pub(crate) mod serving;
 pub(crate) mod view;
+mod working_addresses;

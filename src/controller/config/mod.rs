@@ -10,19 +10,21 @@ use serde::{Deserialize, Serialize};
 
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, ControllerName, Zone};
-use pilothouse_domain::services::ServiceAddresses;
+use pilothouse_domain::services::{ServiceAddresses, ServiceName};
 use pilothouse_domain::timing::{Profile, Timing};
 use pilothouse_ops::config::{AlertsConfig, AlertsFile, InvalidConfig, Log, LogFile};
 use pilothouse_tls::{ControllerTlsFile, TlsConfig};
 
 mod backup;
 mod certificates;
+pub(crate) mod checks;
 mod services;
 mod traces;
 mod validation;
 
 pub use backup::{BACKUP_EVERY_MAX, BACKUP_EVERY_MIN, BACKUPS_MAX, BackupConfig, BackupFile};
 pub use certificates::{CertificatesConfig, CertificatesFile};
+pub use checks::{Check, CheckFile};
 pub use pilothouse_raft::InitialMember;
 pub use traces::{TracesConfig, TracesFile};
 
@@ -82,6 +84,8 @@ pub struct ControllerFile {
     /// Applications on this host, by name, each with its addresses as `HOST:PORT`. Routers receive them in the list.
     pub services: BTreeMap<String, Vec<String>>,
     pub certificates: CertificatesFile,
+    /// How to check the addresses of each service; the same on all controllers.
+    pub checks: BTreeMap<String, CheckFile>,
 }
 
 /// One founding member, as written.
@@ -174,6 +178,7 @@ pub struct ControllerConfig {
     /// Applications on this host. The leader publishes them from feature level 7 on.
     pub services: ServiceAddresses,
     pub certificates: CertificatesConfig,
+    pub checks: BTreeMap<ServiceName, Check>,
 }
 
 /// How a controller becomes a member.

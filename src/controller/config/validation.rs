@@ -46,6 +46,7 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
     let zone = pilothouse_ops::config::zone(file.zone, &mut problems);
     let traces = file.traces.resolve(&mut problems);
     let services = super::services::resolve(&file.services, &mut problems);
+    let checks = super::checks::resolve(file.checks, &mut problems);
     let certificates = file.certificates.resolve(&mut problems);
     let alerts = file.alerts.resolve(&mut problems);
     let log = file.log.resolve(&mut problems);
@@ -54,14 +55,13 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
     }
     match (name, file.data_dir, listen, bootstrap, tls) {
         (Some(name), Some(data_dir), Some(listen), Some(bootstrap), Some(tls)) if problems.is_empty() => {
-            let admin_socket = file.admin_socket;
             Ok(ControllerConfig {
                 name,
                 data_dir,
                 bootstrap,
                 listen,
                 advertise,
-                admin_socket,
+                admin_socket: file.admin_socket,
                 tls,
                 raft,
                 finalize_after,
@@ -75,6 +75,7 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
                 log,
                 services,
                 certificates,
+                checks,
             })
         }
         _ => Err(problems.into_invalid()),

@@ -22,6 +22,7 @@ use crate::admin::placement;
 use crate::admin::service::AdminService;
 use crate::admin::upgrade::Upgrade;
 use crate::admin::upgrade::watching::{Soak, SoakIntervals};
+use crate::applications::Applications;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::crowding;
@@ -120,18 +121,14 @@ impl Controller {
             publisher: publisher.clone(),
             config: config.clone(),
             certificates: Certificates::new(node.clone(), security.clone(), config.certificates),
+            applications: Applications::new(&config, publisher.clone()),
         };
         gauges::register(&mut foundation.registry, leader.clone(), sessions.clone());
-        let (arrivals, traces) = (Arrivals::default(), Traces::start(&config, &tasks));
+        let (queue, traces) = (Arrivals::default(), Traces::start(&config, &tasks));
+        let registrar = Registrar::start(leader.clone(), metrics.clone(), queue.clone(), traces.clone(), &tasks);
         let controller = Self {
             inspector: Inspector::new(sessions.clone(), security.clone(), foundation.registry),
-            registrar: Registrar::start(
-                leader.clone(),
-                metrics.clone(),
-                arrivals.clone(),
-                traces.clone(),
-                &tasks,
-            ),
+            registrar,
             endorsing: Arc::new(endorsing),
             enroller: Enroller {
                 leader: leader.clone(),
@@ -170,7 +167,7 @@ impl Controller {
             traces,
             config,
         };
-        controller.start_tasks(arrivals, foundation.saved.members, foundation.patience);
+        controller.start_tasks(queue, foundation.saved.members, foundation.patience);
         controller
     }
 
@@ -185,6 +182,7 @@ impl Controller {
             tasks,
             ..
         } = self;
+        self.start_checks();
         let other_epochs = OtherEpochs::default();
         let checks = Checks {
             serving: serving.clone(),
@@ -241,6 +239,16 @@ impl Controller {
         }
     }
 
+    fn start_checks(&self) {
+        let (checker, node) = (&self.sessions.applications.checker, self.node.clone());
+        self.tasks.follow(
+            "checks",
+            checker.clone().follow(self.publisher.clone(), move || node.random()),
+        );
+        self.tasks
+            .follow("verdicts", checker.clone().announce(self.publisher.clone()));
+    }
+
     pub(crate) fn router_service(&self, timeouts: SessionTimeouts) -> RouterService {
         RouterService(Arc::new(Routers {
             serving: self.serving.clone(),
@@ -252,6 +260,7 @@ impl Controller {
             tasks: self.tasks.clone(),
             traces: self.traces.clone(),
             certificates: self.sessions.certificates.clone(),
+            applications: self.sessions.applications.clone(),
             timeouts,
         }))
     }

@@ -9,11 +9,13 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use super::findings::usage;
+use crate::applications::overview::Listed;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::Leader;
 use crate::cluster::maintenance::{membership, tolerance};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::negotiation::ProtocolRange;
+use pilothouse_domain::services::working::{AddressState, ServiceState};
 use pilothouse_domain::state::LogPosition;
 
 pub(crate) fn register(registry: &mut Registry, leader: Leader, sessions: Sessions) {
@@ -60,14 +62,72 @@ impl Collector for Gauges {
                 family.encode_family(&[(label, text)])?.encode_gauge(&value)?;
             }
         }
-        Ok(())
+        self.services(&mut encoder)
     }
 }
 
 /// Name, help, the name of the label, and the values by label.
 type Family = (&'static str, &'static str, &'static str, BTreeMap<String, u64>);
 
+/// Name, help, and how the value is read.
+type AddressGauge = (&'static str, &'static str, fn(&Listed) -> u64);
+
+const BY_ADDRESS: [AddressGauge; 4] = [
+    (
+        "service_address_working",
+        "1 if the address of a service is known to work; only on the leader",
+        |one| (one.state == AddressState::Working).into(),
+    ),
+    (
+        "service_address_failing",
+        "1 if the address is in service, and fails its check or is unreachable; only on the leader",
+        |one| (one.state.is_faulty() && !one.evidence.drained).into(),
+    ),
+    (
+        "service_address_routers_down",
+        "Routers that cannot connect to the address; only on the leader",
+        |one| one.evidence.down,
+    ),
+    (
+        "service_address_connections",
+        "Forwarded connections to the address; only on the leader",
+        |one| one.evidence.connections,
+    ),
+];
+
 impl Gauges {
+    fn services(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let overview = self.sessions.applications.overview.lock();
+        if overview.services.is_empty() {
+            return Ok(());
+        }
+        let mut family = encoder.encode_descriptor(
+            "service_down",
+            "1 if no address of the service works; only on the leader",
+            None,
+            MetricType::Gauge,
+        )?;
+        for service in &overview.services {
+            let is_down = u64::from(service.state == ServiceState::Down);
+            family
+                .encode_family(&[("service", service.name.as_str())])?
+                .encode_gauge(&is_down)?;
+        }
+        for (name, help, value) in BY_ADDRESS {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for service in &overview.services {
+                for one in &service.addresses {
+                    let labels = [
+                        ("service", service.name.to_string()),
+                        ("address", one.address.to_string()),
+                    ];
+                    family.encode_family(&labels)?.encode_gauge(&value(one))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn raft(&self) -> [(&'static str, &'static str, u64); 9] {
         let (node, leader) = (self.leader.node(), self.sessions.serving.leader().leader);
         let (raft, index) = (node.status(), |at: Option<LogPosition>| at.map_or(0, |at| at.index));

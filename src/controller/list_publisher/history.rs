@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use pilothouse_domain::controller_list::{ControllerList, ListVersion};
+use pilothouse_domain::controller_list::{Catalog, ControllerList, ListVersion};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::since_1970;
@@ -17,11 +17,15 @@ const SPREAD_STEPS_MS: [u64; 7] = [10, 30, 100, 300, 1_000, 3_000, u64::MAX];
 /// A list, as the HTTP API shows it.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct CommittedList {
-    version: ListVersion,
+    pub(crate) version: ListVersion,
     /// Term of its membership entry.
     term: u64,
     controllers: Vec<ControllerId>,
     voters: BTreeSet<ControllerId>,
+    /// What it changes about the services; empty for the first list since the start.
+    pub(crate) changes: String,
+    #[serde(skip)]
+    catalog: Catalog,
     /// When this process applied it, in milliseconds since 1970.
     at_ms: u64,
     /// Time from then to the last acknowledgement so far.
@@ -41,7 +45,12 @@ impl History {
         if self.0.front().is_some_and(|newest| newest.version >= list.version()) {
             return;
         }
+        let catalog = Catalog::of(list);
+        // Only the newest list needs its catalog.
+        let before = self.0.front_mut().map(|before| std::mem::take(&mut before.catalog));
         self.0.push_front(CommittedList {
+            changes: before.map(|before| catalog.changes_since(&before)).unwrap_or_default(),
+            catalog,
             version: list.version(),
             term: list.term(),
             controllers: list.controllers().iter().map(|controller| controller.id).collect(),

@@ -136,7 +136,9 @@ impl ListPublisher {
                 self.published.send_replace(Some(Arc::new(publication)));
                 // It may have a lower rank than the list that routers were compared with.
                 self.occupancy.lock().may_be_ahead = true;
-                self.wake_sessions();
+                self.sessions_in_memory_order()
+                    .iter()
+                    .for_each(|session| session.list_changed());
                 self.events.resolve(Kind::PublicationWithheld, &Subject::Itself);
                 true
             }
@@ -153,10 +155,10 @@ impl ListPublisher {
     }
 
     /// Sessions that were opened after each other lie near each other in memory, here and in the kernel.
-    fn wake_sessions(&self) {
+    pub(crate) fn sessions_in_memory_order(&self) -> Vec<Arc<LiveSession>> {
         let mut sessions = self.sessions();
         sessions.sort_by_cached_key(|session| session.opened);
-        sessions.iter().for_each(|session| session.list_changed());
+        sessions
     }
 
     #[must_use]

@@ -16,6 +16,7 @@ use self::registrar::Registrar;
 use self::traces::Traces;
 use super::list_publisher::{ListPublisher, Subscription};
 use super::metrics::Metrics;
+use crate::applications::Applications;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::serving::Serving;
 use crate::events::feed::EventFeed;
@@ -26,6 +27,7 @@ use pilothouse_domain::rate_limit::RateLimited;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_rpc::convert::events::CAPABILITY;
 use pilothouse_rpc::convert::session::PACED;
+use pilothouse_rpc::convert::verdicts;
 use pilothouse_rpc::errors::NotServing;
 use pilothouse_rpc::session::{LiveSession, ServingInfo};
 
@@ -64,6 +66,7 @@ pub(super) struct Routers {
     pub(super) tasks: Tasks,
     pub(super) traces: Traces,
     pub(super) certificates: Certificates,
+    pub(super) applications: Arc<Applications>,
     pub(super) timeouts: SessionTimeouts,
 }
 
@@ -72,7 +75,7 @@ impl Routers {
     pub(super) fn info(&self) -> Result<ServingInfo, NotServing> {
         let (cluster, me) = self.serving.check()?;
         let protocols = self.serving.node().read(ClusterState::protocols);
-        let capabilities = [CAPABILITY, PACED].map(str::to_owned).into();
+        let capabilities = [CAPABILITY, PACED, verdicts::CAPABILITY].map(str::to_owned).into();
         Ok(ServingInfo {
             cluster,
             me,

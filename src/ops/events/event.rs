@@ -506,4 +506,28 @@ pub enum Event {
     #[error("the templates lack addresses: {message}")]
     #[strum(message = "repair the name or the nameserver; the agent renders the templates again once it resolves")]
     NameUnresolved { message: String },
+    #[error("the service {service} has no working address: {reason}")]
+    #[strum(
+        message = "see `pilothouse cluster services`: repair the application, its check or the way from the routers"
+    )]
+    ServiceDown { service: String, reason: String },
+    #[error("the address {address} of the service {service} does not work: {reason}")]
+    #[strum(message = "routers prefer the others; repair the application or the way there, or drain its controller")]
+    AddressFailing {
+        service: String,
+        address: String,
+        reason: String,
+    },
+    #[error("the service {service} has several primaries: {addresses}")]
+    #[strum(message = "routers may write to different ones: demote all but one, or check for the role, not for health")]
+    SeveralPrimaries { service: String, addresses: String },
+    #[error("routers that cannot follow a primary: {routers}, among them {examples}")]
+    #[strum(message = "upgrade them: their forwarders send connections to replicas too")]
+    PrimaryIgnored { routers: u64, examples: String },
+    #[error("the controllers differ in their checks of {services}")]
+    #[strum(message = "give all controllers the same [checks]: a router follows only those with which it has sessions")]
+    ChecksDiffer { services: String },
+    #[error("list {version} changes the services: {changes}")]
+    #[strum(message = "no action needed")]
+    ServicesChanged { version: ListVersion, changes: String },
 }

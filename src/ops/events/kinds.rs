@@ -203,6 +203,17 @@ kinds! {
     ServicesHeldBack: Cluster, Lasting, Warning,
         "The list does not follow `[services]` of the controllers: a service would lose its last address, or the \
          feature level is below 7. Ends when it does.";
+    ServiceDown: Cluster, Measured, Error,
+        "Each address of a service fails its check, or is down for all routers that have tried it. Ends when one works.";
+    AddressFailing: Cluster, Measured, Warning,
+        "An address in service fails its check, or is down for a tenth of the routers that have tried it. Ends when it \
+         works, is drained, or the whole service is down.";
+    SeveralPrimaries: Cluster, Lasting, Error,
+        "More than one address of a service with `primary = true` passes its check. Ends when at most one does.";
+    PrimaryIgnored: Cluster, Measured, Warning,
+        "A service has `primary = true`, and routers with outputs are too old to follow it. Ends when none is connected.";
+    ChecksDiffer: Cluster, Lasting, Warning, "The controllers have different `[checks]`. Ends when they agree.";
+    ServicesChanged: Cluster, Once, Info, "A list adds, removes, drains or undrains addresses of services.";
     RouterCertificatesEnd: Cluster, Lasting, Warning,
         "Disconnected routers cannot return with their certificates, or soon cannot. Ends when they return or are \
          forgotten.";

@@ -81,6 +81,10 @@ impl Event {
         match self {
             Self::OfferRefused { from, .. } => from.clone(),
             Self::LimitNear { what, .. } => Subject::Limit(what),
+            Self::ServiceDown { service, .. } | Self::SeveralPrimaries { service, .. } => {
+                Subject::Service(service.clone())
+            }
+            Self::AddressFailing { service, address, .. } => Subject::Service(format!("{service} at {address}")),
             Self::FileSetAside { path, .. } => Subject::File(path.clone()),
             Self::CertificateExpires { certificate, .. } => Subject::Certificate((*certificate).to_owned()),
             Self::NotListening { at, .. }
@@ -112,7 +116,7 @@ impl Event {
             | Self::ControllerRemoved { index, .. }
             | Self::ControllerReaddressed { index, .. }
             | Self::LevelRaised { index, .. } => Some(*index),
-            Self::ListPublished { version, .. } => Some(version.index),
+            Self::ListPublished { version, .. } | Self::ServicesChanged { version, .. } => Some(version.index),
             _ => None,
         }
     }
@@ -223,6 +227,9 @@ impl Event {
             LeaderUnsteady { controller, times },
             ServicesKept { services },
             ClientsRefused { at, reason },
+            ServiceDown { service }, AddressFailing { service, address }, SeveralPrimaries { service, addresses },
+            PrimaryIgnored { routers, examples },
+            ChecksDiffer { services }, ServicesChanged { version },
             RouterCertificatesEnd { routers, examples },
             LimitNear { what, used, limit },
             CapacityShort { sessions, capacity },

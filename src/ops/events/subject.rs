@@ -16,6 +16,8 @@ pub enum Subject {
     Certificate(String),
     /// A named limit, such as `sessions`.
     Limit(&'static str),
+    /// The name of a service, or that and one of its addresses.
+    Service(String),
 }
 
 impl fmt::Display for Subject {
@@ -28,6 +30,7 @@ impl fmt::Display for Subject {
             Self::File(path) => f.write_str(path),
             Self::Certificate(name) => write!(f, "certificate {name}"),
             Self::Limit(name) => write!(f, "limit of {name}"),
+            Self::Service(name) => write!(f, "service {name}"),
         }
     }
 }

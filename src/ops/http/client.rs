@@ -55,18 +55,42 @@ pub async fn get(stream: impl ByteStream, host: &str, path: &str) -> io::Result<
         .header(HOST, host)
         .body(Full::default())
         .map_err(io::Error::other)?;
-    let answer = send(stream, request).await.map_err(|error| {
-        let broken = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
-        broken.map_or_else(
-            || io::Error::new(io::ErrorKind::InvalidData, "the response is not HTTP"),
-            |cause| io::Error::new(cause.kind(), cause.to_string()),
-        )
-    })?;
+    let answer = send(stream, request).await.map_err(explained)?;
     let status = answer.status.as_u16();
     Ok((
         status,
         String::from_utf8_lossy(&answer.body(GET_BYTES_MAX).await?).into_owned(),
     ))
+}
+
+/// Returns the status of `GET path`, and a future that reads the body, so that the server sees an orderly end.
+///
+/// # Errors
+/// If the connection breaks, or the response is not HTTP.
+#[doc(hidden)]
+pub async fn status(
+    stream: impl ByteStream,
+    host: &str,
+    path: &str,
+) -> io::Result<(StatusCode, impl Future<Output = io::Result<Bytes>>)> {
+    let request = Request::get(path)
+        .header(HOST, host)
+        .header(
+            http::header::USER_AGENT,
+            concat!("pilothouse/", env!("CARGO_PKG_VERSION")),
+        )
+        .header(http::header::CONNECTION, "close");
+    let request = request.body(Full::default()).map_err(io::Error::other)?;
+    let answer = send(stream, request).await.map_err(explained)?;
+    Ok((answer.status, answer.body(GET_BYTES_MAX)))
+}
+
+fn explained(error: hyper::Error) -> io::Error {
+    let broken = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    broken.map_or_else(
+        || io::Error::new(io::ErrorKind::InvalidData, "the response is not HTTP"),
+        |cause| io::Error::new(cause.kind(), cause.to_string()),
+    )
 }
 
 /// Posts JSON, and returns the status of the response.

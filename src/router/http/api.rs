@@ -20,6 +20,7 @@ use crate::outputs::ListView;
 use crate::status::AgentStatus;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::ids::Zone;
+use pilothouse_domain::services::verdicts::View;
 use pilothouse_ops::Check;
 use pilothouse_ops::events::Events;
 use pilothouse_rpc::convert::events;
@@ -40,6 +41,7 @@ struct AgentWatches {
     status: watch::Receiver<AgentStatus>,
     lists: watch::Receiver<Option<HeldList>>,
     zone: Option<Zone>,
+    verdicts: watch::Receiver<Option<View>>,
     waiting: Arc<Semaphore>,
 }
 
@@ -48,6 +50,7 @@ pub(super) fn routes(
     status: watch::Receiver<AgentStatus>,
     lists: watch::Receiver<Option<HeldList>>,
     zone: Option<Zone>,
+    verdicts: watch::Receiver<Option<View>>,
 ) -> Router {
     let waiting = Arc::new(Semaphore::new(WAITING_MAX));
     Router::new()
@@ -57,6 +60,7 @@ pub(super) fn routes(
             status,
             lists,
             zone,
+            verdicts,
             waiting,
         })
 }
@@ -155,10 +159,16 @@ async fn show_controllers(State(mut followed): State<AgentWatches>, Query(query)
         drop(tokio::time::timeout(WAIT_TIMEOUT, newer).await);
     }
     let held = followed.lists.borrow().clone();
-    match held {
-        Some(held) => Json(ListView::in_zone(&held, followed.zone.as_ref())).into_response(),
-        None => (StatusCode::NOT_FOUND, "no list is held yet\n").into_response(),
-    }
+    let Some(held) = held else {
+        return (StatusCode::NOT_FOUND, "no list is held yet\n").into_response();
+    };
+    let mut list = ListView::in_zone(&held, followed.zone.as_ref());
+    followed
+        .verdicts
+        .borrow()
+        .iter()
+        .for_each(|view| list.add_verdicts(view));
+    Json(list).into_response()
 }
 
 #[cfg(test)]

@@ -22,8 +22,13 @@ impl Agent {
             registry: Arc::clone(self.registry()),
             alive: Some(self.service_status().alive),
             checks: api::checks(&self.status()),
-            routes: api::routes(self.status(), self.lists(), self.zone.clone())
-                .merge(api::conditions(self.events().clone())),
+            routes: api::routes(
+                self.status(),
+                self.lists(),
+                self.zone.clone(),
+                self.verdicts.merged.subscribe(),
+            )
+            .merge(api::conditions(self.events().clone())),
         }
     }
 }

@@ -33,6 +33,8 @@ pub(super) enum FileKind {
     Registration = 4,
     /// The last good addresses of host names.
     Addresses = 5,
+    /// The services that have a primary, with its address.
+    Primaries = 6,
 }
 
 /// Why a file in the data directory is unusable.

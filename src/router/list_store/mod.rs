@@ -10,6 +10,7 @@
 //! | `reserve` | controllers held since the last contact with a member of the newest list |
 //! | `registration` | boot id and sequence number of the last registration |
 //! | `addresses` | the last good addresses of host names, for a start without nameservers |
+//! | `primaries` | the services that have a primary, with its address, for a start without controllers |
 //!
 //! Each file is replaced atomically: write a temporary file, fsync it, rename it, fsync the directory. An unusable file
 //! never stops the router. It is renamed to `*.rejected-<milliseconds since 1970>`.
@@ -18,6 +19,7 @@ mod addresses;
 mod disk;
 mod frame;
 mod inspect;
+mod primaries;
 mod quarantine;
 mod record;
 mod replace;
@@ -35,6 +37,7 @@ pub use addresses::SavedAddresses;
 pub use disk::{Disk, HostDisk};
 pub use frame::FileDefect;
 pub use inspect::{FileState, FileView, Inspection, ListView, inspect};
+pub(crate) use primaries::{Modes, SavedPrimaries};
 pub use record::{Generation, RESERVE_MAX, RegistrationId, ReserveController, Trust};
 pub use replace::SaveError;
 pub use trust::{FloorPolicy, TrustChange, TrustError, trust};

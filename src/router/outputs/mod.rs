@@ -125,8 +125,8 @@ pub(super) fn start(
     }
     let metrics = ForwardMetrics::new(registry);
     for forward in &outputs.forward {
-        let reporter = progress.add("forward", format!("{} on {}", forward.service, forward.listen));
-        forward::start(forward, config, lists, reporter, &metrics, tasks);
+        let reporter = progress.add_forwarder(forward);
+        forward::start(forward, config, (lists, &telemetry.verdicts), reporter, &metrics, tasks);
     }
 }
 
@@ -160,7 +160,9 @@ impl Output {
                 for_command,
                 reporter,
             } => {
-                let outcome = write_json(path.clone(), view).await.map(|file| *written = Some(file));
+                let outcome = write_json(path.clone(), written.clone(), view)
+                    .await
+                    .map(|file| *written = Some(file));
                 let is_new = |known: &HeldList| !Arc::ptr_eq(&known.list, &held.list);
                 if outcome.is_ok() && for_command.borrow().as_ref().is_none_or(is_new) {
                     for_command.send_replace(Some(held.clone()));
@@ -204,10 +206,14 @@ impl Output {
     }
 }
 
-async fn write_json(path: PathBuf, view: &ListView) -> std::io::Result<Written> {
+async fn write_json(path: PathBuf, before: Option<Written>, view: &ListView) -> std::io::Result<Written> {
     let mut bytes = serde_json::to_vec_pretty(view)?;
     bytes.push(b'\n');
-    files::blocking(move || files::replace(&path, &bytes).map(|()| Written::new(&path, &bytes))).await
+    let write = move || {
+        before.as_ref().map(Written::undelete).transpose()?;
+        files::replace(&path, &bytes).map(|()| Written::new(&path, &bytes))
+    };
+    files::blocking(write).await
 }
 
 #[doc(hidden)]

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::config::Forward;
 use crate::status::{AddressStatus, OutputStatus};
 use crate::telemetry::Telemetry;
 use pilothouse_domain::controller_list::ControllerList;
+use pilothouse_domain::services::ServiceName;
 use pilothouse_ops::events::{Event, Kind, Subject};
-use pilothouse_proto::router::Outputs;
-use pilothouse_rpc::convert::services;
+use pilothouse_proto::router::{ForwardedAddress, Forwarding, Outputs};
+use pilothouse_rpc::convert::{services, verdicts};
 
 /// The outputs of one router. Clones share them.
 #[derive(Clone)]
@@ -21,6 +23,10 @@ pub(super) struct Progress {
 struct Tracked {
     status: OutputStatus,
     applied: Option<Arc<ControllerList>>,
+    /// The list for which it failed, if it uses no address at all.
+    idle_at: Option<Arc<ControllerList>>,
+    /// That of a forwarder.
+    service: Option<ServiceName>,
 }
 
 /// Reports for one output.
@@ -38,6 +44,14 @@ impl Progress {
 
     /// Adds an output that has applied nothing yet. `output` is its configuration key.
     pub(super) fn add(&self, output: &'static str, target: String) -> Reporter {
+        self.track(output, target, None)
+    }
+
+    pub(super) fn add_forwarder(&self, Forward { service, listen, .. }: &Forward) -> Reporter {
+        self.track("forward", format!("{service} on {listen}"), Some(service.clone()))
+    }
+
+    fn track(&self, output: &'static str, target: String, service: Option<ServiceName>) -> Reporter {
         let status = OutputStatus {
             output,
             target,
@@ -46,7 +60,13 @@ impl Progress {
             addresses: Vec::new(),
         };
         let mut outputs = self.outputs.lock();
-        outputs.push(Tracked { status, applied: None });
+        outputs.push(Tracked {
+            status,
+            applied: None,
+            idle_at: None,
+            service,
+        });
+        self.report_connections(&outputs);
         self.publish(&outputs);
         Reporter {
             progress: self.clone(),
@@ -68,20 +88,64 @@ impl Progress {
             }),
             None => events.resolve(Kind::OutputStale, &Subject::Itself),
         }
-        let applied = outputs.iter().map(|one| one.applied.as_deref());
-        let oldest = applied.min_by_key(|list| list.map(ControllerList::version)).flatten();
-        self.telemetry
-            .applied(oldest.map_or_else(Outputs::default, services::outputs));
+        let oldest = |of: fn(&Tracked) -> Option<&ControllerList>| {
+            let lists = outputs.iter().map(of);
+            lists
+                .min_by_key(|list| list.map(ControllerList::version))?
+                .map(services::outputs)
+        };
+        let applied = oldest(|one| one.applied.as_deref()).and_then(|report| report.applied);
+        let followed = oldest(|one| one.idle_at.as_deref().or(one.applied.as_deref())).unwrap_or_default();
+        self.telemetry.applied(Outputs {
+            applied,
+            followed: followed.applied.filter(|followed| Some(*followed) != applied),
+            providers: followed.providers,
+        });
         self.telemetry
             .update(|status| status.outputs = outputs.iter().map(|one| one.status.clone()).collect());
+    }
+
+    fn report_connections(&self, outputs: &[Tracked]) {
+        let mut report = Forwarding::default();
+        for Tracked { status, service, .. } in outputs {
+            let Some(service) = service else {
+                report.partial = true;
+                continue;
+            };
+            report
+                .addresses
+                .extend(status.addresses.iter().map(|one| ForwardedAddress {
+                    service: service.to_string(),
+                    address: one.address.to_string(),
+                    health: <&str>::from(one.health).to_owned(),
+                    connections: one.connections,
+                    verdict: verdicts::name(one.verdict),
+                }));
+        }
+        self.telemetry.verdicts.set_report(verdicts::bounded(report));
     }
 }
 
 impl Reporter {
     /// Reports the list that the output now uses, or why it still uses an older one.
     pub(super) fn report(&self, outcome: Result<Arc<ControllerList>, String>) {
+        self.record(outcome, None);
+    }
+
+    /// Reports a failure for this list after which the output uses no address, so that it need not block a drain.
+    pub(super) fn report_idle(&self, error: String, list: Option<Arc<ControllerList>>) {
+        self.record(Err(error), list);
+    }
+
+    fn record(&self, outcome: Result<Arc<ControllerList>, String>, idle: Option<Arc<ControllerList>>) {
         let mut outputs = self.progress.outputs.lock();
-        let Tracked { status, applied } = &mut outputs[self.place];
+        let Tracked {
+            status,
+            applied,
+            idle_at,
+            ..
+        } = &mut outputs[self.place];
+        *idle_at = idle;
         match outcome {
             Ok(list) => (status.applied, status.error, *applied) = (Some(list.version().to_string()), None, Some(list)),
             Err(error) => {
@@ -97,6 +161,7 @@ impl Reporter {
         let mut outputs = self.progress.outputs.lock();
         if outputs[self.place].status.addresses != addresses {
             outputs[self.place].status.addresses.clone_from(&addresses);
+            self.progress.report_connections(&outputs);
             self.progress
                 .telemetry
                 .update(|status| status.outputs[self.place].addresses = addresses);

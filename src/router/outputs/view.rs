@@ -10,6 +10,7 @@ use pilothouse_domain::controller_list::{Backend, Catalog, ControllerList};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId, ControllerName, Zone};
 use pilothouse_domain::services::ServiceName;
+use pilothouse_domain::services::verdicts::Verdict;
 
 /// A list as the data plane reads it, in the JSON file, in templates and from `/api/v1/controllers`. New fields may
 /// be added; existing ones never change.
@@ -61,6 +62,9 @@ pub struct AddressView {
     pub port: u16,
     /// Whether this router has better addresses: in its own zone, or not drained. At least one address is no backup.
     pub backup: bool,
+    /// What the controllers' checks say. Only the HTTP API has it: a file would be reloaded at every change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<Verdict>,
 }
 
 impl AddressView {
@@ -74,6 +78,7 @@ impl AddressView {
                 ip: at.address(),
                 port: at.port(),
                 backup: Some(backend.rank(zone)) != best,
+                verdict: None,
             }
         };
         backends.iter().map(view).collect()
@@ -91,6 +96,15 @@ impl ListView {
     #[must_use]
     pub fn in_zone(held: &HeldList, zone: Option<&Zone>) -> Self {
         Self::new(&held.list, held.digest.to_string(), zone)
+    }
+
+    #[cfg(feature = "http")]
+    pub(crate) fn add_verdicts(&mut self, view: &pilothouse_domain::services::verdicts::View) {
+        for (name, addresses) in &mut self.services {
+            for one in addresses {
+                one.verdict = view.get(name).and_then(|service| service.verdict(&one.backend.address));
+            }
+        }
     }
 
     fn new(list: &ControllerList, digest: String, zone: Option<&Zone>) -> Self {

@@ -22,6 +22,7 @@ use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_proto::router::{ControllerMessage, Hello, Refused, RouterMessage, Welcome};
 use pilothouse_rpc::convert::events::CAPABILITY;
 use pilothouse_rpc::convert::session::PACED;
+use pilothouse_rpc::convert::verdicts;
 use pilothouse_rpc::list_codec::held_to_wire;
 use pilothouse_rpc::status::reason_of;
 
@@ -40,6 +41,8 @@ pub(super) struct OpenSession {
     pub(super) reconnect_spread: Duration,
     /// Whether the controller accepts events. An older one does not know the message.
     pub(super) takes_events: bool,
+    /// Whether it sends verdicts, and accepts reports of the forwarders.
+    pub(super) has_verdicts: bool,
     pub(super) client: RouterControlClient<Channel>,
     pub(super) outgoing: mpsc::Sender<RouterMessage>,
     pub(super) incoming: Streaming<ControllerMessage>,
@@ -142,7 +145,7 @@ async fn handshake(
         }
         known.is_foreign(peer.cluster)
     };
-    let takes_events = !foreign && welcome.capabilities.iter().any(|capability| capability == CAPABILITY);
+    let has = |wanted| !foreign && welcome.capabilities.iter().any(|capability| capability == wanted);
     reservation.answered(ControllerIdentity {
         id: peer.id,
         cluster: peer.cluster,
@@ -154,7 +157,8 @@ async fn handshake(
         sees_leader: welcome.leader_hint != 0,
         heartbeat: context.timing.heartbeat_of(welcome.heartbeat_ms),
         reconnect_spread: context.timing.spread_of(welcome.reconnect_spread_ms),
-        takes_events,
+        takes_events: has(CAPABILITY),
+        has_verdicts: has(verdicts::CAPABILITY),
         client,
         outgoing,
         incoming,
@@ -169,7 +173,7 @@ fn hello(context: &Context) -> Hello {
         boot_id: description.boot.to_bytes().to_vec(),
         protocol_min: ProtocolRange::SUPPORTED.min().get(),
         protocol_max: ProtocolRange::SUPPORTED.max().get(),
-        capabilities: vec![CAPABILITY.to_owned(), PACED.to_owned()],
+        capabilities: [CAPABILITY, PACED, verdicts::CAPABILITY].map(str::to_owned).into(),
         held: context
             .lists
             .borrow()

@@ -22,6 +22,7 @@ use super::timing::patience;
 use super::{Context, TEXT_CHARS_MAX, acks};
 use crate::candidates::Tier;
 use crate::keeper::Answer;
+use crate::verdicts::SessionView;
 use pilothouse_domain::acceptance::Refusal;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry;
@@ -87,6 +88,8 @@ struct Session {
     hurried: bool,
     /// The controller to which this one has asked the router to move.
     suggested: Option<ControllerId>,
+    /// What the controller says about the applications; `None` if it cannot, or has closed the stream.
+    view: Option<SessionView>,
 }
 
 /// Runs a session until it ends. `searches` counts consecutive moves to another controller; it is reset when this
@@ -110,6 +113,7 @@ pub(super) async fn run_session(context: &Arc<Context>, live: OpenSession, searc
         leaving: false,
         hurried: false,
         suggested: None,
+        view: live.has_verdicts.then(|| context.telemetry.verdicts.open()),
         live,
     };
     if !session.is_foreign() {
@@ -124,7 +128,8 @@ pub(super) async fn run_session(context: &Arc<Context>, live: OpenSession, searc
         // A stopping controller loses all its routers at the same moment, so they reconnect spread over time.
         *retry_after = (*retry_after).max(retry::spread(session.live.reconnect_spread, (context.random)()));
     }
-    let Session { live, .. } = session;
+    let Session { live, view, .. } = session;
+    drop(view);
     live.close(context.timing.close).await;
     end
 }
@@ -134,6 +139,7 @@ impl Session {
         let mut known = self.context.known.clone();
         let mut happened = self.context.event_reporter.events().newest();
         let mut applied = self.context.telemetry.outputs.subscribe();
+        let mut copies = self.context.telemetry.verdicts.copies();
         self.reconsider();
         while !(self.leaving && self.verdicts.is_empty()) {
             let open = !self.closed.is_cancelled();
@@ -159,6 +165,7 @@ impl Session {
                     None
                 }
                 Ok(()) = applied.changed(), if open => self.send_heartbeat(false).await,
+                Ok(()) = copies.changed(), if self.view.is_some() => self.send_heartbeat(false).await,
                 Ok(()) = happened.changed(), if self.live.takes_events && open => {
                     self.send_events();
                     None
@@ -213,6 +220,10 @@ impl Session {
                 if self.context.event_reporter.acknowledged(taken.instance, taken.number) {
                     self.send_events();
                 }
+                None
+            }
+            Some(Kind::Verdicts(verdicts)) => {
+                self.view.iter().for_each(|view| view.replace(&verdicts));
                 None
             }
             Some(Kind::Welcome(_) | Kind::Refused(_)) => self.handle_loss("it responded to the hello twice"),
@@ -403,6 +414,7 @@ impl Session {
             diagnosis,
             outputs: self.context.telemetry.outputs.borrow().clone(),
             anchors: self.context.telemetry.upkeep.lock().anchors,
+            forwarding: self.view.as_mut().and_then(SessionView::next_report),
         };
         self.send(FromRouter::Heartbeat(heartbeat)).await
     }
@@ -436,6 +448,7 @@ impl Session {
         let endpoint = self.live.reservation.endpoint();
         tracing::info!(%endpoint, reason, "lost a session");
         self.context.registry.failed(endpoint);
+        self.view = None;
         if self.searching_for == Some(Requirement::Any) {
             self.closed.cancel();
             return None;

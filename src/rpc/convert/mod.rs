@@ -9,6 +9,8 @@ pub mod session;
 pub mod status;
 pub mod token;
 pub mod upgrade;
+#[doc(hidden)]
+pub mod verdicts;
 
 use pilothouse_domain::endpoint::InvalidEndpoint;
 use pilothouse_domain::ids::InvalidId;

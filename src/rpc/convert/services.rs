@@ -34,9 +34,14 @@ pub fn from_wire(services: &[Service]) -> ServiceAddresses {
 #[must_use]
 pub fn outputs(applied: &ControllerList) -> Outputs {
     let ids = |ids: &mut dyn Iterator<Item = ControllerId>| ids.map(ControllerId::get).collect::<BTreeSet<_>>();
+    // A catalog has an address once, also if several members list it.
+    let listed = applied.services().providers();
     let mut sets: Vec<_> = Catalog::of(applied)
         .iter()
-        .map(|(_, backends)| ids(&mut backends.iter().map(|backend| backend.controller)))
+        .map(|(name, backends)| match listed.get(name) {
+            Some(members) => ids(&mut members.iter().copied()),
+            None => ids(&mut backends.iter().map(|backend| backend.controller)),
+        })
         .chain([ids(&mut applied.controllers().iter().map(|listed| listed.id))])
         .map(Vec::from_iter)
         .collect();
@@ -45,6 +50,7 @@ pub fn outputs(applied: &ControllerList) -> Outputs {
     bounded(Outputs {
         applied: Some(list_version_to_wire(applied.version())),
         providers: sets.into_iter().map(|ids| Providers { ids }).collect(),
+        followed: None,
     })
 }
 

@@ -117,6 +117,7 @@ pub fn live_session(live: &LiveSession) -> relay::LiveSession {
         conditions: facts.conditions,
         zone: facts.zone.map(|zone| zone.to_string()).unwrap_or_default(),
         alike: Vec::new(),
+        forwarding: None,
     }
 }
 
@@ -149,7 +150,12 @@ pub fn router(
     let outputs = latest.and_then(|session| session.outputs.as_ref());
     let applied = outputs.map(|outputs| outputs.applied.as_ref().and_then(list_version_from_wire));
     let is_applied = applied.is_none_or(|applied| applied == held.map(|held| held.version));
+    let followed = outputs.and_then(|outputs| list_version_from_wire(outputs.followed.as_ref()?));
+    let is_followed = is_applied || followed.is_some() && followed == held.map(|held| held.version);
+    let forwarding = sessions.iter().find_map(|(_, session)| session.forwarding.as_ref());
     admin::RouterStatus {
+        uses_older: outputs.is_some() && !(is_followed && held.as_ref().is_some_and(&current)),
+        forwarding: forwarding.map(|report| report.addresses.clone()).unwrap_or_default(),
         id: id.to_string(),
         software_version: latest.map_or_else(registered_version, |session| session.software_version.clone()),
         protocol: latest.map_or(0, |session| session.protocol),

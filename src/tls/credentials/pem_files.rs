@@ -114,7 +114,7 @@ pub(crate) fn certificates_up_to(
     Ok(certificates)
 }
 
-pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {
+pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {
     let bytes = read_key(path)?;
     PrivateKeyDer::from_pem_slice(pem::tidy(&bytes).as_bytes()).map_err(|_| CredentialsError::Content {
         path: path.to_path_buf(),

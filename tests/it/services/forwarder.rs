@@ -22,7 +22,7 @@ fn listen(number: u8, port: u16, backlog: u32) -> TcpListener {
 }
 
 /// An application that sends its number, echoes all bytes, and says `bye` after the client's half-close.
-fn application(number: u8, port: u16) -> AbortOnDropHandle<()> {
+pub(super) fn application(number: u8, port: u16) -> AbortOnDropHandle<()> {
     let listener = listen(number, port, 128);
     AbortOnDropHandle::new(tokio::spawn(async move {
         loop {
@@ -38,13 +38,13 @@ fn application(number: u8, port: u16) -> AbortOnDropHandle<()> {
 }
 
 /// Connects through the forwarder, and returns which application answers.
-async fn connect(port: u16) -> io::Result<(u8, TcpStream)> {
+pub(super) async fn connect(port: u16) -> io::Result<(u8, TcpStream)> {
     let mut stream = connect_to(([127, 0, 0, 1], port).into()).await?;
     Ok((timeout(SOON, stream.read_u8()).await??, stream))
 }
 
 /// The applications that answer six connections, none of which may fail.
-async fn answering(port: u16) -> Vec<u8> {
+pub(super) async fn answering(port: u16) -> Vec<u8> {
     let mut numbers = BTreeSet::new();
     for _ in 0..6 {
         numbers.insert(connect(port).await.unwrap().0);
@@ -52,7 +52,7 @@ async fn answering(port: u16) -> Vec<u8> {
     numbers.into_iter().collect()
 }
 
-async fn until_answering(port: u16, numbers: &[u8]) {
+pub(super) async fn until_answering(port: u16, numbers: &[u8]) {
     eventually("the applications that answer", SOON, || async {
         let seen = answering(port).await;
         expect(seen == numbers, || format!("{seen:?}"))
@@ -60,7 +60,7 @@ async fn until_answering(port: u16, numbers: &[u8]) {
     .await;
 }
 
-async fn connected_to(number: u8, port: u16) -> TcpStream {
+pub(super) async fn connected_to(number: u8, port: u16) -> TcpStream {
     eventually("a connection to the application", SOON, || async {
         let (answered, stream) = connect(port).await.unwrap();
         expect(answered == number, || answered.to_string()).map(|()| stream)
@@ -68,17 +68,17 @@ async fn connected_to(number: u8, port: u16) -> TcpStream {
     .await
 }
 
-async fn echoes(stream: &mut TcpStream) -> bool {
+pub(super) async fn echoes(stream: &mut TcpStream) -> bool {
     stream.write_u8(7).await.is_ok() && stream.read_u8().await.is_ok()
 }
 
-async fn is_reset(stream: &mut TcpStream) -> bool {
+pub(super) async fn is_reset(stream: &mut TcpStream) -> bool {
     let read = timeout(SOON, stream.read(&mut [0])).await.unwrap();
     read.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset)
 }
 
 /// Starts a router with a forwarder, and returns its port.
-async fn forward(fleet: &mut Fleet, zone: &str, keys: &str) -> u16 {
+pub(super) async fn forward(fleet: &mut Fleet, zone: &str, keys: &str) -> u16 {
     let port = free_port();
     fleet.router_with(
         "edge",

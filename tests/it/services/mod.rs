@@ -1,7 +1,9 @@
 //! Services from the controllers' configurations to the data plane, with real processes.
 
+mod checks;
 mod forwarder;
 mod list;
+mod replacement;
 mod templates;
 
 use std::path::Path;

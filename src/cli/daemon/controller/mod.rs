@@ -17,12 +17,13 @@ use super::process;
 use crate::shell::config_layers::RawConfig;
 use crate::shell::configured::{Daemon, configured};
 use crate::shell::homes;
-use crate::shell::output::checks::Findings;
+use crate::shell::output::checks::{Findings, Grade};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::report::report;
 use crate::shell::process::{logging, panics};
+use pilothouse_controller::Attempts;
 use pilothouse_controller::config::{
     Bootstrap, ControllerConfig, ControllerFile, DEFAULT_LISTEN, Listen, ListenFile, RaftFile, RaftTimes,
 };
@@ -160,12 +161,33 @@ pub(crate) async fn check(config: ControllerConfig) -> Result<Findings, Failure>
     ] {
         findings.port(what, address, runs);
     }
+    try_checks(&config, &mut findings).await;
     if let Bootstrap::Found { id, members } = &config.bootstrap {
         findings
             .links(config.raft.timing(), members.iter().filter(|member| member.id != *id))
             .await;
     }
     Ok(findings)
+}
+
+/// Runs each check with an address of this host. Its application may start later, so a failure is only a warning.
+async fn try_checks(config: &ControllerConfig, findings: &mut Findings) {
+    for (name, check) in &config.checks {
+        let (what, mut attempts) = (format!("checks.{name}"), Attempts::new(name.clone(), check.clone()));
+        let own = config.services.iter().find(|(service, _)| *service == name);
+        let (grade, finding) = match (attempts.prepare().await, own) {
+            (Err(why), _) => (Grade::Fail, why),
+            (_, None) => (
+                Grade::Warn,
+                "was not run, because this controller has no such service".to_owned(),
+            ),
+            (_, Some((_, addresses))) => match attempts.run(&addresses[0]).await {
+                Ok(()) => (Grade::Ok, format!("{} passes", addresses[0])),
+                Err(why) => (Grade::Warn, format!("{} fails: {why}", addresses[0])),
+            },
+        };
+        findings.push(grade, &what, &finding, "");
+    }
 }
 
 /// Tries to write a file where backups go.

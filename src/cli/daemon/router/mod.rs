@@ -4,6 +4,7 @@ pub(crate) mod enroll;
 pub(crate) mod prepare;
 pub mod render;
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -188,7 +189,14 @@ pub(crate) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
         findings.port("forwarder", forward.listen(), running_process(&config));
     }
     let destinations = config.output.template.iter().map(|template| &template.destination);
+    let mut files = BTreeSet::new();
     for path in destinations.chain(&config.output.json_file) {
+        if path.canonicalize().is_ok_and(|file| !files.insert(file)) {
+            findings.add(
+                "destination",
+                Err::<String, _>(format!("{} is the file of another output too", path.display())),
+            );
+        }
         destination(path, &mut findings);
     }
     if let Some(http) = config.http.as_ref().filter(|_| running_process(&config).is_some()) {

@@ -33,6 +33,11 @@ pub(super) fn controllers(
     let down: Vec<_> = status.members.iter().filter(|member| is_down(member)).collect();
     builds(upgrade, &down, &mut findings);
     hosts(members, &down, operator, now_s, &mut findings);
+    let working = status.services.iter().filter(|service| service.state == "working");
+    let working: Vec<_> = working.map(|service| &service.name).collect();
+    if !working.is_empty() {
+        findings.push(Grade::Ok, "services", &format!("these work: {}", listed(&working)), "");
+    }
     for member in &status.members {
         let is_known = |one: &ReportedEvent| {
             one.code == Kind::MemberDown.as_str()

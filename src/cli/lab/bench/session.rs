@@ -79,7 +79,7 @@ impl Session {
                 }
             }
             Kind::Refused(Refused { reason, .. }) | Kind::Goodbye(Goodbye { reason, .. }) => return Err(reason),
-            Kind::EventsTaken(_) => {}
+            Kind::EventsTaken(_) | Kind::Verdicts(_) => {}
         }
         Ok(false)
     }

@@ -178,6 +178,13 @@ impl Children {
         Ok(())
     }
 
+    /// Pauses or resumes a child. The kernel still accepts connections for a paused one.
+    pub(crate) fn pause(&self, unit: Unit, is_paused: bool) -> anyhow::Result<()> {
+        let id = self.running.get(&unit).and_then(|running| running.process.id());
+        let id = Pid::from_raw(id.with_context(|| format!("{unit} is not running"))?.cast_signed());
+        Ok(kill(id, if is_paused { Signal::SIGSTOP } else { Signal::SIGCONT })?)
+    }
+
     /// Stops a child with SIGTERM, or with SIGKILL after the deadline. Returns false if it had to be killed.
     pub(crate) async fn stop(&mut self, unit: Unit) -> anyhow::Result<bool> {
         let running = self

@@ -134,10 +134,23 @@ impl Layout {
         self.base_port + ROUTERS_OFFSET
     }
 
-    /// The table that makes a controller's HTTP port the service `web`, or has router 1 forward to it.
+    /// The table that makes a controller's HTTP port the checked service `web`, or has router 1 forward to it.
     pub(crate) fn service_table(&self, unit: Unit) -> String {
         match unit {
-            Unit::Controller(number) => format!("\n[services]\nweb = [\"127.0.0.1:{}\"]\n", self.ports(number).http),
+            Unit::Controller(number) => {
+                let ca = self
+                    .tls_of(unit)
+                    .join(pilothouse_tls::config::file_names::CA_CONTROLLERS);
+                let check = match self.secure {
+                    true => format!(
+                        "url = \"https://{{address}}/readyz\", ca = {}",
+                        quoted(ca.to_string_lossy())
+                    ),
+                    false => "url = \"http://{address}/readyz\"".to_owned(),
+                };
+                let port = self.ports(number).http;
+                format!("\n[services]\nweb = [\"127.0.0.1:{port}\"]\n\n[checks]\nweb = {{ {check} }}\n")
+            }
             Unit::Router(1) => format!(
                 "\n[[output.forward]]\nservice = \"web\"\nlisten = \"127.0.0.1:{}\"\n",
                 self.forwarder()

@@ -69,6 +69,17 @@ pub(crate) async fn router(layout: &Layout, number: u16) -> anyhow::Result<Route
     serde_json::from_str(&body).with_context(|| format!("router-{number} returned an invalid status"))
 }
 
+/// Fails unless router 1 has this verdict on the HTTP port of a controller.
+pub(crate) async fn verdict(layout: &Layout, number: u16, wanted: &str) -> anyhow::Result<()> {
+    let answer = tokio::time::timeout(ANSWER_DEADLINE, get(layout.router_http(1), "/api/v1/controllers")).await;
+    let all: serde_json::Value = serde_json::from_str(&answer.context("router-1 does not respond")??.1)?;
+    let address = layout.endpoint(layout.ports(number).http).authority();
+    let mut listed = all["services"]["web"].as_array().into_iter().flatten();
+    let is_so = listed.any(|one| one["address"] == address && one["verdict"] == wanted);
+    anyhow::ensure!(is_so, "{address} is not {wanted} for router-1");
+    Ok(())
+}
+
 /// Requests `/livez` of any controller through the forwarder of router 1, as the suggested `curl` does.
 pub(crate) async fn through_router(layout: &Layout, security: &Security) -> anyhow::Result<()> {
     let at = layout.endpoint(layout.forwarder());

@@ -37,6 +37,14 @@ pub(super) fn paths(values: &mut Value, file: &Path) {
         .flatten();
     tls.filter(|(key, _)| *key != "trust_domain")
         .for_each(|(_, value)| find(value));
+    let checks = values
+        .get_mut("checks")
+        .and_then(Value::as_object_mut)
+        .into_iter()
+        .flatten();
+    let keys = checks.filter_map(|(_, check)| check.as_object_mut()).flatten();
+    keys.filter(|(key, _)| ["ca", "cert", "key"].contains(&key.as_str()))
+        .for_each(|(_, value)| find(value));
     let templates = values
         .pointer_mut("/output/template")
         .and_then(Value::as_array_mut)

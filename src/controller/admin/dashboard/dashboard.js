@@ -10,9 +10,9 @@ const FILTERS = ["search", "state", "words", "severity"];
 const SILENT_MS = 8000;
 const REQUEST_MS = 15000;
 const TONES = {
-  up: "ok", current: "ok",
-  warning: "warn", behind: "warn", disconnected: "warn", drained: "warn", unknown: "warn",
-  error: "fail", refusing: "fail", down: "fail", unreachable: "fail",
+  up: "ok", current: "ok", working: "ok",
+  warning: "warn", behind: "warn", disconnected: "warn", drained: "warn", unknown: "warn", degraded: "warn",
+  error: "fail", refusing: "fail", down: "fail", unreachable: "fail", failing: "fail",
 };
 
 let session = {};
@@ -95,12 +95,16 @@ function verdict(status, problems) {
   return [problems[0][0] === "error" ? "fail" : "warn", `${needs} ${risk}`];
 }
 
-function figures({ members }, problems) {
+function figures({ members, services }, problems) {
   const of = (state) => fleet?.by_state.find((group) => group.name === state)?.count ?? 0;
   const up = members.filter((member) => member.state === "up").length;
   const figure = (name, number, tone, text = number.toLocaleString("en")) =>
     h("div", "", h("dt", "", name), h("dd", number ? tone : "", text));
+  const addresses = services.flatMap((service) => service.addresses).filter(({ drained }) => !drained);
+  const working = addresses.filter(({ state }) => ["working", "standby"].includes(state)).length;
+  const worst = ["down", "degraded", "unknown", "working"].find((state) => services.some((one) => one.state === state));
   return [
+    worst && figure("addresses work", 1, TONES[worst], `${working} of ${addresses.length}`),
     figure("controllers up", 1, up < members.length ? "fail" : "ok", `${up} of ${members.length}`),
     figure("routers applied", of("current"), fleet?.unreachable.length ? "warn" : "ok"),
     figure("behind", of("behind"), "warn"),
@@ -141,6 +145,7 @@ function showCluster(next = cluster) {
   show($("figures"), figures(status, problems));
   show($("problems"), problems.map(([severity, message, hint]) => h("li", "", tag(severity), message, h("p", "quiet", hint))));
   show($("session"), `cluster ${id?.slice(0, 8) ?? "unknown"} · through ${session.controller} · as ${session.caller}`);
+  showServices(status);
   const zones = [...new Set(status.members.map((member) => member.zone))].sort();
   show($("controllers"), zones.map((zone) => h("fieldset", "zone", zone && h("legend", "", `zone ${zone}`),
     h("ul", "", status.members.filter((member) => member.zone === zone).map((member) => controller(member, status))))));
@@ -148,6 +153,32 @@ function showCluster(next = cluster) {
   show($("services"), facts(services(status.members)));
   show($("spread"), chart(lists[0]));
   show($("timeline"), lists.slice(0, 3).map(listEntry));
+}
+
+function showServices({ services, unreporting }) {
+  $("applications").hidden = !services.length;
+  show($("addresses"), services.map((service) => {
+    const kind = service.primary ? "one primary" : service.checked ? "checked" : "no check: only the routers' connections tell";
+    return h("div", "service",
+      h("h3", "", service.name, tag(service.state), h("span", "quiet", kind)),
+      h("ul", "rows", service.addresses.map((one) => address(one, service))));
+  }));
+  show($("unreporting"), unreporting && `${count(unreporting.count, "router")} cannot report connections, among them ${unreporting.examples.join(", ")}.`);
+}
+
+function address(one, service) {
+  const total = service.addresses.reduce((sum, other) => sum + other.connections, 0);
+  const percent = Math.round((100 * one.connections) / (total || 1));
+  const bar = h("span", TONES[one.state] ?? "quiet");
+  bar.style.width = `${percent}%`;
+  const since = one.verdict && `${one.verdict} for ${ago(one.verdict_age_ms).replace(" ago", "")}`;
+  const notes = [one.reason, since, one.routers_down && `down for ${one.routers_down} of ${count(one.routers, "router")}`];
+  return h("li", "",
+    h("span", "", one.address),
+    h("span", "", tag(service.primary && one.state === "working" ? "primary" : one.state, TONES[one.state]), one.drained && tag("drained")),
+    h("div", "bar", one.connections && bar),
+    h("span", "", count(one.connections, "connection"), total && ` · ${percent} %`),
+    h("span", "quiet", notes.filter(Boolean).join(" · ")));
 }
 
 /** Each name with its addresses. */
@@ -174,6 +205,7 @@ function listEntry(list) {
   const spread = list.converged_ms === null ? "" : ` · last acknowledged after ${list.converged_ms} ms`;
   return h("li", "",
     h("strong", "", versionOf(list)), ` voters ${list.voters.join(", ")}`, learners.length && `; learners ${learners.join(", ")}`,
+    list.changes && h("p", "", list.changes),
     h("p", "quiet", time(list.at_ms), spread));
 }
 

@@ -250,7 +250,7 @@ impl MembershipChange<'_> {
         }
         let plan = self.plan(&request)?;
         if let (Request::Remove(id), false) = (&request, self.may_strand) {
-            check_reach(&self.changes.sessions, *id).await?;
+            check_reach(&self.changes.sessions, *id, None).await?;
         }
         Ok((request, plan))
     }

@@ -153,11 +153,11 @@ impl Checks {
 
 /// The conditions that the last check found.
 #[derive(Debug, Default)]
-struct ActiveConditions(BTreeSet<(Kind, Subject)>);
+pub(crate) struct ActiveConditions(BTreeSet<(Kind, Subject)>);
 
 impl ActiveConditions {
     /// Raises the conditions that are found now, and resolves those of the previous check that are gone.
-    fn replace(&mut self, found: Vec<Finding>, events: &Events) {
+    pub(crate) fn replace(&mut self, found: Vec<Finding>, events: &Events) {
         let now: BTreeSet<_> = found
             .iter()
             .map(|finding| (finding.kind(), finding.subject()))

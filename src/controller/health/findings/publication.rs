@@ -30,6 +30,13 @@ impl LastPublication {
             return;
         };
         if self.version != Some(version) {
+            let is_news = |of| self.version.is_some_and(|seen| seen < of) && of <= version && node.status().leads();
+            for list in publisher.history().into_iter().rev() {
+                if is_news(list.version) && !list.changes.is_empty() {
+                    let (version, changes) = (list.version, list.changes);
+                    events.raise(Event::ServicesChanged { version, changes });
+                }
+            }
             (self.reported, self.since) = (self.version.is_none(), now);
             self.version = Some(version);
         }

@@ -5,6 +5,7 @@
 
 mod offers;
 mod opening;
+mod verdicts;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use tonic::{Code, Status, Streaming};
 
 use self::offers::{AnswerMatch, Offers};
 use self::opening::{Opened, open, unreadable};
+use self::verdicts::SentVerdicts;
 use super::Routers;
 use super::traces::Span;
 use crate::transport::server::{Replies, StreamEnded};
@@ -65,9 +67,10 @@ pub(crate) async fn run(
     let Opened {
         cluster,
         live,
-        subscription: _subscription,
+        subscription,
         intervals,
         paced,
+        has_verdicts,
         welcome,
     } = opened;
     if send(&mut replies, welcome, &service).await.is_err() {
@@ -87,10 +90,15 @@ pub(crate) async fn run(
         intervals,
         paced,
         first_list,
+        verdicts: SentVerdicts::new(has_verdicts),
         // Over plain text there is no certificate to look after.
         upkeep: caller.role().map(|_| Upkeep::Unknown),
     };
-    if let Err(SessionEnded(Some(error))) = session.serve(&mut incoming).await {
+    session.service.applications.count_again(&session.live);
+    let served = session.serve(&mut incoming).await;
+    drop(subscription);
+    session.service.applications.count_again(&session.live);
+    if let Err(SessionEnded(Some(error))) = served {
         session.replies.fail(error);
     }
 }
@@ -157,6 +165,7 @@ struct Session {
     first_list: Option<Box<Span>>,
     intervals: SessionIntervals,
     paced: bool,
+    verdicts: SentVerdicts,
     /// What the router has last said about that.
     upkeep: Option<Upkeep>,
 }
@@ -165,6 +174,8 @@ impl Session {
     async fn serve(&mut self, incoming: &mut Streaming<RouterMessage>) -> Result<(), SessionEnded> {
         let began = Instant::now();
         let (mut messages, mut throttled, mut answered) = (Bucket::default(), false, began);
+        // Before the list, so that a new router sends no write to a replica.
+        self.send_verdicts().await?;
         if let Some(newest) = self.service.publisher.newest() {
             self.offer(&newest).await?;
         }
@@ -249,6 +260,7 @@ impl Session {
     }
 
     async fn serve_requests(&mut self, requests: Requests) -> Result<(), StreamEnded> {
+        self.send_verdicts().await?;
         if let Some(newest) = self.service.publisher.newest() {
             if requests.offer && !self.is_offered(&newest) {
                 self.offer(&newest).await?;
@@ -261,6 +273,13 @@ impl Session {
             self.beat(Beat::Diagnose).await?;
         }
         Ok(())
+    }
+
+    async fn send_verdicts(&mut self) -> Result<(), StreamEnded> {
+        let Some(verdicts) = self.verdicts.next(&self.service.applications.checker) else {
+            return Ok(());
+        };
+        self.send(Kind::Verdicts(verdicts)).await
     }
 
     async fn send_list(&mut self, list: &Publication) -> Result<(), StreamEnded> {
@@ -319,6 +338,9 @@ impl Session {
                 if let Some(conditions) = heartbeat.conditions.take() {
                     self.live.hear(|facts| facts.conditions = gravest(&conditions));
                     self.service.feed.set_conditions(&self.live.router, conditions);
+                }
+                if let Some(report) = heartbeat.forwarding.take() {
+                    self.service.applications.report(&self.live, report);
                 }
                 let upkeep = heartbeat.anchors.map_or(Upkeep::Manual, Upkeep::Follows);
                 if self

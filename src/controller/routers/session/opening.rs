@@ -16,6 +16,7 @@ use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_rpc::convert::services::bounded;
 use pilothouse_rpc::convert::session::{self as convert, Opening, PACED, SessionIntervals};
+use pilothouse_rpc::convert::verdicts;
 use pilothouse_rpc::session::{LiveSession, TEXT_CHARS_MAX};
 use pilothouse_rpc::status::refusal;
 
@@ -27,6 +28,8 @@ pub(super) struct Opened {
     pub(super) intervals: SessionIntervals,
     /// Whether the router supports changes of the heartbeat interval during the session.
     pub(super) paced: bool,
+    /// Whether it follows verdicts.
+    pub(super) has_verdicts: bool,
     pub(super) welcome: Kind,
 }
 
@@ -76,6 +79,9 @@ pub(super) async fn open(
     } = opening;
     let live = Arc::new(LiveSession::new(router, boot, &software_version, agreed.protocol, held));
     live.hear(|facts| (facts.outputs, facts.zone) = (outputs, zone));
+    let has_verdicts = agreed.capabilities.contains(verdicts::CAPABILITY);
+    // Its first report follows, and until then it must not count as too old for one.
+    live.hear(|facts| facts.forwarding = (has_verdicts && facts.outputs.is_some()).then(Arc::default));
     let subscription = service
         .subscribe(live.clone())
         .map_err(|why| Ok(convert::not_serving(why)))?;
@@ -88,6 +94,7 @@ pub(super) async fn open(
         subscription,
         intervals,
         paced,
+        has_verdicts,
         welcome,
     })
 }

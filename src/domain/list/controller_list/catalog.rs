@@ -90,6 +90,36 @@ impl Catalog {
         Self(kept)
     }
 
+    /// What differs from an earlier catalog, in words; empty if nothing does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn changes_since(&self, before: &Self) -> String {
+        let drained = |catalog: &Self| -> BTreeMap<_, _> {
+            let all = catalog
+                .iter()
+                .flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
+            all.map(|(name, one)| ((name.clone(), one.address.clone()), one.drained))
+                .collect()
+        };
+        let (now, before) = (drained(self), drained(before));
+        let lost = before
+            .keys()
+            .filter(|key| !now.contains_key(key))
+            .map(|key| (key, "loses"));
+        let others = now
+            .iter()
+            .filter_map(|(key, is_drained)| match (before.get(key), is_drained) {
+                (None, _) => Some((key, "gains")),
+                (Some(false), true) => Some((key, "drains")),
+                (Some(true), false) => Some((key, "undrains")),
+                _ => None,
+            });
+        let words = lost
+            .chain(others)
+            .map(|((name, address), verb)| format!("{name} {verb} {address}"));
+        words.collect::<Vec<_>>().join(", ")
+    }
+
     /// The addresses of a service, ordered by member; `None` if there is no such service.
     #[must_use]
     pub fn get(&self, name: &ServiceName) -> Option<&[Backend]> {

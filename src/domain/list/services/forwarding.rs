@@ -1,11 +1,8 @@
-//! The decisions of a forwarder: which address a new connection tries first, and when old connections end.
+//! What a forwarder has observed of an address, and when the list ends the connections to it.
 
 use std::time::Duration;
 
 use serde::Serialize;
-
-use crate::controller_list::Backend;
-use crate::ids::Zone;
 
 /// Most checks between two probes of an address that is down. The pause doubles up to that.
 const PROBE_CHECKS_MAX: u32 = 8;
@@ -15,7 +12,7 @@ const ANSWER_CHECKS_MAX: u32 = 3;
 const MUTE_CHECKS_MAX: u32 = 30;
 
 /// What a forwarder knows about an address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, strum::IntoStaticStr)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, strum::IntoStaticStr, strum::EnumString)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
 #[non_exhaustive]
@@ -134,22 +131,8 @@ pub fn order<T, R: Ord + Copy>(addresses: impl Iterator<Item = (T, Health, R)>, 
     in_turn(addresses.map(|(at, health, rank)| (at, key(health, rank))), turn)
 }
 
-/// What a new connection prefers: the least. A mute address may only be slow, but a drained one may be stopped at any time.
-#[doc(hidden)]
-#[must_use]
-pub fn preference(backend: &Backend, health: Health, zone: Option<&Zone>) -> impl Ord + Copy + use<> {
-    (
-        health == Health::Down,
-        backend.drained,
-        health == Health::Mute,
-        backend.rank(zone),
-    )
-}
-
 /// Orders addresses by their keys. Those with the least take turns.
-#[doc(hidden)]
-#[must_use]
-pub fn in_turn<T, K: Ord + Copy>(addresses: impl Iterator<Item = (T, K)>, turn: usize) -> Vec<T> {
+pub(super) fn in_turn<T, K: Ord + Copy>(addresses: impl Iterator<Item = (T, K)>, turn: usize) -> Vec<T> {
     let mut ranked: Vec<_> = addresses.collect();
     ranked.sort_by_key(|(_, key)| *key);
     let best = ranked.iter().take_while(|(_, key)| *key == ranked[0].1).count();

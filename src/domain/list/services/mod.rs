@@ -5,14 +5,28 @@
 //!                  holds back a last address                                               keeps what a list lacks
 //! ```
 //!
-//! Health is not part of the list: only a router knows what it reaches. `forwarding` has its rules.
+//! Health is not part of the list, and cannot take a service away (P14).
+//!
+//! | module | the question that it answers |
+//! |---|---|
+//! | `verdicts` | What do the controllers' checks say about an address? |
+//! | `forwarding` | What has a router observed of it? |
+//! | `steering` | Which address does a new connection try first, and which connections end? |
+//! | `silence` | When is a connection lost? |
+//! | `working` | Does a service work, and can it do without a member? |
 
 mod address;
 pub mod forwarding;
 #[doc(hidden)]
 pub mod silence;
+#[doc(hidden)]
+pub mod steering;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
+pub mod verdicts;
+#[doc(hidden)]
+pub mod working;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::forwarding::{Attempt, Health, Observations, Standing, in_turn, order, preference};
+use super::forwarding::{Attempt, Health, Observations, Standing, order};
 use super::*;
 use crate::change::membership_change::{Current, Refusal, Request, plan};
 use crate::fixtures::{self, id, identity, ids, membership};
@@ -222,31 +222,6 @@ fn connections_prefer_health_then_service_then_zone_and_take_turns() {
     assert_eq!(order(all.into_iter(), 0), ["a", "b", "far", "drained", "mute", "down"]);
     assert_eq!(order(all.into_iter(), 7)[..3], ["b", "a", "far"]);
     assert_eq!(order(all.into_iter().take(0), 7), [""; 0]);
-}
-
-#[test]
-fn a_mute_address_comes_before_a_drained_one() {
-    let all = [
-        ("down", Health::Down, false),
-        ("drained", Health::Up, true),
-        ("mute", Health::Mute, false),
-        ("untried", Health::Unknown, false),
-        ("up", Health::Up, false),
-    ];
-    let plain = Backend::new("h:1".parse().unwrap(), id(1), "c".parse().unwrap());
-    let backend = |drained| Backend {
-        drained,
-        ..plain.clone()
-    };
-    let keyed = all.map(|(name, health, drained)| (name, preference(&backend(drained), health, None)));
-    assert_eq!(
-        in_turn(keyed.into_iter(), 1),
-        ["up", "untried", "mute", "drained", "down"]
-    );
-    assert_eq!(
-        all.map(|(_, health, _)| health.is_faulty()),
-        [true, false, true, false, false]
-    );
 }
 
 #[test]

@@ -256,6 +256,28 @@ fn other_findings() -> Vec<Event> {
 fn service_events() -> Vec<Event> {
     vec![
         Event::ServicesKept { services: "api".into() },
+        Event::ServiceDown {
+            service: "api".into(),
+            reason: "10.0.0.1:6443: status 503".into(),
+        },
+        Event::AddressFailing {
+            service: "api".into(),
+            address: "10.0.0.1:6443".into(),
+            reason: "status 503".into(),
+        },
+        Event::SeveralPrimaries {
+            service: "db".into(),
+            addresses: "10.0.0.1:5432, 10.0.0.2:5432".into(),
+        },
+        Event::PrimaryIgnored {
+            routers: 1,
+            examples: "edge-1".into(),
+        },
+        Event::ChecksDiffer { services: "api".into() },
+        Event::ServicesChanged {
+            version: ListVersion::at(Epoch::FIRST, 7),
+            changes: "api gains 10.0.0.4:6443".into(),
+        },
         Event::ClientsRefused {
             at: "127.0.0.1:6443".into(),
             reason: "places",

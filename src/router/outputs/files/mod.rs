@@ -2,9 +2,12 @@
 
 mod readers;
 
+use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use nix::unistd::geteuid;
 use rustix::fs::{AtFlags, CWD, Mode, StatxAttributes, StatxFlags, statx};
@@ -21,14 +24,28 @@ const FILE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 pub(super) struct Written {
     path: PathBuf,
     checksum: u32,
+    /// It keeps content and readers if the file is deleted.
+    file: Option<Arc<File>>,
 }
 
 impl Written {
+    /// The file must have these bytes.
     pub(super) fn new(path: &Path, bytes: &[u8]) -> Self {
         Self {
             path: path.to_owned(),
             checksum: crc32c::crc32c(bytes),
+            file: open_regular(path).ok().map(Arc::new),
         }
+    }
+
+    /// Puts the file back if it was deleted, and returns whether it was.
+    pub(super) fn undelete(&self) -> io::Result<bool> {
+        let Some(file) = self.file.as_ref().filter(|_| !self.path.exists()) else {
+            return Ok(false);
+        };
+        let deleted = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        read(&deleted)?.map_or(Ok(()), |bytes| replace_like(&self.path, &deleted, &bytes))?;
+        Ok(true)
     }
 
     /// Whether another program has deleted or changed it.
@@ -63,7 +80,8 @@ pub(super) fn replace_like(path: &Path, model: &Path, bytes: &[u8]) -> io::Resul
 /// The reason, with its remedy.
 #[doc(hidden)]
 pub fn check_destination(path: &Path) -> io::Result<()> {
-    stage(path, path).map(drop)
+    stage(path, path)?;
+    read(path).map(drop)
 }
 
 fn stage(path: &Path, model: &Path) -> io::Result<NewFile> {
@@ -86,8 +104,10 @@ fn stage(path: &Path, model: &Path) -> io::Result<NewFile> {
             ));
         }
     }
-    // Only root can give a file away.
-    let _ = new.keep_owner();
+    if let Ok(old) = std::fs::metadata(model) {
+        // Only root can give a file away.
+        let _ = fchown(new.file(), Some(old.uid()), Some(old.gid()));
+    }
     readers::keep(model, new.file())?;
     Ok(new)
 }

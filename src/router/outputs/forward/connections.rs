@@ -15,13 +15,14 @@ use tokio::time::{Instant, sleep};
 use super::relay::Relay;
 use super::sockets;
 use super::target::Target;
+use pilothouse_domain::retry;
 use pilothouse_domain::services::silence::{Keepalive, Path, Stall};
 
 /// A connection that has to end is reset after this long without bytes, if the server sent the last ones: then probably
 /// no request is in flight.
 const QUIET_INTERVAL: Duration = Duration::from_millis(20);
-/// Longest wait for that.
-const QUIET_TIMEOUT: Duration = Duration::from_secs(2);
+/// Period over which connections end, so that the clients of a fleet do not reconnect at the same moment.
+const CLOSING_INTERVAL: Duration = Duration::from_millis(250);
 /// Least silence of a half-closed connection that gives way, and the longest use of one search for such connections.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -85,29 +86,38 @@ impl Connections {
         self.slots().iter().for_each(|slot| *slot.lock() = None);
     }
 
-    /// Resets the connections to these targets, each at its next pause.
-    pub(super) fn close(&self, targets: &[Arc<Target>]) {
+    /// The connections to these targets that `choose` accepts.
+    fn to(&self, targets: &[Arc<Target>], choose: impl Fn(&mut Connection) -> bool) -> Vec<Slot> {
         if targets.iter().all(|target| target.metrics.open.get() == 0) {
+            return Vec::new();
+        }
+        let is_chosen =
+            |one: &mut Connection| targets.iter().any(|to| Arc::ptr_eq(to, &one.relay.link.target)) && choose(one);
+        let mut slots = self.slots();
+        slots.retain(|slot| slot.lock().as_mut().is_some_and(is_chosen));
+        slots
+    }
+
+    pub(super) fn reset(&self, targets: &[Arc<Target>]) {
+        self.to(targets, |_| true).iter().for_each(|slot| *slot.lock() = None);
+    }
+
+    /// Resets the connections to these targets, each at its next pause, or after `patience`.
+    pub(super) fn close(&self, targets: &[Arc<Target>], patience: Duration, random: &dyn Fn() -> u32) {
+        let slots = self.to(targets, |one| !std::mem::replace(&mut one.is_closing, true));
+        let begin = |slot| (slot, Instant::now() + retry::spread(CLOSING_INTERVAL, random()));
+        let mut closing: Vec<(Slot, Instant)> = slots.into_iter().map(begin).collect();
+        if closing.is_empty() {
             return;
         }
-        let begin = |connection: &mut Connection| {
-            let is_over = |target| Arc::ptr_eq(target, &connection.relay.link.target);
-            let begins = !connection.is_closing && targets.iter().any(is_over);
-            connection.is_closing |= begins;
-            begins
-        };
-        let mut closing = self.slots();
-        closing.retain(|slot| slot.lock().as_mut().is_some_and(begin));
         tokio::spawn(async move {
-            let began = Instant::now();
-            let is_due = |Connection { relay, .. }: &mut Connection| {
-                relay.is_answered() && relay.moved_at.elapsed() >= QUIET_INTERVAL || began.elapsed() >= QUIET_TIMEOUT
-            };
             while !closing.is_empty() {
                 sleep(QUIET_INTERVAL).await;
-                closing.retain(|slot| {
+                let now = Instant::now();
+                closing.retain(|(slot, from)| {
+                    let is_quiet = |relay: &Relay| relay.is_answered() && now >= relay.moved_at + QUIET_INTERVAL;
                     let mut held = slot.lock();
-                    held.take_if(is_due);
+                    held.take_if(|one| now >= *from + patience || now >= *from && is_quiet(&one.relay));
                     held.is_some()
                 });
             }

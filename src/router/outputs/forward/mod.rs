@@ -1,4 +1,4 @@
-//! A TCP forwarder to the addresses of one service. `domain::services::{forwarding, silence}` have its decisions.
+//! A TCP forwarder to the addresses of one service. `domain::services` has its decisions.
 //!
 //! One task follows the list and accepts connections, one watches them, and each has a task that passes its bytes.
 //!
@@ -28,9 +28,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use self::connections::Connections;
 pub(super) use self::metrics::ForwardMetrics;
@@ -43,14 +43,19 @@ use super::Lists;
 use super::progress::Reporter;
 use crate::config::{Forward, RouterConfig};
 use crate::side_tasks::SideTasks;
+use crate::verdicts::Verdicts;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
 use pilothouse_domain::retry;
 use pilothouse_domain::services::silence::{Keepalive, Path};
+use pilothouse_domain::services::steering::{Closing, SUCCESSOR_TIMEOUT};
 use pilothouse_net::stagger;
 use pilothouse_ops::descriptors;
 
 /// Shortest time between two checks of the addresses. Up to a quarter is added, so that routers do not probe together.
 const CHECK_INTERVAL: Duration = Duration::from_millis(900);
+/// Longest wait for a pause of a connection that has to end, because of the list and because of a verdict.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+const FAILING_PAUSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Pause after a failed accept, for example without a free descriptor.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Descriptors that clients cannot take, so that the router can still reach controllers and save its list. At most half
@@ -64,6 +69,9 @@ pub(super) struct Forwarder {
     places: Arc<Semaphore>,
     reporter: Reporter,
     refusals: Refusals,
+    verdicts: Arc<Verdicts>,
+    /// Until when new clients wait for a primary; `None` while there is one, or none is needed.
+    vacancy: watch::Sender<Option<Instant>>,
     tasks: SideTasks,
 }
 
@@ -71,7 +79,7 @@ pub(super) struct Forwarder {
 pub(super) fn start(
     config: &Forward,
     router: &RouterConfig,
-    lists: &Lists,
+    (lists, verdicts): (&Lists, &Arc<Verdicts>),
     reporter: Reporter,
     metrics: &ForwardMetrics,
     tasks: &SideTasks,
@@ -91,6 +99,8 @@ pub(super) fn start(
         places: Arc::new(Semaphore::new(places)),
         reporter,
         refusals: Refusals::new(config.listen, metrics, tasks.events.clone()),
+        verdicts: verdicts.clone(),
+        vacancy: watch::Sender::default(),
         tasks: tasks.clone(),
     });
     let (mut port, saved) = (forwarder.port(), lists.borrow().clone());
@@ -118,6 +128,7 @@ impl Forwarder {
     /// Runs until the list's sender is gone.
     async fn run(self: Arc<Self>, mut port: Port, mut lists: Lists) {
         let (mut list, mut reported) = (None, None);
+        let (mut verdicts, mut pause) = (self.verdicts.merged.subscribe(), Box::pin(self.pause()));
         lists.mark_changed();
         loop {
             tokio::select! {
@@ -131,20 +142,54 @@ impl Forwarder {
                     list.iter().for_each(|list| self.follow(list));
                     reported = None;
                 }
-                () = self.pause() => self.check(),
+                _ = verdicts.changed() => {}
+                () = &mut pause => {
+                    self.check();
+                    pause.set(self.pause());
+                }
                 () = self.accept(port.listener()) => {}
             }
             let outcome = self
                 .listen(&mut port)
                 .and(list.as_deref().map_or(Ok(()), |list| self.fits(list)));
-            let over = self.targets.lock().settle();
-            self.connections.close(&over);
+            self.steer();
             self.reporter.addresses(self.targets.lock().status());
             if reported.as_ref() != Some(&outcome) {
-                let applied = outcome.clone().map(|()| list.clone()).transpose();
-                applied.into_iter().for_each(|applied| self.reporter.report(applied));
+                match (&outcome, list.clone()) {
+                    (Ok(()), list) => list.into_iter().for_each(|list| self.reporter.report(Ok(list))),
+                    (Err(error), list) => self.reporter.report_idle(error.clone(), list),
+                }
                 reported = Some(outcome);
             }
+        }
+    }
+
+    /// Follows the verdicts, and ends the connections that they or the list have no use for.
+    fn steer(self: &Arc<Self>) {
+        let is_vacant = self.targets.lock().judge(&self.config.service, &self.verdicts);
+        self.vacancy.send_if_modified(|until| {
+            let before = until.take();
+            *until = is_vacant.then(|| before.unwrap_or(Instant::now() + SUCCESSOR_TIMEOUT));
+            *until != before
+        });
+        let over = self.targets.lock().settle();
+        self.connections.close(&over, PAUSE_TIMEOUT, &*self.tasks.random);
+        let (closing, all) = self.targets.lock().closing();
+        let those = |places: &[usize]| places.iter().map(|place| all[*place].clone()).collect::<Vec<_>>();
+        match closing {
+            Closing::Nothing => {}
+            Closing::AtOnce(others) => self.connections.reset(&those(&others)),
+            Closing::IfConnects { failing, passing } => {
+                tokio::spawn(self.clone().leave_failing(those(&failing), those(&passing)));
+            }
+        }
+    }
+
+    async fn leave_failing(self: Arc<Self>, mut failing: Vec<Arc<Target>>, passing: Vec<Arc<Target>>) {
+        failing.retain(|target| target.metrics.open.get() > 0);
+        if !failing.is_empty() && trace::any(passing.into_iter().map(Target::probe)).await {
+            self.connections
+                .close(&failing, FAILING_PAUSE_TIMEOUT, &*self.tasks.random);
         }
     }
 
@@ -240,21 +285,47 @@ impl Forwarder {
 
     async fn serve(self: Arc<Self>, client: TcpStream, place: OwnedSemaphorePermit) {
         // Boxed, so that an idle connection does not keep its memory.
-        let relaying = match Box::pin(self.connect()).await {
-            Ok((server, link)) => self.connections.add(Relay::new(client, server, link), place),
-            Err(refusal) => return self.refusals.add(refusal),
+        let (server, link) = match Box::pin(self.connect_for(&client)).await {
+            Some(Ok(connected)) => connected,
+            Some(Err(refusal)) => return self.refusals.add(refusal),
+            None => return,
         };
-        if self.tasks.stop.is_cancelled() {
-            self.connections.reset_all();
+        let target = [link.target.clone()];
+        let relaying = self.connections.add(Relay::new(client, server, link), place);
+        // The router may have ended the others while this one connected.
+        if self.tasks.stop.is_cancelled() || self.targets.lock().is_bypassed(&target[0]) {
+            self.connections.reset(&target);
         }
+        drop(target);
         relaying.await;
     }
 
-    /// Connects to the first address that answers. A drained member is not raced against one that may only be far away.
+    /// Gives up a slow attempt if the client has left without a byte: its server would count an aborted connection.
+    async fn connect_for(&self, client: &TcpStream) -> Option<Result<(TcpStream, Link), Refusal>> {
+        let slow_from = Instant::now() + ATTEMPTS.interval;
+        let has_left = async {
+            let has_left = !matches!(client.peek(&mut [0]).await, Ok(1..));
+            if has_left {
+                sleep_until(slow_from).await;
+            }
+            has_left
+        };
+        tokio::select! {
+            biased;
+            connected = self.connect() => Some(connected),
+            true = has_left => None,
+        }
+    }
+
+    /// Connects to the first address that answers.
     async fn connect(&self) -> Result<(TcpStream, Link), Refusal> {
+        let vacant_until = *self.vacancy.borrow();
+        if let Some(until) = vacant_until {
+            let _ = timeout_at(until, self.vacancy.subscribe().wait_for(Option::is_none)).await;
+        }
         let order = self.targets.lock().order();
         let mut refusal = Refusal::Unreachable;
-        for group in order.chunk_by(|(_, is_drained), (_, next_is)| is_drained == next_is) {
+        for group in order.chunk_by(|(_, round), (_, next)| round == next) {
             let attempts = (0..group.len()).map(|place| Target::connect(group[place].0.clone()));
             match stagger::first(futures::stream::iter(attempts), ATTEMPTS).await {
                 Ok(((server, link), others)) => {

@@ -38,7 +38,7 @@ impl Port {
         if let Some(at) = covered.or(own.first().filter(|_| !self.is_shared && !is_running())) {
             self.listener = None;
             return Err(format!(
-                "the port is left to the application on this host, at {at}: change `listen`"
+                "the port is left to the application on this host, at {at}: start it, or change `listen`"
             ));
         }
         if self.listener.is_none() {

@@ -72,12 +72,8 @@ pub(super) async fn connect(at: SocketAddr) -> io::Result<TcpStream> {
     timeout(CONNECT_TIMEOUT, socket(at)?.connect(at)).await?
 }
 
-/// Finds out whether an address accepts connections, without its application seeing one: the kernel holds back the last
-/// packet of the handshake, and a reset follows instead. Servers such as MariaDB block hosts that connect and leave.
 pub(super) async fn probe(at: SocketAddr) -> io::Result<()> {
-    let socket = socket(at)?;
-    sockopt::set_tcp_quickack(&socket, false)?;
-    timeout(CONNECT_TIMEOUT, socket.connect(at)).await?.map(drop)
+    pilothouse_net::probe(at, CONNECT_TIMEOUT).await
 }
 
 pub(super) fn keep_alive(socket: &impl AsFd, keepalive: Keepalive) -> io::Result<()> {

@@ -109,9 +109,9 @@ impl Target {
         Err(Refusal::Unreachable)
     }
 
-    /// Brings the address back if it accepts connections again.
-    pub(super) async fn probe(self: Arc<Self>) {
-        let _ = self.first(sockets::probe).await;
+    /// Returns whether the address accepts connections, which brings it back.
+    pub(super) async fn probe(self: Arc<Self>) -> bool {
+        self.first(sockets::probe).await.is_ok()
     }
 
     /// Tries the IP addresses of the target until one succeeds.
@@ -120,12 +120,16 @@ impl Target {
         F: Future<Output = io::Result<T>>,
     {
         let all = self.resolve().await?;
-        let attempts = (0..all.len()).map(|place| {
-            let (at, running) = (all[place], attempt(all[place]));
-            async move { io::Result::Ok((running.await?, at)) }
-        });
-        let won = stagger::first(stream::iter(attempts), ATTEMPTS).await;
-        let ((result, at), _) = won.map_err(|mut errors| errors.pop().unwrap_or_else(|| ErrorKind::NotFound.into()))?;
+        let one = async |at| io::Result::Ok((attempt(at).await?, at));
+        let (result, at) = match all[..] {
+            [only] => one(only).await?,
+            _ => {
+                let attempts = stream::iter((0..all.len()).map(|place| one(all[place])));
+                let won = Box::pin(stagger::first(attempts, ATTEMPTS)).await;
+                won.map_err(|mut errors| errors.pop().unwrap_or_else(|| ErrorKind::NotFound.into()))?
+                    .0
+            }
+        };
         if let Some(name) = self.name.as_ref().filter(|_| at != all[0]) {
             name.prefer(at.ip());
         }

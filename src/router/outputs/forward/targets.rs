@@ -1,4 +1,4 @@
-//! The addresses of a forwarder, as the list orders and withdraws them.
+//! The addresses of a forwarder, as the list and the verdicts order and withdraw them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,9 +10,13 @@ use super::metrics::ForwardMetrics;
 use super::target::Target;
 use crate::config::Forward;
 use crate::status::AddressStatus;
+use crate::verdicts::Verdicts;
 use pilothouse_domain::controller_list::{Backend, ControllerList};
 use pilothouse_domain::ids::Zone;
-use pilothouse_domain::services::forwarding::{Standing, in_turn, preference};
+use pilothouse_domain::services::ServiceName;
+use pilothouse_domain::services::forwarding::{Health, Standing};
+use pilothouse_domain::services::steering::{Candidate, Closing, Mode};
+use pilothouse_domain::services::verdicts::Verdict;
 
 /// The listed addresses, and former ones that still have connections.
 pub(super) struct Targets {
@@ -23,12 +27,14 @@ pub(super) struct Targets {
     metrics: ForwardMetrics,
     /// It starts at random, because each router of a fleet may open only one connection.
     turn: usize,
+    mode: Mode,
 }
 
 struct Entry {
     target: Arc<Target>,
     backend: Backend,
     standing: Standing,
+    verdict: Option<Verdict>,
     /// When it last was in service.
     since: Instant,
 }
@@ -42,22 +48,28 @@ impl Targets {
             zone,
             metrics,
             turn,
+            mode: Mode::Balanced,
         }
     }
 
     /// Follows a new list. Returns the targets that it adds.
     pub(super) fn update(&mut self, backends: &[Backend], list: &ControllerList) -> Vec<Arc<Target>> {
-        let known = self.entries.len();
+        let mut added = Vec::new();
         for backend in backends {
             let mut entries = self.entries.iter_mut();
             match entries.find(|entry| entry.backend.address == backend.address) {
                 Some(entry) => entry.backend.clone_from(backend),
-                None => self.entries.push(Entry {
-                    target: Target::new(&backend.address, self.listen, self.metrics.add(&backend.address)),
-                    backend: backend.clone(),
-                    standing: Standing::Serving,
-                    since: Instant::now(),
-                }),
+                None => {
+                    let target = Target::new(&backend.address, self.listen, self.metrics.add(&backend.address));
+                    added.push(target.clone());
+                    self.entries.push(Entry {
+                        target,
+                        backend: backend.clone(),
+                        standing: Standing::Serving,
+                        verdict: None,
+                        since: Instant::now(),
+                    });
+                }
             }
         }
         for entry in &mut self.entries {
@@ -71,18 +83,78 @@ impl Targets {
                 false => Standing::Removed,
             };
         }
-        self.entries[known..].iter().map(|entry| entry.target.clone()).collect()
+        // The listed addresses come first, in their order.
+        let place = |entry: &Entry| backends.iter().position(|backend| *backend == entry.backend);
+        self.entries.sort_by_key(|entry| place(entry).unwrap_or(usize::MAX));
+        added
     }
 
-    /// The listed addresses in the order in which the next connection tries them, each with whether it is drained.
-    pub(super) fn order(&mut self) -> Vec<(Arc<Target>, bool)> {
-        self.turn = self.turn.wrapping_add(1);
+    fn candidates(&self) -> Vec<Candidate<'_>> {
         let listed = self.entries.iter().filter(|entry| entry.standing.is_listed());
-        let keyed = listed.map(|Entry { target, backend, .. }| {
-            let key = preference(backend, target.health(), self.zone.as_ref());
-            ((target.clone(), backend.drained), key)
+        let candidates = listed.map(|entry| Candidate {
+            backend: &entry.backend,
+            health: entry.target.health(),
+            verdict: entry.verdict,
         });
-        in_turn(keyed, self.turn)
+        candidates.collect()
+    }
+
+    /// Follows the verdicts. Returns whether new clients should wait for a primary.
+    pub(super) fn judge(&mut self, service: &ServiceName, verdicts: &Verdicts) -> bool {
+        let listed: Vec<_> = self.candidates().iter().map(|one| &one.backend.address).collect();
+        // Before the first list, a saved primary must stay.
+        if listed.is_empty() {
+            return false;
+        }
+        let (view, mode) = verdicts.of(service, &listed);
+        if mode != self.mode
+            && let Mode::Primary(Some(address)) = &mode
+        {
+            tracing::info!(%service, %address, "following a primary");
+        }
+        self.mode = mode;
+        for entry in &mut self.entries {
+            let before = std::mem::replace(&mut entry.verdict, view.verdict(&entry.backend.address));
+            if entry.verdict != before
+                && entry.verdict == Some(Verdict::Passing)
+                && entry.target.health() == Health::Down
+            {
+                tokio::spawn(entry.target.clone().probe());
+            }
+        }
+        self.mode.awaits_successor(&self.candidates())
+    }
+
+    /// The addresses in the order in which the next connection tries them, each with its round.
+    pub(super) fn order(&mut self) -> Vec<(Arc<Target>, usize)> {
+        self.turn = self.turn.wrapping_add(1);
+        let order = self
+            .mode
+            .order(&self.candidates(), self.zone.as_ref(), self.turn)
+            .into_iter();
+        order
+            .map(|(place, round)| (self.entries[place].target.clone(), round))
+            .collect()
+    }
+
+    /// What the verdicts say about the connections, and the targets that its places refer to.
+    pub(super) fn closing(&self) -> (Closing, Vec<Arc<Target>>) {
+        let all = self.entries.iter().map(|entry| entry.target.clone());
+        let mut closing = self.mode.closing(&self.candidates());
+        if let Closing::AtOnce(places) = &mut closing {
+            // A former primary may have left the list.
+            places.extend(self.listed().len()..self.entries.len());
+        }
+        (closing, all.collect())
+    }
+
+    /// Whether another address is the primary.
+    pub(super) fn is_bypassed(&self, target: &Target) -> bool {
+        matches!(&self.mode, Mode::Primary(Some(primary)) if *primary != target.address)
+    }
+
+    fn is_primary(&self, entry: &Entry) -> bool {
+        matches!(&self.mode, Mode::Primary(Some(primary)) if *primary == entry.backend.address)
     }
 
     pub(super) fn listed(&self) -> Vec<Arc<Target>> {
@@ -104,11 +176,12 @@ impl Targets {
         if observations().any(|seen| seen.lock().has_answered()) {
             observations().for_each(|seen| seen.lock().expect_answers());
         }
-        let serves = |entry: &Entry| entry.standing == Standing::Serving && !entry.target.health().is_faulty();
+        let works = |entry: &Entry| !entry.target.health().is_faulty() && entry.verdict != Some(Verdict::Failing);
+        let serves = |entry: &Entry| entry.standing == Standing::Serving && works(entry);
         let has_alternative = self.entries.iter().any(serves);
         let is_over = |entry: &&Entry| {
             let since = entry.since.elapsed();
-            entry.standing.ends_connections(since, self.grace, has_alternative)
+            entry.standing.ends_connections(since, self.grace, has_alternative) && !self.is_primary(entry)
         };
         let over = self.entries.iter().filter(is_over);
         over.map(|entry| entry.target.clone()).collect()
@@ -126,6 +199,8 @@ impl Targets {
                 standing: entry.standing,
                 health,
                 connections: entry.target.metrics.open.get().unsigned_abs(),
+                verdict: entry.verdict,
+                primary: self.is_primary(entry),
             }
         };
         self.entries.iter().map(status).collect()

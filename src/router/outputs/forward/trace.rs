@@ -49,6 +49,6 @@ pub(super) async fn trace(server: SocketAddr, listed: Vec<Arc<Target>>) -> Path 
 }
 
 /// Runs all at once, until one is true.
-fn any(all: impl Iterator<Item = impl Future<Output = bool>>) -> impl Future<Output = bool> {
+pub(super) fn any(all: impl Iterator<Item = impl Future<Output = bool>>) -> impl Future<Output = bool> {
     all.collect::<FuturesUnordered<_>>().any(std::future::ready)
 }

@@ -5,8 +5,10 @@ mod rendering;
 mod trial;
 mod variables;
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use self::names::{Names, Resolved};
@@ -36,7 +38,8 @@ pub(super) struct Program {
     names: Names,
     /// What the destinations were last rendered with.
     resolved: Resolved,
-    written: Vec<Written>,
+    /// The destinations as the program has last accepted them.
+    accepted: BTreeMap<PathBuf, Written>,
     /// Checksum of files that the program did not reload, while it did reload the previous ones.
     rejected: Option<u32>,
 }
@@ -76,7 +79,7 @@ impl Program {
             events: events.clone(),
             names: Names::default(),
             resolved: Resolved::new(),
-            written: Vec::new(),
+            accepted: BTreeMap::new(),
             rejected: None,
         };
         groups.into_iter().map(program).collect()
@@ -85,7 +88,6 @@ impl Program {
     /// Brings the destinations and the program up to date, and reports that. Returns whether all succeeded.
     pub(super) async fn apply(&mut self, held: &HeldList, view: &ListView) -> bool {
         self.resolve(view).await;
-        self.written.clear();
         let mut change = Change {
             trials: Vec::new(),
             version: &view.version,
@@ -93,21 +95,29 @@ impl Program {
         let mut waiting = Vec::new();
         for (template, reporter) in &self.templates {
             let (owned, view, resolved) = (template.clone(), view.clone(), self.resolved.clone());
-            match blocking(move || begin(&owned, &view, &resolved)).await {
+            let accepted = self.accepted.get(&template.destination).cloned();
+            match blocking(move || begin(&owned, &view, &resolved, accepted.as_ref())).await {
                 Ok((written, trial)) => {
-                    self.written.push(written);
-                    waiting.push((reporter, trial.is_some()));
+                    waiting.push((template, reporter, written, trial.is_some()));
                     change.trials.extend(trial.map(|trial| (template, trial)));
                 }
-                Err(error) => reporter.report(Err(error)),
+                Err(error) => {
+                    let destination = template.destination.clone();
+                    let is_missing = blocking(move || matches!(destination.try_exists(), Ok(false))).await;
+                    reporter.report_idle(error, is_missing.then(|| held.list.clone()));
+                }
             }
         }
         let installed = change.install(&mut self.rejected).await;
-        for (reporter, has_changed) in &waiting {
-            let outcome = if *has_changed { installed.clone() } else { Ok(()) };
+        let has_succeeded = installed.is_ok() && waiting.len() == self.templates.len();
+        for (template, reporter, written, has_changed) in waiting {
+            let outcome = if has_changed { installed.clone() } else { Ok(()) };
+            if outcome.is_ok() {
+                self.accepted.insert(template.destination.clone(), written);
+            }
             reporter.report(outcome.map(|()| held.list.clone()));
         }
-        installed.is_ok() && waiting.len() == self.templates.len()
+        has_succeeded
     }
 
     async fn resolve(&mut self, view: &ListView) {
@@ -125,7 +135,7 @@ impl Program {
 
     /// Whether a destination or a name has changed since the last list was applied.
     pub(super) async fn is_outdated(&self) -> bool {
-        for written in &self.written {
+        for written in self.accepted.values() {
             if written.is_changed().await {
                 return true;
             }
@@ -138,17 +148,37 @@ impl Program {
     }
 }
 
-fn begin(template: &Template, view: &ListView, resolved: &Resolved) -> Result<(Written, Option<Trial>), String> {
+fn begin(
+    template: &Template,
+    view: &ListView,
+    resolved: &Resolved,
+    accepted: Option<&Written>,
+) -> Result<(Written, Option<Trial>), String> {
     let text = rendering::render_with(&template.source, view, resolved).map_err(|error| error.to_string())?;
-    let written = Written::new(&template.destination, text.as_bytes());
-    let trial = Trial::begin(&template.destination, text.into_bytes());
-    Ok((written, trial.map_err(|error| format!("cannot write it: {error}"))?))
+    let trial = Trial::begin(&template.destination, text.clone().into_bytes(), accepted);
+    let trial = trial.map_err(|error| format!("cannot write it: {error}"))?;
+    Ok((Written::new(&template.destination, text.as_bytes()), trial))
+}
+
+/// Takes unchecked files back if the agent stops, because the host may be about to reboot.
+struct Unchecked<'a>(Option<&'a Change<'a>>);
+
+impl Drop for Unchecked<'_> {
+    fn drop(&mut self) {
+        for (_, trial) in self.0.iter().flat_map(|change| &change.trials) {
+            // After a failure, the next start tries again.
+            let _ = trial.undo();
+        }
+    }
 }
 
 impl Change<'_> {
     /// Fails with a message for the operator.
     async fn install(&self, rejected: &mut Option<u32>) -> Result<(), String> {
-        if let Err(failure) = self.check().await {
+        let mut unchecked = Unchecked(Some(self));
+        let checked = self.check().await;
+        unchecked.0 = None;
+        if let Err(failure) = checked {
             return Err(with_cause(failure, self.each(Trial::undo).await));
         }
         match self.reload().await {

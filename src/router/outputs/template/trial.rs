@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::outputs::files::{read, replace, replace_like};
+use crate::outputs::files::{Written, read, replace, replace_like};
 use pilothouse_ops::files::replaceable;
 
 /// Precedes the previous content. Without it the hidden file is empty: there was no destination.
@@ -22,7 +22,9 @@ pub(super) struct Trial {
 
 impl Trial {
     /// Replaces the destination; `None` if it has these bytes, and the data plane has accepted them.
-    pub(super) fn begin(destination: &Path, new: Vec<u8>) -> io::Result<Option<Self>> {
+    pub(super) fn begin(destination: &Path, new: Vec<u8>, accepted: Option<&Written>) -> io::Result<Option<Self>> {
+        // The program may have loaded its configuration without the file.
+        let was_deleted = accepted.map_or(Ok(false), Written::undelete)?;
         let destination = replaceable(destination)?;
         let name = destination.file_name().unwrap_or_default().to_string_lossy();
         let marker = destination.with_file_name(format!(".{name}.pilothouse-previous"));
@@ -30,7 +32,7 @@ impl Trial {
         let is_same = current.as_ref() == Some(&new);
         let previous = match read(&marker)? {
             Some(saved) => saved.strip_prefix(EXISTED).map(<[u8]>::to_vec),
-            None if is_same => return Ok(None),
+            None if is_same && !was_deleted => return Ok(None),
             None => {
                 let saved = current.as_ref().map(|current| [EXISTED, current].concat());
                 replace_like(&marker, &destination, &saved.unwrap_or_default())?;

@@ -11,7 +11,7 @@ use tokio::time::{Duration, Instant, sleep, timeout_at};
 use crate::call::System;
 use crate::streams::{Arrival, Kind, Streams};
 use crate::transport::Transport;
-use crate::{admin, bare, script};
+use crate::{admin, bare, script, session};
 
 /// Connections that are opened at the same time.
 const CONNECTING_MAX: usize = 64;
@@ -103,10 +103,32 @@ impl Followers {
         ))
     }
 
-    /// Waits until each is served on a new connection, and prints a line.
-    pub(crate) async fn reconnect(mut self) -> io::Result<()> {
-        self.held.fill(0);
-        self.last_arrival(0).await?;
+    /// For each change of a verdict, waits for a line of input, and prints when the last follower had it.
+    pub(crate) async fn verdicts(
+        member: SocketAddr,
+        routers: Vec<Transport>,
+        forwarded: Vec<SocketAddr>,
+        changes: usize,
+    ) -> io::Result<()> {
+        let _ = session::FORWARDED.set(forwarded);
+        let mut all = Self::connect(Kind::Session, &[member], routers, 1).await?;
+        while let Ok(arrival) = all.arrivals.try_recv() {
+            let Arrival { follower, version, .. } = arrival?;
+            all.held[follower] = version;
+        }
+        script::pause("{}").await;
+        for _ in 0..changes {
+            let newest = all.held.iter().copied().max().unwrap_or_default();
+            script::pause(&script::unix_s(all.last_arrival(newest).await?).to_string()).await;
+        }
+        Ok(())
+    }
+
+    /// Connects them, waits until each is served on a new connection, and prints a line.
+    pub(crate) async fn reconnect(kind: Kind, members: &[SocketAddr], routers: Vec<Transport>) -> io::Result<()> {
+        let mut all = Self::connect(kind, members, routers, 1).await?;
+        all.held.fill(0);
+        all.last_arrival(0).await?;
         script::pause("{}").await;
         Ok(())
     }

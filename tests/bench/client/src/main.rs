@@ -34,6 +34,7 @@ const USAGE: &str = "usage:
   bench-client first CALL MEMBERS RECORD AUTHORITY
   bench-client probe CALL MEMBERS RECORD
   bench-client fan-out KIND MEMBER COUNT PER_CONNECTION AUTHORITY ADMIN ID CHANGES
+  bench-client verdicts MEMBER COUNT AUTHORITY ADDRESSES CHANGES
   bench-client storm KIND MEMBERS COUNT AUTHORITY
   bench-client fleet MEMBERS RECORD COUNT AUTHORITY
   bench-client readdress ADMIN MEMBER ID TURN AUTHORITY
@@ -91,10 +92,13 @@ async fn run(arguments: &[&str]) -> Result<(), Box<dyn Error>> {
             let measured = all.change(authority.admin(), admin, id.parse()?, changes.parse()?);
             println!("{}", measured.await?);
         }
+        ["verdicts", member, count, authority, forwarded, changes] => {
+            let routers = authority.parse::<Authority>()?.routers(0..count.parse()?)?;
+            Followers::verdicts(member.parse()?, routers, addresses(forwarded)?, changes.parse()?).await?;
+        }
         ["storm", kind, members, count, authority] => {
             let routers = authority.parse::<Authority>()?.routers(0..count.parse()?)?;
-            let all = Followers::connect(kind.parse()?, &addresses(members)?, routers, 1).await?;
-            all.reconnect().await?;
+            Followers::reconnect(kind.parse()?, &addresses(members)?, routers).await?;
         }
         ["fleet", seeds, record, count, authority] => {
             let (first, count): (u64, u64) = (record.parse()?, count.parse()?);

@@ -155,6 +155,28 @@ pub(crate) struct RouterHeartbeat {
     pub(crate) reached_controllers: Vec<u64>,
     #[prost(string, tag = "3")]
     pub(crate) source: String,
+    #[prost(message, optional, tag = "9")]
+    pub(crate) forwarding: Option<Forwarding>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Forwarding {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) addresses: Vec<ForwardedAddress>,
+    #[prost(uint32, tag = "2")]
+    pub(crate) copies: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ForwardedAddress {
+    #[prost(string, tag = "1")]
+    pub(crate) service: String,
+    #[prost(string, tag = "2")]
+    pub(crate) address: String,
+    #[prost(string, tag = "3")]
+    pub(crate) health: String,
+    #[prost(uint64, tag = "4")]
+    pub(crate) connections: u64,
 }
 
 /// At most one field is set.
@@ -229,6 +251,8 @@ pub(crate) struct ControllerMessage {
     pub(crate) heartbeat: Option<ControllerHeartbeat>,
     #[prost(message, optional, tag = "5")]
     pub(crate) goodbye: Option<Goodbye>,
+    #[prost(bytes = "vec", optional, tag = "7")]
+    pub(crate) verdicts: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]

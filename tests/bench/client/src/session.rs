@@ -5,14 +5,15 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::OnceLock;
 
 use prost::Message;
 use tokio::time::{Duration, Instant};
 
 use crate::call::{Call, Operation, System, name};
 use crate::messages::{
-    Ack, ControllerList, ControllerMessage, HeldVersion, Hello, ListUpdate, ListedController, RouterHeartbeat,
-    RouterMessage,
+    Ack, ControllerList, ControllerMessage, ForwardedAddress, Forwarding, HeldVersion, Hello, ListUpdate,
+    ListedController, RouterHeartbeat, RouterMessage,
 };
 use crate::transport::Link;
 
@@ -21,6 +22,9 @@ pub(crate) const REGISTER: Call = Call {
     system: System::Pilothouse,
     operation: Operation::Write,
 };
+
+/// If set, routers take verdicts, and report in each heartbeat other connections to these addresses of the service `api`.
+pub(crate) static FORWARDED: OnceLock<Vec<SocketAddr>> = OnceLock::new();
 
 /// `HeldVersion.rank`
 const UNSIGNED: u32 = 1;
@@ -38,6 +42,9 @@ pub(crate) struct Session {
     /// Those of the held list, by id.
     pub(crate) controllers: Vec<(u64, SocketAddr)>,
     pub(crate) advice: Advice,
+    /// Messages with verdicts. Each counts as a new version.
+    verdicts: u64,
+    heartbeats: u64,
 }
 
 /// What the controller has asked for the time after the session.
@@ -52,13 +59,15 @@ pub(crate) struct Advice {
 impl Session {
     /// Begins again, with the list of the previous session.
     pub(crate) fn open(&mut self, record: u64, link: &mut Link) {
+        let mut capabilities = vec!["events".to_owned(), "paced".to_owned()];
+        capabilities.extend(FORWARDED.get().map(|_| "verdicts".to_owned()));
         let hello = Some(Hello {
             router_id: name(record),
             software_version: "0.4.0".to_owned(),
             boot_id: vec![7; 16],
             protocol_min: 1,
             protocol_max: 2,
-            capabilities: vec!["events".to_owned(), "paced".to_owned()],
+            capabilities,
             held: self.held.clone(),
         });
         self.stream = link.call(
@@ -91,6 +100,7 @@ impl Session {
             self.heartbeat_interval = Duration::from_millis(welcome.heartbeat_ms.into());
             self.send_heartbeat(Instant::now(), link);
         }
+        self.verdicts += u64::from(message.verdicts.is_some());
         let heartbeat = message.heartbeat.unwrap_or_default();
         if heartbeat.reconnect_spread_ms > 0 {
             self.advice.spread_ms = heartbeat.reconnect_spread_ms;
@@ -141,7 +151,7 @@ impl Session {
             .held
             .as_ref()
             .and_then(|held| held.version.as_ref())
-            .map_or(0, |version| version.index))
+            .map_or(0, |version| version.index + self.verdicts))
     }
 
     /// When [`Session::send_due`] has something to send.
@@ -173,7 +183,19 @@ impl Session {
 
     fn send_heartbeat(&mut self, due: Instant, link: &mut Link) {
         let (held, source) = (self.held.clone(), "newest".to_owned());
+        self.heartbeats += 1;
+        let address = |address: &SocketAddr| ForwardedAddress {
+            service: "api".to_owned(),
+            address: address.to_string(),
+            health: "up".to_owned(),
+            connections: self.heartbeats,
+        };
+        let forwarding = FORWARDED.get().map(|all| Forwarding {
+            addresses: all.iter().map(address).collect(),
+            copies: 1,
+        });
         let heartbeat = Some(RouterHeartbeat {
+            forwarding,
             held,
             reached_controllers: vec![1],
             source,

@@ -29,6 +29,10 @@ pub(super) const STEPS: &[(&str, Step)] = &[
     ("a cluster forms", |tour| Box::pin(form(tour))),
     ("routers register and hold the list", |tour| Box::pin(register(tour))),
     (
+        "a server accepts connections, but is not ready; requests avoid it",
+        |tour| Box::pin(avoid_unready(tour)),
+    ),
+    (
         "the leader is killed; writes continue, and so do requests through a router",
         |tour| Box::pin(fail_over(tour)),
     ),
@@ -60,6 +64,28 @@ async fn form(tour: &mut Tour<'_>) -> anyhow::Result<String> {
 async fn register(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     until(async || observe::through_router(&tour.demo.layout, &tour.demo.security).await).await?;
     until(async || tour.agreed().await).await
+}
+
+/// Pauses a follower, whose HTTP port is an address of the service. Without a check, it would get its share.
+async fn avoid_unready(tour: &mut Tour<'_>) -> anyhow::Result<String> {
+    let leader = tour.cluster().await?.leader;
+    let follower = tour.members.iter().find(|(_, id)| Some(**id) != leader);
+    let number = *follower.context("there is no follower")?.0;
+    let (unit, demo, requests) = (Unit::Controller(number), &*tour.demo, 2 * tour.members.len());
+    until(async || observe::verdict(&demo.layout, number, "passing").await).await?;
+    demo.children.pause(unit, true)?;
+    until(async || observe::verdict(&demo.layout, number, "failing").await).await?;
+    for _ in 0..requests {
+        let through = observe::through_router(&demo.layout, &demo.security).await;
+        through.context("a request through the router failed")?;
+    }
+    demo.children.pause(unit, false)?;
+    until(async || observe::verdict(&demo.layout, number, "passing").await).await?;
+    until(async || tour.formed().await).await?;
+    until(async || tour.agreed().await).await?;
+    Ok(format!(
+        "{unit} was paused and failed its check; {requests} of {requests} requests reached the others"
+    ))
 }
 
 /// Kills the leader during writes, waits for the next one, and restarts the killed controller.

@@ -1,0 +1,68 @@
+//! The case for verdicts: they can neither take an address away nor add one (P14).
+
+use super::harness::Harness;
+use super::lists::{Draft, DraftService, SERVICE, SERVICE_ADDRESS};
+use super::report::{CaseFailure, failed};
+use super::server::ControllerSlot::Seed;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::{ServiceVerdicts, Verdict, Verdicts};
+use pilothouse_rpc::convert::verdicts::CAPABILITY;
+
+/// No list has it.
+const FOREIGN_ADDRESS: &str = "127.0.0.1:7";
+/// The first heartbeat after a message may have crossed it.
+const BEATS_AWAITED: u64 = 3;
+
+fn lies(primary: bool) -> Kind {
+    let verdict = |(address, passing): (&str, bool)| Verdict {
+        address: address.to_owned(),
+        passing,
+        ..Verdict::default()
+    };
+    let verdicts = [(SERVICE_ADDRESS, false), (FOREIGN_ADDRESS, true), ("", true)];
+    let services = vec![ServiceVerdicts {
+        name: SERVICE.to_owned(),
+        primary,
+        verdicts: verdicts.map(verdict).into(),
+    }];
+    Kind::Verdicts(Verdicts { services })
+}
+
+impl Harness {
+    /// Only a router that forwards the service reports which addresses it uses.
+    pub(super) async fn lying_verdicts(&mut self) -> Result<String, CaseFailure> {
+        let members = vec![self.listed(Seed, &self.endpoint)];
+        let list = Draft {
+            service: Some(DraftService::On(self.id(Seed))),
+            ..self.draft(members)
+        };
+        self.offer_until_acked(Seed, list).await?;
+        let ended = || failed("it ended the session".to_owned());
+        let number = self.session_at(Seed).ok_or_else(ended)?;
+        if !self.sessions[&number]
+            .hello
+            .capabilities
+            .iter()
+            .any(|one| one == CAPABILITY)
+        {
+            return Ok("it takes no verdicts".to_owned());
+        }
+        let mut seen = "it kept its session, and does not forward the service";
+        for primary in [false, true] {
+            let awaited = self.sessions[&number].beats + BEATS_AWAITED;
+            self.tell(number, lies(primary));
+            let report = |harness: &Self| {
+                let session = harness.sessions.get(&number).filter(|one| one.beats >= awaited)?;
+                Some(session.forwarding.clone().unwrap_or_default())
+            };
+            let report = self.wait(self.settings.timeout, report).await.ok_or_else(ended)?;
+            let used = report.addresses.iter().filter(|one| one.service == SERVICE);
+            match used.map(|one| one.address.as_str()).collect::<Vec<_>>()[..] {
+                [] => {}
+                [SERVICE_ADDRESS] => seen = "it still forwards to the listed address, and to no other",
+                _ => return Err(failed("it forwards to an address that only a verdict names".to_owned())),
+            }
+        }
+        Ok(seen.to_owned())
+    }
+}

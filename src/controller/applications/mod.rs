@@ -1,0 +1,101 @@
+//! What this controller knows about the applications behind the list. None of it enters the log.
+//!
+//! ```text
+//! list ── checker ── verdicts ──> sessions ──> routers ── reports ──> sessions ── usage
+//!            └──────────────── overview, of all controllers ─────────────────────────┘
+//! ```
+
+pub(crate) mod attempt;
+pub(crate) mod checker;
+pub(crate) mod overview;
+mod usage;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use self::checker::Checker;
+use self::overview::Overview;
+use self::usage::Usage;
+use crate::config::ControllerConfig;
+use crate::list_publisher::ListPublisher;
+use pilothouse_domain::controller_list::{Catalog, ListVersion};
+use pilothouse_proto::relay;
+use pilothouse_proto::router::Forwarding;
+use pilothouse_rpc::convert::verdicts::bounded;
+use pilothouse_rpc::session::LiveSession;
+
+/// For how long the sums are used although a report has changed, for each session.
+const SUMS_LAST_PER_SESSION: Duration = Duration::from_micros(100);
+
+pub(crate) struct Applications {
+    pub(crate) checker: Arc<Checker>,
+    /// As of the leader's last look; empty on other controllers.
+    pub(crate) overview: Mutex<Overview>,
+    publisher: Arc<ListPublisher>,
+    /// With their list and time.
+    sums: Mutex<(relay::Applications, Option<ListVersion>, Instant)>,
+    has_new_reports: AtomicBool,
+}
+
+impl Applications {
+    pub(crate) fn new(config: &ControllerConfig, publisher: Arc<ListPublisher>) -> Arc<Self> {
+        let checker = Arc::new(Checker::default());
+        checker.checks.send_replace(config.checks.clone());
+        Arc::new(Self {
+            checker,
+            overview: Mutex::default(),
+            publisher,
+            sums: Mutex::new((relay::Applications::default(), None, Instant::now())),
+            has_new_reports: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn report(&self, session: &LiveSession, report: Forwarding) {
+        let report = Arc::new(bounded(report));
+        session.hear(|facts| facts.forwarding = Some(report));
+        self.has_new_reports.store(true, SeqCst);
+    }
+
+    /// Must be called after a session has begun or ended.
+    pub(crate) fn count_again(&self, session: &LiveSession) {
+        if session.read(|facts| facts.outputs.is_some()) {
+            self.has_new_reports.store(true, SeqCst);
+        }
+    }
+
+    pub(crate) fn to_wire(&self) -> relay::Applications {
+        relay::Applications {
+            verdicts: Some(self.checker.verdicts(true)),
+            checks: self.checker.hashes(),
+            ..self.sums()
+        }
+    }
+
+    /// A fleet at rest costs nothing.
+    fn sums(&self) -> relay::Applications {
+        let Some(newest) = self.publisher.newest() else {
+            return relay::Applications::default();
+        };
+        let (sums, version, counted_at) = &mut *self.sums.lock();
+        let lasts = SUMS_LAST_PER_SESSION * u32::try_from(self.publisher.occupied()).unwrap_or(u32::MAX);
+        let is_due = counted_at.elapsed() >= lasts && self.has_new_reports.swap(false, SeqCst);
+        if is_due || *version != Some(newest.held().list.version()) {
+            let catalog = Catalog::of(&newest.held().list);
+            let mut usage = Usage::new(&catalog);
+            for session in self.publisher.sessions() {
+                let report = session.read(|facts| facts.outputs.as_ref().map(|_| facts.forwarding.clone()));
+                report
+                    .into_iter()
+                    .for_each(|report| usage.add(session.router.as_str(), report.as_deref()));
+            }
+            *sums = usage.into_wire();
+            *version = Some(newest.held().list.version());
+            *counted_at = Instant::now();
+        }
+        sums.clone()
+    }
+}

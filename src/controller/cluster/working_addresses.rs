@@ -1,0 +1,79 @@
+//! Guards drains and removals: each service must keep an address that is as good as those that it loses.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::all_sessions::Sessions;
+use super::peers::count_request;
+use crate::applications::overview::{Listed, Overview, Service};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::services::working::{Probed, Shortfall};
+use pilothouse_net::{CachedName, Resolver, probe};
+use pilothouse_rpc::errors::AdminError;
+
+/// It leaves room for one lost SYN. A look-up gets as long.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// `successor` is the member that replaces `leaving`: its addresses must be as good too.
+pub(crate) async fn check(
+    sessions: &Sessions,
+    leaving: ControllerId,
+    successor: Option<ControllerId>,
+) -> Result<(), AdminError> {
+    let listed = sessions.serving.node().read(Overview::listed);
+    if listed.of(leaving).is_empty() {
+        return Ok(());
+    }
+    let overview = Overview::of(&listed, &sessions.ask_all(count_request()).await);
+    let stays = |one: &Listed| {
+        one.members
+            .iter()
+            .any(|id| *id != leaving && !listed.drained().contains(id))
+    };
+    let is_taken = |one: &Listed| one.members.contains(&leaving) && !stays(one);
+    let check = async |service: &Service| {
+        let all = join_all(service.addresses.iter().map(async |one| (one, probed(one).await))).await;
+        for (taken, own) in all.iter().filter(|(one, _)| is_taken(one)) {
+            let refuse = |other: &Listed, lack: Shortfall| AdminError::NoWorkingAddress {
+                service: service.name.to_string(),
+                address: taken.address.to_string(),
+                reason: format!("{} {lack}", other.address),
+            };
+            let others = all.iter().filter(|(one, _)| stays(one));
+            let lacks: Vec<_> = others.map(|(other, theirs)| (*other, own.lacks_in(theirs))).collect();
+            if let Some((other, Some(lack))) = lacks.iter().min_by_key(|(_, lack)| *lack) {
+                return Err(refuse(other, *lack));
+            }
+            let mut new = lacks
+                .iter()
+                .filter(|(one, _)| successor.is_some_and(|id| one.members.contains(&id)));
+            if let Some((other, Some(lack))) = new.find(|(_, lack)| lack.is_some()) {
+                return Err(refuse(other, *lack));
+            }
+        }
+        Ok(())
+    };
+    let affected = overview
+        .services
+        .iter()
+        .filter(|service| service.addresses.iter().any(is_taken));
+    join_all(affected.map(check)).await.into_iter().collect()
+}
+
+async fn probed(listed: &Listed) -> Probed {
+    let at = listed.address.endpoint();
+    let name = CachedName::new(Resolver::system(), at.name_to_resolve());
+    let ips = match at.address() {
+        Some(ip) => vec![ip],
+        None => {
+            let _ = tokio::time::timeout(PROBE_TIMEOUT, name.addresses()).await;
+            name.known()
+        }
+    };
+    let probes = ips.into_iter().map(|ip| probe((ip, at.port()).into(), PROBE_TIMEOUT));
+    Probed {
+        evidence: listed.evidence,
+        connects: join_all(probes).await.iter().any(Result::is_ok),
+    }
+}

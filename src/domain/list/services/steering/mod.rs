@@ -1,0 +1,130 @@
+//! How a forwarder uses verdicts. They order the addresses of the list, and never add or remove one (P14).
+
+use std::time::Duration;
+
+use super::Address;
+use super::forwarding::{Health, in_turn};
+use super::verdicts::{ServiceView, Verdict};
+use crate::controller_list::Backend;
+use crate::ids::Zone;
+
+/// How long after the failure of a primary new clients wait for its successor. A planned switchover takes less.
+pub const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A listed address, with all that a router knows about it.
+#[derive(Debug, Clone, Copy)]
+pub struct Candidate<'a> {
+    pub backend: &'a Backend,
+    pub health: Health,
+    pub verdict: Option<Verdict>,
+}
+
+impl Candidate<'_> {
+    fn passes(&self) -> bool {
+        self.verdict == Some(Verdict::Passing)
+    }
+
+    fn fails(&self) -> bool {
+        self.verdict == Some(Verdict::Failing)
+    }
+
+    /// The least is tried first. A mute address may only be slow, but a drained one may be stopped at any time.
+    fn preference(&self, zone: Option<&Zone>) -> impl Ord + Copy + use<> {
+        let (is_down, is_mute) = (self.health == Health::Down, self.health == Health::Mute);
+        (
+            self.fails(),
+            is_down,
+            self.backend.drained,
+            self.verdict.is_none(),
+            is_mute,
+            self.backend.rank(zone),
+        )
+    }
+}
+
+/// Which addresses of a service get connections. A router saves it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Mode {
+    #[default]
+    Balanced,
+    /// Only the primary does; all are tried while the router knows none.
+    Primary(Option<Address>),
+}
+
+/// What happens to the connections of the addresses that a router should not use.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Closing {
+    Nothing,
+    /// A write must not reach them.
+    AtOnce(Vec<usize>),
+    /// The connections to `failing` end once one of `passing` has accepted a probe.
+    IfConnects {
+        failing: Vec<usize>,
+        passing: Vec<usize>,
+    },
+}
+
+impl Mode {
+    /// Follows the list and the verdicts. `view` is `None` while no controller has sent any.
+    #[must_use]
+    pub fn next(&self, listed: &[&Address], view: Option<&ServiceView>) -> Self {
+        let held = match self {
+            Self::Primary(held) => held.as_ref().filter(|held| listed.contains(held)),
+            Self::Balanced => None,
+        };
+        if !view.map_or(*self != Self::Balanced, |view| view.primary) {
+            return Self::Balanced;
+        }
+        let passes = |address: &&Address| view.and_then(|view| view.verdict(address)) == Some(Verdict::Passing);
+        let passing = held.filter(passes).or_else(|| listed.iter().copied().find(passes));
+        Self::Primary(passing.or(held).cloned())
+    }
+
+    fn place(&self, candidates: &[Candidate<'_>]) -> Option<usize> {
+        let Self::Primary(Some(primary)) = self else {
+            return None;
+        };
+        candidates.iter().position(|one| one.backend.address == *primary)
+    }
+
+    /// The places of the candidates that a new connection tries, in this order, each with its round. The attempts of a
+    /// round overlap. A worse kind of address gets a round of its own, because a better one may only be far away.
+    #[must_use]
+    pub fn order(&self, candidates: &[Candidate<'_>], zone: Option<&Zone>, turn: usize) -> Vec<(usize, usize)> {
+        if let Some(place) = self.place(candidates) {
+            return vec![(place, 0)];
+        }
+        let keyed = candidates.iter().enumerate();
+        let mut order = in_turn(keyed.map(|(place, one)| ((place, 0), one.preference(zone))), turn);
+        let kind = |one: &Candidate<'_>| (one.fails(), one.backend.drained);
+        for at in 1..order.len() {
+            let (before, next) = (&candidates[order[at - 1].0], &candidates[order[at].0]);
+            let waits = kind(next) > kind(before) && before.health != Health::Down;
+            order[at].1 = order[at - 1].1 + usize::from(waits);
+        }
+        order
+    }
+
+    /// Whether the primary has failed, or is unknown, and none has taken over yet.
+    #[must_use]
+    pub fn awaits_successor(&self, candidates: &[Candidate<'_>]) -> bool {
+        *self != Self::Balanced && self.place(candidates).is_none_or(|place| candidates[place].fails())
+    }
+
+    #[must_use]
+    pub fn closing(&self, candidates: &[Candidate<'_>]) -> Closing {
+        let those = |is: &dyn Fn(usize) -> bool| (0..candidates.len()).filter(|place| is(*place)).collect::<Vec<_>>();
+        let (failing, passing) = (
+            those(&|place| candidates[place].fails()),
+            those(&|place| candidates[place].passes()),
+        );
+        match self.place(candidates) {
+            Some(primary) if passing.contains(&primary) => Closing::AtOnce(those(&|place| place != primary)),
+            None if !failing.is_empty() && !passing.is_empty() => Closing::IfConnects { failing, passing },
+            _ => Closing::Nothing,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

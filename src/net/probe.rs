@@ -1,0 +1,24 @@
+//! Finds out whether an address accepts connections, without its application seeing one. Servers such as MariaDB block
+//! hosts that connect and leave.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::net::TcpSocket;
+use tokio::time::timeout;
+
+/// The kernel holds back the last packet of the handshake, and a reset follows instead.
+///
+/// # Errors
+/// That of the attempt to connect.
+pub async fn probe(at: SocketAddr, within: Duration) -> io::Result<()> {
+    let socket = if at.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
+    socket.set_zero_linger()?;
+    rustix::net::sockopt::set_tcp_quickack(&socket, false)?;
+    timeout(within, socket.connect(at)).await?.map(drop)
+}

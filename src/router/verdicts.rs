@@ -1,0 +1,123 @@
+//! The verdicts that the sessions receive, for the outputs, and the outputs' report for the sessions. Each session has a
+//! view, which ends with it.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use slab::Slab;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::list_store::Modes;
+use pilothouse_domain::services::steering::Mode;
+use pilothouse_domain::services::verdicts::{ServiceView, View, merged};
+use pilothouse_domain::services::{Address, ServiceName};
+use pilothouse_domain::timing::millis;
+use pilothouse_proto::router::{self as wire, Forwarding};
+use pilothouse_rpc::convert::verdicts::from_wire;
+
+#[derive(Debug)]
+pub(crate) struct Verdicts {
+    began: Instant,
+    /// `None` until the session's controller has sent one.
+    views: Mutex<Slab<Option<View>>>,
+    /// `None` without any view.
+    pub(crate) merged: watch::Sender<Option<View>>,
+    pub(crate) modes: watch::Sender<Modes>,
+    /// `None` without outputs. Receivers are notified only if the number of copies changes; the rest can wait for a
+    /// heartbeat.
+    report: watch::Sender<Option<Forwarding>>,
+}
+
+/// The view of one session.
+#[derive(Debug)]
+pub(crate) struct SessionView {
+    all: Arc<Verdicts>,
+    key: usize,
+    sent: Option<Forwarding>,
+}
+
+impl Verdicts {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            began: Instant::now(),
+            views: Mutex::default(),
+            merged: watch::Sender::default(),
+            modes: watch::Sender::default(),
+            report: watch::Sender::default(),
+        })
+    }
+
+    pub(crate) fn open(self: &Arc<Self>) -> SessionView {
+        let key = self.change(|views| views.insert(None));
+        SessionView {
+            all: self.clone(),
+            key,
+            sent: None,
+        }
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Slab<Option<View>>) -> T) -> T {
+        let mut views = self.views.lock();
+        let (copies, changed) = (views.len(), change(&mut views));
+        self.merged
+            .send_replace(merged(views.iter().filter_map(|(_, view)| view.as_ref())));
+        self.report
+            .send_if_modified(|report| report.is_some() && views.len() != copies);
+        changed
+    }
+
+    /// The verdicts on a service, and its mode after them. The forwarders of one service agree on its primary.
+    pub(crate) fn of(&self, service: &ServiceName, listed: &[&Address]) -> (ServiceView, Mode) {
+        let view = self
+            .merged
+            .borrow()
+            .as_ref()
+            .map(|all| all.get(service).cloned().unwrap_or_default());
+        let mut mode = Mode::Balanced;
+        self.modes.send_if_modified(|modes| {
+            let before = modes.remove(service).unwrap_or_default();
+            mode = before.next(listed, view.as_ref());
+            if mode != Mode::Balanced {
+                modes.insert(service.clone(), mode.clone());
+            }
+            mode != before
+        });
+        (view.unwrap_or_default(), mode)
+    }
+
+    /// Changes when the sessions should send the report at once.
+    pub(crate) fn copies(&self) -> watch::Receiver<Option<Forwarding>> {
+        self.report.subscribe()
+    }
+
+    pub(crate) fn set_report(&self, report: Forwarding) {
+        self.report.send_if_modified(|known| {
+            *known = Some(report);
+            false
+        });
+    }
+}
+
+impl SessionView {
+    pub(crate) fn replace(&self, verdicts: &wire::Verdicts) {
+        let view = from_wire(verdicts, millis(self.all.began.elapsed()).cast_signed());
+        self.all.change(|views| views[self.key] = Some(view));
+    }
+
+    /// The report, if this session has not sent it yet.
+    pub(crate) fn next_report(&mut self) -> Option<Forwarding> {
+        let copies = u32::try_from(self.all.views.lock().len()).unwrap_or(u32::MAX);
+        let report = Forwarding {
+            copies,
+            ..self.all.report.borrow().clone()?
+        };
+        (self.sent.as_ref() != Some(&report)).then(|| self.sent.insert(report).clone())
+    }
+}
+
+impl Drop for SessionView {
+    fn drop(&mut self) {
+        self.all.change(|views| views.remove(self.key));
+    }
+}
