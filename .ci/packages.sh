@@ -66,7 +66,7 @@ tools() {
     need xz xz-utils
     [[ -f /usr/share/keyrings/debian-archive-keyring.gpg ]] \
         || from_distribution "Debian's archive keys" debian-archive-keyring
-    mmdebstrap --quiet --variant=essential --include=systemd,systemd-sysv,dbus,polkitd,haproxy,procps \
+    mmdebstrap --quiet --variant=essential --include=systemd,systemd-sysv,dbus,polkitd,haproxy,procps,postgresql,etcd-server,etcd-client \
         --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/locale/*' "$SUITE" "$work/root.tar"
 }
 tools >"$work/tools.log" 2>&1 &
@@ -92,7 +92,8 @@ docker import "$work/root.tar" "$image" >/dev/null
 # systemd needs to create namespaces and mounts to confine a service.
 container=$(docker run --detach --network none --cap-add SYS_ADMIN --security-opt seccomp=unconfined \
     --security-opt apparmor=unconfined --cgroupns host --volume /sys/fs/cgroup:/sys/fs/cgroup --tmpfs /run --tmpfs /tmp \
-    --env container=docker --volume "$work/debs:/root/debs:ro" "$image" /sbin/init)
+    --env container=docker --volume "$work/debs:/root/debs:ro" "$image" /sbin/init \
+    systemd.mask=postgresql.service systemd.mask=etcd.service)
 until_so "systemd has started" booted
 say "$(inside systemctl --version | sed -n 1p) is the first process of a container"
 
@@ -253,6 +254,48 @@ at_home() {
 both_work
 at_home
 say "the README's lines start both daemons in their own directories"
+
+inside bash -e -c '
+    cd /var/lib/pilothouse
+    sed -i "s/scram-sha-256/trust/" /etc/postgresql/*/main/pg_hba.conf
+    pg_ctlcluster --skip-systemctl-redirect "$(ls /etc/postgresql)" main start
+    systemd-run --quiet etcd --data-dir /tmp/etcd
+    mkdir -p /run/systemd/system/pilothouse-router.service.d
+    printf "[Service]\nWatchdogSec=4s\n" >/run/systemd/system/pilothouse-router.service.d/quickly.conf
+    systemctl daemon-reload
+    systemctl restart pilothouse-router
+    printf "[services]\ndb = [\"127.0.0.1:5432\"]\netcd = [\"127.0.0.1:2379\"]\n" >>controller/controller.toml
+    printf "[[output.forward]]\nservice = \"%s\"\nlisten = \"%s\"\n" db 15432 etcd 12379 >>router/router.toml
+    systemctl reload pilothouse-controller pilothouse-router
+    echo broken >>router/router.toml
+    systemctl reload pilothouse-router 2>/dev/null && exit 1
+    sed -i "\$d" router/router.toml
+    systemctl reload pilothouse-router
+' || fail "a reload does not work, or accepts a broken file"
+until_so "the journal names file and line" inside bash -c '[[ $(journalctl -u pilothouse-router) == *router.toml:[0-9]* ]]'
+until_so "etcd responds through the new forwarder" inside etcdctl --endpoints 127.0.0.1:12379 put first 1
+pid=$(property router MainPID)
+inside bash -e -c '
+    etcdctl --endpoints 127.0.0.1:12379 watch --rev 1 --prefix "" >/tmp/watched &
+    watch=$!
+    ports() { grep -F " 0100007F:305B 01 " /proc/net/tcp | cut -c 7-19; }
+    until grep -q first /tmp/watched; do sleep 0.1; done
+    before=$(ports)
+    psql -q -v ON_ERROR_STOP=1 "host=127.0.0.1 port=15432 user=postgres" <<END
+begin;
+create table survived ();
+\! dpkg --install /root/debs/*-2_*.deb | sed -n "s/.*pilothouse-router still runs.*until: //p" | sh
+\! sleep 10
+commit;
+END
+    etcdctl --endpoints 127.0.0.1:2379 put second 2
+    timeout 30 sh -c "until grep -q second /tmp/watched; do sleep 0.1; done"
+    [[ -n $before && $(ports) == "$before" ]]
+    kill $watch
+' >"$work/handover.log" 2>&1 || { cat "$work/handover.log"; fail "a transaction or a watch did not survive the upgrade"; }
+[[ $(property router MainPID) != "$pid" ]] && restarted router 0 || fail "systemd does not follow the successor"
+both_work
+say "a transaction and a watch survive the package's upgrade command, and the successor outlives the watchdog's time"
 
 inside bash -e -c '
     systemctl stop pilothouse-controller pilothouse-router

@@ -16,6 +16,7 @@ pub use crate::cluster::setup::arguments::{ClusterInit, ClusterInvite, RouterPur
 pub use crate::cluster::upgrade::arguments::{UpgradeCommand, UpgradeFinalize};
 pub use crate::daemon::arguments::{CommonFlags, ControllerCommand, ControllerFlags, RouterCommand, RouterFlags};
 pub use crate::daemon::arguments::{ControllerRecover, ControllerRestore};
+pub use crate::daemon::change::RunningDaemon;
 pub use crate::daemon::config::arguments::{ConfigCommand, ConfigShow, Role};
 pub use crate::daemon::enrolment_arguments::{ControllerJoin, Owner, RouterEnroll, RouterPrepare, SecretText};
 pub use crate::daemon::health::arguments::Health;

@@ -30,6 +30,7 @@ pages! {
     setup: "setup", "setup.md", "What `cluster init`, invitations and tokens create";
     by_hand: "by-hand", "by-hand.md", "A cluster from certificates and files of your own";
     agent: "agent", "agent.md", "Services, the forwarder, templates and the JSON file";
+    changes: "changes", "changes.md", "Reload a daemon, and upgrade an agent without cutting a connection";
     operations: "operations", "operations.md", "Daily commands and snapshots";
     fleet: "fleet", "fleet.md", "Filters, maintenance, zones and tokens for many routers";
     monitoring: "monitoring", "monitoring.md", "Checks, dashboard, metrics, logs and traces";

@@ -3,6 +3,8 @@
 
 #[cfg(feature = "alerts")]
 pub mod alerts;
+#[doc(hidden)]
+pub mod change;
 pub mod check;
 pub mod command;
 pub mod config;

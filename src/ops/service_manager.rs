@@ -117,6 +117,21 @@ impl ServiceManager {
         }
     }
 
+    /// For a successor, which the service manager does not listen to before it is ready.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn silent_at_start(mut self) -> Self {
+        self.intervals.start_max = Duration::ZERO;
+        self
+    }
+
+    /// Makes another process the service's main one. The sign of life gives it a whole interval for its first.
+    #[doc(hidden)]
+    pub async fn hand_over(&self, successor: u32) {
+        self.send(&[NotifyState::Watchdog, NotifyState::MainPid(successor)])
+            .await;
+    }
+
     /// Starts to send notifications, until [`NotifierHandle::finish`].
     #[must_use]
     pub fn notify_in_background(self, stop: CancellationToken) -> (ReadySignal, NotifierHandle) {
@@ -155,7 +170,7 @@ impl ServiceManager {
         loop {
             tokio::select! {
                 status = &mut status => return status.ok(),
-                _ = ticks.tick() => if began.elapsed() <= self.intervals.start_max {
+                _ = ticks.tick() => if began.elapsed() < self.intervals.start_max {
                     self.send(&[NotifyState::ExtendTimeoutUsec(START_EXTENSION_US), NotifyState::Status("starting")]).await;
                 },
             }

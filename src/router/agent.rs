@@ -10,14 +10,15 @@ use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::config::{Output, RouterConfig};
 use super::credentials::{Loader, PendingCredentials};
+use super::handover::record::Parked;
 use super::keeper::{Keeper, LivenessProbe, PublishedState, Verifier};
 use super::list_store::{Disk, HostDisk, ListStore, OpenError, SavedAddresses, SavedPrimaries, SavedState};
 use super::metrics::Metrics;
-use super::outputs::ListView;
+use super::outputs::{Forwarders, ListView};
 use super::renewing::CertificateRenewer;
 use super::session_registry::SessionRegistry;
 use super::sessions::{Connector, Context, EventReporter, Registrar, Timing, description, second_opinions, slot};
@@ -120,7 +121,9 @@ pub struct Agent {
     liveness: Liveness,
     registry: Arc<Registry>,
     pub(super) side_tasks: SideTasks,
+    pub(super) forwarders: Forwarders,
     task: Option<JoinHandle<()>>,
+    _stop: DropGuard,
 }
 
 impl Agent {
@@ -133,6 +136,12 @@ impl Agent {
     /// # Errors
     /// [`AgentError::Open`] if another process uses the directory.
     pub async fn start(config: RouterConfig, parts: AgentParts) -> Result<Self, AgentError> {
+        let mut agent = Self::start_without_forwarders(config, parts).await?;
+        agent.forwarders.start(Parked::default());
+        Ok(agent)
+    }
+
+    pub(super) async fn start_without_forwarders(config: RouterConfig, parts: AgentParts) -> Result<Self, AgentError> {
         let opened = open(&config, &parts).await?;
         let mut registry = Registry::default();
         pilothouse_ops::process::register(&mut registry);
@@ -180,7 +189,7 @@ impl Agent {
         runtime.keep_primaries(&side_tasks).await;
         // Wait for the first start, so that the saved list is published when this function returns.
         let tasks = runtime.start_parts(opened).await;
-        outputs::start(&runtime.config, &lists, &side_tasks, &runtime.telemetry, &mut registry);
+        let forwarders = outputs::start(&runtime.config, &lists, &side_tasks, &runtime.telemetry, &mut registry);
         let renewer = runtime.certificate_renewer(credentials);
         side_tasks.spawn("renewal", move || renewer.clone().run());
         Ok(Self {
@@ -191,7 +200,9 @@ impl Agent {
             status,
             liveness,
             registry: Arc::new(registry),
+            _stop: side_tasks.stop.clone().drop_guard(),
             side_tasks,
+            forwarders,
             task: Some(tokio::spawn(runtime.supervise(tasks))),
         })
     }
@@ -249,20 +260,30 @@ impl Agent {
         }
     }
 
-    /// Closes the sessions, waits for a save in progress and unlocks the data directory. Takes at most 5 seconds.
+    /// Closes the sessions, waits for a save in progress and unlocks the data directory. Forwarders stop accepting, and
+    /// give requests in flight up to 4 seconds. Takes at most 5 seconds.
     pub async fn stop(mut self) {
+        let task = self.task.take();
+        tokio::join!(self.stop_parts(task), self.forwarders.stop());
+    }
+
+    /// The forwarders go on with the list and the verdicts that they have.
+    #[cfg(feature = "http")]
+    pub(super) async fn stop_except_forwarders(mut self) -> Forwarders {
+        self.verdicts.freeze();
+        let task = self.task.take();
+        self.stop_parts(task).await;
+        let Self { forwarders, .. } = self;
+        forwarders
+    }
+
+    async fn stop_parts(&self, task: Option<JoinHandle<()>>) {
         self.side_tasks.stop.cancel();
-        if let Some(task) = self.task.take()
+        if let Some(task) = task
             && tokio::time::timeout(STOP_MAX, task).await.is_err()
         {
             tracing::warn!("the router did not stop in time; acknowledged lists are saved unless reported otherwise");
         }
-    }
-}
-
-impl Drop for Agent {
-    fn drop(&mut self) {
-        self.side_tasks.stop.cancel();
     }
 }
 

@@ -21,6 +21,7 @@
 //!   ├── alerts ─── sends events to a webhook, if configured
 //!   └── status_line ─ one line for the service manager
 //! http ─────── status and list over HTTP, for this host only
+//! handover ── reloads and upgrades, which keep the forwarded connections
 //! enrolling ─ before the first start: a certificate for a join token, and the first list
 //! ```
 //!
@@ -36,6 +37,9 @@ mod credentials;
 pub mod enrolling;
 #[cfg(test)]
 mod fixtures;
+#[doc(hidden)]
+#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
+pub mod handover;
 #[cfg(feature = "http")]
 mod http;
 pub mod keeper;

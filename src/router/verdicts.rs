@@ -2,6 +2,8 @@
 //! view, which ends with it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use slab::Slab;
@@ -10,17 +12,24 @@ use tokio::time::Instant;
 
 use crate::list_store::Modes;
 use pilothouse_domain::services::steering::Mode;
-use pilothouse_domain::services::verdicts::{ServiceView, View, merged};
+use pilothouse_domain::services::verdicts::{ServiceView, Verdict, View, merged};
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::router::{self as wire, Forwarding};
 use pilothouse_rpc::convert::verdicts::from_wire;
+
+/// Longest use of the verdicts of an earlier agent.
+const INHERITED_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct Verdicts {
     began: Instant,
     /// `None` until the session's controller has sent one.
     views: Mutex<Slab<Option<View>>>,
+    /// That of an earlier agent, until a session has one.
+    inherited: Mutex<Option<View>>,
+    /// The sessions end for a successor, so their views stay in use.
+    is_frozen: AtomicBool,
     /// `None` without any view.
     pub(crate) merged: watch::Sender<Option<View>>,
     pub(crate) modes: watch::Sender<Modes>,
@@ -42,6 +51,8 @@ impl Verdicts {
         Arc::new(Self {
             began: Instant::now(),
             views: Mutex::default(),
+            inherited: Mutex::default(),
+            is_frozen: AtomicBool::new(false),
             merged: watch::Sender::default(),
             modes: watch::Sender::default(),
             report: watch::Sender::default(),
@@ -60,11 +71,45 @@ impl Verdicts {
     fn change<T>(&self, change: impl FnOnce(&mut Slab<Option<View>>) -> T) -> T {
         let mut views = self.views.lock();
         let (copies, changed) = (views.len(), change(&mut views));
-        self.merged
-            .send_replace(merged(views.iter().filter_map(|(_, view)| view.as_ref())));
+        let merged = merged(views.iter().filter_map(|(_, view)| view.as_ref()));
+        let mut inherited = self.inherited.lock();
+        inherited.take_if(|_| merged.is_some());
+        if !self.is_frozen.load(Relaxed) {
+            self.merged.send_replace(merged.or_else(|| inherited.clone()));
+        }
         self.report
             .send_if_modified(|report| report.is_some() && views.len() != copies);
         changed
+    }
+
+    #[cfg(feature = "http")]
+    pub(crate) fn freeze(&self) {
+        self.is_frozen.store(true, Relaxed);
+    }
+
+    pub(crate) fn to_wire(&self) -> Option<wire::Verdicts> {
+        let verdict = |(address, (verdict, _)): (&Address, &(Verdict, i64))| wire::Verdict {
+            address: address.to_string(),
+            passing: *verdict == Verdict::Passing,
+            ..wire::Verdict::default()
+        };
+        let service = |(name, view): (&ServiceName, &ServiceView)| wire::ServiceVerdicts {
+            name: name.to_string(),
+            primary: view.primary,
+            verdicts: view.verdicts.iter().map(verdict).collect(),
+        };
+        let services = self.merged.borrow().as_ref()?.iter().map(service).collect();
+        Some(wire::Verdicts { services })
+    }
+
+    pub(crate) fn inherit(self: &Arc<Self>, verdicts: Option<wire::Verdicts>) {
+        let Some(verdicts) = verdicts else { return };
+        self.change(|_| *self.inherited.lock() = Some(from_wire(&verdicts, 0)));
+        let this = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(INHERITED_TIMEOUT).await;
+            this.change(|_| *this.inherited.lock() = None);
+        });
     }
 
     /// The verdicts on a service, and its mode after them. The forwarders of one service agree on its primary.

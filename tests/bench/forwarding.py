@@ -1,9 +1,12 @@
 """The forwarder of the router agent beside HAProxy in TCP mode: wrk as client, nginx as server, the same threads."""
 
+import json
 import os
 import re
+import signal
 import socket
 import statistics
+import threading
 import time
 
 from clusters import READY_S_MAX, free_ports, output, start, wait_until
@@ -12,6 +15,7 @@ from meters import memory_kib
 
 PROGRAMS = ("nginx", "haproxy", "wrk")
 IDLE_CONNECTIONS = 4000
+HANDED_OVER = 8000
 LARGE_MIB = 8
 CHANGES = 5
 ROUNDS = 3
@@ -45,6 +49,8 @@ def forwarding(cluster, seconds):
         yield result(f"forwarder to HAProxy: {what}", medians[0] / medians[1], "")
     changes = [change_ms(cluster, ours) for _ in range(CHANGES)]
     yield result("forwarder: from the start of a command until a new address answers", statistics.median(changes), "ms")
+    stalls = stalls_ms(cluster, ours, proxies["forwarder"][1].pid)
+    yield result(f"forwarder: longest stall while {HANDED_OVER} connections are handed over", statistics.median(stalls), "ms", all_ms=stalls)
 
 
 def serve(cluster, port):
@@ -96,6 +102,35 @@ def idle_kib(port, pid):
     for connection in connections:
         connection.close()
     return grown / IDLE_CONNECTIONS
+
+
+def stalls_ms(cluster, port, pid):
+    """For each upgrade, the slowest round of requests on a sample of the connections, one after the other."""
+    connections, stalls = [used_connection(port) for _ in range(HANDED_OVER)], []
+
+    def upgrade():
+        nonlocal pid
+        time.sleep(0.2)
+        pid = json.loads(output([cluster.program, "router", "upgrade", "--pid", pid, "-o", "json"], READY_S_MAX))["pid"]
+        time.sleep(0.5)
+
+    try:
+        for _ in range(CHANGES):
+            upgrading, longest = threading.Thread(target=upgrade), 0
+            upgrading.start()
+            while upgrading.is_alive():
+                began = time.monotonic()
+                for connection in connections[::97]:
+                    connection.sendall(REQUEST)
+                    assert connection.recv(4096)
+                longest = max(longest, time.monotonic() - began)
+            stalls.append(1000 * longest)
+        for connection in connections:
+            connection.sendall(REQUEST)
+            assert connection.recv(4096)
+    finally:
+        os.kill(pid, signal.SIGKILL)
+    return stalls
 
 
 def wrk(port, seconds, connections, path="/", *options):

@@ -7,6 +7,7 @@ Usage: dashboard.py BINARY [FOLDER FOR SCREENSHOTS]. Needs `chromedriver`. ROUTE
 import base64
 import contextlib
 import http.client
+import http.server
 import json
 import os
 import pathlib
@@ -14,6 +15,7 @@ import socket
 import ssl
 import sys
 import tempfile
+import threading
 import time
 import urllib.request
 
@@ -127,13 +129,61 @@ def converges(browser):
 
     def all_hold_the_newest():
         text = (browser.text("#convergence-text") or "").replace(",", "")
-        newest, counts = browser.text("#timeline strong"), range(ROUTERS - ROUTERS // 100, ROUTERS + 1)
+        newest, counts = browser.text("#timeline strong"), range(ROUTERS + 1 - ROUTERS // 100, ROUTERS + 2)
         return any(f"{count} of {count} connected routers hold {newest}" in text for count in counts), text
 
     wait_for("the routers hold the newest list", all_hold_the_newest)
 
 
-def use(cluster, browser):
+class Application(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200 if self.server.is_ready else 503)
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+@contextlib.contextmanager
+def with_services(cluster):
+    """Gives each controller a checked application, and opens connections to them through a router."""
+    servers = [http.server.ThreadingHTTPServer((f"127.0.0.{n}", 0), Application) for n in (1, 2, 3)]
+    for place, server in enumerate(servers):
+        server.is_ready = True
+        # The router resets the connections to a failing address.
+        server.handle_error = lambda *_: None
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        address = "{}:{}".format(*server.server_address)
+        cluster.founders[place] += f'\nservices.api = ["{address}"]\nchecks.api.url = "http://{{address}}/readyz"'
+        cluster.kill(place)
+    cluster.again()
+    (port,) = free_ports(1, Cluster.first_port + 200)
+    flags = f"--id edge-1 --data-dir {cluster.folder}/edge --seed {cluster.address(0)} --set tls.insecure=true --forward api={port}"
+    with running(cluster.binary, "router", "run", *flags.split()):
+        wait_for("three checks pass", lambda: ((out := cluster.cli("cluster", "services").stdout).count("0 of 1") == 3, out))
+        clients = [socket.create_connection(("127.0.0.1", port)) for _ in range(24)]
+        yield servers
+        for client in clients:
+            client.close()
+
+
+def use_services(servers, browser):
+    browser.shows("#addresses", "8 connections · 33 %")
+    servers[1].is_ready = False
+    browser.shows("#addresses", "status 503")
+    browser.shows("#figures", "2 of 3")
+    browser.shows("#addresses", "8 connections · 50 %")
+    for server in servers:
+        server.is_ready = False
+    browser.shows("#problems", "api has no working address")
+    browser.looks("light", 1200, "dashboard-broken")
+    browser.looks("dark", 375, None)
+    for server in servers:
+        server.is_ready = True
+    browser.shows("#verdict", "No problems")
+
+
+def use(cluster, servers, browser):
     cluster.done("cluster", "transfer", "--to", "1")
     browser.post("/url", url=cluster.address(1, "http"))
     converges(browser)
@@ -167,6 +217,7 @@ def use(cluster, browser):
     converges(browser)
     browser.run("scrollTo(0, 0); document.activeElement.blur()")
     browser.looks("light", 1200, "dashboard")
+    use_services(servers, browser)
 
     cluster.done("cluster", "transfer", "--to", "1")
     began = time.monotonic()
@@ -262,8 +313,8 @@ def main():
         (port,) = free_ports(1, Cluster.first_port + 100)
         fleet = f"bench fanout --clients {ROUTERS} --for 5m --insecure --endpoint {cluster.address(0, 'admin')}"
         with running("chromedriver", f"--port={port}"), contextlib.closing(Browser(port)) as browser:
-            with running(cluster.binary, *fleet.split()):
-                use(cluster, browser)
+            with with_services(cluster) as servers, running(cluster.binary, *fleet.split()):
+                use(cluster, servers, browser)
 
 
 if __name__ == "__main__":

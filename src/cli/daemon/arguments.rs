@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
+use super::change::RunningDaemon;
 use super::enrolment_arguments::{ControllerJoin, RouterEnroll, RouterPrepare};
 use crate::cluster::setup::arguments::{RouterPurpose, key_value, pair, services};
 use crate::shell::config_layers::FlagValue;
@@ -37,6 +38,11 @@ pub enum ControllerCommand {
     Restore(Box<ControllerRestore>),
     /// Print a commented configuration to start from
     ExampleConfig,
+    /// Make the running controller apply its changed services, checks and log level
+    ///
+    /// It names the changed keys that need a restart. An invalid configuration changes nothing, and the exit code is 1.
+    /// With `-o json`: `pid`, `version`, `needs_restart`, `warnings`.
+    Reload(RunningDaemon),
 }
 
 /// Flags of `controller recover`.
@@ -126,6 +132,16 @@ pub enum RouterCommand {
         #[command(flatten)]
         flags: Box<RouterFlags>,
     },
+    /// Make the running agent apply its changed configuration, without cutting a connection
+    ///
+    /// It names the changed keys that need a restart. An invalid configuration changes nothing, and the exit code is 1.
+    /// With `-o json`: `pid`, `version`, `needs_restart`, `warnings`.
+    Reload(RunningDaemon),
+    /// Make the running agent start its binary again, and hand all connections to the new process
+    ///
+    /// Install the new binary at the same path first. If it cannot take over, the agent goes on, and the exit code is
+    /// 1. With `-o json`: `pid`, `version`, `needs_restart`, `warnings`.
+    Upgrade(RunningDaemon),
 }
 
 /// Flags that both daemons have.
@@ -222,6 +238,9 @@ pub struct RouterFlags {
     /// Listen address of the HTTP API
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub http: Option<String>,
+    /// Take over from the agent at standard input
+    #[arg(long, hide = true)]
+    pub take_over: bool,
     /// Flags that both daemons have.
     #[command(flatten)]
     pub common: CommonFlags,

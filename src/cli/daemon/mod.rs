@@ -1,6 +1,7 @@
 //! `controller`, `router`, `config` and `health`: the daemons of this host.
 
 pub(crate) mod arguments;
+pub(crate) mod change;
 pub(crate) mod config;
 pub(crate) mod controller;
 pub(crate) mod enrolment_arguments;

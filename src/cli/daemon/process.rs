@@ -2,14 +2,16 @@
 
 use std::future::Future;
 
+use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use super::arguments::CommonFlags;
+use super::change::listening::{self, Reloadable, Sources};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::process::{logging, parent, signals};
-use pilothouse_ops::config::LogFormat;
+use pilothouse_ops::change::Changes;
+use pilothouse_ops::config::Log;
 use pilothouse_ops::service_manager::ServiceManager;
 use pilothouse_ops::{ReadySignal, descriptors, log_queue};
 
@@ -24,31 +26,37 @@ pub(crate) fn without_settings(failure: Failure, file: Option<std::path::PathBuf
 }
 
 /// Runs a daemon until it returns. A signal cancels the token that it receives. It must send the [`ReadySignal`] once
-/// it is ready. `reload` reads the log filter from the configuration again.
-pub(crate) fn run<F>(
-    (format, filter): (LogFormat, &str),
-    reload: impl Fn() -> Result<String, Failure> + Send + 'static,
-    flags: &CommonFlags,
+/// it is ready, and answer the changes. `written` is its configuration as [`Sources::read`] has returned it.
+pub(crate) fn run<T: Reloadable, F>(
+    log: &Log,
+    (sources, written): (Sources, Value),
+    is_successor: bool,
     console: Console,
-    daemon: impl FnOnce(ReadySignal, CancellationToken) -> F,
+    daemon: impl FnOnce(ReadySignal, CancellationToken, Changes<T::Config>) -> F,
 ) -> Result<ExitStatus, Failure>
 where
     F: Future<Output = Result<(), Failure>>,
 {
-    logging::start(format, filter, console.err_colour())?;
+    logging::start(log.format, &log.level, console.err_colour())?;
     if let Err(error) = descriptors::raise_limit() {
         tracing::warn!(%error, "cannot raise the limit of open files; the current limit stays in effect");
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let outcome = runtime.block_on(async {
         let stop = signals::stop_requested()?;
-        signals::reload_log_filter(move || reload().map_err(|why| why.into_error().to_string()))?;
         // Start this after the signal handlers, because it sends SIGTERM when the parent ends.
-        if flags.exit_with_parent {
+        if sources.exits_with_parent {
             parent::exit_with_it()?;
         }
-        let (ready, notifier) = ServiceManager::from_env().notify_in_background(stop.clone());
-        let outcome = daemon(ready, stop).await;
+        let changes = listening::start::<T>(sources, written, stop.clone())?;
+        let manager = ServiceManager::from_env();
+        let manager = if is_successor {
+            manager.silent_at_start()
+        } else {
+            manager
+        };
+        let (ready, notifier) = manager.notify_in_background(stop.clone());
+        let outcome = daemon(ready, stop, changes).await;
         notifier.finish().await;
         outcome
     });

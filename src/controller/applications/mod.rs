@@ -23,6 +23,7 @@ use self::usage::Usage;
 use crate::config::ControllerConfig;
 use crate::list_publisher::ListPublisher;
 use pilothouse_domain::controller_list::{Catalog, ListVersion};
+use pilothouse_domain::services::ServiceAddresses;
 use pilothouse_proto::relay;
 use pilothouse_proto::router::Forwarding;
 use pilothouse_rpc::convert::verdicts::bounded;
@@ -33,6 +34,8 @@ const SUMS_LAST_PER_SESSION: Duration = Duration::from_micros(100);
 
 pub(crate) struct Applications {
     pub(crate) checker: Arc<Checker>,
+    /// As configured; the leader copies them into the list.
+    pub(crate) services: Mutex<ServiceAddresses>,
     /// As of the leader's last look; empty on other controllers.
     pub(crate) overview: Mutex<Overview>,
     publisher: Arc<ListPublisher>,
@@ -43,15 +46,23 @@ pub(crate) struct Applications {
 
 impl Applications {
     pub(crate) fn new(config: &ControllerConfig, publisher: Arc<ListPublisher>) -> Arc<Self> {
-        let checker = Arc::new(Checker::default());
-        checker.checks.send_replace(config.checks.clone());
-        Arc::new(Self {
-            checker,
+        let applications = Self {
+            checker: Arc::default(),
+            services: Mutex::default(),
             overview: Mutex::default(),
             publisher,
             sums: Mutex::new((relay::Applications::default(), None, Instant::now())),
             has_new_reports: AtomicBool::new(false),
-        })
+        };
+        applications.configure(config);
+        Arc::new(applications)
+    }
+
+    /// Checks that stay keep their verdicts.
+    pub(crate) fn configure(&self, config: &ControllerConfig) {
+        self.services.lock().clone_from(&config.services);
+        let replace = |checks: &mut _| std::mem::replace(checks, config.checks.clone()) != config.checks;
+        self.checker.checks.send_if_modified(replace);
     }
 
     pub(crate) fn report(&self, session: &LiveSession, report: Forwarding) {

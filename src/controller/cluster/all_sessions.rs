@@ -67,7 +67,7 @@ impl Sessions {
             return SessionsResponse {
                 conditions: self.serving.conditions(),
                 notes: self.certificates.notes.next(),
-                services: services::to_wire(&self.config.services),
+                services: services::to_wire(&self.applications.services.lock()),
                 applications: Some(self.applications.to_wire()),
                 ..own
             };

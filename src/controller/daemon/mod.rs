@@ -26,6 +26,7 @@ use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::Role;
 use pilothouse_ops::alerts::{AlertMetrics, AlertSender, AlertSource, POST_TIMEOUT, Reporter};
+use pilothouse_ops::change::{self, Change, Changed, Changes};
 use pilothouse_ops::config::AlertsConfig;
 use pilothouse_ops::events::Events;
 use pilothouse_ops::{HttpService, Liveness, ReadySignal, ServiceStatus, log_queue};
@@ -144,6 +145,26 @@ impl RunningController {
             ports,
             drain: config.drain,
         })
+    }
+
+    /// Applies `[services]` and `[checks]` of each reloaded configuration.
+    #[doc(hidden)]
+    pub fn follow(&self, mut changes: Changes<ControllerConfig>) {
+        let (applications, events) = (self.controller.sessions.applications.clone(), self.events().clone());
+        self.controller.tasks.follow("reloads", async move {
+            while let Some((change, reply)) = changes.recv().await {
+                let config = match change {
+                    Change::Reload(config) => config,
+                    Change::Upgrade(_) => Err("a controller is upgraded by a restart".to_owned()),
+                };
+                let outcome = config
+                    .map(|config| applications.configure(&config))
+                    .map(|()| Changed::default());
+                change::report(&outcome, &events);
+                let _ = reply.send(outcome);
+            }
+            std::future::pending::<()>().await;
+        });
     }
 
     pub fn node(&self) -> &Node {

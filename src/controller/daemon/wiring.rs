@@ -92,7 +92,7 @@ pub(crate) struct Controller {
     pub(crate) config: Arc<ControllerConfig>,
     traces: Traces,
     pub(crate) audit: Audit,
-    sessions: Sessions,
+    pub(super) sessions: Sessions,
     registrar: Registrar,
     endorsing: Arc<Endorsing>,
     pub(crate) enroller: Enroller,

@@ -530,4 +530,7 @@ pub enum Event {
     #[error("list {version} changes the services: {changes}")]
     #[strum(message = "no action needed")]
     ServicesChanged { version: ListVersion, changes: String },
+    #[error("a reload or an upgrade has failed: {message}")]
+    #[strum(message = "the daemon goes on as before, but a restart may fail: mend the cause, and repeat the command")]
+    ChangeFailed { message: String },
 }

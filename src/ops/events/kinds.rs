@@ -214,6 +214,7 @@ kinds! {
         "A service has `primary = true`, and routers with outputs are too old to follow it. Ends when none is connected.";
     ChecksDiffer: Cluster, Lasting, Warning, "The controllers have different `[checks]`. Ends when they agree.";
     ServicesChanged: Cluster, Once, Info, "A list adds, removes, drains or undrains addresses of services.";
+    ChangeFailed: Both, Lasting, Warning, "The last reload or upgrade has failed. Ends with one that succeeds.";
     RouterCertificatesEnd: Cluster, Lasting, Warning,
         "Disconnected routers cannot return with their certificates, or soon cannot. Ends when they return or are \
          forgotten.";

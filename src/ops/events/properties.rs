@@ -250,6 +250,7 @@ impl Event {
             },
             Self::Removed | Self::DiskHangs | Self::ServicesHeldBack { .. } | Self::NameUnresolved { .. } => Vec::new(),
             Self::NotSaved { .. } | Self::CertificateUnusable { .. } | Self::BackupFailed { .. } => Vec::new(),
+            Self::ChangeFailed { .. } => Vec::new(),
         }
     }
 }

@@ -64,6 +64,19 @@ pub struct Forward {
     pub(crate) lost_after: Duration,
 }
 
+impl Forward {
+    /// Stands for one that has left the configuration, and only has connections to finish.
+    pub(crate) const fn removed(service: ServiceName, listen: SocketAddr) -> Self {
+        Self {
+            service,
+            listen,
+            grace: Duration::ZERO,
+            connections_max: 0,
+            lost_after: Duration::from_secs(30),
+        }
+    }
+}
+
 /// A validated [`TemplateFile`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

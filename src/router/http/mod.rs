@@ -6,6 +6,7 @@ mod listen;
 use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use self::listen::ApiListener;
 pub use self::listen::listen;
@@ -50,40 +51,55 @@ pub async fn run(config: RouterConfig, ready: ReadySignal, stop: CancellationTok
         return Ok(());
     };
     let mut agent = started?;
-    let listening = http.map(|at| ApiListener {
-        at,
-        events: agent.events().clone(),
-    });
-    let first = match &listening {
-        Some(listening) => listening.attempt().await,
-        None => None,
-    };
+    let server = HttpServer::start(&agent, http).await;
     ready.notify(agent.service_status());
-    // At a stop, requests in progress are answered before the agent ends.
-    let (mut service, tasks) = (
-        agent.http_service(),
-        SideTasks {
+    if stop.run_until_cancelled(agent.ended()).await.is_some() {
+        return Err(AgentError::Ended);
+    }
+    server.stop_with(agent).await;
+    Ok(())
+}
+
+/// Serves the API of one agent, if an address is configured.
+pub(crate) struct HttpServer {
+    stop: CancellationToken,
+    task: Option<AbortOnDropHandle<()>>,
+}
+
+impl HttpServer {
+    /// Returns after the first attempt to listen.
+    pub(crate) async fn start(agent: &Agent, at: Option<HttpListen>) -> Self {
+        let stop = CancellationToken::new();
+        let Some(at) = at else {
+            return Self { stop, task: None };
+        };
+        let mut service = agent.http_service();
+        if let HttpListen::Tcp(_) = at {
+            service.routes = api::reject_other_names(service.routes);
+        }
+        let events = agent.events().clone();
+        let listening = ApiListener { at, events };
+        let first = listening.attempt().await;
+        let tasks = SideTasks {
             stop: stop.clone(),
             ..agent.side_tasks.clone()
-        },
-    );
-    if let Some(ApiListener {
-        at: HttpListen::Tcp(_), ..
-    }) = &listening
-    {
-        service.routes = api::reject_other_names(service.routes);
+        };
+        let task = tokio::spawn(async move { listening.serve(first, service, &tasks).await });
+        let task = Some(AbortOnDropHandle::new(task));
+        Self { stop, task }
     }
-    let serving = async {
-        if let Some(listening) = listening {
-            listening.serve(first, service, &tasks).await;
+
+    /// Requests in progress are answered first.
+    pub(crate) async fn stop(self) {
+        self.stop.cancel();
+        if let Some(task) = self.task {
+            let _ = task.await;
         }
-        stop.cancelled().await;
-    };
-    tokio::select! {
-        () = serving => {}
-        () = agent.ended() => return Err(AgentError::Ended),
     }
-    agent.stop().await;
-    tracing::info!("stopped");
-    Ok(())
+
+    pub(crate) async fn stop_with(self, agent: Agent) {
+        self.stop().await;
+        agent.stop().await;
+        tracing::info!("stopped");
+    }
 }

@@ -28,6 +28,7 @@ use tokio::time::sleep;
 use self::files::Written;
 pub use self::files::check_destination;
 use self::forward::ForwardMetrics;
+pub(crate) use self::forward::Forwarders;
 use self::progress::{Progress, Reporter};
 #[cfg(feature = "templates")]
 pub use self::template::{TemplateError, render, resolve_and_render};
@@ -74,14 +75,14 @@ enum Output {
     Templates(template::Program),
 }
 
-/// Starts all configured outputs. The forwarders have tried to listen when it returns.
+/// Starts all configured outputs but the forwarders, which may have to wait for the sockets of earlier ones.
 pub(super) fn start(
     config: &RouterConfig,
     lists: &Lists,
     tasks: &SideTasks,
     telemetry: &Telemetry,
     registry: &mut Registry,
-) {
+) -> Forwarders {
     let (outputs, progress) = (&config.output, Progress::new(telemetry.clone()));
     let spawn = |output: Output, lists: Lists| {
         let (zone, random) = (config.zone.clone(), tasks.random.clone());
@@ -124,10 +125,7 @@ pub(super) fn start(
         }
     }
     let metrics = ForwardMetrics::new(registry);
-    for forward in &outputs.forward {
-        let reporter = progress.add_forwarder(forward);
-        forward::start(forward, config, (lists, &telemetry.verdicts), reporter, &metrics, tasks);
-    }
+    Forwarders::new(config, (lists, &telemetry.verdicts), &progress, metrics, tasks)
 }
 
 /// Applies each list, until the list's sender is gone.

@@ -13,7 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 use self::join::join;
 use super::arguments::{ControllerCommand, ControllerFlags};
-use super::process;
+use super::change::listening::{Reloadable, Sources};
+use super::{change, process};
 use crate::shell::config_layers::RawConfig;
 use crate::shell::configured::{Daemon, configured};
 use crate::shell::homes;
@@ -23,13 +24,14 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::report::report;
 use crate::shell::process::{logging, panics};
-use pilothouse_controller::Attempts;
 use pilothouse_controller::config::{
     Bootstrap, ControllerConfig, ControllerFile, DEFAULT_LISTEN, Listen, ListenFile, RaftFile, RaftTimes,
 };
 use pilothouse_controller::listeners::Listeners;
+use pilothouse_controller::{Attempts, ControllerParts, RunningController};
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
 use pilothouse_domain::timing::Profile;
+use pilothouse_ops::ReadySignal;
 use pilothouse_ops::config::{AlertsFile, InvalidConfig, LogFile};
 use pilothouse_ops::events::Severity;
 use pilothouse_storage::OpenError;
@@ -48,6 +50,7 @@ pub(crate) fn dispatch(command: ControllerCommand, console: Console) -> Result<E
             let config = configured::<ControllerFile>(flags.file(), flags.values())?;
             return crate::shell::process::runtime::wait_for(async { report(&check(config).await?, None, console) });
         }
+        ControllerCommand::Reload(asked) => return change::ask(homes::CONTROLLER, change::RELOAD, asked, console),
         ControllerCommand::Join(asked) => return join(&asked, console),
         ControllerCommand::Recover(asked) => {
             return crate::shell::process::runtime::wait_for(recovering::recover(*asked, console));
@@ -73,34 +76,34 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
             unpack::unpack(path, flags, console).await.map(|()| ExitStatus::Done)
         })?;
     }
-    let config = configured::<ControllerFile>(flags.file(), flags.values());
-    let config = config.map_err(|why| process::without_settings(why, flags.file(), "--invitation FILE"))?;
-    let format = config.log.format;
-    let filter = config.log.level.clone();
-    let again = flags.clone();
-    let reload = move || Ok(configured::<ControllerFile>(again.file(), again.values())?.log.level);
-    process::run(
-        (format, &filter),
-        reload,
-        &flags.common,
-        console,
-        |ready, stop| async move {
-            if let Some(warning) = homes::misplacement(homes::CONTROLLER, flags.file()) {
-                tracing::warn!("{warning}");
+    let sources = Sources {
+        file: flags.file(),
+        flags: flags.values(),
+        exits_with_parent: flags.common.exit_with_parent,
+    };
+    let read = sources.read::<ControllerFile>();
+    let (written, config) = read.map_err(|why| process::without_settings(why, flags.file(), "--invitation FILE"))?;
+    let log = config.log.clone();
+    let daemon = |ready: ReadySignal, stop, changes| async move {
+        if let Some(warning) = homes::misplacement(homes::CONTROLLER, flags.file()) {
+            tracing::warn!("{warning}");
+        }
+        let run = async {
+            let listeners = Listeners::bind(&config).await?;
+            let running = RunningController::start(&config, listeners, ControllerParts::default()).await?;
+            running.follow(changes);
+            ready.notify(running.service_status());
+            running.until(stop).await
+        };
+        tokio::select! {
+            outcome = run => outcome.map_err(Failure::of),
+            // Stop also after panics that the controller does not detect, such as one in a request handler.
+            () = still_running_after_panic(panics::watch()) => {
+                Err(Failure::new("a task of this controller panicked: check the log, and restart it"))
             }
-            let run = async {
-                let listeners = Listeners::bind(&config).await?;
-                pilothouse_controller::run(config, listeners, ready, stop).await
-            };
-            tokio::select! {
-                outcome = run => outcome.map_err(Failure::of),
-                // Stop also after panics that the controller does not detect, such as one in a request handler.
-                () = still_running_after_panic(panics::watch()) => {
-                    Err(Failure::new("a task of this controller panicked: check the log, and restart it"))
-                }
-            }
-        },
-    )
+        }
+    };
+    process::run::<ControllerFile, _>(&log, (sources, written), false, console, daemon)
 }
 
 async fn still_running_after_panic(panicked: CancellationToken) {
@@ -299,6 +302,20 @@ impl Daemon for ControllerFile {
 
     fn resolve(self) -> Result<ControllerConfig, InvalidConfig> {
         self.validate()
+    }
+}
+
+impl Reloadable for ControllerFile {
+    const ROLE: &str = homes::CONTROLLER;
+
+    fn log_level(config: &ControllerConfig) -> &str {
+        &config.log.level
+    }
+
+    fn needs_restart(key: &str) -> bool {
+        !["services.", "checks.", "log.level"]
+            .iter()
+            .any(|start| key.starts_with(start))
     }
 }
 

@@ -13,8 +13,9 @@ use serde_json::Value;
 use self::enroll::{before_run, enroll};
 use self::prepare::prepare;
 use super::arguments::{RouterCommand, RouterFlags};
+use super::change::listening::{Reloadable, Sources};
 use super::health::router_failures;
-use super::process;
+use super::{change, process};
 use crate::cluster::services;
 use crate::routers::render::endorsement;
 use crate::shell::config_layers::RawConfig;
@@ -37,6 +38,7 @@ use pilothouse_ops::events::Severity;
 use pilothouse_ops::files;
 use pilothouse_router::NO_CONTROLLER_AFTER;
 use pilothouse_router::config::{ForwardFile, HttpListen, RouterConfig, RouterFile, SESSIONS_DEFAULT};
+use pilothouse_router::handover::{Predecessor, RunError, run_with_changes};
 use pilothouse_router::list_store::{FileState, FloorPolicy, Inspection, LOCK, inspect, trust};
 use pilothouse_router::outputs::{check_destination, render};
 use pilothouse_tls::TlsFile;
@@ -55,7 +57,10 @@ pub(crate) const EXAMPLE: &str = include_str!("example-router.toml");
 
 pub(crate) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
-        RouterCommand::Run(flags) => return run(&flags, console),
+        RouterCommand::Run(flags) if flags.take_over => return take_over(&flags, console),
+        RouterCommand::Run(flags) => return run(&flags, None, console),
+        RouterCommand::Reload(asked) => return change::ask(homes::ROUTER, change::RELOAD, asked, console),
+        RouterCommand::Upgrade(asked) => return change::ask(homes::ROUTER, change::UPGRADE, asked, console),
         RouterCommand::Check(flags) => {
             return wait_for(async { report(&check(configured_router(&flags)?).await?, None, console) });
         }
@@ -106,29 +111,40 @@ pub(crate) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitS
     Ok(ExitStatus::Done)
 }
 
-fn run(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
-    if flags.token_file.is_some() {
+/// Tells the agent that has started this process why it has failed.
+fn take_over(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
+    run(flags, Some(Predecessor::at_standard_input()?), console).map_err(|failure| {
+        let (reason, hint) = failure.into_texts();
+        let _ = Predecessor::at_standard_input().map(|predecessor| predecessor.report(reason.clone()));
+        Failure::new(reason).hint(hint)
+    })
+}
+
+fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) -> Result<ExitStatus, Failure> {
+    if flags.token_file.is_some() && predecessor.is_none() {
         wait_for(before_run(flags, console))?;
     }
-    let config =
-        configured_router(flags).map_err(|why| process::without_settings(why, flags.file(), "--token-file FILE"))?;
-    let format = config.log.format;
-    let filter = config.log.level.clone();
-    let again = flags.clone();
-    let reload = move || Ok(configured_router(&again)?.log.level);
-    process::run(
-        (format, &filter),
-        reload,
-        &flags.common,
-        console,
-        |ready, stop| async move {
-            if let Some(warning) = homes::misplacement(homes::ROUTER, flags.file()) {
-                tracing::warn!("{warning}");
-            }
-            log_checks(config.clone());
-            pilothouse_router::run(config, ready, stop).await.map_err(Failure::of)
-        },
-    )
+    let sources = Sources {
+        file: flags.file(),
+        flags: flags.values(),
+        exits_with_parent: flags.common.exit_with_parent,
+    };
+    let read = sources.read::<RouterFile>();
+    let (written, config) = read.map_err(|why| process::without_settings(why, flags.file(), "--token-file FILE"))?;
+    let log = config.log.clone();
+    let daemon = |ready, stop, changes| async move {
+        if let Some(warning) = homes::misplacement(homes::ROUTER, flags.file()) {
+            tracing::warn!("{warning}");
+        }
+        log_checks(config.clone());
+        run_with_changes(config, ready, stop, changes, predecessor)
+            .await
+            .map_err(|error| match error {
+                RunError::Agent(error) => Failure::of(error),
+                error => Failure::of(error),
+            })
+    };
+    process::run::<RouterFile, _>(&log, (sources, written), flags.take_over, console, daemon)
 }
 
 /// Checks the host beside the start. No result, and no disk or nameserver that hangs, may keep a router from starting.
@@ -369,6 +385,18 @@ impl Daemon for RouterFile {
 
     fn resolve(self) -> Result<RouterConfig, InvalidConfig> {
         self.validate()
+    }
+}
+
+impl Reloadable for RouterFile {
+    const ROLE: &str = homes::ROUTER;
+
+    fn log_level(config: &RouterConfig) -> &str {
+        &config.log.level
+    }
+
+    fn needs_restart(key: &str) -> bool {
+        ["id", "data_dir", "log.format"].contains(&key)
     }
 }
 

@@ -1,5 +1,5 @@
 //! Signal handling of daemons: the first SIGINT or SIGTERM starts a shutdown, the second one ends the process at once.
-//! SIGHUP reloads the log filter. Other signals that end a process by default are logged and ignored.
+//! SIGHUP reloads, in `daemon::change`. Other signals that end a process by default are logged and ignored.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ pub fn stop_requested() -> io::Result<CancellationToken> {
             while ignored.recv().await.is_some() {
                 tracing::info!(
                     signal = name,
-                    "signal ignored: certificates are reloaded automatically, other settings at a restart"
+                    "signal ignored: certificates are reloaded automatically, other settings at SIGHUP"
                 );
             }
         });

@@ -273,6 +273,9 @@ fn service_events() -> Vec<Event> {
             routers: 1,
             examples: "edge-1".into(),
         },
+        Event::ChangeFailed {
+            message: "router.toml:3: unknown key".into(),
+        },
         Event::ChecksDiffer { services: "api".into() },
         Event::ServicesChanged {
             version: ListVersion::at(Epoch::FIRST, 7),

@@ -36,54 +36,75 @@ pub(super) struct Connections {
 /// It is empty once the connection has ended.
 type Slot = Arc<Mutex<Option<Connection>>>;
 
+/// The right to one connection: of its forwarder, and of all.
+pub(super) type Place = [OwnedSemaphorePermit; 2];
+
 struct Connection {
     relay: Relay,
-    task: Waker,
+    task: Task,
     has_keepalive: bool,
     is_closing: bool,
     stall: Stall,
-    _place: OwnedSemaphorePermit,
+    /// An inherited connection stays even without one.
+    _place: Option<Place>,
 }
 
-impl Drop for Connection {
+/// Wakes the task of a connection that is gone.
+struct Task(Waker);
+
+impl Drop for Task {
     fn drop(&mut self) {
-        self.task.wake_by_ref();
+        self.0.wake_by_ref();
     }
 }
 
 impl Connections {
     /// Adds a connection, and returns the future that passes its bytes until it ends.
-    pub(super) fn add(&self, relay: Relay, place: OwnedSemaphorePermit) -> impl Future<Output = ()> {
+    pub(super) fn add(self: &Arc<Self>, relay: Relay, place: Option<Place>) -> impl Future<Output = ()> + use<> {
         let slot = Arc::new(Mutex::new(Some(Connection {
             relay,
-            task: Waker::noop().clone(),
+            task: Task(Waker::noop().clone()),
             has_keepalive: false,
             is_closing: false,
             stall: Stall::default(),
             _place: place,
         })));
-        let key = self.all.lock().insert(slot.clone());
+        let (key, this) = (self.all.lock().insert(slot.clone()), self.clone());
         poll_fn(move |cx| {
             let mut held = slot.lock();
             if let Some(connection) = &mut *held {
-                connection.task.clone_from(cx.waker());
+                connection.task.0.clone_from(cx.waker());
                 if connection.relay.poll(cx).is_pending() {
                     return Poll::Pending;
                 }
-                connection.task = Waker::noop().clone();
+                connection.task.0 = Waker::noop().clone();
             }
             *held = None;
-            self.all.lock().remove(key);
+            this.all.lock().remove(key);
             Poll::Ready(())
         })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.all.lock().len()
     }
 
     fn slots(&self) -> Vec<Slot> {
         self.all.lock().iter().map(|(_, slot)| slot.clone()).collect()
     }
 
-    pub(super) fn reset_all(&self) {
-        self.slots().iter().for_each(|slot| *slot.lock() = None);
+    /// Ends their tasks between two turns.
+    pub(super) fn take_all(&self) -> Vec<Relay> {
+        let taken = self.slots().into_iter().filter_map(|slot| slot.lock().take());
+        taken.map(|connection| connection.relay).collect()
+    }
+
+    /// Resets those whose server has sent the last bytes at least `idle` ago.
+    pub(super) fn reset_idle(&self, idle: Duration) {
+        for slot in self.slots() {
+            slot.lock()
+                .take_if(|one| one.relay.is_answered() && one.relay.moved_at.elapsed() >= idle);
+        }
     }
 
     /// The connections to these targets that `choose` accepts.
@@ -105,6 +126,14 @@ impl Connections {
     /// Resets the connections to these targets, each at its next pause, or after `patience`.
     pub(super) fn close(&self, targets: &[Arc<Target>], patience: Duration, random: &dyn Fn() -> u32) {
         let slots = self.to(targets, |one| !std::mem::replace(&mut one.is_closing, true));
+        Self::close_these(slots, patience, random);
+    }
+
+    pub(super) fn close_all(&self, patience: Duration, random: &dyn Fn() -> u32) {
+        Self::close_these(self.slots(), patience, random);
+    }
+
+    fn close_these(slots: Vec<Slot>, patience: Duration, random: &dyn Fn() -> u32) {
         let begin = |slot| (slot, Instant::now() + retry::spread(CLOSING_INTERVAL, random()));
         let mut closing: Vec<(Slot, Instant)> = slots.into_iter().map(begin).collect();
         if closing.is_empty() {

@@ -4,6 +4,7 @@
 //!
 //! | module | content |
 //! |---|---|
+//! | `forwarders` | start, handover and stop of all |
 //! | `port` | when the forwarder listens |
 //! | `targets`, `target` | the addresses, their order, and attempts to connect |
 //! | `relay` | the bytes of one connection |
@@ -13,6 +14,8 @@
 //! | `refusals`, `metrics` | what the operator sees |
 
 mod connections;
+#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
+mod forwarders;
 mod metrics;
 mod port;
 mod refusals;
@@ -28,11 +31,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use self::connections::Connections;
+use self::connections::{Connections, Place};
+pub(crate) use self::forwarders::Forwarders;
 pub(super) use self::metrics::ForwardMetrics;
 use self::port::Port;
 use self::refusals::{Refusal, Refusals};
@@ -41,10 +48,11 @@ use self::target::{ATTEMPTS, Link, Target};
 use self::targets::Targets;
 use super::Lists;
 use super::progress::Reporter;
-use crate::config::{Forward, RouterConfig};
+use crate::config::Forward;
 use crate::side_tasks::SideTasks;
 use crate::verdicts::Verdicts;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
+use pilothouse_domain::ids::Zone;
 use pilothouse_domain::retry;
 use pilothouse_domain::services::silence::{Keepalive, Path};
 use pilothouse_domain::services::steering::{Closing, SUCCESSOR_TIMEOUT};
@@ -58,16 +66,29 @@ const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 const FAILING_PAUSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Pause after a failed accept, for example without a free descriptor.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Descriptors that clients cannot take, so that the router can still reach controllers and save its list. At most half
-/// of all.
-const RESERVED_DESCRIPTORS: u64 = 256;
 
-pub(super) struct Forwarder {
-    config: Forward,
-    targets: Mutex<Targets>,
-    connections: Connections,
+/// What the forwarders of one agent have in common.
+struct Shared {
+    zone: Option<Zone>,
+    /// The connections that the limit of open files allows.
     places: Arc<Semaphore>,
-    reporter: Reporter,
+    metrics: ForwardMetrics,
+    verdicts: Arc<Verdicts>,
+    tasks: SideTasks,
+}
+
+struct Forwarder {
+    config: Forward,
+    /// Locked for as long as it accepts.
+    port: tokio::sync::Mutex<Port>,
+    targets: Mutex<Targets>,
+    connections: Arc<Connections>,
+    /// Its own, and those of all forwarders.
+    places: [Arc<Semaphore>; 2],
+    /// The clients that have no server yet. After `gives_up`, they go to `unserved`.
+    connecting: TaskTracker,
+    gives_up: CancellationToken,
+    unserved: Mutex<Vec<TcpStream>>,
     refusals: Refusals,
     verdicts: Arc<Verdicts>,
     /// Until when new clients wait for a primary; `None` while there is one, or none is needed.
@@ -75,69 +96,61 @@ pub(super) struct Forwarder {
     tasks: SideTasks,
 }
 
-/// Starts a forwarder. It has tried to listen when this returns.
-pub(super) fn start(
-    config: &Forward,
-    router: &RouterConfig,
-    (lists, verdicts): (&Lists, &Arc<Verdicts>),
-    reporter: Reporter,
-    metrics: &ForwardMetrics,
-    tasks: &SideTasks,
-) {
-    let limit = descriptors::limit();
-    let room = (limit - RESERVED_DESCRIPTORS.min(limit / 2)) / 2 / router.output.forward.len() as u64;
-    let places = config.connections_max.min(usize::try_from(room).unwrap_or(usize::MAX));
-    if places < config.connections_max {
-        tracing::info!(listen = %config.listen, places, "the limit of open files lowers connections_max");
-    }
-    let metrics = metrics.of(config);
-    let targets = Targets::new(config, router.zone.clone(), metrics.clone(), (tasks.random)() as usize);
-    let forwarder = Arc::new(Forwarder {
-        config: config.clone(),
-        targets: Mutex::new(targets),
-        connections: Connections::default(),
-        places: Arc::new(Semaphore::new(places)),
-        reporter,
-        refusals: Refusals::new(config.listen, metrics, tasks.events.clone()),
-        verdicts: verdicts.clone(),
-        vacancy: watch::Sender::default(),
-        tasks: tasks.clone(),
-    });
-    let (mut port, saved) = (forwarder.port(), lists.borrow().clone());
-    saved.iter().for_each(|held| forwarder.follow(&held.list));
-    // The task repeats a failure, and reports it.
-    let _ = forwarder.listen(&mut port);
-    let (port, lists, watching) = (Mutex::new(Some(port)), lists.clone(), forwarder.clone());
-    tasks.spawn("forwarder", move || {
-        let port = port.lock().take().unwrap_or_else(|| forwarder.port());
-        forwarder.clone().run(port, lists.clone())
-    });
-    let (ending, stop) = (watching.clone(), tasks.stop.clone());
-    tasks.spawn("forwarder", move || watching.clone().watch());
-    tokio::spawn(async move {
-        stop.cancelled().await;
-        ending.connections.reset_all();
-    });
-}
-
 impl Forwarder {
-    fn port(&self) -> Port {
-        Port::new(self.config.listen, Keepalive::within(self.config.lost_after))
+    fn new(config: &Forward, shared: &Shared) -> Arc<Self> {
+        let (metrics, tasks) = (shared.metrics.of(config), &shared.tasks);
+        let targets = Targets::new(config, shared.zone.clone(), metrics.clone(), (tasks.random)() as usize);
+        let forwarder = Arc::new(Self {
+            config: config.clone(),
+            port: Port::new(config.listen, Keepalive::within(config.lost_after)).into(),
+            targets: Mutex::new(targets),
+            connections: Arc::default(),
+            places: [Arc::new(Semaphore::new(config.connections_max)), shared.places.clone()],
+            connecting: TaskTracker::new(),
+            gives_up: CancellationToken::new(),
+            unserved: Mutex::default(),
+            refusals: Refusals::new(config.listen, metrics, tasks.events.clone()),
+            verdicts: shared.verdicts.clone(),
+            vacancy: watch::Sender::default(),
+            tasks: SideTasks {
+                stop: tasks.stop.child_token(),
+                ..tasks.clone()
+            },
+        });
+        let (ending, dropped) = (forwarder.clone(), tasks.stop.clone());
+        tokio::spawn(async move {
+            dropped.cancelled().await;
+            ending.end().await;
+        });
+        forwarder
     }
 
-    /// Runs until the list's sender is gone.
-    async fn run(self: Arc<Self>, mut port: Port, mut lists: Lists) {
+    /// Returns the outcome of the first attempt to listen. The task repeats a failure, and reports it.
+    fn start(self: &Arc<Self>, lists: &Lists, reporter: &Reporter) -> Result<(), String> {
+        let saved = lists.borrow().clone();
+        saved.iter().for_each(|held| self.follow(&held.list));
+        self.steer();
+        let listening = self.port.try_lock().map_or(Ok(()), |mut port| self.listen(&mut port));
+        let (running, watching) = (self.clone(), self.clone());
+        let (lists, reporter) = (lists.clone(), reporter.clone());
+        self.tasks.spawn("forwarder", move || {
+            running.clone().run(lists.clone(), reporter.clone())
+        });
+        self.tasks.spawn("forwarder", move || watching.clone().watch());
+        listening.and(saved.map_or(Ok(()), |held| self.fits(&held.list)))
+    }
+
+    /// It outlasts the list's sender, until a successor takes over.
+    async fn run(self: Arc<Self>, mut lists: Lists, reporter: Reporter) {
+        let mut port = self.port.lock().await;
         let (mut list, mut reported) = (None, None);
         let (mut verdicts, mut pause) = (self.verdicts.merged.subscribe(), Box::pin(self.pause()));
         lists.mark_changed();
-        loop {
+        while !self.tasks.stop.is_cancelled() {
             tokio::select! {
                 // In this order, a connection finds the addresses of the newest list.
                 biased;
-                changed = lists.changed() => {
-                    if changed.is_err() {
-                        return;
-                    }
+                Ok(()) = lists.changed() => {
                     list = lists.borrow_and_update().as_ref().map(|held| held.list.clone());
                     list.iter().for_each(|list| self.follow(list));
                     reported = None;
@@ -153,11 +166,11 @@ impl Forwarder {
                 .listen(&mut port)
                 .and(list.as_deref().map_or(Ok(()), |list| self.fits(list)));
             self.steer();
-            self.reporter.addresses(self.targets.lock().status());
+            reporter.addresses(self.targets.lock().status());
             if reported.as_ref() != Some(&outcome) {
                 match (&outcome, list.clone()) {
-                    (Ok(()), list) => list.into_iter().for_each(|list| self.reporter.report(Ok(list))),
-                    (Err(error), list) => self.reporter.report_idle(error.clone(), list),
+                    (Ok(()), list) => list.into_iter().for_each(|list| reporter.report(Ok(list))),
+                    (Err(error), list) => reporter.report_idle(error.clone(), list),
                 }
                 reported = Some(outcome);
             }
@@ -265,13 +278,9 @@ impl Forwarder {
         let Some(listener) = listener else {
             return std::future::pending().await;
         };
-        let place = || self.places.clone().try_acquire_owned().ok();
         loop {
             match listener.accept().await {
-                Ok((client, _)) => match place().or_else(|| self.connections.evict().then(place)?) {
-                    Some(place) => drop(tokio::spawn(self.clone().serve(client, place))),
-                    None => self.refusals.add(Refusal::Places),
-                },
+                Ok((client, _)) => self.admit(client),
                 Err(error) => {
                     if descriptors::is_exhausted(&error) {
                         self.refusals.add(Refusal::Descriptors);
@@ -283,20 +292,33 @@ impl Forwarder {
         }
     }
 
-    async fn serve(self: Arc<Self>, client: TcpStream, place: OwnedSemaphorePermit) {
+    fn place(&self) -> Option<Place> {
+        let take = |places: &Arc<Semaphore>| places.clone().try_acquire_owned().ok();
+        Some([take(&self.places[0])?, take(&self.places[1])?])
+    }
+
+    fn admit(self: &Arc<Self>, client: TcpStream) {
+        match self.place().or_else(|| self.connections.evict().then(|| self.place())?) {
+            Some(place) => drop(tokio::spawn(self.clone().serve(client, place, self.connecting.token()))),
+            None => self.refusals.add(Refusal::Places),
+        }
+    }
+
+    async fn serve(self: Arc<Self>, client: TcpStream, place: Place, connecting: TaskTrackerToken) {
         // Boxed, so that an idle connection does not keep its memory.
-        let (server, link) = match Box::pin(self.connect_for(&client)).await {
-            Some(Ok(connected)) => connected,
-            Some(Err(refusal)) => return self.refusals.add(refusal),
-            None => return,
+        let (server, link) = match Box::pin(self.gives_up.run_until_cancelled(self.connect_for(&client))).await {
+            Some(Some(Ok(connected))) => connected,
+            Some(Some(Err(refusal))) => return self.refusals.add(refusal),
+            Some(None) => return,
+            None => return self.unserved.lock().push(client),
         };
         let target = [link.target.clone()];
-        let relaying = self.connections.add(Relay::new(client, server, link), place);
+        let relaying = self.connections.add(Relay::new(client, server, link), Some(place));
         // The router may have ended the others while this one connected.
-        if self.tasks.stop.is_cancelled() || self.targets.lock().is_bypassed(&target[0]) {
+        if self.targets.lock().is_bypassed(&target[0]) {
             self.connections.reset(&target);
         }
-        drop(target);
+        drop((target, connecting));
         relaying.await;
     }
 
@@ -317,8 +339,22 @@ impl Forwarder {
         }
     }
 
-    /// Connects to the first address that answers.
+    /// A primary refuses connections seconds before its check fails, so a client waits for a successor from then on.
     async fn connect(&self) -> Result<(TcpStream, Link), Refusal> {
+        let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
+        let awaits_primary = || Instant::now() < deadline && self.targets.lock().has_passing_primary();
+        loop {
+            match self.connect_to_first().await {
+                Err(Refusal::Unreachable) if awaits_primary() => {
+                    sleep(ATTEMPTS.interval + retry::spread(ATTEMPTS.interval, (self.tasks.random)())).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Connects to the first address that answers.
+    async fn connect_to_first(&self) -> Result<(TcpStream, Link), Refusal> {
         let vacant_until = *self.vacancy.borrow();
         if let Some(until) = vacant_until {
             let _ = timeout_at(until, self.vacancy.subscribe().wait_for(Option::is_none)).await;

@@ -1,6 +1,7 @@
 //! The port of a forwarder. It gives way to the service's application on the same host, which could not start otherwise.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 
 use tokio::net::TcpListener;
 
@@ -27,6 +28,18 @@ impl Port {
 
     pub(super) const fn listener(&self) -> Option<&TcpListener> {
         self.listener.as_ref()
+    }
+
+    /// Gives up the listener, with whether the port is shared.
+    pub(super) fn release(&mut self) -> Option<(OwnedFd, bool)> {
+        Some((self.listener.take()?.into_std().ok()?.into(), self.is_shared))
+    }
+
+    /// After a failure, the next update listens again.
+    pub(super) fn inherit(&mut self, listener: OwnedFd, is_shared: bool) {
+        let _ = sockets::keep_alive(&listener, self.keepalive);
+        self.listener = TcpListener::from_std(listener.into()).ok();
+        self.is_shared = is_shared;
     }
 
     /// Listens, unless one of the service's addresses needs the port. Fails with a message for the operator.

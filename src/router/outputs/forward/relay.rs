@@ -4,6 +4,7 @@
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -13,6 +14,8 @@ use tokio::time::Instant;
 
 use super::sockets;
 use super::target::Link;
+use crate::handover::record::{Connection, Direction};
+use pilothouse_domain::controller_list::Backend;
 
 const BUFFER_BYTES: usize = 64 * 1024;
 /// Most reads in one direction before the other gets its turn.
@@ -59,6 +62,28 @@ impl Relay {
         }
     }
 
+    pub(super) fn resume(client: TcpStream, server: TcpStream, link: Link, parked: Connection) -> Self {
+        Self {
+            up: parked.up.into(),
+            down: parked.down.into(),
+            awaits_server: parked.awaits_server,
+            ..Self::new(client, server, link)
+        }
+    }
+
+    pub(super) fn park(self, backend: &Backend) -> io::Result<(Connection, [OwnedFd; 2])> {
+        let parked = Connection {
+            address: backend.address.to_string(),
+            controller: backend.controller.get(),
+            controller_name: backend.name.to_string(),
+            peer: self.link.peer.to_string(),
+            up: self.up.into(),
+            down: self.down.into(),
+            awaits_server: self.awaits_server,
+        };
+        Ok((parked, [self.client.into_std()?.into(), self.server.into_std()?.into()]))
+    }
+
     /// Ready when both directions have ended, or one side has failed.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let before = self.moved();
@@ -103,6 +128,34 @@ impl Relay {
     /// Whether one side has ended. A client's end may wait behind bytes that the server does not read.
     pub(super) fn is_half_closed(&self) -> bool {
         self.up.is_done || self.down.is_done || self.up.is_blocked() && sockets::has_ended(&self.client)
+    }
+}
+
+impl From<Pipe> for Direction {
+    fn from(mut pipe: Pipe) -> Self {
+        pipe.unsent.drain(..pipe.offset);
+        Self {
+            unsent: pipe.unsent,
+            read_bytes: pipe.read_bytes,
+            is_done: pipe.is_done,
+            broke_after_end: pipe.broken.map(|error| error == ErrorKind::BrokenPipe),
+        }
+    }
+}
+
+impl From<Direction> for Pipe {
+    fn from(parked: Direction) -> Self {
+        let error = |after_end| match after_end {
+            true => ErrorKind::BrokenPipe,
+            false => ErrorKind::ConnectionReset,
+        };
+        Self {
+            unsent: parked.unsent,
+            offset: 0,
+            read_bytes: parked.read_bytes,
+            is_done: parked.is_done,
+            broken: parked.broke_after_end.map(error),
+        }
     }
 }
 

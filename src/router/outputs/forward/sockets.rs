@@ -5,7 +5,7 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
 use nix::sys::socket::getsockopt;
@@ -70,6 +70,11 @@ pub(super) fn is_in_use(at: SocketAddr) -> bool {
 
 pub(super) async fn connect(at: SocketAddr) -> io::Result<TcpStream> {
     timeout(CONNECT_TIMEOUT, socket(at)?.connect(at)).await?
+}
+
+/// Takes up a connection of an earlier forwarder. It has its options already.
+pub(super) fn adopt(descriptor: OwnedFd) -> io::Result<TcpStream> {
+    TcpStream::from_std(descriptor.into())
 }
 
 pub(super) async fn probe(at: SocketAddr) -> io::Result<()> {

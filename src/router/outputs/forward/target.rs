@@ -161,6 +161,12 @@ impl Target {
         observations.needs_probe(false)
     }
 
+    /// Links a connection of an earlier forwarder, which shows that the address was up.
+    pub(super) fn resume(self: Arc<Self>, peer: SocketAddr) -> Link {
+        self.record(Attempt::Connected);
+        self.link(peer)
+    }
+
     fn link(self: Arc<Self>, peer: SocketAddr) -> Link {
         self.metrics.connections.inc();
         self.metrics.open.inc();

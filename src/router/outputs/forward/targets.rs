@@ -52,25 +52,13 @@ impl Targets {
         }
     }
 
-    /// Follows a new list. Returns the targets that it adds.
+    /// Follows a new list. Returns the targets whose names have no addresses yet.
     pub(super) fn update(&mut self, backends: &[Backend], list: &ControllerList) -> Vec<Arc<Target>> {
         let mut added = Vec::new();
         for backend in backends {
-            let mut entries = self.entries.iter_mut();
-            match entries.find(|entry| entry.backend.address == backend.address) {
-                Some(entry) => entry.backend.clone_from(backend),
-                None => {
-                    let target = Target::new(&backend.address, self.listen, self.metrics.add(&backend.address));
-                    added.push(target.clone());
-                    self.entries.push(Entry {
-                        target,
-                        backend: backend.clone(),
-                        standing: Standing::Serving,
-                        verdict: None,
-                        since: Instant::now(),
-                    });
-                }
-            }
+            let entry = self.entry_for(backend);
+            entry.backend.clone_from(backend);
+            added.extend(Some(entry.target.clone()).filter(|target| target.known().is_empty()));
         }
         for entry in &mut self.entries {
             if entry.standing == Standing::Serving {
@@ -87,6 +75,34 @@ impl Targets {
         let place = |entry: &Entry| backends.iter().position(|backend| *backend == entry.backend);
         self.entries.sort_by_key(|entry| place(entry).unwrap_or(usize::MAX));
         added
+    }
+
+    fn entry_for(&mut self, backend: &Backend) -> &mut Entry {
+        let known = self
+            .entries
+            .iter()
+            .position(|entry| entry.backend.address == backend.address);
+        let place = known.unwrap_or(self.entries.len());
+        if known.is_none() {
+            self.entries.push(Entry {
+                target: Target::new(&backend.address, self.listen, self.metrics.add(&backend.address)),
+                backend: backend.clone(),
+                standing: Standing::Serving,
+                verdict: None,
+                since: Instant::now(),
+            });
+        }
+        &mut self.entries[place]
+    }
+
+    /// The target of an inherited connection. The next list tells whether it is still in service.
+    pub(super) fn target_for(&mut self, backend: &Backend) -> Arc<Target> {
+        self.entry_for(backend).target.clone()
+    }
+
+    pub(super) fn backend_of(&self, target: &Arc<Target>) -> Option<&Backend> {
+        let entry = self.entries.iter().find(|entry| Arc::ptr_eq(&entry.target, target));
+        entry.map(|entry| &entry.backend)
     }
 
     fn candidates(&self) -> Vec<Candidate<'_>> {
@@ -151,6 +167,11 @@ impl Targets {
     /// Whether another address is the primary.
     pub(super) fn is_bypassed(&self, target: &Target) -> bool {
         matches!(&self.mode, Mode::Primary(Some(primary)) if *primary != target.address)
+    }
+
+    pub(super) fn has_passing_primary(&self) -> bool {
+        let passes = |entry: &Entry| self.is_primary(entry) && entry.verdict == Some(Verdict::Passing);
+        self.entries.iter().any(passes)
     }
 
     fn is_primary(&self, entry: &Entry) -> bool {

@@ -1,0 +1,68 @@
+//! `reload` and `upgrade`: the commands, and the daemon's side of them.
+
+pub(super) mod listening;
+mod socket;
+mod supervisor;
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::shell::flags::{Output, OutputFlag};
+use crate::shell::homes;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::json;
+use crate::shell::process::runtime::wait_for;
+
+pub(super) const RELOAD: &str = "reload";
+pub(super) const UPGRADE: &str = "upgrade";
+
+/// Which daemon of this host a command is for. It needs no flag if only one runs.
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct RunningDaemon {
+    /// The configuration file that it was started with
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// The directory that it was started with
+    #[arg(long, value_name = "DIR", conflicts_with = "config")]
+    pub home: Option<PathBuf>,
+    /// Its process id
+    #[arg(long)]
+    pub pid: Option<u32>,
+    /// Output format.
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+pub(super) fn ask(role: &str, request: &str, asked: RunningDaemon, console: Console) -> Result<ExitStatus, Failure> {
+    let file = asked.config.or(asked.home.map(|home| homes::config_in(&home, role)));
+    wait_for(async {
+        let reply = socket::ask(role, asked.pid, file.as_deref(), request).await?;
+        if let Some(error) = reply.error {
+            return Err(Failure::new(error).hint(format!("the {role} goes on as before")));
+        }
+        for warning in &reply.warnings {
+            console.note(&format!("warning: {warning}"));
+        }
+        if !reply.needs_restart.is_empty() {
+            console.note(&format!(
+                "warning: only a restart applies {}",
+                reply.needs_restart.join(", ")
+            ));
+        }
+        console.data(&match (asked.output.output, request) {
+            (Output::Json, _) => json(&serde_json::json!({
+                "pid": reply.pid,
+                "version": reply.version,
+                "needs_restart": reply.needs_restart,
+                "warnings": reply.warnings,
+            })),
+            (_, RELOAD) => format!("the {role} has reloaded its configuration\n"),
+            _ => format!("process {} has taken over, with version {}\n", reply.pid, reply.version),
+        })?;
+        Ok(ExitStatus::Done)
+    })
+}

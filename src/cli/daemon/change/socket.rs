@@ -1,0 +1,115 @@
+//! How a command reaches a daemon of this host: a socket in the abstract namespace, one line in and one line out.
+//!
+//! Its name has the role, the process id and a hash of the configuration's path, so a command finds it without reading
+//! a file that may be broken. A random part keeps other users from taking the name first.
+
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use nix::unistd::geteuid;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::timeout;
+
+use crate::shell::output::failure::Failure;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than all steps of an upgrade.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+const LINE_BYTES_MAX: u64 = 64 * 1024;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Reply {
+    pub(super) error: Option<String>,
+    /// The process that runs now, and its version.
+    pub(super) pid: u32,
+    pub(super) version: String,
+    pub(super) needs_restart: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+fn hash(file: Option<&Path>) -> String {
+    // Not the file itself, which may be a link that the operator moves.
+    let whole = |file: &Path| {
+        let file = std::path::absolute(file).ok()?;
+        Some(file.parent()?.canonicalize().ok()?.join(file.file_name()?))
+    };
+    let hash = Sha256::digest(file.and_then(whole).unwrap_or_default().as_os_str().as_bytes());
+    format!("{:x}", u64::from_be_bytes(hash.as_chunks().0[0]))
+}
+
+pub(super) fn listen(role: &str, file: Option<&Path>) -> io::Result<UnixListener> {
+    let (pid, random) = (std::process::id(), rand::random::<u64>());
+    UnixListener::bind(format!("\0pilothouse/{role}/{pid}/{}/{random:x}", hash(file)))
+}
+
+async fn line(stream: &mut UnixStream, within: Duration) -> io::Result<String> {
+    let mut line = String::new();
+    timeout(within, BufReader::new(stream.take(LINE_BYTES_MAX)).read_line(&mut line)).await??;
+    Ok(line.trim().to_owned())
+}
+
+/// Returns the next request of root or of this process's user.
+pub(super) async fn accept(listener: &UnixListener) -> io::Result<(String, UnixStream)> {
+    loop {
+        let (mut stream, _) = listener.accept().await?;
+        if !stream
+            .peer_cred()
+            .is_ok_and(|peer| [0, geteuid().as_raw()].contains(&peer.uid()))
+        {
+            let refusal = Reply {
+                error: Some("only root and the daemon's own user may change it".to_owned()),
+                ..Reply::default()
+            };
+            reply(&mut stream, &refusal).await;
+        } else if let Ok(request) = line(&mut stream, REQUEST_TIMEOUT).await {
+            return Ok((request, stream));
+        }
+    }
+}
+
+/// The command may be gone.
+pub(super) async fn reply(stream: &mut UnixStream, reply: &Reply) {
+    let line = serde_json::to_string(reply).unwrap_or_default() + "\n";
+    let _ = timeout(REQUEST_TIMEOUT, stream.write_all(line.as_bytes())).await;
+}
+
+/// Asks the one daemon that has this role, and this process id and file if they are given.
+pub(super) async fn ask(role: &str, pid: Option<u32>, file: Option<&Path>, request: &str) -> Result<Reply, Failure> {
+    let (table, prefix) = (std::fs::read("/proc/self/net/unix")?, format!(" @pilothouse/{role}/"));
+    let table = String::from_utf8_lossy(&table);
+    let is_wanted = |name: &&str| {
+        let mut parts = name.split('/');
+        let (own_pid, own_hash) = (parts.next().and_then(|pid| pid.parse().ok()), parts.next());
+        pid.is_none_or(|pid| own_pid == Some(pid)) && (file.is_none() || own_hash == Some(&hash(file)))
+    };
+    let names = table.lines().filter_map(|row| Some(row.split_once(&prefix)?.1));
+    let names = std::collections::BTreeSet::from_iter(names.filter(is_wanted));
+    let name = match Vec::from_iter(names)[..] {
+        [name] => name,
+        [] => {
+            let such = if pid.is_some() || file.is_some() { "such " } else { "" };
+            let hint = "run this on its host, and in its container; a release before 0.7 needs a restart instead";
+            return Err(Failure::new(format!("no {such}{role} runs here")).hint(hint));
+        }
+        ref several => {
+            let ids = Vec::from_iter(several.iter().filter_map(|name| name.split('/').next())).join(", ");
+            let message = format!("several {role}s run here: processes {ids}");
+            return Err(Failure::new(message).hint("choose one with --config, --home or --pid"));
+        }
+    };
+    let exchange = async {
+        let mut stream = UnixStream::connect(format!("\0pilothouse/{role}/{name}")).await?;
+        // A refusal may come first.
+        let _ = stream.write_all(format!("{request}\n").as_bytes()).await;
+        io::Result::Ok(serde_json::from_str(&line(&mut stream, REPLY_TIMEOUT).await?)?)
+    };
+    let silent =
+        |error| Failure::new(format!("the {role} has not responded: {error}")).hint("its log says what it did");
+    exchange.await.map_err(silent)
+}

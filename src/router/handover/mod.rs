@@ -1,0 +1,29 @@
+//! Changes a running agent without cutting a connection.
+//!
+//! A reload and an upgrade both stop the agent, except for its forwarders, and start another. The forwarders then park
+//! their sockets, and the new ones take them up: in this process for a reload, in a new one for an upgrade.
+//!
+//! ```text
+//! old process                                new process
+//!                              <── Ready     has read its configuration
+//! stops all but the forwarders   Released ──>
+//!                              <── Started   runs without forwarders
+//! parks the sockets               Sockets ──>                              the connections stand still
+//! exits                        <── Taken     takes them up
+//! ```
+//!
+//! After any failure before `Taken`, the old process starts an agent of its own, as for a reload.
+
+#[cfg(feature = "http")]
+mod channel;
+#[cfg(feature = "http")]
+mod parties;
+pub(crate) mod record;
+#[cfg(feature = "http")]
+mod running;
+
+#[cfg(feature = "http")]
+pub use self::{
+    parties::Predecessor,
+    running::{RunError, run_with_changes},
+};

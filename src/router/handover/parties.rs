@@ -1,0 +1,182 @@
+//! The two sides of an upgrade. The channel is the successor's standard input.
+
+use std::io::{self, ErrorKind};
+use std::net::Shutdown;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::process::{Child, Command};
+
+use super::channel::{Channel, Frame, Step};
+use super::record::Parked;
+
+/// Rises when an older release would harm the connections that this one hands over.
+const FORMAT: u32 = 1;
+/// Longest wait for each step while the connections run.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest silence of the successor while they stand still.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Descriptors that a successor may need beside those that it receives.
+const SPARE_DESCRIPTORS: u32 = 1_024;
+
+async fn blocking<T: Send + 'static>(channel: &Arc<Channel>, work: impl FnOnce(&Channel) -> T + Send + 'static) -> T {
+    let channel = channel.clone();
+    let done = tokio::task::spawn_blocking(move || work(&channel)).await;
+    done.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
+}
+
+/// The new process, as the old one sees it.
+pub(super) struct Successor {
+    process: Child,
+    channel: Arc<Channel>,
+    version: String,
+}
+
+impl Successor {
+    pub(super) fn spawn(command: std::process::Command) -> Result<Self, String> {
+        let program = command.get_program().display().to_string();
+        let spawn = || {
+            let (near, far) = UnixStream::pair()?;
+            let process = Command::from(command).stdin(OwnedFd::from(far)).spawn()?;
+            io::Result::Ok(Self {
+                process,
+                channel: Arc::new(Channel(near)),
+                version: String::new(),
+            })
+        };
+        spawn().map_err(|error| format!("cannot start {program}: {error}"))
+    }
+
+    /// Waits until it has accepted its configuration.
+    pub(super) async fn ready(&mut self, data_dir: &Path) -> io::Result<()> {
+        let ready = blocking(&self.channel, |channel| {
+            channel.within(STEP_TIMEOUT)?.expect(Step::Ready)
+        })
+        .await?;
+        self.version = ready.version;
+        if ready.format < FORMAT {
+            Err(io::Error::other("it is too old to take connections from this release"))
+        } else if ready.text != data_dir.to_string_lossy() {
+            Err(io::Error::other("data_dir has changed, which needs a restart"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Lets it take the data directory, and waits until it runs.
+    pub(super) async fn started(&self, connections: usize) -> io::Result<()> {
+        let released = Frame {
+            descriptors: u32::try_from(2 * connections).unwrap_or(u32::MAX),
+            ..Step::Released.into()
+        };
+        let exchange = move |channel: &Channel| {
+            channel.send(&released, &[])?;
+            channel.expect(Step::Started).map(drop)
+        };
+        blocking(&self.channel, exchange).await
+    }
+
+    /// After an error, it has not touched the sockets, and never will.
+    pub(super) async fn give(&self, parked: Parked) -> Result<(), (Parked, io::Error)> {
+        let exchange = |channel: &Channel| {
+            let sent = channel
+                .within(HANDOVER_TIMEOUT)
+                .and_then(|_| channel.send_sockets(&parked));
+            let Err(error) = sent.and_then(|()| channel.expect(Step::Taken)) else {
+                return Ok(());
+            };
+            // This decides a race: either its answer is in the buffer now, or its write fails.
+            let _ = channel.0.shutdown(Shutdown::Both);
+            match channel.expect(Step::Taken) {
+                Ok(_) => Ok(()),
+                Err(said) if said.kind() == ErrorKind::Other => Err((parked, said)),
+                Err(_) => Err((parked, error)),
+            }
+        };
+        blocking(&self.channel, exchange).await
+    }
+
+    /// Its process id and version.
+    pub(super) fn identity(&self) -> (u32, String) {
+        (self.process.id().unwrap_or_default(), self.version.clone())
+    }
+
+    /// Ends it, and returns the reason for the operator.
+    pub(super) async fn dismiss(mut self, error: &io::Error) -> String {
+        let _ = self.process.start_kill();
+        let status = tokio::time::timeout(HANDOVER_TIMEOUT, self.process.wait()).await;
+        let reason = match (error.kind(), status) {
+            (ErrorKind::WouldBlock, _) => "it did not respond in time".to_owned(),
+            (ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset, Ok(Ok(status))) => {
+                format!("it ended ({status}); the log may say why, and a release before 0.7 cannot take over")
+            }
+            _ => error.to_string(),
+        };
+        format!("the new process has not taken over: {reason}")
+    }
+}
+
+/// The old process, as the new one sees it.
+#[derive(Debug)]
+pub struct Predecessor(Arc<Channel>);
+
+impl Predecessor {
+    /// Takes standard input as the channel.
+    ///
+    /// # Errors
+    /// If it is not a socket.
+    pub fn at_standard_input() -> io::Result<Self> {
+        let channel = Channel(io::stdin().as_fd().try_clone_to_owned()?.into());
+        channel.within(2 * STEP_TIMEOUT)?;
+        Ok(Self(Arc::new(channel)))
+    }
+
+    /// Tells it why this process cannot take over. It may be gone.
+    pub fn report(&self, reason: String) {
+        let failed = Frame {
+            text: reason,
+            ..Step::Failed.into()
+        };
+        let _ = self.0.send(&failed, &[]);
+    }
+
+    /// Waits until the data directory is free.
+    pub(super) async fn released(&self, data_dir: &Path) -> io::Result<()> {
+        let ready = Frame {
+            text: data_dir.to_string_lossy().into_owned(),
+            format: FORMAT,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            ..Step::Ready.into()
+        };
+        let exchange = move |channel: &Channel| {
+            channel.send(&ready, &[])?;
+            let wanted = channel
+                .expect(Step::Released)?
+                .descriptors
+                .saturating_add(SPARE_DESCRIPTORS);
+            // Each growth of the table of descriptors takes the kernel milliseconds, so it must happen before the stall.
+            let highest = u64::from(wanted).min(pilothouse_ops::descriptors::limit() - 1);
+            let _ = rustix::io::fcntl_dupfd_cloexec(&channel.0, i32::try_from(highest).unwrap_or_default());
+            Ok(())
+        };
+        blocking(&self.0, exchange).await
+    }
+
+    pub(super) async fn take(&self) -> io::Result<Parked> {
+        let exchange = |channel: &Channel| {
+            channel.send(&Step::Started.into(), &[])?;
+            let parked = channel.receive_sockets()?;
+            channel.send(&Step::Taken.into(), &[]).map(|()| parked)
+        };
+        blocking(&self.0, exchange).await
+    }
+
+    /// Waits for its exit. It tells the service manager of this process before.
+    pub(super) async fn ended(self) {
+        let wait = |channel: &Channel| channel.within(HANDOVER_TIMEOUT)?.expect(Step::Failed);
+        let _ = blocking(&self.0, wait).await;
+    }
+}

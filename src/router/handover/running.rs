@@ -1,0 +1,208 @@
+//! The agents of one process, one after the other.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use super::parties::{Predecessor, Successor};
+use super::record::Parked;
+use crate::agent::{Agent, AgentError, AgentParts};
+use crate::config::{RouterConfig, TemplateSource};
+use crate::http::HttpServer;
+use crate::list_store;
+use crate::outputs::Forwarders;
+use pilothouse_ops::change::{self, Change, Changed, Changes, Outcome};
+use pilothouse_ops::{Check, ReadySignal, ServiceStatus};
+
+/// Attempts to get the data directory back from another process, which takes up to a second each.
+const START_ATTEMPTS_MAX: usize = 30;
+const START_PAUSE: Duration = Duration::from_millis(100);
+
+/// Why [`run_with_changes`] has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RunError {
+    /// The agent cannot start, or has ended.
+    #[error(transparent)]
+    Agent(#[from] AgentError),
+    /// The old process goes on.
+    #[error("cannot take over from the running agent")]
+    Handover(#[from] io::Error),
+}
+
+struct Running {
+    agent: Agent,
+    http: HttpServer,
+    config: RouterConfig,
+    /// When the sources of its templates had changed last.
+    edited: Vec<Option<SystemTime>>,
+    /// What its forwarders could not do at their start.
+    warnings: Vec<String>,
+}
+
+/// As [`crate::run`], and it carries out `changes`. After an upgrade it never returns.
+///
+/// # Errors
+/// [`RunError`]
+pub async fn run_with_changes(
+    config: RouterConfig,
+    ready: ReadySignal,
+    stop: CancellationToken,
+    mut changes: Changes<RouterConfig>,
+    predecessor: Option<Predecessor>,
+) -> Result<(), RunError> {
+    let Some(started) = stop.run_until_cancelled(Running::first(config, predecessor)).await else {
+        return Ok(());
+    };
+    let mut running = started?;
+    let status = Arc::new(Mutex::new(running.agent.service_status()));
+    ready.notify(latest(&status));
+    loop {
+        let (change, reply) = tokio::select! {
+            () = stop.cancelled() => break,
+            () = running.agent.ended() => return Err(AgentError::Ended.into()),
+            Some(request) = changes.recv() => request,
+        };
+        let (next, outcome) = match change {
+            Change::Reload(Ok(config)) => running.reload(config).await?,
+            Change::Reload(Err(reason)) => (running, Err(reason)),
+            Change::Upgrade(command) => match running.upgrade(command).await? {
+                Ok(successor) => {
+                    let _ = reply.send(Ok(Changed {
+                        successor: Some(successor.identity()),
+                        ..Changed::default()
+                    }));
+                    return std::future::pending().await;
+                }
+                Err((running, reason)) => (running, Err(reason)),
+            },
+        };
+        running = next;
+        *status.lock() = running.agent.service_status();
+        change::report(&outcome, running.agent.events());
+        let _ = reply.send(outcome);
+    }
+    running.http.stop_with(running.agent).await;
+    Ok(())
+}
+
+/// Follows the agent that runs.
+fn latest(status: &Arc<Mutex<ServiceStatus>>) -> ServiceStatus {
+    let (alive, line) = (status.clone(), status.clone());
+    ServiceStatus {
+        alive: Check {
+            run: Arc::new(move || (alive.lock().alive.run)()),
+            ..status.lock().alive.clone()
+        },
+        status: Arc::new(move || (line.lock().status)()),
+    }
+}
+
+impl Running {
+    async fn first(config: RouterConfig, predecessor: Option<Predecessor>) -> Result<Self, RunError> {
+        let start = || Agent::start_without_forwarders(config.clone(), AgentParts::default());
+        let Some(predecessor) = predecessor else {
+            let agent = start().await?;
+            return Ok(Self::begin(agent, config, Parked::default()).await);
+        };
+        predecessor.released(&config.data_dir).await?;
+        let agent = start().await?;
+        let running = Self::begin(agent, config, predecessor.take().await?).await;
+        predecessor.ended().await;
+        Ok(running)
+    }
+
+    async fn begin(mut agent: Agent, config: RouterConfig, parked: Parked) -> Self {
+        Self {
+            warnings: agent.forwarders.start(parked),
+            http: HttpServer::start(&agent, config.http.clone()).await,
+            edited: edited(&config),
+            agent,
+            config,
+        }
+    }
+
+    /// Stops all but the forwarders, which keep their list and their verdicts.
+    async fn pause(self) -> Forwarders {
+        self.http.stop().await;
+        self.agent.stop_except_forwarders().await
+    }
+
+    /// The next agent starts from the disk, and would cut the connections to addresses that an older list lacks.
+    fn check_saved(&self) -> Result<(), String> {
+        let held = self.agent.lists().borrow().as_ref().map(|held| held.list.version());
+        let saved = list_store::newest(&self.config.data_dir).map(|saved| saved.held.list.version());
+        let reason = "the list in use is not saved: repair the data directory, and try again";
+        (held.is_none() || saved >= held).then_some(()).ok_or(reason.to_owned())
+    }
+
+    async fn reload(self, mut config: RouterConfig) -> Result<(Self, Outcome), AgentError> {
+        config.id = self.config.id.clone();
+        config.data_dir.clone_from(&self.config.data_dir);
+        config.log = self.config.log.clone();
+        if config == self.config && edited(&config) == self.edited {
+            return Ok((self, Ok(Changed::default())));
+        } else if let Err(reason) = self.check_saved() {
+            return Ok((self, Err(reason)));
+        }
+        // The next agent has events of its own.
+        change::report(&Ok(Changed::default()), self.agent.events());
+        let forwarders = self.pause().await;
+        let agent = start_again(&config).await?;
+        let running = Self::begin(agent, config, forwarders.park().await).await;
+        let changed = Changed {
+            warnings: running.warnings.clone(),
+            successor: None,
+        };
+        Ok((running, Ok(changed)))
+    }
+
+    async fn upgrade(self, command: std::process::Command) -> Result<Result<Successor, (Self, String)>, AgentError> {
+        let mut successor = match self.check_saved().and_then(|()| Successor::spawn(command)) {
+            Ok(successor) => successor,
+            Err(reason) => return Ok(Err((self, reason))),
+        };
+        if let Err(error) = successor.ready(&self.config.data_dir).await {
+            return Ok(Err((self, successor.dismiss(&error).await)));
+        }
+        let config = self.config.clone();
+        let forwarders = self.pause().await;
+        let (parked, error) = match successor.started(forwarders.connections()).await {
+            Err(error) => (None, error),
+            Ok(()) => match successor.give(forwarders.park().await).await {
+                Ok(()) => return Ok(Ok(successor)),
+                Err((parked, error)) => (Some(parked), error),
+            },
+        };
+        let reason = successor.dismiss(&error).await;
+        let agent = start_again(&config).await?;
+        let parked = match parked {
+            Some(parked) => parked,
+            None => forwarders.park().await,
+        };
+        Ok(Err((Self::begin(agent, config, parked).await, reason)))
+    }
+}
+
+async fn start_again(config: &RouterConfig) -> Result<Agent, AgentError> {
+    let start = || Agent::start_without_forwarders(config.clone(), AgentParts::default());
+    for _ in 1..START_ATTEMPTS_MAX {
+        match start().await {
+            Ok(agent) => return Ok(agent),
+            Err(error) => tracing::warn!(%error, "cannot open the data directory again; retrying"),
+        }
+        tokio::time::sleep(START_PAUSE).await;
+    }
+    start().await
+}
+
+fn edited(config: &RouterConfig) -> Vec<Option<SystemTime>> {
+    let time = |source: &TemplateSource| match source {
+        TemplateSource::File(path) => path.metadata().and_then(|file| file.modified()).ok(),
+        _ => None,
+    };
+    config.output.template.iter().map(|one| time(&one.source)).collect()
+}

@@ -1,0 +1,256 @@
+//! All forwarders of an agent: their start with the sockets of earlier ones, their pause for a successor, and their stop.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::relay::Relay;
+use super::{ForwardMetrics, Forwarder, PAUSE_TIMEOUT, Shared, sockets};
+use crate::config::{Forward, RouterConfig};
+use crate::handover::record::{Connection, Listener, Parked, Socket};
+use crate::outputs::Lists;
+use crate::outputs::progress::{Progress, Reporter};
+use crate::side_tasks::SideTasks;
+use crate::verdicts::Verdicts;
+use pilothouse_domain::controller_list::Backend;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::timing::millis;
+use pilothouse_ops::descriptors;
+
+/// Descriptors that clients cannot take, so that the router can still reach controllers and save its list. At most half
+/// of all.
+const RESERVED_DESCRIPTORS: u64 = 256;
+/// Longest wait for attempts to connect. A successor repeats the others.
+const CONNECTING_TIMEOUT: Duration = Duration::from_millis(50);
+/// How long a stop leaves a connection alone, unless it has been answered and idle for `IDLE_INTERVAL`.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long it then waits for a pause between two requests.
+const STOP_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Dropping it resets all connections.
+pub(crate) struct Forwarders {
+    shared: Shared,
+    lists: Lists,
+    configured: Vec<(Arc<Forwarder>, Reporter)>,
+    /// Those that the configuration has lost, each with the end of its grace.
+    removed: Vec<(Arc<Forwarder>, Instant)>,
+    _stop: DropGuard,
+}
+
+impl std::fmt::Debug for Forwarders {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Forwarders").finish_non_exhaustive()
+    }
+}
+
+impl Forwarders {
+    pub(in crate::outputs) fn new(
+        router: &RouterConfig,
+        (lists, verdicts): (&Lists, &Arc<Verdicts>),
+        progress: &Progress,
+        metrics: ForwardMetrics,
+        tasks: &SideTasks,
+    ) -> Self {
+        let limit = descriptors::limit();
+        let room = usize::try_from((limit - RESERVED_DESCRIPTORS.min(limit / 2)) / 2).unwrap_or(usize::MAX);
+        if router.output.forward.iter().any(|one| one.connections_max > room) {
+            tracing::info!(places = room, "the limit of open files lowers connections_max");
+        }
+        let stop = CancellationToken::new();
+        let shared = Shared {
+            zone: router.zone.clone(),
+            places: Arc::new(Semaphore::new(room.min(Semaphore::MAX_PERMITS))),
+            metrics,
+            verdicts: verdicts.clone(),
+            tasks: SideTasks {
+                stop: stop.clone(),
+                ..tasks.clone()
+            },
+        };
+        let prepare = |config| (Forwarder::new(config, &shared), progress.add_forwarder(config));
+        Self {
+            configured: router.output.forward.iter().map(prepare).collect(),
+            removed: Vec::new(),
+            lists: lists.clone(),
+            shared,
+            _stop: stop.drop_guard(),
+        }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Arc<Forwarder>> {
+        let removed = self.removed.iter().map(|(forwarder, _)| forwarder);
+        self.configured.iter().map(|(forwarder, _)| forwarder).chain(removed)
+    }
+
+    pub(crate) fn connections(&self) -> usize {
+        self.all().map(|one| one.connections.count()).sum()
+    }
+
+    /// Returns why some of them do not listen.
+    pub(crate) fn start(&mut self, parked: Parked) -> Vec<String> {
+        self.shared.verdicts.inherit(parked.verdicts);
+        let (mut groups, mut waiting) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        for (socket, descriptors) in parked.sockets {
+            let key = (socket.listen.clone(), socket.service.clone(), socket.grace_ms);
+            groups.entry(key).or_default().push((socket, descriptors));
+        }
+        for ((listen, service, grace_ms), sockets) in groups {
+            let (Ok(listen), Ok(service)) = (listen.parse::<SocketAddr>(), service.parse()) else {
+                continue;
+            };
+            let at_port = self.configured.iter().find(|(one, _)| one.config.listen == listen);
+            let at_port = at_port.map(|(forwarder, _)| forwarder.clone());
+            let same = at_port.clone().filter(|one| one.config.service == service);
+            let owner = same.unwrap_or_else(|| self.keep_removed(Forward::removed(service, listen), grace_ms));
+            for (socket, mut descriptors) in sockets {
+                match (socket.listener, socket.connection, &at_port) {
+                    (Some(listener), _, Some(heir)) => heir.inherit_listener(descriptors.pop(), &listener),
+                    (None, Some(connection), _) => owner.inherit(connection, descriptors).unwrap_or_default(),
+                    (None, None, Some(heir)) => waiting.extend(descriptors.pop().map(|client| (heir.clone(), client))),
+                    (_, _, None) => {}
+                }
+            }
+        }
+        let start = |(one, reporter): &(Arc<Forwarder>, Reporter)| {
+            let error = one.start(&self.lists, reporter).err()?;
+            Some(format!("the forwarder at {}: {error}", one.config.listen))
+        };
+        let warnings = self.configured.iter().filter_map(start).collect();
+        for (forwarder, client) in waiting {
+            sockets::adopt(client)
+                .into_iter()
+                .for_each(|client| forwarder.admit(client));
+        }
+        warnings
+    }
+
+    fn keep_removed(&mut self, config: Forward, grace_ms: u64) -> Arc<Forwarder> {
+        let forwarder = Forwarder::new(&config, &self.shared);
+        let until = Instant::now() + Duration::from_millis(grace_ms);
+        self.removed.push((forwarder.clone(), until));
+        let ending = forwarder.clone();
+        tokio::spawn(forwarder.tasks.stop.clone().run_until_cancelled_owned(async move {
+            sleep_until(until).await;
+            ending.connections.close_all(PAUSE_TIMEOUT, &*ending.tasks.random);
+        }));
+        forwarder
+    }
+
+    /// Stops them, and leaves each connection where it is.
+    pub(crate) async fn park(&self) -> Parked {
+        join_all(self.all().map(|one| one.halt(CONNECTING_TIMEOUT))).await;
+        let configured = self.configured.iter().map(|(one, _)| (one, one.config.grace));
+        let now = Instant::now();
+        let removed = self.removed.iter().map(|(one, until)| (one, *until - now));
+        let mut sockets = Vec::new();
+        for (forwarder, grace) in configured.chain(removed) {
+            forwarder.park(grace, &mut sockets).await;
+        }
+        let verdicts = self.shared.verdicts.to_wire();
+        Parked { sockets, verdicts }
+    }
+
+    /// Stops accepting, gives requests in flight a few seconds, and resets the rest.
+    pub(crate) async fn stop(&self) {
+        let began = Instant::now();
+        join_all(self.all().map(|one| one.close_port())).await;
+        let is_open = || self.connections() > 0 || self.all().any(|one| !one.connecting.is_empty());
+        while is_open() && began.elapsed() < STOP_TIMEOUT + STOP_PAUSE_TIMEOUT {
+            for one in self.all() {
+                let is_late = began.elapsed() >= STOP_TIMEOUT;
+                one.connections
+                    .reset_idle(if is_late { POLL_INTERVAL } else { IDLE_INTERVAL });
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        join_all(self.all().map(|one| one.end())).await;
+    }
+}
+
+impl Forwarder {
+    /// Stops accepting and watching. Afterwards each client is connected, or in `unserved`.
+    async fn halt(&self, patience: Duration) {
+        self.tasks.stop.cancel();
+        drop(self.port.lock().await);
+        self.connecting.close();
+        let _ = timeout(patience, self.connecting.wait()).await;
+        self.gives_up.cancel();
+        self.connecting.wait().await;
+    }
+
+    async fn close_port(&self) {
+        self.tasks.stop.cancel();
+        self.port.lock().await.release();
+    }
+
+    pub(super) async fn end(&self) {
+        self.close_port().await;
+        self.halt(Duration::ZERO).await;
+        self.unserved.lock().clear();
+        self.connections.take_all();
+    }
+
+    async fn park(&self, grace: Duration, all: &mut Vec<(Socket, Vec<OwnedFd>)>) {
+        let listener = self.port.lock().await.release();
+        let (listen, service) = (self.config.listen.to_string(), self.config.service.to_string());
+        let mut add = |listener, connection, descriptors: Vec<OwnedFd>| {
+            let socket = Socket {
+                listen: listen.clone(),
+                service: service.clone(),
+                grace_ms: millis(grace),
+                descriptors: descriptors.len() as u32,
+                listener,
+                connection,
+            };
+            all.push((socket, descriptors));
+        };
+        if let Some((listener, is_shared)) = listener {
+            add(Some(Listener { is_shared }), None, vec![listener]);
+        }
+        for client in self.unserved.lock().drain(..).flat_map(TcpStream::into_std) {
+            add(None, None, vec![client.into()]);
+        }
+        let relays = self.connections.take_all();
+        let targets = self.targets.lock();
+        for relay in relays {
+            let backend = targets.backend_of(&relay.link.target);
+            if let Some((connection, descriptors)) = backend.and_then(|backend| relay.park(backend).ok()) {
+                add(None, Some(connection), descriptors.into());
+            }
+        }
+    }
+
+    fn inherit_listener(&self, descriptor: Option<OwnedFd>, listener: &Listener) {
+        if let (Ok(mut port), Some(descriptor)) = (self.port.try_lock(), descriptor) {
+            port.inherit(descriptor, listener.is_shared);
+        }
+    }
+
+    /// A connection that is malformed, or that the system has no memory for, is reset.
+    fn inherit(&self, parked: Connection, descriptors: Vec<OwnedFd>) -> Option<()> {
+        let [client, server] = <[OwnedFd; 2]>::try_from(descriptors).ok()?;
+        let backend = Backend::new(
+            parked.address.parse().ok()?,
+            ControllerId::new(parked.controller)?,
+            parked.controller_name.parse().ok()?,
+        );
+        let link = self
+            .targets
+            .lock()
+            .target_for(&backend)
+            .resume(parked.peer.parse().ok()?);
+        let relay = Relay::resume(sockets::adopt(client).ok()?, sockets::adopt(server).ok()?, link, parked);
+        tokio::spawn(self.connections.add(relay, self.place()));
+        Some(())
+    }
+}
