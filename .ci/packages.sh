@@ -185,7 +185,7 @@ inside systemctl stop pilothouse-controller
 inside systemctl start pilothouse-controller
 
 inside bash -e -c '
-    sed -i "s/^#api = .*/api = [\"127.0.0.1:9\"]/" /etc/pilothouse/controller.toml
+    sed -i "s/^#api = \[.*/api = [\"127.0.0.1:9\"]/" /etc/pilothouse/controller.toml
     sed -i "/^on_change/d" /etc/pilothouse/router.toml
     printf "%s\n" "[[output.template]]" "source = \"builtin:haproxy\"" "destination = \"/var/lib/pilothouse/outputs/backends.cfg\"" \
         "reload = \"systemctl reload haproxy\"" >>/etc/pilothouse/router.toml

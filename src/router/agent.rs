@@ -18,7 +18,7 @@ use super::handover::record::Parked;
 use super::keeper::{Keeper, LivenessProbe, PublishedState, Verifier};
 use super::list_store::{Disk, HostDisk, ListStore, OpenError, SavedAddresses, SavedPrimaries, SavedState};
 use super::metrics::Metrics;
-use super::outputs::{Forwarders, ListView};
+use super::outputs::{Applying, Forwarders, ListView};
 use super::renewing::CertificateRenewer;
 use super::session_registry::SessionRegistry;
 use super::sessions::{Connector, Context, EventReporter, Registrar, Timing, description, second_opinions, slot};
@@ -122,6 +122,8 @@ pub struct Agent {
     registry: Arc<Registry>,
     pub(super) side_tasks: SideTasks,
     pub(super) forwarders: Forwarders,
+    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
+    pub(super) applying: Applying,
     task: Option<JoinHandle<()>>,
     _stop: DropGuard,
 }
@@ -189,7 +191,8 @@ impl Agent {
         runtime.keep_primaries(&side_tasks).await;
         // Wait for the first start, so that the saved list is published when this function returns.
         let tasks = runtime.start_parts(opened).await;
-        let forwarders = outputs::start(&runtime.config, &lists, &side_tasks, &runtime.telemetry, &mut registry);
+        let (forwarders, applying) =
+            outputs::start(&runtime.config, &lists, &side_tasks, &runtime.telemetry, &mut registry);
         let renewer = runtime.certificate_renewer(credentials);
         side_tasks.spawn("renewal", move || renewer.clone().run());
         Ok(Self {
@@ -203,6 +206,7 @@ impl Agent {
             _stop: side_tasks.stop.clone().drop_guard(),
             side_tasks,
             forwarders,
+            applying,
             task: Some(tokio::spawn(runtime.supervise(tasks))),
         })
     }

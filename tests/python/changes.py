@@ -255,6 +255,10 @@ def a_reload_adds_and_removes_forwarders(_):
     until("the end of the grace", lambda: not echoes(hasty))
     until("label and zone", lambda: all(word in operate("routers show edge") for word in ("rack=b", "north")))
 
+    until("the count of a removed forwarder", lambda: json.loads(operate("cluster services -o json"))["services"]["api"][0]["connections"] == 2)
+    assert "id or data_dir" in change("router upgrade", 1)
+    with edited("r.toml", lambda text: f"{text}[[output.template]]\nsource = 'absent.j2'\ndestination = 'out'\n"):
+        assert "absent.j2" in change("router reload", 1)
     with edited("r.toml", lambda text: text.replace("zone = 'north'", "sessions = 0")):
         assert "r.toml:1" in change("router reload", 1)
         assert has_failed_change() and connect(7102)[1] == b"3"
@@ -293,6 +297,20 @@ def the_list_and_the_verdicts_reach_inherited_connections(_):
     return f"verdicts inherited: {has_verdicts}"
 
 
+def a_reload_renders_an_edited_template_after_the_running_command(_):
+    controller(SERVICES)
+    source, log = pathlib.Path("t.j2"), pathlib.Path("reloads")
+    source.write_text("first")
+    template = "[[output.template]]\nsource = 't.j2'\ndestination = 'out'\nreload = 'echo begin >>reloads; sleep 1; cat out >>reloads'"
+    hosts.start_router(template)
+    until("the command", log.exists)
+    before = source.stat()
+    source.write_text("again")
+    os.utime(source, ns=(before.st_atime_ns, before.st_mtime_ns))
+    until("the reload", lambda: pilothouse("router", "reload").returncode == 0)
+    until("both commands", lambda: log.read_text() == "begin\nfirstbegin\nagain")
+
+
 def a_stop_lets_requests_finish(_):
     listener = socket.create_server(ONE)
     controller(SERVICES)
@@ -301,7 +319,8 @@ def a_stop_lets_requests_finish(_):
     for client, server in pairs:
         client.sendall(b"?")
         server.recv(1)
-    process.terminate()
+    # Even while the successor is still settling in.
+    os.kill(json.loads(change("router upgrade -o json"))["pid"], signal.SIGTERM)
     until("the closed port", lambda: not hosts.sh("ss -Htl sport 7100"))
     (client, server), (endless, _) = pairs
     server.sendall(b"!")
@@ -310,6 +329,7 @@ def a_stop_lets_requests_finish(_):
     with contextlib.suppress(ConnectionResetError):
         raise AssertionError(endless.recv(1))
     assert process.wait() == 0
+    until("its end", lambda: not agents())
 
 
 def only_the_owner_may_ask_and_only_where_it_can_work(_):
@@ -330,6 +350,7 @@ if __name__ == "__main__":
         no_stream_notices_reloads_and_upgrades,
         a_reload_adds_and_removes_forwarders,
         the_list_and_the_verdicts_reach_inherited_connections,
+        a_reload_renders_an_edited_template_after_the_running_command,
         a_stop_lets_requests_finish,
         only_the_owner_may_ask_and_only_where_it_can_work,
     ]

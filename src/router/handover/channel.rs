@@ -27,7 +27,7 @@ const FRAME_BYTES_MAX: usize = 32 << 20;
 pub(super) enum Step {
     /// From the successor, at any time; `text` says why.
     Failed = 0,
-    /// From the successor, which has read its configuration; `text` is its data directory.
+    /// From the successor, which has read its configuration; `text` is its router id and data directory.
     Ready = 1,
     /// The data directory is free.
     Released = 2,
@@ -59,6 +59,9 @@ pub(super) struct Frame {
     /// With `Complete`.
     #[prost(message, optional, tag = "7")]
     pub(super) verdicts: Option<Verdicts>,
+    /// With `Ready`.
+    #[prost(uint32, tag = "8")]
+    pub(super) pid: u32,
 }
 
 impl From<Step> for Frame {
@@ -204,9 +207,10 @@ mod tests {
             descriptors: 5,
             sockets: vec![socket],
             verdicts: Some(Verdicts::default()),
+            pid: 6,
         };
-        let golden = b"\0\0\0\x3d\x08\x04\x12\x01t\x18\x01\x22\x01v\x28\x05\x32\x2d\x0a\x01l\x12\x01s\x18\x04\x20\x02\x2a\x02\x08\x01\
-            \x32\x1d\x0a\x03h:1\x10\x02\x1a\x01c\x22\x01p\x2a\x0a\x0a\x02up\x10\x03\x18\x01\x20\x00\x32\x00\x38\x01\x3a\x00";
+        let golden = b"\0\0\0\x3f\x08\x04\x12\x01t\x18\x01\x22\x01v\x28\x05\x32\x2d\x0a\x01l\x12\x01s\x18\x04\x20\x02\x2a\x02\x08\x01\
+            \x32\x1d\x0a\x03h:1\x10\x02\x1a\x01c\x22\x01p\x2a\x0a\x0a\x02up\x10\x03\x18\x01\x20\x00\x32\x00\x38\x01\x3a\x00\x40\x06";
         let (near, mut far) = UnixStream::pair().unwrap();
         far.write_all(golden).unwrap();
         let near = Channel(near);

@@ -4,7 +4,6 @@ use std::io::{self, ErrorKind};
 use std::net::Shutdown;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +16,8 @@ use super::record::Parked;
 const FORMAT: u32 = 1;
 /// Longest wait for each step while the connections run.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait of a successor, whose predecessor first lets its outputs finish.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Longest silence of the successor while they stand still.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Descriptors that a successor may need beside those that it receives.
@@ -51,7 +52,7 @@ impl Successor {
     }
 
     /// Waits until it has accepted its configuration.
-    pub(super) async fn ready(&mut self, data_dir: &Path) -> io::Result<()> {
+    pub(super) async fn ready(&mut self, place: &str) -> io::Result<()> {
         let ready = blocking(&self.channel, |channel| {
             channel.within(STEP_TIMEOUT)?.expect(Step::Ready)
         })
@@ -59,8 +60,10 @@ impl Successor {
         self.version = ready.version;
         if ready.format < FORMAT {
             Err(io::Error::other("it is too old to take connections from this release"))
-        } else if ready.text != data_dir.to_string_lossy() {
-            Err(io::Error::other("data_dir has changed, which needs a restart"))
+        } else if ready.text != place {
+            Err(io::Error::other("id or data_dir has changed, which needs a restart"))
+        } else if Some(ready.pid) != self.process.id() {
+            Err(io::Error::other("a script has started it, which has to use exec"))
         } else {
             Ok(())
         }
@@ -130,7 +133,7 @@ impl Predecessor {
     /// If it is not a socket.
     pub fn at_standard_input() -> io::Result<Self> {
         let channel = Channel(io::stdin().as_fd().try_clone_to_owned()?.into());
-        channel.within(2 * STEP_TIMEOUT)?;
+        channel.within(RELEASE_TIMEOUT)?;
         Ok(Self(Arc::new(channel)))
     }
 
@@ -144,9 +147,10 @@ impl Predecessor {
     }
 
     /// Waits until the data directory is free.
-    pub(super) async fn released(&self, data_dir: &Path) -> io::Result<()> {
+    pub(super) async fn released(&self, place: String) -> io::Result<()> {
         let ready = Frame {
-            text: data_dir.to_string_lossy().into_owned(),
+            text: place,
+            pid: std::process::id(),
             format: FORMAT,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             ..Step::Ready.into()

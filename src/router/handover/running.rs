@@ -1,8 +1,8 @@
 //! The agents of one process, one after the other.
 
-use std::io;
+use std::io::{self, Read as _};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -14,12 +14,16 @@ use crate::config::{RouterConfig, TemplateSource};
 use crate::http::HttpServer;
 use crate::list_store;
 use crate::outputs::Forwarders;
+use crate::status::OutputStatus;
 use pilothouse_ops::change::{self, Change, Changed, Changes, Outcome};
+use pilothouse_ops::files::open_regular;
 use pilothouse_ops::{Check, ReadySignal, ServiceStatus};
 
 /// Attempts to get the data directory back from another process, which takes up to a second each.
 const START_ATTEMPTS_MAX: usize = 30;
 const START_PAUSE: Duration = Duration::from_millis(100);
+/// More than a template may have.
+const COMPARED_BYTES_MAX: u64 = 4 << 20;
 
 /// Why [`run_with_changes`] has failed.
 #[derive(Debug, thiserror::Error)]
@@ -37,8 +41,8 @@ struct Running {
     agent: Agent,
     http: HttpServer,
     config: RouterConfig,
-    /// When the sources of its templates had changed last.
-    edited: Vec<Option<SystemTime>>,
+    /// Those of its templates, at its start.
+    sources: Vec<Option<Vec<u8>>>,
     /// What its forwarders could not do at their start.
     warnings: Vec<String>,
 }
@@ -54,10 +58,14 @@ pub async fn run_with_changes(
     mut changes: Changes<RouterConfig>,
     predecessor: Option<Predecessor>,
 ) -> Result<(), RunError> {
-    let Some(started) = stop.run_until_cancelled(Running::first(config, predecessor)).await else {
-        return Ok(());
+    let mut running = match predecessor {
+        // A stop must wait, or it would reset the connections.
+        Some(predecessor) => Running::take_over(config, predecessor).await?,
+        None => match stop.run_until_cancelled(start(&config)).await {
+            Some(agent) => Running::begin(agent?, config, Parked::default()).await,
+            None => return Ok(()),
+        },
     };
-    let mut running = started?;
     let status = Arc::new(Mutex::new(running.agent.service_status()));
     ready.notify(latest(&status));
     loop {
@@ -102,24 +110,23 @@ fn latest(status: &Arc<Mutex<ServiceStatus>>) -> ServiceStatus {
 }
 
 impl Running {
-    async fn first(config: RouterConfig, predecessor: Option<Predecessor>) -> Result<Self, RunError> {
-        let start = || Agent::start_without_forwarders(config.clone(), AgentParts::default());
-        let Some(predecessor) = predecessor else {
-            let agent = start().await?;
-            return Ok(Self::begin(agent, config, Parked::default()).await);
-        };
-        predecessor.released(&config.data_dir).await?;
-        let agent = start().await?;
+    async fn take_over(config: RouterConfig, predecessor: Predecessor) -> Result<Self, RunError> {
+        predecessor.released(place(&config)).await?;
+        let agent = start(&config).await?;
         let running = Self::begin(agent, config, predecessor.take().await?).await;
         predecessor.ended().await;
         Ok(running)
     }
 
     async fn begin(mut agent: Agent, config: RouterConfig, parked: Parked) -> Self {
+        let mut warnings = agent.forwarders.start(parked);
+        let http = HttpServer::start(&agent, config.http.clone()).await;
+        let taken = config.http.as_ref().filter(|_| http.has_failed);
+        warnings.extend(taken.map(|at| format!("the HTTP API cannot listen at {at}")));
         Self {
-            warnings: agent.forwarders.start(parked),
-            http: HttpServer::start(&agent, config.http.clone()).await,
-            edited: edited(&config),
+            warnings,
+            http,
+            sources: sources(&config),
             agent,
             config,
         }
@@ -127,6 +134,7 @@ impl Running {
 
     /// Stops all but the forwarders, which keep their list and their verdicts.
     async fn pause(self) -> Forwarders {
+        let _idle = self.agent.applying.finished().await;
         self.http.stop().await;
         self.agent.stop_except_forwarders().await
     }
@@ -143,8 +151,14 @@ impl Running {
         config.id = self.config.id.clone();
         config.data_dir.clone_from(&self.config.data_dir);
         config.log = self.config.log.clone();
-        if config == self.config && edited(&config) == self.edited {
-            return Ok((self, Ok(Changed::default())));
+        if config == self.config && sources(&config) == self.sources {
+            let outputs = self.agent.status().borrow().outputs.clone();
+            let failing = outputs.iter().filter(|output| output.error.is_some());
+            let changed = Changed {
+                warnings: failing.map(OutputStatus::problem).collect(),
+                successor: None,
+            };
+            return Ok((self, Ok(changed)));
         } else if let Err(reason) = self.check_saved() {
             return Ok((self, Err(reason)));
         }
@@ -165,7 +179,7 @@ impl Running {
             Ok(successor) => successor,
             Err(reason) => return Ok(Err((self, reason))),
         };
-        if let Err(error) = successor.ready(&self.config.data_dir).await {
+        if let Err(error) = successor.ready(&place(&self.config)).await {
             return Ok(Err((self, successor.dismiss(&error).await)));
         }
         let config = self.config.clone();
@@ -187,22 +201,37 @@ impl Running {
     }
 }
 
+async fn start(config: &RouterConfig) -> Result<Agent, AgentError> {
+    Agent::start_without_forwarders(config.clone(), AgentParts::default()).await
+}
+
 async fn start_again(config: &RouterConfig) -> Result<Agent, AgentError> {
-    let start = || Agent::start_without_forwarders(config.clone(), AgentParts::default());
     for _ in 1..START_ATTEMPTS_MAX {
-        match start().await {
+        match start(config).await {
             Ok(agent) => return Ok(agent),
             Err(error) => tracing::warn!(%error, "cannot open the data directory again; retrying"),
         }
         tokio::time::sleep(START_PAUSE).await;
     }
-    start().await
+    start(config).await
 }
 
-fn edited(config: &RouterConfig) -> Vec<Option<SystemTime>> {
-    let time = |source: &TemplateSource| match source {
-        TemplateSource::File(path) => path.metadata().and_then(|file| file.modified()).ok(),
-        _ => None,
+/// What a successor must have in common with this process.
+fn place(config: &RouterConfig) -> String {
+    format!("{} in {}", config.id, config.data_dir.display())
+}
+
+fn sources(config: &RouterConfig) -> Vec<Option<Vec<u8>>> {
+    let read = |source: &TemplateSource| {
+        let TemplateSource::File(path) = source else {
+            return None;
+        };
+        let mut bytes = Vec::new();
+        let read = open_regular(path)
+            .ok()?
+            .take(COMPARED_BYTES_MAX)
+            .read_to_end(&mut bytes);
+        read.ok().map(|_| bytes)
     };
-    config.output.template.iter().map(|one| time(&one.source)).collect()
+    config.output.template.iter().map(|one| read(&one.source)).collect()
 }

@@ -64,6 +64,8 @@ pub async fn run(config: RouterConfig, ready: ReadySignal, stop: CancellationTok
 pub(crate) struct HttpServer {
     stop: CancellationToken,
     task: Option<AbortOnDropHandle<()>>,
+    /// Whether the first attempt to listen has failed.
+    pub(crate) has_failed: bool,
 }
 
 impl HttpServer {
@@ -71,7 +73,11 @@ impl HttpServer {
     pub(crate) async fn start(agent: &Agent, at: Option<HttpListen>) -> Self {
         let stop = CancellationToken::new();
         let Some(at) = at else {
-            return Self { stop, task: None };
+            return Self {
+                stop,
+                task: None,
+                has_failed: false,
+            };
         };
         let mut service = agent.http_service();
         if let HttpListen::Tcp(_) = at {
@@ -80,13 +86,14 @@ impl HttpServer {
         let events = agent.events().clone();
         let listening = ApiListener { at, events };
         let first = listening.attempt().await;
+        let has_failed = first.is_none();
         let tasks = SideTasks {
             stop: stop.clone(),
             ..agent.side_tasks.clone()
         };
         let task = tokio::spawn(async move { listening.serve(first, service, &tasks).await });
         let task = Some(AbortOnDropHandle::new(task));
-        Self { stop, task }
+        Self { stop, task, has_failed }
     }
 
     /// Requests in progress are answered first.

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::registry::Registry;
-use tokio::sync::watch;
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock, watch};
 use tokio::time::sleep;
 
 use self::files::Written;
@@ -56,6 +56,20 @@ const VERSION_VARIABLE: &str = "CONTROLLER_LIST_VERSION";
 
 type Lists = watch::Receiver<Option<HeldList>>;
 
+/// Held by the outputs while they apply a list. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Applying(Arc<RwLock<()>>);
+
+impl Applying {
+    /// Waits until their commands have ended, for as long as one may take. None begins until the result is dropped.
+    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
+    pub(crate) async fn finished(&self) -> Option<OwnedRwLockWriteGuard<()>> {
+        tokio::time::timeout(COMMAND_MAX, self.0.clone().write_owned())
+            .await
+            .ok()
+    }
+}
+
 /// An output that is brought up to date once for each list.
 #[derive(Clone)]
 enum Output {
@@ -82,12 +96,19 @@ pub(super) fn start(
     tasks: &SideTasks,
     telemetry: &Telemetry,
     registry: &mut Registry,
-) -> Forwarders {
+) -> (Forwarders, Applying) {
     let (outputs, progress) = (&config.output, Progress::new(telemetry.clone()));
+    let applying = Applying::default();
     let spawn = |output: Output, lists: Lists| {
-        let (zone, random) = (config.zone.clone(), tasks.random.clone());
+        let (zone, random, applying) = (config.zone.clone(), tasks.random.clone(), applying.clone());
         tasks.spawn("output", move || {
-            follow(output.clone(), lists.clone(), zone.clone(), random.clone())
+            follow(
+                output.clone(),
+                lists.clone(),
+                zone.clone(),
+                applying.clone(),
+                random.clone(),
+            )
         });
     };
     let mut command_lists = lists.clone();
@@ -125,16 +146,26 @@ pub(super) fn start(
         }
     }
     let metrics = ForwardMetrics::new(registry);
-    Forwarders::new(config, (lists, &telemetry.verdicts), &progress, metrics, tasks)
+    let forwarders = Forwarders::new(config, (lists, &telemetry.verdicts), &progress, metrics, tasks);
+    (forwarders, applying)
 }
 
 /// Applies each list, until the list's sender is gone.
-async fn follow(mut output: Output, mut lists: Lists, zone: Option<Zone>, random: Arc<dyn Fn() -> u32 + Send + Sync>) {
+async fn follow(
+    mut output: Output,
+    mut lists: Lists,
+    zone: Option<Zone>,
+    applying: Applying,
+    random: Arc<dyn Fn() -> u32 + Send + Sync>,
+) {
     let mut attempt = 0;
     loop {
         let held = lists.borrow_and_update().clone();
         let has_failed = match held {
-            Some(held) => !output.apply(&held, &ListView::in_zone(&held, zone.as_ref())).await,
+            Some(held) => {
+                let _applying = applying.0.read().await;
+                !output.apply(&held, &ListView::in_zone(&held, zone.as_ref())).await
+            }
             None => false,
         };
         tokio::select! {

@@ -17,6 +17,8 @@ use pilothouse_rpc::convert::{services, verdicts};
 #[derive(Clone)]
 pub(super) struct Progress {
     outputs: Arc<Mutex<Vec<Tracked>>>,
+    /// The addresses of removed forwarders that still have connections.
+    removed: Arc<Mutex<Vec<ForwardedAddress>>>,
     telemetry: Telemetry,
 }
 
@@ -38,8 +40,17 @@ pub(super) struct Reporter {
 
 impl Progress {
     pub(super) fn new(telemetry: Telemetry) -> Self {
-        let outputs = Arc::default();
-        Self { outputs, telemetry }
+        Self {
+            outputs: Arc::default(),
+            removed: Arc::default(),
+            telemetry,
+        }
+    }
+
+    pub(super) fn report_removed(&self, addresses: Vec<ForwardedAddress>) {
+        let outputs = self.outputs.lock();
+        *self.removed.lock() = addresses;
+        self.report_connections(&outputs);
     }
 
     /// Adds an output that has applied nothing yet. `output` is its configuration key.
@@ -107,6 +118,7 @@ impl Progress {
 
     fn report_connections(&self, outputs: &[Tracked]) {
         let mut report = Forwarding::default();
+        report.addresses.clone_from(&self.removed.lock());
         for Tracked { status, service, .. } in outputs {
             let Some(service) = service else {
                 report.partial = true;

@@ -34,6 +34,9 @@ pub(crate) trait Reloadable: Daemon<Config: Send + 'static> + Serialize + 'stati
 
     fn log_level(config: &Self::Config) -> &str;
 
+    /// Fails if a file or a port that the configuration names is unusable.
+    async fn try_out(config: &Self::Config) -> Result<(), Failure>;
+
     /// `key` is as in `raft.heartbeat_ms`.
     fn needs_restart(key: &str) -> bool;
 }
@@ -138,6 +141,7 @@ impl<T: Reloadable> Listening<T> {
         let read = tokio::task::block_in_place(|| {
             let (written, config) = self.sources.read::<T>()?;
             crate::shell::process::logging::parse(T::log_level(&config))?;
+            tokio::runtime::Handle::current().block_on(T::try_out(&config))?;
             Ok((written, config))
         });
         let (written, config) = match read.map_err(Failure::into_texts) {

@@ -42,7 +42,7 @@ pub(super) fn ask(role: &str, request: &str, asked: RunningDaemon, console: Cons
     wait_for(async {
         let reply = socket::ask(role, asked.pid, file.as_deref(), request).await?;
         if let Some(error) = reply.error {
-            return Err(Failure::new(error).hint(format!("the {role} goes on as before")));
+            return Err(Failure::new(error).hint("nothing has changed"));
         }
         for warning in &reply.warnings {
             console.note(&format!("warning: {warning}"));

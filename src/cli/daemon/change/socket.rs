@@ -19,7 +19,7 @@ use crate::shell::output::failure::Failure;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than all steps of an upgrade.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -109,7 +109,9 @@ pub(super) async fn ask(role: &str, pid: Option<u32>, file: Option<&Path>, reque
         let _ = stream.write_all(format!("{request}\n").as_bytes()).await;
         io::Result::Ok(serde_json::from_str(&line(&mut stream, REPLY_TIMEOUT).await?)?)
     };
-    let silent =
-        |error| Failure::new(format!("the {role} has not responded: {error}")).hint("its log says what it did");
+    let silent = |error| {
+        Failure::new(format!("the {role} has not responded: {error}"))
+            .hint("another command may have upgraded it meanwhile: try again")
+    };
     exchange.await.map_err(silent)
 }

@@ -312,6 +312,14 @@ impl Reloadable for ControllerFile {
         &config.log.level
     }
 
+    async fn try_out(config: &ControllerConfig) -> Result<(), Failure> {
+        for (name, check) in &config.checks {
+            let prepared = Attempts::new(name.clone(), check.clone()).prepare().await;
+            prepared.map_err(|why| Failure::new(format!("checks.{name}: {why}")))?;
+        }
+        Ok(())
+    }
+
     fn needs_restart(key: &str) -> bool {
         !["services.", "checks.", "log.level"]
             .iter()

@@ -136,7 +136,10 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
         if let Some(warning) = homes::misplacement(homes::ROUTER, flags.file()) {
             tracing::warn!("{warning}");
         }
-        log_checks(config.clone());
+        match predecessor {
+            Some(_) => RouterFile::try_out(&config).await?,
+            None => log_checks(config.clone()),
+        }
         run_with_changes(config, ready, stop, changes, predecessor)
             .await
             .map_err(|error| match error {
@@ -393,6 +396,19 @@ impl Reloadable for RouterFile {
 
     fn log_level(config: &RouterConfig) -> &str {
         &config.log.level
+    }
+
+    async fn try_out(config: &RouterConfig) -> Result<(), Failure> {
+        // A forwarder may have to leave its port to an application. A start cannot refuse a template, but a change can.
+        let is_fatal = |line: &&Line| match line.check.as_str() {
+            "certificates" | "destination" => line.result == Grade::Fail,
+            "template" => line.result != Grade::Ok,
+            _ => false,
+        };
+        match check(config.clone()).await?.checks.iter().find(is_fatal) {
+            Some(line) => Err(Failure::new(format!("{}: {}", line.check, line.finding))),
+            None => Ok(()),
+        }
     }
 
     fn needs_restart(key: &str) -> bool {

@@ -24,6 +24,7 @@ use pilothouse_domain::controller_list::Backend;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::descriptors;
+use pilothouse_proto::router::ForwardedAddress;
 
 /// Descriptors that clients cannot take, so that the router can still reach controllers and save its list. At most half
 /// of all.
@@ -41,6 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct Forwarders {
     shared: Shared,
     lists: Lists,
+    progress: Progress,
     configured: Vec<(Arc<Forwarder>, Reporter)>,
     /// Those that the configuration has lost, each with the end of its grace.
     removed: Vec<(Arc<Forwarder>, Instant)>,
@@ -82,6 +84,7 @@ impl Forwarders {
             configured: router.output.forward.iter().map(prepare).collect(),
             removed: Vec::new(),
             lists: lists.clone(),
+            progress: progress.clone(),
             shared,
             _stop: stop.drop_guard(),
         }
@@ -131,6 +134,13 @@ impl Forwarders {
                 .into_iter()
                 .for_each(|client| forwarder.admit(client));
         }
+        if !self.removed.is_empty() {
+            let removed: Vec<_> = self.removed.iter().map(|(one, _)| one.clone()).collect();
+            let progress = self.progress.clone();
+            self.shared
+                .tasks
+                .spawn("forwarder", move || report_removed(removed.clone(), progress.clone()));
+        }
         warnings
     }
 
@@ -174,6 +184,33 @@ impl Forwarders {
             sleep(POLL_INTERVAL).await;
         }
         join_all(self.all().map(|one| one.end())).await;
+    }
+}
+
+/// A drain has to count their connections too.
+async fn report_removed(forwarders: Vec<Arc<Forwarder>>, progress: Progress) {
+    loop {
+        let mut open = Vec::new();
+        for forwarder in &forwarders {
+            let used = forwarder
+                .targets
+                .lock()
+                .status()
+                .into_iter()
+                .filter(|one| one.connections > 0);
+            open.extend(used.map(|one| ForwardedAddress {
+                service: forwarder.config.service.to_string(),
+                address: one.address.to_string(),
+                connections: one.connections,
+                ..ForwardedAddress::default()
+            }));
+        }
+        let is_over = open.is_empty();
+        progress.report_removed(open);
+        if is_over {
+            return;
+        }
+        sleep(IDLE_INTERVAL).await;
     }
 }
 
