@@ -31,7 +31,7 @@ pub const CHECKPOINT_EVERY: Duration = Duration::from_secs(300);
 const HEARTBEAT_ANSWER_MS_MAX: u64 = 3_000;
 /// How long a vote counts, and how long openraft accepts writes after a majority's answer, unless the settings are longer.
 const VOTE_ANSWER_MS_MAX: u64 = 4_000;
-/// Shortest time that a leader waits for its successor, whose election takes three syncs in a row.
+/// Shortest time that a leader waits for its successor, besides the syncs of the election.
 const LEADER_CHANGE_MS_MIN: u64 = 3_000;
 const ENTRIES_PER_APPEND_MAX: u64 = 256;
 /// Longest time to send and install a snapshot. Its parts have their own deadlines.
@@ -215,7 +215,7 @@ impl NodeSettings {
         Ok(())
     }
 
-    /// openraft's configuration. Its timeouts only limit how late an answer may be: `leadership` has the timers.
+    /// openraft's configuration. Its timeouts only limit how late an answer may be: `tasks::election` has the timers.
     ///
     /// Pre-vote is on, so that a controller that was away cannot depose a working leader. Leader restore is off: the
     /// log of a restarted leader may lack entries that the others committed in its term, and it would assign the same

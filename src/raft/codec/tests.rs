@@ -178,7 +178,7 @@ fn entries() -> Vec<(&'static str, Entry)> {
         .into()
 }
 
-fn command(change: Change) -> EntryPayload<EncodedCommand, u64, crate::types::NodeRecord> {
+fn command(change: Change) -> EntryPayload<EncodedCommand, openraft::Membership<u64, crate::types::NodeRecord>> {
     EntryPayload::Normal(
         Command {
             time_ms: 1_764_000_000_000,

@@ -12,7 +12,7 @@ use futures::future::OptionFuture;
 use futures::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, Timeout};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -34,7 +34,7 @@ const APPENDS_UNANSWERED_MAX: usize = 64;
 /// and the fsync of the leader's vote.
 const APPEND_RESPONSE_MS_MAX: u64 = 8_000;
 
-pub(super) type SessionResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(super) type SessionResult = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// An append stream that is open or being opened.
 pub(super) struct AppendStream {
@@ -192,7 +192,6 @@ where
                 Event::Response(Ok(None)) if self.pending() == 0 => *self.stream = None,
                 Event::Response(response) => match self.receive(response) {
                     Ok(None) => {}
-                    Ok(Some(Ok(_))) if self.next_has_no_entries() => {}
                     Ok(Some(result)) => {
                         let continues = result.is_ok();
                         return Some((Ok(result), continues.then_some(self)));
@@ -263,16 +262,6 @@ where
         }
     }
 
-    /// openraft matches responses by their last entry, so it would take a response for that to a later request without
-    /// entries as well, and confirm its leadership at that later time. A deposed leader could then pass a read barrier.
-    /// It therefore gets only the last of such responses, which can cost overlapping proposals one more round trip.
-    fn next_has_no_entries(&self) -> bool {
-        let sent = self.stream.as_ref().and_then(|stream| stream.pending.front());
-        sent.map(|request| request.bytes)
-            .or(self.unsent.front().map(entry_bytes))
-            == Some(0)
-    }
-
     fn pending(&self) -> usize {
         self.stream.as_ref().map_or(0, |stream| stream.pending.len())
     }
@@ -282,7 +271,7 @@ where
     fn receive(
         &mut self,
         response: Result<Option<AppendResponse>, Status>,
-    ) -> Result<Option<StreamAppendResult<TypeConfig>>, Status> {
+    ) -> Result<Option<AppendResult<TypeConfig>>, Status> {
         let response = response?.ok_or_else(|| Status::unavailable("it ended the stream"))?;
         let result = self.channel.append_result(&response)?;
         self.channel.backoff.succeeded();

@@ -9,15 +9,14 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use tonic::{Code, Status};
 
 use super::append::{AppendSession, AppendStream};
 use super::convert::{self, MalformedMessage};
-use super::match_search::MatchSearch;
 use super::peer_channel::{ChannelPool, PeerChannel, Traffic};
 use super::{commit_delay, snapshot_pieces, snapshot_stream};
 use crate::state::snapshot::RaftSnapshot;
@@ -44,7 +43,6 @@ impl Network {
             traffic,
             channel: None,
             stream: None,
-            search: MatchSearch::up_to(None),
         }
     }
 }
@@ -53,11 +51,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Client;
 
     async fn new_client(&mut self, _target: u64, node: &NodeRecord) -> Client {
-        // Raft's core waits for this call, so the log is still that of this leader.
-        Client {
-            search: MatchSearch::up_to(self.pool.log().last()),
-            ..self.client(node, Traffic::Replication)
-        }
+        self.client(node, Traffic::Replication)
     }
 
     async fn new_heartbeat_client(&mut self, _target: u64, node: &NodeRecord) -> Client {
@@ -78,7 +72,6 @@ pub(crate) struct Client {
     channel: Option<Arc<PeerChannel>>,
     /// The append stream, which outlives openraft's sessions.
     stream: Option<AppendStream>,
-    search: MatchSearch,
 }
 
 impl Client {
@@ -133,14 +126,14 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let (prev, input) = (rpc.prev_log_id, Box::pin(stream::once(async { rpc })));
         let mut answers = self.stream_append(input, option).await?;
         let mut last = Ok(prev);
         while let Some(answer) = answers.next().await {
             last = answer?;
         }
-        Ok(last.into())
+        Ok(last)
     }
 
     fn stream_append<'s, S>(
@@ -149,7 +142,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         _option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -160,21 +153,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
             traffic,
             channel,
             stream,
-            search,
         } = self;
         let channel = &**channel.get_or_insert_with(|| pool.channel(node, *traffic));
-        let mut input = Box::pin(commit_delay::delayed(input, pool.log().appended()).fuse());
-        // Inside the stream, because openraft cancels only its wait for a response.
-        let session = async move {
-            let first = if search.is_over() { None } else { input.next().await };
-            if let Some(request) = &first
-                && let Some(answer) = search.skip(request, (pool, channel, stream)).await
-            {
-                return stream::iter([answer]).boxed();
-            }
-            AppendSession::start(pool, channel, stream, stream::iter(first).chain(input))
-        };
-        Box::pin(std::future::ready(Ok(stream::once(session).flatten().boxed())))
+        let input = Box::pin(commit_delay::delayed(input, pool.log().appended()).fuse());
+        Box::pin(std::future::ready(Ok(AppendSession::start(
+            pool, channel, stream, input,
+        ))))
     }
 
     async fn vote(

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use openraft::errors::Unreachable;
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 use crate::codec::{self, CodecError, encode_log_id, position};
@@ -160,12 +160,12 @@ pub(crate) fn parse_append(
 }
 
 /// `from` is set only in the first response of a stream.
-pub(crate) fn append_result(result: &StreamAppendResult<TypeConfig>, from: Option<Party>) -> peer::AppendResponse {
+pub(crate) fn append_result(result: &AppendResult<TypeConfig>, from: Option<Party>) -> peer::AppendResponse {
     let kind = match result {
         Ok(Some(matched)) => Kind::Matched(encode_log_id(matched)),
         Ok(None) => Kind::MatchedNone(peer::Empty {}),
-        Err(StreamAppendError::Conflict(at)) => Kind::Conflict(encode_log_id(at)),
-        Err(StreamAppendError::HigherVote(higher)) => Kind::HigherVote(vote(higher)),
+        Err(AppendError::Conflict { log_id: at, .. }) => Kind::Conflict(encode_log_id(at)),
+        Err(AppendError::HigherVote(higher)) => Kind::HigherVote(vote(higher)),
     };
     peer::AppendResponse {
         kind: Some(kind),
@@ -177,12 +177,15 @@ pub(crate) fn append_result(result: &StreamAppendResult<TypeConfig>, from: Optio
 pub(crate) fn parse_append_result(
     response: &peer::AppendResponse,
     bounds: &TermAndIndexBounds,
-) -> Result<StreamAppendResult<TypeConfig>, MalformedMessage> {
+) -> Result<AppendResult<TypeConfig>, MalformedMessage> {
     Ok(match response.kind.as_ref().ok_or(MalformedMessage::Missing("kind"))? {
         Kind::Matched(matched) => Ok(Some(parse_log_id(matched, bounds)?)),
         Kind::MatchedNone(_) => Ok(None),
-        Kind::Conflict(at) => Err(StreamAppendError::Conflict(parse_log_id(at, bounds)?)),
-        Kind::HigherVote(higher) => Err(StreamAppendError::HigherVote(parse_vote(Some(higher), bounds)?)),
+        Kind::Conflict(at) => Err(AppendError::Conflict {
+            log_id: parse_log_id(at, bounds)?,
+            hint: None,
+        }),
+        Kind::HigherVote(higher) => Err(AppendError::HigherVote(parse_vote(Some(higher), bounds)?)),
     })
 }
 
@@ -191,17 +194,21 @@ pub(crate) fn vote_request(request: &VoteRequest<TypeConfig>, header: Header) ->
         header: Some(header),
         vote: Some(vote(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(encode_log_id),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
+/// The wire does not say which leader has transferred its leadership. It is taken to be that of `own`, the receiver's vote,
+/// if the candidate stands for the next term. So a delayed request cannot end the lease of a later leader.
 pub(crate) fn parse_vote_request(
     message: &peer::VoteRequest,
+    own: Option<Vote>,
     bounds: &TermAndIndexBounds,
 ) -> Result<VoteRequest<TypeConfig>, MalformedMessage> {
     let vote = parse_vote(message.vote.as_ref(), bounds)?;
     let mut request = VoteRequest::new(vote, parse_own_log_id(message.last_log_id.as_ref(), &vote, bounds)?);
-    request.leadership_transfer = message.leadership_transfer;
+    let is_predecessor = |own: &Vote| own.committed && own.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
+    request.leadership_transfer_from = own.filter(|own| message.leadership_transfer && is_predecessor(own));
     Ok(request)
 }
 

@@ -12,7 +12,6 @@ pub(crate) mod client;
 mod commit_delay;
 pub(crate) mod convert;
 pub(crate) mod discovery;
-mod match_search;
 pub(crate) mod peer_channel;
 pub mod peer_record;
 #[doc(hidden)]

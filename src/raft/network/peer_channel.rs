@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::raft::{StreamAppendError, StreamAppendResult, VoteResponse};
+use openraft::raft::{AppendError, AppendResult, VoteResponse};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -245,7 +245,7 @@ impl PeerChannel {
     /// Checks and converts the response to an append. Rejects a member that lacks entries that it had acknowledged,
     /// because openraft assumes that acknowledged entries are never lost.
     #[allow(clippy::result_large_err, reason = "tonic's error type")]
-    pub(super) fn append_result(&self, answer: &AppendResponse) -> Result<StreamAppendResult<TypeConfig>, Status> {
+    pub(super) fn append_result(&self, answer: &AppendResponse) -> Result<AppendResult<TypeConfig>, Status> {
         self.check_answer(answer.from.as_ref())?;
         let higher = if let Some(Kind::HigherVote(vote)) = &answer.kind {
             Some(vote)
@@ -256,12 +256,12 @@ impl PeerChannel {
         let (term, committed) = self.local.log.progress();
         match &mut result {
             Ok(Some(matched)) => self.local.peers.acknowledged(self.id, term, matched.index, committed),
-            Err(StreamAppendError::Conflict(at)) => {
+            Err(AppendError::Conflict { log_id: at, .. }) => {
                 self.local
                     .peers
                     .check_missing(self.id, term, at.index, Instant::now())?
             }
-            Err(StreamAppendError::HigherVote(vote)) => *vote = self.deposing(*vote),
+            Err(AppendError::HigherVote(vote)) => *vote = self.deposing(*vote),
             Ok(None) => {}
         }
         Ok(result)

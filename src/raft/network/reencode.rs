@@ -32,10 +32,10 @@ pub fn append_response(message: peer::AppendResponse) -> Result<peer::AppendResp
 
 pub fn vote(message: peer::VoteRequest) -> Result<peer::VoteRequest, Status> {
     let header = header(message.header.as_ref())?;
-    Ok(convert::vote_request(
-        &convert::parse_vote_request(&message, &bounds())?,
-        header,
-    ))
+    let mut request = convert::parse_vote_request(&message, None, &bounds())?;
+    // Any vote stands for the flag.
+    request.leadership_transfer_from = message.leadership_transfer.then_some(request.vote);
+    Ok(convert::vote_request(&request, header))
 }
 
 pub fn vote_response(message: peer::VoteResponse) -> Result<peer::VoteResponse, Status> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{AnyError, LinearizerOption, Raft, RaftNetworkFactory, RaftNetworkV2, ServerState};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -88,7 +88,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         self.peer()?.append_entries(request).await.map_err(unreachable)
     }
 
@@ -414,7 +414,7 @@ async fn uncommitted_membership_gives_no_list_even_after_a_restart() {
         entries,
         leader_commit,
     };
-    cluster.nodes[&1].raft.append_entries(request).await.unwrap();
+    cluster.nodes[&1].raft.append_entries(request).await.unwrap().unwrap();
     assert_eq!(cluster.eventually("a list is published", || listed(&cluster)).await, 3);
     cluster.crash(1).await;
     assert_ne!(listed(&cluster), Some(2));

@@ -22,6 +22,8 @@ use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 const FIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Requests to one successor, a heartbeat apart, before the next one is asked.
 const REQUESTS_PER_SUCCESSOR: usize = 4;
+/// The successor's vote, that of a voter, its committed vote, and this controller's.
+const SYNCS_PER_TRANSFER: u32 = 4;
 
 impl Node {
     /// Transfers leadership to a live, caught-up voter, and waits until it leads.
@@ -90,6 +92,12 @@ impl Node {
         Duration::from_millis(self.settings().election_max_ms)
     }
 
+    /// How long a successor may take. Its disk is taken to be as slow as this one.
+    pub(crate) fn leader_change_timeout(&self) -> Duration {
+        let sync = self.sync_times().median.unwrap_or_default();
+        self.settings().leader_change_timeout() + sync * SYNCS_PER_TRANSFER
+    }
+
     fn leading(&self) -> Result<Arc<Status>, ChangeError> {
         self.running().map_err(|reason| ChangeError::NotRunning { reason })?;
         let status = self.status();
@@ -131,7 +139,7 @@ impl Node {
             }
             Err(ChangeError::NotRunning { reason: STOPPED })
         };
-        let deadline = self.settings().leader_change_timeout();
+        let deadline = self.leader_change_timeout();
         let outcome = timeout(deadline, transferred).await;
         outcome.unwrap_or(Err(ChangeError::Deadline { deadline }))
     }

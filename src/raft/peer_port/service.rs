@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -137,7 +137,7 @@ impl RaftPeer for PeerService {
         let mut from = Some(node.party());
         let answers = raft.stream_append(requests).map(move |answer| match answer {
             Ok(result) => {
-                if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+                if !matches!(result, Err(AppendError::HigherVote(_))) {
                     node.inner.contact.heard();
                 }
                 let time_ms = node.clocks().shown_ms();
@@ -157,7 +157,7 @@ impl RaftPeer for PeerService {
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
         let (caller, message) = split(request);
         let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
-        let request = convert::parse_vote_request(&message, &bounds)?;
+        let request = convert::parse_vote_request(&message, self.node.inner.log.vote(), &bounds)?;
         self.node.inner.lease().end_if_lapsed(&raft).await;
         let answer = answered(raft.vote(request)).await?;
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))
@@ -166,7 +166,7 @@ impl RaftPeer for PeerService {
     async fn pre_vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
         let (caller, message) = split(request);
         let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
-        let request = convert::parse_vote_request(&message, &bounds)?;
+        let request = convert::parse_vote_request(&message, self.node.inner.log.vote(), &bounds)?;
         self.node.inner.lease().end_if_lapsed(&raft).await;
         let answer = answered(raft.pre_vote(request)).await?;
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))

@@ -59,7 +59,7 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
             };
         }
         if let Some(at) = node.resigned(status.term) {
-            if at.elapsed() >= node.settings().leader_change_timeout() {
+            if at.elapsed() >= node.leader_change_timeout() {
                 step_down(&node, &raft, status.term, "no voter has taken over").await;
             }
         } else if (reign.disk_is_behind(&node, &status) || node.sync_times().disk_full)
@@ -164,8 +164,8 @@ async fn step_down(node: &Node, raft: &RaftHandle, term: u64, reason: &str) {
     let request = VoteRequest {
         vote: Vote::new(term.saturating_add(1), 0),
         last_log_id: Some(LogId::new_term_index(term, u64::MAX)),
-        leadership_transfer: true,
+        leadership_transfer_from: Some(Vote::new_committed(term, *raft.node_id())),
     };
     // If this fails, the next check tries again.
-    let _ = timeout(node.settings().leader_change_timeout(), raft.vote(request)).await;
+    let _ = timeout(node.leader_change_timeout(), raft.vote(request)).await;
 }

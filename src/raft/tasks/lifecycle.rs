@@ -122,9 +122,7 @@ impl Node {
         let parts = self.inner.parts.lock().await.take();
         drop(parts);
         if let Ok(raft) = self.running() {
-            // In a task that outlives the deadline: once openraft's shutdown is cancelled, every other call to it panics.
-            let stopping = self.runtime().spawn(async move { raft.shutdown().await });
-            let ended = tokio::time::timeout(Duration::from_millis(RAFT_STOP_MS_MAX), stopping).await;
+            let ended = tokio::time::timeout(Duration::from_millis(RAFT_STOP_MS_MAX), raft.shutdown()).await;
             if ended.is_err() {
                 tracing::warn!("Raft's tasks did not end within {RAFT_STOP_MS_MAX} ms");
             }

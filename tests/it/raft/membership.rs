@@ -91,12 +91,15 @@ async fn rejects_a_step_based_on_an_outdated_membership() {
 
 /// Two voters with a short lease, and the places of the leader and the follower. The follower cannot ask for a vote,
 /// which a leader without a lease would grant.
-async fn pair_without_elections() -> (Nodes, usize, usize) {
-    let nodes = Nodes::tuned(2, |settings| {
+async fn pair_without_elections(voters: usize) -> (Nodes, usize, usize) {
+    let nodes = Nodes::tuned(voters, |settings| {
         (settings.election_min_ms, settings.election_max_ms) = (900, 1_000)
     })
     .await;
     let (leader, follower) = (nodes.leader().await, nodes.followers().await[0]);
+    for other in (0..voters).filter(|place| ![leader, follower].contains(place)) {
+        nodes.cut(other);
+    }
     let port = |place: usize| nodes.controllers[place].port();
     nodes.network.one_way(port(leader), port(follower));
     (nodes, leader, follower)
@@ -113,7 +116,7 @@ async fn lease_ends(node: &Node) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_step_waits_a_moment_for_a_silent_majority() {
-    let (nodes, leader, follower) = pair_without_elections().await;
+    let (nodes, leader, follower) = pair_without_elections(2).await;
     let (id, controller) = (nodes.controllers[leader].id(), &nodes.controllers[leader]);
     let (node, last) = (controller.node(), controller.applied_membership().unwrap());
     let member = node.read(|state| state.membership.as_ref()?.membership.member(id).cloned());
@@ -131,8 +134,9 @@ async fn a_step_waits_a_moment_for_a_silent_majority() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joint_change_is_finished_if_the_lease_ends_between_its_entries() {
-    let (nodes, leader, follower) = pair_without_elections().await;
-    let (leader, follower) = (&nodes.controllers[leader], &nodes.controllers[follower]);
+    // From two voters to one, openraft needs no joint entry.
+    let (nodes, leader, place) = pair_without_elections(3).await;
+    let (leader, follower) = (&nodes.controllers[leader], &nodes.controllers[place]);
     let (node, last) = (leader.node(), leader.applied_membership().unwrap());
     let voters = BTreeSet::from([leader.id()]);
     let step = Step::SetVoters(voters.clone());
@@ -141,8 +145,11 @@ async fn joint_change_is_finished_if_the_lease_ends_between_its_entries() {
     let syncs_late = async {
         let written = async || expect(follower.node().sync_times().is_hung(), || "its disk is idle".to_owned());
         eventually("the follower writes the joint entry", SOON, written).await;
+        // It responds to heartbeats even while its disk hangs.
+        nodes.cut(place);
         lease_ends(node).await;
         follower.disk.release();
+        nodes.heal(place);
     };
     let position = tokio::join!(node.execute_step(&step, last), syncs_late).0.unwrap();
     let applied = node.read(|state| state.membership.clone()).unwrap();

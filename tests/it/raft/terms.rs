@@ -114,7 +114,7 @@ async fn member_returns_after_a_year_of_elections() {
     nodes.cut(away);
     let (status, candidate) = (nodes.controllers[leader].status(), nodes.controllers[away].id().get());
     let later = status.term + YEAR;
-    let mut client = nodes.controllers[voter].peer_client().await;
+    let client = nodes.controllers[voter].peer_client().await;
     let request = VoteRequest {
         header: Some(nodes.header(away, voter)),
         vote: Some(Vote {
@@ -128,7 +128,14 @@ async fn member_returns_after_a_year_of_elections() {
         }),
         leadership_transfer: true,
     };
-    assert!(client.vote(request).await.unwrap().into_inner().granted);
+    let granted = async || client.clone().vote(request.clone()).await.unwrap().into_inner().granted;
+    assert!(!granted().await, "a transfer ends only the lease of the term before");
+    nodes.cut(leader);
+    eventually("the lease has ended", SOON, async || {
+        expect(granted().await, String::new)
+    })
+    .await;
+    nodes.heal(leader);
     let next = eventually("a later term has a leader", SOON, async || {
         let leads = |place: &usize| {
             nodes.controllers[*place].status().leads() && nodes.controllers[*place].status().term >= later

@@ -124,11 +124,6 @@ impl LogStore {
         self.shared.appended.subscribe()
     }
 
-    /// The last entry of the log, or else the last purged one.
-    pub(crate) fn last(&self) -> Option<LogId> {
-        self.cache(|cache| cache.last)
-    }
-
     pub(crate) fn sizes(&self) -> &LogSizes {
         &self.shared.sizes
     }
