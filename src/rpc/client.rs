@@ -78,6 +78,8 @@ pub struct AdminClient {
     patience: Duration,
     security: Security,
     whom: Option<ControllerId>,
+    /// Whether the connection leads to the controller with the best view.
+    has_chosen: bool,
     /// The operator that the request is forwarded for, and the id of the controller that received it.
     operator: Option<(MetadataValue<Ascii>, u64)>,
 }
@@ -109,6 +111,7 @@ impl AdminClient {
             patience: FORWARDED_ANSWER_TIMEOUT,
             security,
             whom: None,
+            has_chosen: false,
             operator: None,
         }
     }
@@ -173,9 +176,6 @@ impl AdminClient {
             return self.ask_all(request, calls::upgrade).await;
         }
         // A plan starts a trial on every member, and a member runs one at a time. So it goes to the best controller only.
-        if self.targets.len() > 1 {
-            self.status().await?;
-        }
         self.ask(request, calls::upgrade).await
     }
 
@@ -259,13 +259,8 @@ impl AdminClient {
 
     /// Returns recent events of every controller that responds, and with `follow` also later ones.
     pub async fn events(&mut self, follow: bool) -> Result<EventStream, ClientError> {
-        if self.targets.len() > 1 {
-            // Selects the best controller, because one that is cut off has only its own events. Each has to
-            // respond itself: it may still reach the admin port of the leader.
-            let hops = std::mem::replace(&mut self.hops, NO_HOPS_LEFT);
-            let _ = self.status().await;
-            self.hops = hops;
-        }
+        // An earlier response may have been forwarded, and one that is cut off has only its own events.
+        self.has_chosen = false;
         let request = EventsRequest { follow };
         let stream = self.ask(request, calls::events).await?;
         let (at, _) = self.channel().await?;
@@ -290,10 +285,21 @@ impl AdminClient {
         Ok(answer.existed)
     }
 
+    /// Sends an operator's request to the controller with the best view, because the first that responds may be cut off.
+    async fn ask<Q: Clone, A>(&mut self, question: Q, call: Call<Q, A>) -> Result<A, ClientError> {
+        if self.targets.len() > 1 && self.hops == 0 && !self.has_chosen {
+            // Each has to respond itself: one that is cut off may still reach the admin port of the leader.
+            self.hops = NO_HOPS_LEFT;
+            let _ = Box::pin(self.status()).await;
+            self.hops = 0;
+        }
+        self.ask_connected(question, call).await
+    }
+
     /// Sends a request to the connected controller. A failed connection is replaced once. If the controller was
     /// removed, or its build does not support the request, another one is asked. Repeating a request is safe: a change
     /// that was already made is rejected the second time, and all other requests can be repeated.
-    async fn ask<Q: Clone, A>(&mut self, question: Q, call: Call<Q, A>) -> Result<A, ClientError> {
+    async fn ask_connected<Q: Clone, A>(&mut self, question: Q, call: Call<Q, A>) -> Result<A, ClientError> {
         let mut again = true;
         loop {
             let (at, wire) = self.channel().await?;

@@ -121,6 +121,7 @@ pub fn survey(mut found: Vec<(&Path, Option<ControllerId>, ClusterState)>, style
         "ROUTERS",
         "CLUSTER",
         "DIRECTORY",
+        "LAST CHANGE",
     ]);
     for (path, id, state) in &found {
         let (cluster, epoch) = identity(state);
@@ -133,6 +134,7 @@ pub fn survey(mut found: Vec<(&Path, Option<ControllerId>, ClusterState)>, style
             state.routers.len().to_string(),
             cluster,
             path.display().to_string(),
+            age(state),
         ];
         rows.row(Tone::Plain, cells);
     }

@@ -79,6 +79,11 @@ impl Attempts {
     }
 }
 
+/// Whether the reason of a failure is a status or an exit code, rather than a timeout or a failed connection.
+pub(super) fn is_response(reason: &str) -> bool {
+    reason.starts_with("status ") || reason.starts_with("the command ended with")
+}
+
 async fn get(connector: &CheckConnector, url: &str, address: &Address, within: Duration) -> Result<(), String> {
     let (server, host, path) = request_of(url, address).ok_or("the url is malformed with this address")?;
     let deadline = Instant::now() + within;

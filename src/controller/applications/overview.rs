@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::attempt::is_response;
 use super::checker::REASON_CHARS_MAX;
 use super::usage::join;
 use pilothouse_domain::ids::{ControllerId, RouterId};
@@ -154,7 +155,9 @@ impl Service {
                 .flat_map(|view| &view.verdicts)
                 .filter(|one| one.address == text);
             // As routers do.
-            let latest = verdicts.min_by_key(|one| one.age_ms);
+            let latest = verdicts.clone().min_by_key(|one| one.age_ms);
+            // A controller that has just started knows it for the shortest time.
+            let agreeing = verdicts.filter(|one| Some(one.passing) == latest.map(|latest| latest.passing));
             let uses = known.iter().flat_map(|one| &one.uses);
             let uses: Vec<_> = uses
                 .filter(|one| one.service == name.as_str() && one.address == text)
@@ -163,6 +166,7 @@ impl Service {
             Listed {
                 evidence: Evidence {
                     verdict: latest.map(|one| Verdict::of(one.passing)),
+                    silent: latest.is_some_and(|one| !one.passing && !is_response(&one.reason)),
                     drained: members.is_subset(services.drained()),
                     up: sum(|one| one.up),
                     down: sum(|one| one.down),
@@ -170,7 +174,7 @@ impl Service {
                     connections: sum(|one| one.connections),
                 },
                 routers: sum(|one| one.routers),
-                verdict_age_ms: latest.map_or(0, |one| one.age_ms),
+                verdict_age_ms: agreeing.map(|one| one.age_ms).max().unwrap_or(0),
                 reason: latest
                     .map(|one| excerpt(&one.reason, REASON_CHARS_MAX))
                     .unwrap_or_default(),

@@ -161,11 +161,8 @@ pub async fn plan_recovery_with(config: &ControllerConfig, accepted: Accepted) -
     if !live.is_empty() && !accepted.answers {
         return Err(RecoveryError::Answering(live));
     }
-    let start = if damage.is_some() {
-        without_stale_grants(from.clone())
-    } else {
-        from.clone()
-    };
+    // No survivor knows what it has missed: its disk may be older than the last backup.
+    let start = without_stale_grants(from.clone());
     let recovered = continued(start, survivor(member.clone(), Some(marker.incarnation)), config)?;
     Ok(Plan {
         from,

@@ -29,13 +29,19 @@ impl ServiceWatch {
             .map(|answers| Overview::of(&listed(), answers))
             .unwrap_or_default();
         let (mut found, before) = (findings(&overview), std::mem::take(&mut self.found_since));
+        let mut is_worsening = false;
         found.retain(|finding| {
             let key = (finding.kind(), finding.subject());
             let since = before.get(&key).copied().unwrap_or_else(Instant::now);
             self.found_since.insert(key, since);
-            since.elapsed() >= REPORTED_AFTER
+            let is_due = since.elapsed() >= REPORTED_AFTER;
+            is_worsening |= !is_due && finding.kind() == Kind::ServiceDown;
+            is_due
         });
-        self.reported.replace(found, events);
+        // The findings on its addresses must not end before the one that replaces them begins.
+        if !is_worsening {
+            self.reported.replace(found, events);
+        }
         *sessions.applications.overview.lock() = overview;
     }
 }

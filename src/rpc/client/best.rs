@@ -25,7 +25,7 @@ impl AdminClient {
         call: Call<Q, A>,
     ) -> Result<A, ClientError> {
         if self.targets.len() < 2 {
-            return self.ask(question, call).await;
+            return self.ask_connected(question, call).await;
         }
         let each = self.targets.iter().map(|target| {
             let connected = self.connection().clone().filter(|(at, _)| at == target);
@@ -38,7 +38,7 @@ impl AdminClient {
         let mut asked: FuturesUnordered<_> = each
             .map(|mut client| {
                 let question = question.clone();
-                async move { (client.ask(question, call).await, client.connection) }
+                async move { (client.ask_connected(question, call).await, client.connection) }
             })
             .collect();
         let (mut best, mut failures) = (None::<(A, _)>, Vec::new());
@@ -70,6 +70,7 @@ impl AdminClient {
             drop(asked);
             let (answer, connection) = best.ok_or_else(|| most_telling(failures))?;
             self.connection = connection;
+            self.has_chosen = true;
             return Ok(answer);
         }
     }

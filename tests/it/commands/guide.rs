@@ -101,7 +101,8 @@ async fn commands_of_the_recovery_guide_work() {
     let survey = guide.run("survey", &[("/var/lib/pilothouse/controller", &both)]).await;
     assert_eq!(survey.out.matches("1,2,4").count(), 2, "{survey:?}");
     let yes = format!("--yes --config {}", text(&config));
-    guide.run("recover", &[("--config controller.toml", &yes)]).await;
+    let recovered = guide.run("recover", &[("--config controller.toml", &yes)]).await;
+    recovered.is(0, "join tokens are dropped").is(0, "ids from 101 on");
     fleet.controllers[3].1.run();
     fleet.settled(1).await;
     fleet.routers_are_current().await;

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use crate::shell::output::failure::Failure;
 
+const SOCKETS: &str = "/proc/self/net/unix";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than all steps of an upgrade.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
@@ -81,7 +82,8 @@ pub(super) async fn reply(stream: &mut UnixStream, reply: &Reply) {
 
 /// Asks the one daemon that has this role, and this process id and file if they are given.
 pub(super) async fn ask(role: &str, pid: Option<u32>, file: Option<&Path>, request: &str) -> Result<Reply, Failure> {
-    let (table, prefix) = (std::fs::read("/proc/self/net/unix")?, format!(" @pilothouse/{role}/"));
+    let table = std::fs::read(SOCKETS).map_err(|why| Failure::new(format!("cannot read {SOCKETS}: {why}")))?;
+    let prefix = format!(" @pilothouse/{role}/");
     let table = String::from_utf8_lossy(&table);
     let is_wanted = |name: &&str| {
         let mut parts = name.split('/');

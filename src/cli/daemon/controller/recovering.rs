@@ -39,8 +39,9 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
         console.note(&format!(
             "{what}\nall writes after the log index below are lost, even acknowledged ones"
         ));
-        console.note(&to_repeat(&plan, "the salvaged log"));
     }
+    let source = plan.damage().map_or("this data", |_| "the salvaged log");
+    console.note(&to_repeat(&plan, source));
     carry_out(plan, asked.yes, console).await
 }
 

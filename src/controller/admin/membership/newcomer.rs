@@ -68,13 +68,14 @@ pub(super) async fn new_member(node: &Node, peer: &Endpoint) -> Result<Member, A
 }
 
 /// The id from an earlier attempt to add this controller, which failed after the controller had stored the id
-/// durably. A controller that has received a log entry was a member, and a former member cannot return.
+/// durably. It may even have entries of a leader that could not commit; Raft overwrites those. A former member cannot
+/// return, because its id is used.
 fn taken_before(node: &Node, record: &PeerRecord) -> Result<Option<ControllerId>, String> {
     let Some((cluster, epoch)) = record.cluster else {
         return Ok(None);
     };
     let unused = |id: &ControllerId| node.read(|state| !state.used_ids.contains(id));
-    let ours = node.me().cluster == Some((cluster, epoch)) && record.last_log.is_none();
+    let ours = node.me().cluster == Some((cluster, epoch));
     match record.id.filter(unused) {
         Some(id) if ours => Ok(Some(id)),
         _ => Err(format!("it already belongs to cluster {cluster}")),

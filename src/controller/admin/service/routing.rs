@@ -66,7 +66,7 @@ impl AdminService {
     }
 
     /// Serves a request `here` if this controller leads, or else forwards it. If that leader refuses because it
-    /// hands over, the next one gets the request.
+    /// hands over, or cannot be dialled, the next one gets the request.
     pub(super) async fn on_leader<'a, T>(
         &self,
         origin: &Origin,
@@ -77,11 +77,15 @@ impl AdminService {
         loop {
             let place = self.leader.place_of(origin, deadline).await?;
             let term = self.leader.node().status().term;
+            let mut is_unsent = false;
             let outcome = match place {
-                Place::There(id, client) => there(id, *client).await.map_err(|error| forwarded_newer(id, error)),
+                Place::There(id, client) => there(id, *client).await.map_err(|error| {
+                    is_unsent = matches!(error, ClientError::Unreachable { .. });
+                    forwarded_newer(id, error)
+                }),
                 Place::Here => here().await,
             };
-            if !outcome.as_ref().is_err_and(found_no_leader)
+            if !(is_unsent || outcome.as_ref().is_err_and(found_no_leader))
                 || self.leader.elected_after(term, deadline).await.is_none()
             {
                 return Ok(outcome?);

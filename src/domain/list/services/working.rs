@@ -10,6 +10,8 @@ const UNREACHABLE_ONE_IN: u64 = 10;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Evidence {
     pub verdict: Option<Verdict>,
+    /// Its check got no response at all, so it is no replica that could take over.
+    pub silent: bool,
     pub drained: bool,
     pub up: u64,
     pub down: u64,
@@ -59,7 +61,7 @@ impl Evidence {
 pub fn states(addresses: &[Evidence], primary: bool) -> (ServiceState, Vec<AddressState>) {
     let has_primary = primary && addresses.iter().any(Evidence::passes);
     let state = |one: &Evidence| match one.verdict {
-        Some(Verdict::Failing) if has_primary => AddressState::Standby,
+        Some(Verdict::Failing) if has_primary && !one.silent => AddressState::Standby,
         Some(Verdict::Failing) => AddressState::Failing,
         _ if one.down > 0 && one.down * UNREACHABLE_ONE_IN >= one.up + one.down => AddressState::Unreachable,
         _ if one.passes() || one.up > 0 => AddressState::Working,
@@ -142,7 +144,12 @@ mod tests {
             drained: true,
             ..failing
         };
+        let dead = Evidence {
+            silent: true,
+            ..failing
+        };
         for (addresses, primary, service, each) in [
+            ([passing, dead], true, ServiceState::Degraded, [Working, Failing]),
             ([untried, untried], false, ServiceState::Unknown, [Unknown, Unknown]),
             (
                 [passing, seen(None, 10, 1)],

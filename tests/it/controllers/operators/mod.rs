@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod audit;
 pub(crate) mod backups;
+mod endpoints;
 pub(crate) mod maintenance;
 pub(crate) mod monitoring;
 pub(crate) mod upgrades;
