@@ -272,7 +272,7 @@ inside bash -e -c '
     sed -i "\$d" router/router.toml
     systemctl reload pilothouse-router
 ' || fail "a reload does not work, or accepts a broken file"
-until_so "the journal names file and line" inside bash -c '[[ $(journalctl -u pilothouse-router) == *router.toml:[0-9]* ]]'
+until_so "the journal names file and line" inside bash -c '[[ $(journalctl -u pilothouse-router) == *"router.toml is not TOML"*"at line"* ]]'
 until_so "etcd responds through the new forwarder" inside etcdctl --endpoints 127.0.0.1:12379 put first 1
 pid=$(property router MainPID)
 inside bash -e -c '

@@ -35,8 +35,11 @@ pub type Changes<C> = mpsc::Receiver<(Change<C>, oneshot::Sender<Outcome>)>;
 pub fn report(outcome: &Outcome, events: &Events) {
     match outcome {
         Ok(_) => events.resolve(Kind::ChangeFailed, &Subject::Itself),
-        Err(reason) => events.raise(Event::ChangeFailed {
-            message: excerpt(reason, REASON_CHARS_MAX),
-        }),
+        Err(reason) => {
+            // A syntax error quotes its line, which may have a secret, and conditions leave the host.
+            let lines: Vec<_> = reason.lines().filter(|line| !line.contains(" |")).collect();
+            let message = excerpt(&lines.join(" "), REASON_CHARS_MAX);
+            events.raise(Event::ChangeFailed { message });
+        }
     }
 }

@@ -23,7 +23,7 @@ class Application(http.server.BaseHTTPRequestHandler):
 
 
 def verdicts(cluster, count):
-    """Each heartbeat has a new report on three addresses. The group `idle` is the control."""
+    """Each router has reported on three addresses. The group `idle` is the control."""
     servers = [http.server.HTTPServer(("127.0.0.1", 0), Application) for _ in range(3)]
     for server in servers:
         server.is_ready = True

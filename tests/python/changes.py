@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import hashlib
 import json
+import multiprocessing
 import os
 import pathlib
 import random
@@ -121,15 +122,9 @@ class Streams:
 
     async def run(self):
         await asyncio.start_server(self.serve, *ONE, backlog=4096)
-        await asyncio.start_server(self.respond, *TWO, backlog=4096)
         await asyncio.gather(*(self.ask(number) for number in range(STREAMS)))
         while len(self.results) < 2 * STREAMS:
             await asyncio.sleep(0.1)
-
-    async def respond(self, reader, writer):
-        with contextlib.suppress(OSError, EOFError), contextlib.closing(writer):
-            await reader.readuntil(b"\r\n\r\n")
-            writer.write(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok")
 
     async def ask(self, number):
         reader, writer = await asyncio.open_connection("127.0.0.1", 7100)
@@ -182,6 +177,14 @@ def kill_successor(old, after_s):
     return has_failed
 
 
+def respond(listener):
+    """In a process of its own, because the streams keep this one busy."""
+    while True:
+        with contextlib.suppress(OSError), listener.accept()[0] as connection:
+            connection.recv(4096)
+            connection.sendall(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok")
+
+
 def request():
     with socket.create_connection(("127.0.0.1", 7101), timeout=60) as client:
         client.sendall(b"GET / HTTP/1.1\r\n\r\n")
@@ -190,6 +193,7 @@ def request():
 
 def no_stream_notices_reloads_and_upgrades(_):
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    multiprocessing.get_context("fork").Process(target=respond, args=(socket.create_server(TWO),), daemon=True).start()
     controller(SERVICES)
     router(forward("api", 7100) + forward("web", 7101) + "[labels]\nround = 'first'\n")
     until("the session", lambda: status()["sessions"])
@@ -226,19 +230,20 @@ def no_stream_notices_reloads_and_upgrades(_):
             began = time.monotonic()
             assert json.loads(change("router upgrade -o json"))["pid"] != old
             took_s = time.monotonic() - began
+    loaded = 0
     if load:
         load.send_signal(signal.SIGINT)
         load.wait()
         report = pathlib.Path("wrk.log").read_text()
         assert "errors" not in report and "Non-2xx" not in report, report
-        answers += [True] * int(re.search(r"(\d+) requests in", report)[1])
+        loaded = int(re.search(r"(\d+) requests in", report)[1])
     streams.is_over = True
     requests.join()
     streams.thread.join(120)
     assert streams.results == [[]] * 2 * STREAMS, [one for one in streams.results if one]
     assert all(answers)
     until("one process with its former descriptors", lambda: len(found := agents()) == 1 and descriptors(found[0]) <= before)
-    return f"{STREAMS} streams with {streams.bytes >> 20} MiB, {len(answers)} new connections, {killed} successors killed"
+    return f"{STREAMS} streams with {streams.bytes >> 20} MiB, {len(answers) + loaded} new connections, {killed} successors killed"
 
 
 def a_reload_adds_and_removes_forwarders(_):
