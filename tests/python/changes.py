@@ -208,7 +208,8 @@ def no_stream_notices_reloads_and_upgrades(_):
 
     requests = threading.Thread(target=keep_requesting)
     requests.start()
-    load = IS_LONG and start("wrk", *"wrk -t1 -c8 -d1h --timeout 20s -H".split(), "Connection: close", "http://127.0.0.1:7101")
+    wrk = ["wrk", "-t1", "-c8", "-d1h", "--timeout", "20s", "-H", "Connection: close", "http://127.0.0.1:7101"]
+    load = IS_LONG and start("wrk", *wrk)
     steps, took_s, killed = [("reload", n) for n in range(RELOADS)] + [("upgrade", n) for n in range(UPGRADES)], 0.1, 0
     random.shuffle(steps)
     for request_kind, number in steps:
