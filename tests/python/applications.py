@@ -237,7 +237,7 @@ def replaced_hosts_lose_no_request(network):
     until("etcd", lambda: all(get(f"http://{host(number)}:2379/health")["health"] == "true" for number in members))
     etcdctl = f"etcdctl --endpoints {','.join(f'{host(number)}:2379' for number in members)}"
     ids = {one["name"]: f"{one['ID']:x}" for one in json.loads(sh(f"{etcdctl} member list -w json"))["members"]}
-    sh(f"{etcdctl} move-leader {ids['e4']}")
+    until("etcd's leader on a host that stays", lambda: sh(f"{etcdctl} move-leader {ids['e4']}"))
 
     front = Front(2379, '{ url = "http://{address}/health", timeout_s = 5 }', "/health")
     start("watch", "etcdctl", "--endpoints", "127.0.0.1:7100", "watch", "--rev=1", "--prefix", "key-")
@@ -259,7 +259,10 @@ def replaced_hosts_lose_no_request(network):
         assert [len(one.result()) for one in downloads] == [10 * response_s] * 4
         # Routers end the remaining connections within two seconds.
         time.sleep(3)
-        until("etcd removes its member", lambda number=number: sh(f"{etcdctl} member remove {ids[f'e{number}']}"))
+        # It refuses for some seconds after a change, and a removal that seems to fail may have worked.
+        members_left = f"etcdctl --endpoints {host(4)}:2379 member"
+        removal = f"{members_left} remove {ids[f'e{number}']} >&2; {members_left} list"
+        until("etcd removes its member", lambda number=number, removal=removal: f" e{number}," not in sh(removal))
         etcds[number].kill()
     report = load.assert_no_failure()
     until("all events", lambda: set(pathlib.Path("watch.log").read_text().split()) >= set(written))

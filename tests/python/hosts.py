@@ -20,6 +20,7 @@ import sys
 import tempfile
 import threading
 import time
+import traceback
 
 from harness import controller_keys, founder, wait_for
 
@@ -170,7 +171,12 @@ def main(cases):
         for file, text in ("hosts", "127.0.0.1 localhost\n"), ("resolv.conf", "nameserver 127.0.0.1\n"):
             pathlib.Path(file).write_text(text)
             sh(f"mount --bind {file} /etc/{file}")
-        print(cases[name](Network()) or "", flush=True)
+        # Either way it does not wait for the case's threads.
+        try:
+            print(cases[name](Network()) or "", flush=True)
+        except BaseException:  # noqa: BLE001
+            traceback.print_exc()
+            os._exit(1)
         os._exit(0)
     words = [word for word in sys.argv[2:] if not word.startswith("--")]
     names = [name for name in cases if not words or any(word in name for word in words)]

@@ -9,8 +9,10 @@ use crate::support::{SOON, eventually, http};
 #[tokio::test]
 async fn a_member_that_is_cut_off_at_the_first_endpoint_fails_no_change() {
     let mut fleet = Fleet::found(3).await;
+    fleet.controllers[0].1.kill().await;
+    // Or it could win the election itself.
+    fleet.settled(2).await;
     let (ports, first) = &mut fleet.controllers[0];
-    first.kill().await;
     // The others dial its former port, so it hears no leader.
     let (old, new) = (
         format!("127.0.0.1:{}\"", ports.peer),
