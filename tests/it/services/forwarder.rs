@@ -23,7 +23,10 @@ fn listen(number: u8, port: u16, backlog: u32) -> TcpListener {
 
 /// An application that sends its number, echoes all bytes, and says `bye` after the client's half-close.
 pub(super) fn application(number: u8, port: u16) -> AbortOnDropHandle<()> {
-    let listener = listen(number, port, 128);
+    serve(number, listen(number, port, 128))
+}
+
+fn serve(number: u8, listener: TcpListener) -> AbortOnDropHandle<()> {
     AbortOnDropHandle::new(tokio::spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -158,8 +161,10 @@ async fn avoids_addresses_that_refuse_or_hang_and_returns_to_its_zone() {
     on_router(&fleet, "status")
         .await
         .is(0, &format!("127.0.0.1:{at} (controller 1 in north): down, serving"));
-    drop((hanging, queued));
-    let _second = application(2, at);
+    drop(queued);
+    // The same listener: a child of another test may have inherited it for a moment, and would keep the port.
+    nix::sys::socket::listen(&hanging, nix::sys::socket::Backlog::MAXCONN).unwrap();
+    let _second = serve(2, hanging);
     until_answering(port, &[2, 3]).await;
     let _first = application(1, at);
     until_answering(port, &[1]).await;
