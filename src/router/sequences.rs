@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use self::network::Network;
 use super::config::RouterFile;
@@ -188,10 +188,7 @@ impl World<'_> {
         let now = self.now;
         let what = match self.chance.random_range(0..10) {
             0..4 => {
-                let lies: Vec<_> = self.lists.lies[now]
-                    .choose_multiple(&mut self.chance, 3)
-                    .cloned()
-                    .collect();
+                let lies: Vec<_> = self.lists.lies[now].sample(&mut self.chance, 3).cloned().collect();
                 let nonce = self.nonce();
                 self.network
                     .sends(LIAR, lies.iter().map(|lie| update(lie, nonce)).collect());

@@ -184,7 +184,7 @@ impl Choices {
         let allowed = all
             .iter()
             .filter(|one| self.only.is_empty() || self.only.contains(&one.to_string()));
-        allowed.copied().choose_multiple(rng, count)
+        allowed.copied().sample(rng, count)
     }
 }
 

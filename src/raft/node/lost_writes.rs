@@ -16,7 +16,7 @@ use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteR
 use openraft::{AnyError, LinearizerOption, Raft, RaftNetworkFactory, RaftNetworkV2, ServerState};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::inner::RaftHandle;
 use crate::log::store::LogStore;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
 use tonic::Status;

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use toml_edit::ImDocument;
+use toml_edit::Document;
 use toml_edit::de::from_document;
 
 pub use environment::{parse_value, variables};
@@ -190,7 +190,7 @@ fn with_settings<T>(written: T, merged: &Value, origins: Origins) -> MergedConfi
     }
 }
 
-fn read(path: &Path) -> Result<ImDocument<String>, LoadError> {
+fn read(path: &Path) -> Result<Document<String>, LoadError> {
     let unreadable = |source| LoadError::Unreadable {
         path: path.into(),
         source,
@@ -204,7 +204,7 @@ fn read(path: &Path) -> Result<ImDocument<String>, LoadError> {
     }
     read.map_err(unreadable)?;
     let other_encoding = || unreadable(std::io::Error::new(std::io::ErrorKind::InvalidData, "save it as UTF-8"));
-    ImDocument::parse(super::input::decoded(&bytes).ok_or_else(other_encoding)?).map_err(|why| LoadError::NotToml {
+    Document::parse(super::input::decoded(&bytes).ok_or_else(other_encoding)?).map_err(|why| LoadError::NotToml {
         path: path.into(),
         why: why.to_string(),
     })

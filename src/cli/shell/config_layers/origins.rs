@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Serialize, Serializer};
 use serde_json::Value;
-use toml_edit::{ImDocument, Item};
+use toml_edit::{Document, Item};
 
 use super::{ALL_KEYS_BYTES_MAX, dotted, flatten};
 
@@ -42,7 +42,7 @@ pub struct Origins(Vec<(String, Origin)>);
 
 impl Origins {
     /// Returns `None` if the keys exceed their limit.
-    pub(super) fn add_file(&mut self, path: &Path, document: &ImDocument<String>) -> Option<()> {
+    pub(super) fn add_file(&mut self, path: &Path, document: &Document<String>) -> Option<()> {
         let ends: Vec<_> = document.raw().match_indices('\n').map(|(end, _)| end).collect();
         let line = |at: usize| 1 + ends.partition_point(|end| *end < at);
         let found = positions(document.as_item())?.into_iter();

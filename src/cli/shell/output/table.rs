@@ -41,7 +41,7 @@ impl Table {
     #[must_use]
     pub fn render(&self, style: Style) -> String {
         let mut table = comfy_table::Table::new();
-        table.load_preset(NOTHING).set_header(self.header.clone());
+        table.load_style(NOTHING).set_header(self.header.clone());
         for (_, cells) in &self.rows {
             table.add_row(printable(cells).collect::<Vec<_>>());
         }

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::log::memory_log::MemoryLog;
