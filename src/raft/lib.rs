@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`types`], [`codec`] | entries, votes and snapshots, and their encoding |
 //! | `peers` | the other members: their identities, older copies of them, links, clocks and disks |
+//! | `elections` | when to stand, to back a candidate and to hand over, as pure decisions; their limits |
 //! | [`settings`], [`errors`] | settings of a node, the dependencies that tests replace, and what can fail |
 //! | `log` | the Raft log on [`pilothouse_storage`], and the bounds of terms and indexes |
 //! | `state` | the applied state, from which the controller list is derived; its snapshots and hashes |
@@ -19,6 +20,7 @@
 //! | [`recovery`] | state of a stopped controller, and a data directory for a single survivor |
 
 pub mod codec;
+mod elections;
 pub mod errors;
 mod log;
 pub mod network;

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use openraft::{Config, SnapshotPolicy};
 
+use crate::elections::limits::Limits;
 use crate::peers::dial::{Dial, Tcp};
 use pilothouse_domain::acceptance;
 use pilothouse_domain::controller_list::ControllerList;
@@ -27,12 +28,6 @@ pub const ELECTION_MS_MAX: u64 = Profile::Local.timing().election_max_ms;
 pub const SNAPSHOT_EVERY_ENTRIES: u64 = 50_000;
 /// Default interval between two hashes of the applied state.
 pub const CHECKPOINT_EVERY: Duration = Duration::from_secs(300);
-/// How long the answer to a heartbeat counts.
-const HEARTBEAT_ANSWER_MS_MAX: u64 = 3_000;
-/// How long a vote counts, and how long openraft accepts writes after a majority's answer, unless the settings are longer.
-const VOTE_ANSWER_MS_MAX: u64 = 4_000;
-/// Shortest time that a leader waits for its successor, besides the syncs of the election.
-const LEADER_CHANGE_MS_MIN: u64 = 3_000;
 const ENTRIES_PER_APPEND_MAX: u64 = 256;
 /// Longest time to send and install a snapshot. Its parts have their own deadlines.
 const SNAPSHOT_MS_MAX: u64 = 600_000;
@@ -215,17 +210,18 @@ impl NodeSettings {
         Ok(())
     }
 
-    /// openraft's configuration. Its timeouts only limit how late an answer may be: `tasks::election` has the timers.
+    /// openraft's configuration. Its timeouts only limit how late an answer may be: `elections` has the timers.
     ///
     /// Pre-vote is on, so that a controller that was away cannot depose a working leader. Leader restore is off: the
     /// log of a restarted leader may lack entries that the others committed in its term, and it would assign the same
     /// (term, index) again to other entries, which followers cannot tell apart.
     pub(super) fn raft(&self, id: ControllerId) -> Config {
+        let limits = Limits::of(self.timing());
         Config {
             cluster_name: "pilothouse".to_owned(),
-            heartbeat_interval: self.heartbeat_ms.max(HEARTBEAT_ANSWER_MS_MAX),
-            election_timeout_min: self.election_min_ms.max(VOTE_ANSWER_MS_MAX),
-            election_timeout_max: self.election_max_ms.max(VOTE_ANSWER_MS_MAX + 1),
+            heartbeat_interval: millis(limits.heartbeat_answer),
+            election_timeout_min: millis(limits.vote_answer),
+            election_timeout_max: self.election_max_ms.max(millis(limits.vote_answer).saturating_add(1)),
             enable_heartbeat: false,
             enable_elect: false,
             enable_pre_vote: Some(true),
@@ -238,12 +234,6 @@ impl NodeSettings {
             install_snapshot_timeout: SNAPSHOT_MS_MAX,
             ..Config::default()
         }
-    }
-
-    /// Longest duration of a leadership change without failures: the lease, the longest election timeout, and a round
-    /// of votes.
-    pub(super) fn leader_change_timeout(&self) -> Duration {
-        Duration::from_millis(self.election_max_ms.saturating_mul(3).max(LEADER_CHANGE_MS_MIN))
     }
 }
 

@@ -21,9 +21,7 @@ const IDLE_MS: u64 = 1_000;
 const DEMANDED_FOR: Duration = Duration::from_secs(8);
 
 pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut StdRng) {
-    // Among three voters, a leader that reaches one has its majority.
-    let voters_min = if hardship == Hardship::LeaderReachesOne { 4 } else { 3 };
-    let status = operator::grow(world, voters_min, rng).await;
+    let status = operator::grow(world, voters_min(hardship, rng), rng).await;
     let voters = operator::voters(&status);
     let voters: Vec<_> = voters.iter().filter_map(|id| world.member(&status, *id)).collect();
     let leader = world.member(&status, status.leader).unwrap();
@@ -39,22 +37,37 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
     let writes = |within_s| demand_writes(world, &others, within_s);
     match hardship {
         Hardship::SlowLeaderLinks => {
-            world
-                .network
-                .slow
-                .replace((between(&head, &rest), pick(rng, &[60, 150, 400, 1_000])));
+            let delay_ms = pick(rng, &[60, 150, 400, 1_000]);
+            world.network.slow_down(&between(&head, &rest), || delay_ms);
             writes(5).await;
         }
         Hardship::SlowLinks => {
-            world.network.slow.replace((between(&all, &all), pick(rng, &[60, 150])));
+            world
+                .network
+                .slow_down(&between(&all, &all), || rng.random_range(30..=150));
             writes(5).await;
         }
         Hardship::SlowDisksAndKill => {
             let sync_us = pick(rng, &[350_000, 600_000, 1_000_000]);
             all.iter().for_each(|host| host.set(Setting::SyncUs, sync_us));
-            leader.hold();
-            writes(15).await;
-            leader.release();
+            without(world, leader, writes(15)).await;
+        }
+        Hardship::UnevenDisksAndKill => {
+            // Without the leader, every majority needs one of them.
+            for host in rest.sample(rng, all.len() / 2) {
+                host.set(Setting::SyncUs, rng.random_range(500_000..=3_000_000));
+            }
+            without(world, leader, writes(30)).await;
+        }
+        Hardship::UnevenLinksAndKill => {
+            world
+                .network
+                .slow_down(&between(&all, &all), || rng.random_range(40..=150));
+            without(world, leader, writes(8)).await;
+        }
+        Hardship::LeaderIsWalledIn => {
+            wall_in(world, leader).await;
+            writes(5).await;
         }
         Hardship::SlowLeaderDisk => {
             head[0].set(Setting::SyncUs, 3_000_000);
@@ -69,12 +82,49 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
             writes(5).await;
         }
     }
-    world.network.heal();
-    for host in all {
-        host.set(Setting::SyncUs, pick(rng, &SYNC_US));
-        host.set(Setting::UsedBytes, 0);
+    repair(world, &voters, rng);
+}
+
+fn voters_min(hardship: Hardship, rng: &mut StdRng) -> usize {
+    match hardship {
+        // Among three voters, a leader that reaches one has its majority.
+        Hardship::LeaderReachesOne => 4,
+        Hardship::UnevenDisksAndKill | Hardship::UnevenLinksAndKill => pick(rng, &[3, 5]),
+        _ => 3,
     }
-    voters.iter().for_each(|voter| voter.signal(Signal::SIGCONT));
+}
+
+fn repair(world: &World, voters: &[&Daemon], rng: &mut StdRng) {
+    world.network.heal();
+    for voter in voters {
+        voter.host.get().set(Setting::SyncUs, pick(rng, &SYNC_US));
+        voter.host.get().set(Setting::UsedBytes, 0);
+        voter.signal(Signal::SIGCONT);
+    }
+}
+
+/// Kills the leader for the time of a demand, and counts the terms that its succession took.
+async fn without(world: &World, leader: &Daemon, demand: impl Future) {
+    let term = async || until("a leader", async || world.status().await).await.term;
+    let before = term().await;
+    leader.hold();
+    demand.await;
+    let terms = term().await - before;
+    world.record().count(format!("successions in {terms} terms"), 1);
+    leader.release();
+}
+
+/// Demands that another controller takes over from a leader whose firewall drops new connections.
+async fn wall_in(world: &World, leader: &Daemon) {
+    world.network.walled_in.set(Some(leader.host.get()));
+    until("a leader that can be dialed", async || {
+        let status = world.status().await?;
+        let leads = world.member(&status, status.leader).map(|one| one.number);
+        (leads != Some(leader.number))
+            .then_some(())
+            .ok_or("it still leads".to_owned())
+    })
+    .await;
 }
 
 /// Demands writes through these controllers, each within `within_s` of the one before, or of the fault.

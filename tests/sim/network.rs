@@ -31,8 +31,10 @@ pub(crate) struct Network {
     pub(crate) latency_ms: Cell<u64>,
     /// A host whose links are slow and lose packets.
     pub(crate) lossy: Cell<Option<Host>>,
-    /// Slow links, and their delay in milliseconds.
-    pub(crate) slow: RefCell<(Vec<Link>, u64)>,
+    /// Slow links, each with its delay in milliseconds.
+    slow: RefCell<Vec<(Link, u64)>>,
+    /// A host that accepts no new connection, while its own work.
+    pub(crate) walled_in: Cell<Option<Host>>,
     /// Resets half of the connections.
     pub(crate) resets: Notify,
 }
@@ -57,10 +59,16 @@ impl Network {
         self.cuts.send_modify(|cuts| cuts.extend(links));
     }
 
+    pub(crate) fn slow_down(&self, links: &[Link], mut delay_ms: impl FnMut() -> u64) {
+        self.slow
+            .replace(links.iter().map(|link| (*link, delay_ms())).collect());
+    }
+
     /// Repairs all links that are cut or slow.
     pub(crate) fn heal(&self) {
         self.cuts.send_modify(Vec::clear);
         self.slow.take();
+        self.walled_in.take();
     }
 
     pub(crate) async fn cut_for(&self, links: &[Link], ms: u64) {
@@ -76,7 +84,9 @@ impl Network {
         let [source, target] = [from, to].map(|address| Host(address.ip().octets()[3]));
         let (there, back) = ((source, target), (target, source));
         let mut retries = 0..SYN_RETRIES_MAX;
-        while target == Host::DEAD || self.cuts.borrow().iter().any(|cut| [there, back].contains(cut)) {
+        while [Some(Host::DEAD), self.walled_in.get()].contains(&Some(target))
+            || self.cuts.borrow().iter().any(|cut| [there, back].contains(cut))
+        {
             retries.next().ok_or(io::ErrorKind::TimedOut)?;
             pause(SYN_RETRY_MS).await;
         }
@@ -117,8 +127,8 @@ impl Network {
     }
 
     fn delay_ms(&self, (from, to): Link) -> u64 {
-        if self.slow.borrow().0.contains(&(from, to)) {
-            return self.slow.borrow().1;
+        if let Some((_, delay_ms)) = self.slow.borrow().iter().find(|(link, _)| *link == (from, to)) {
+            return *delay_ms;
         }
         if self.lossy.get().is_some_and(|lossy| lossy == from || lossy == to) {
             return rand::random_range(0..150) + u64::from(rand::random_bool(0.1)) * RETRANSMISSION_MS;

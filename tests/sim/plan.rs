@@ -84,6 +84,9 @@ pub(crate) enum Hardship {
     Stalls,
     LeaderReachesOne,
     ShortOfDisk,
+    UnevenDisksAndKill,
+    UnevenLinksAndKill,
+    LeaderIsWalledIn,
 }
 
 fn names() -> Vec<&'static str> {

@@ -10,6 +10,7 @@ use super::membership::MembershipChanges;
 use super::membership::services::ServiceCopier;
 use crate::applications::overview::Answers;
 use crate::cluster::certificates::write_notes;
+use crate::cluster::dialing;
 use crate::cluster::maintenance::{membership, tolerance};
 use crate::cluster::peers::count_request;
 use crate::health::services::ServiceWatch;
@@ -19,6 +20,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::Request;
 use pilothouse_domain::placement::{LeaderPreference, Reigns};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
+use pilothouse_raft::Node;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Shortest time between two changes of one member's zone. Each is a new list for all routers, which a member that lies
@@ -34,9 +36,11 @@ const SHORT_REIGNS_REPORTED: u32 = 2;
 /// Runs until the controller stops. A voter must be fit for the time `steady` before its priority counts.
 pub(crate) async fn follow(changes: MembershipChanges, steady: Duration, events: Events) {
     let reigns = Mutex::default();
+    let walled_in = Mutex::default();
     tokio::join!(
         count_reigns(&changes, &reigns),
-        place(&changes, steady, &reigns, &events)
+        dialing::watch_leader(changes.leader.node(), |term| *walled_in.lock() = term),
+        place(&changes, steady, &reigns, &walled_in, &events)
     );
 }
 
@@ -65,7 +69,13 @@ fn report(events: &Events, reported: &mut Option<ControllerId>, unsteady: Option
     }
 }
 
-async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Reigns>, events: &Events) {
+async fn place(
+    changes: &MembershipChanges,
+    steady: Duration,
+    reigns: &Mutex<Reigns>,
+    walled_in: &Mutex<Option<u64>>,
+    events: &Events,
+) {
     let (sessions, node, began) = (&changes.sessions, changes.leader.node(), Instant::now());
     let (mut preference, mut zones_changed) = (LeaderPreference::default(), BTreeMap::new());
     let (mut failures, mut reported, mut services) = (0, None, ServiceCopier::new(events.clone()));
@@ -93,9 +103,10 @@ async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Rei
             .filter(|id| **id != me)
             .filter_map(|id| Some((*id, answers.get(id)?.as_ref()?.priority?)))
             .collect();
-        // A controller that has moved still reaches the others and can win an election, but they cannot forward anything
-        // to it, not even its new addresses. They can take over only if they are a majority without it.
-        let moved = sessions.serving.has_moved() && tolerance(&node.read(membership), &voters) > 0;
+        // A controller that has moved, or is behind a closed firewall, still reaches the others and can win an election,
+        // but they cannot forward anything to it. They can take over only if they are a majority without it.
+        let is_walled_in = *walled_in.lock() == Some(node.status().term);
+        let moved = (sessions.serving.has_moved() || is_walled_in) && tolerance(&node.read(membership), &voters) > 0;
         let drained = node.read(|state| state.drained.contains(&me));
         let own = (!moved && !drained).then_some(sessions.config.priority);
         let short = |id| reigns.lock().short_in_a_row(id);
@@ -103,9 +114,14 @@ async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Rei
         let unsteady = preferred.find(|(id, _)| short(**id) >= SHORT_REIGNS_REPORTED);
         report(events, &mut reported, unsteady.map(|(id, _)| (*id, short(*id))));
         let wait = |id| steady * (1 << DOUBLINGS_MAX.min(short(id).saturating_add(failures)));
-        if let Some(to) = preference.successor_by(own, &fit, began.elapsed(), wait)
-            && let Ok(_turn) = changes.turns.take_own()
-        {
+        let Some(to) = preference.successor_by(own, &fit, began.elapsed(), wait) else {
+            continue;
+        };
+        // If no member can dial another, leadership would go round.
+        if is_walled_in && !accepts_forwarding(node, me, to).await {
+            continue;
+        }
+        if let Ok(_turn) = changes.turns.take_own() {
             preference = LeaderPreference::default();
             let handed = node.transfer_leadership(to).await;
             failures = if handed.is_ok() {
@@ -118,6 +134,13 @@ async fn place(changes: &MembershipChanges, steady: Duration, reigns: &Mutex<Rei
                 Err(error) => tracing::warn!(%to, %error, "cannot hand leadership to a preferred voter; retrying"),
             }
         }
+    }
+}
+
+async fn accepts_forwarding(node: &Node, me: ControllerId, to: ControllerId) -> bool {
+    match node.read(membership).member(to) {
+        Some(successor) => dialing::check_as_leader(node, me, successor).await.is_ok(),
+        None => false,
     }
 }
 

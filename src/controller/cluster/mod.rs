@@ -4,6 +4,7 @@ pub(crate) mod all_sessions;
 pub(crate) mod certificates;
 pub(crate) mod crowding;
 pub(crate) mod decisions;
+pub(crate) mod dialing;
 pub(crate) mod endorsing;
 pub(crate) mod following;
 pub(crate) mod leader;

@@ -77,6 +77,7 @@ relayed! {
     events(relay::EventsRequest) -> relay::EventsResponse;
     endorse(relay::EndorseRequest) -> relay::EndorseResponse;
     reset_trust(relay::RelayResetTrust) -> relay::RelayResetTrustResponse;
+    dial(relay::DialRequest) -> relay::DialResponse;
     removed(RemovedRequest) -> relay::RemovedResponse;
 }
 

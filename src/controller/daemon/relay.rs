@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status, async_trait};
 use crate::admin::trust_resets;
 use crate::admin::upgrade::Upgrade;
 use crate::cluster::all_sessions::Sessions;
+use crate::cluster::dialing;
 use crate::cluster::endorsing::Endorsing;
 use crate::cluster::peers::{RELAY_MESSAGE_BYTES_MAX, Relayed};
 use crate::cluster::serving::Serving;
@@ -26,10 +27,10 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::Role;
 use pilothouse_proto::relay::relay_server::{Relay, RelayServer};
 use pilothouse_proto::relay::{
-    CheckpointsRequest, CheckpointsResponse, EndorseRequest, EndorseResponse, EventsRequest, EventsResponse,
-    MembershipRequest, MembershipResponse, RedeemTokenResponse, RelayRedeemToken, RelayRegister, RelayRegisterMany,
-    RelayRegisterManyResponse, RelayResetTrust, RelayResetTrustResponse, RemovedRequest, RemovedResponse,
-    SessionsRequest, SessionsResponse, TryLevelRequest, TryLevelResponse,
+    CheckpointsRequest, CheckpointsResponse, DialRequest, DialResponse, EndorseRequest, EndorseResponse, EventsRequest,
+    EventsResponse, MembershipRequest, MembershipResponse, RedeemTokenResponse, RelayRedeemToken, RelayRegister,
+    RelayRegisterMany, RelayRegisterManyResponse, RelayResetTrust, RelayResetTrustResponse, RemovedRequest,
+    RemovedResponse, SessionsRequest, SessionsResponse, TryLevelRequest, TryLevelResponse,
 };
 use pilothouse_proto::router::RegisterResponse;
 use pilothouse_raft::{Node, off_worker};
@@ -207,6 +208,14 @@ impl Relay for RelayService {
         let (_, request) = self.admit(request)?;
         let ids = trust_resets::here(self.sessions.publisher(), &request.ids);
         Ok(Response::new(RelayResetTrustResponse { ids }))
+    }
+
+    async fn dial(&self, request: Request<DialRequest>) -> Result<Response<DialResponse>, Status> {
+        let (by, request) = self.admit(request)?;
+        if self.node().status().leader != Some(by) {
+            return Err(Status::permission_denied("this controller follows another leader"));
+        }
+        Ok(Response::new(dialing::answer(self.node(), &request).await?))
     }
 
     async fn removed(&self, request: Request<RemovedRequest>) -> Result<Response<RemovedResponse>, Status> {

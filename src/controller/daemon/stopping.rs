@@ -47,7 +47,8 @@ impl RunningController {
         let spread = self.controller.publisher.drain(self.drain);
         let emptied = tokio::time::timeout(spread + LEAVE_WITHIN, self.controller.publisher.emptied());
         let saver = self.controller.event_saver();
-        let (emptied, _) = tokio::join!(emptied, tokio::time::timeout(LEAVE_WITHIN, saver.save()));
+        let saved = futures::future::join(saver.save(), self.controller.node.snapshot_if_small());
+        let (emptied, _) = tokio::join!(emptied, tokio::time::timeout(LEAVE_WITHIN, saved));
         if emptied.is_err() {
             let sessions = self.controller.publisher.session_count();
             tracing::info!(sessions, "stopping: sessions did not end in time");

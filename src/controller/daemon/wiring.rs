@@ -229,7 +229,10 @@ impl Controller {
             placement::follow(self.membership_changes(), patience.steady, events.clone()),
         );
         tasks.follow("crowding", crowding::follow(self.sessions.clone()));
-        tasks.follow("invitations", invited::follow(self.membership_changes()));
+        tasks.follow(
+            "invitations",
+            invited::follow(self.membership_changes(), events.clone()),
+        );
         if let Some(backup) = self.config.backup.clone() {
             let name = self.config.name.clone();
             tasks.follow(

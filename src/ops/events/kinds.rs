@@ -165,6 +165,9 @@ kinds! {
     LeaderUnsteady: Controller, Measured, Warning,
         "A voter with a higher priority than the leader's has lost the leadership within a minute, at least twice \
          in a row. Ends when it leads again.";
+    PromotionWaits: Leader, Lasting, Warning,
+        "An invited learner is drained, short of space, or cannot connect to a voter or the other way round. Ends \
+         when that is mended, or `cluster demote` ends its promotion.";
     StateDiffers: Leader, Lasting, Error,
         "The replicated state of a member differs at the same position of the log. Ends when both are equal.";
     UpgradeBlocked: Leader, Lasting, Warning,

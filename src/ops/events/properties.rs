@@ -224,7 +224,7 @@ impl Event {
             RouterRegistered { router, others },
             RoutersLost { routers, examples },
             BackupOld { age_s, every_s },
-            LeaderUnsteady { controller, times },
+            LeaderUnsteady { controller, times }, PromotionWaits { controller, reason },
             ServicesKept { services },
             ClientsRefused { at, reason },
             ServiceDown { service }, AddressFailing { service, address }, SeveralPrimaries { service, addresses },

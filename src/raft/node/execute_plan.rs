@@ -246,7 +246,7 @@ async fn confirm(
             let response = if is_peer {
                 responds_as(node, at, expected).await
             } else {
-                accepts_connections(node, at, expected.0).await
+                node.dial(at, expected.0).await.map_err(|error| error.to_string())
             };
             match response {
                 Ok(()) => break,
@@ -276,13 +276,4 @@ async fn responds_as(node: &Node, at: &Endpoint, (id, incarnation): ExpectedPeer
         |other| format!("controller {other}"),
     );
     Err(format!("{} ({other}) responds there", record.name))
-}
-
-/// Without TLS a connection does not prove who accepted it, but a mistyped address rarely accepts one.
-async fn accepts_connections(node: &Node, at: &Endpoint, expected: ControllerId) -> Result<(), String> {
-    node.dialer()
-        .dial(at, Some(expected))
-        .await
-        .map(drop)
-        .map_err(|reason| reason.to_string())
 }

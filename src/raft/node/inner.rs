@@ -3,7 +3,6 @@
 use std::borrow::Borrow;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use openraft::Raft;
 use openraft::raft::TransferLeaderRequest;
@@ -11,6 +10,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::status::{LeaderContact, Status};
+use crate::elections::candidacy::{Candidacy, Seen};
+use crate::elections::limits::Limits;
 use crate::errors::{Fatal, StartError};
 use crate::log::store::LogStore;
 use crate::log::threads::{RAFT_WORKERS, Threads};
@@ -22,6 +23,7 @@ use crate::peers::tracker::PeerTracker;
 use crate::settings::{NodeSettings, Seams};
 use crate::state::machine::{AppliedState, StateMachine};
 use crate::types::{TypeConfig, Vote};
+use pilothouse_domain::ids::ControllerId;
 use pilothouse_ops::Latency;
 use pilothouse_storage::Directory;
 
@@ -53,6 +55,7 @@ impl Deref for SharedInner {
 
 pub(crate) struct NodeInner {
     pub(crate) settings: NodeSettings,
+    pub(crate) limits: Limits,
     pub(crate) seams: Seams,
     pub(crate) directory: Directory,
     pub(crate) applied: Arc<AppliedState>,
@@ -62,6 +65,7 @@ pub(crate) struct NodeInner {
     /// The term of the status, for tasks that each heartbeat should not wake.
     pub(crate) term: watch::Sender<u64>,
     pub(crate) contact: Arc<LeaderContact>,
+    pub(crate) candidacy: parking_lot::Mutex<Candidacy>,
     /// The last term in which this controller began to transfer leadership, and when.
     pub(crate) resigned: parking_lot::Mutex<Option<(u64, tokio::time::Instant)>>,
     pub(crate) links: Arc<Links>,
@@ -91,8 +95,10 @@ impl NodeInner {
             None => Threads::start("raft", RAFT_WORKERS).map_err(StartError::Runtime)?,
         };
         let clocks = Arc::new(Timekeeper::new(Arc::clone(&seams.clock)));
+        let limits = Limits::of(settings.timing());
         Ok(Self {
             settings,
+            limits,
             seams,
             directory,
             applied,
@@ -101,6 +107,7 @@ impl NodeInner {
             status: watch::Sender::default(),
             term: watch::Sender::default(),
             contact: Arc::default(),
+            candidacy: Candidacy::new(limits, tokio::time::Instant::now(), 0).into(),
             resigned: parking_lot::Mutex::default(),
             links: Arc::default(),
             clocks,
@@ -116,28 +123,25 @@ impl NodeInner {
         })
     }
 
-    pub(crate) fn lease(&self) -> Lease {
-        Lease {
-            duration: Duration::from_millis(self.settings.election_max_ms),
-            log: self.log.clone(),
-            contact: Arc::clone(&self.contact),
+    /// What this controller knows about the election of the term of its vote.
+    pub(crate) fn seen(&self, vote: Vote) -> Seen {
+        let own = self.directory.marker().assignment.map(|assignment| assignment.id);
+        let is_earlier = |id: &ControllerId| id.get() != vote.leader_id.voted_for && Some(*id) < own;
+        let earlier = self.applied.voters().into_iter().filter(is_earlier).count();
+        Seen {
+            term: vote.leader_id.term,
+            is_decided: vote.committed,
+            heard: self.contact.at(),
+            voted: self.log.voted(),
+            turn: u32::try_from(earlier).unwrap_or(0),
         }
     }
-}
 
-/// The time for which a controller votes for no other after a message of its leader.
-pub(crate) struct Lease {
-    duration: Duration,
-    log: LogStore,
-    contact: Arc<LeaderContact>,
-}
-
-impl Lease {
     /// Frees this controller to vote if its leader has been silent for the configured lease. openraft's own lease is
     /// longer, and ends early only for a transfer: here one to the id 0, which no controller has.
-    pub(crate) async fn end_if_lapsed(&self, raft: &RaftHandle) {
+    pub(crate) async fn end_lapsed_lease(&self, raft: &RaftHandle) {
         let is_of_a_leader = |vote: &Vote| vote.committed && vote.leader_id.voted_for != *raft.node_id();
-        let has_lapsed = self.contact.at().is_none_or(|at| at.elapsed() >= self.duration);
+        let has_lapsed = self.contact.at().is_none_or(|at| at.elapsed() >= self.limits.lease);
         if let Some(vote) = self.log.vote().filter(is_of_a_leader).filter(|_| has_lapsed) {
             // If Raft has stopped, the caller's next request fails too.
             let _ = raft

@@ -11,7 +11,6 @@ pub(crate) mod level_trial;
 #[cfg(test)]
 pub(crate) mod lost_writes;
 pub(crate) mod measurements;
-pub(crate) mod patience;
 pub(crate) mod peer_checks;
 pub mod propose;
 pub mod status;
@@ -32,6 +31,7 @@ use super::network::discovery;
 use super::network::peer_channel::{ChannelPool, Traffic};
 use super::settings::{Bootstrap, NodeSettings};
 use super::types::Vote;
+use crate::elections::limits::Limits;
 use crate::network::peer_record::PeerRecord;
 use crate::peers::dial;
 use crate::peers::dial::Dial;
@@ -64,6 +64,10 @@ pub struct Node {
 impl Node {
     pub fn settings(&self) -> &NodeSettings {
         &self.inner.settings
+    }
+
+    pub(crate) fn limits(&self) -> Limits {
+        self.inner.limits
     }
 
     /// The runtime of Raft. Peer connections run here too, so that router sessions cannot delay heartbeats.
@@ -152,7 +156,7 @@ impl Node {
     #[must_use]
     pub fn live_leader(&self) -> Option<ControllerId> {
         let status = self.status();
-        let silence = patience::silence(self.settings().timing());
+        let silence = self.limits().silence;
         status
             .leader
             .filter(|_| status.leader_contact_age().is_some_and(|age| age <= silence))
@@ -195,10 +199,7 @@ impl Node {
     #[must_use]
     pub fn majority_disk_shortage(&self) -> Option<Shortage> {
         let shortages = Some(self.disk_shortages()).filter(|all| !all.is_empty())?;
-        let live = self
-            .status()
-            .live(patience::silence(self.settings().timing()))
-            .collect();
+        let live = self.status().live(self.limits().silence).collect();
         self.read(|state| disk_space::of_majority(&state.membership.as_ref()?.membership, &live, &shortages))
     }
 
@@ -243,6 +244,13 @@ impl Node {
     /// Asks the controller at an address for its record. With TLS, its certificate must be that of `expected`, if given.
     pub async fn identify(&self, peer: &Endpoint, expected: Option<ControllerId>) -> Result<PeerRecord, PeerError> {
         discovery::identify(self.dialer(), expected, peer).await
+    }
+
+    /// Opens a new connection to a port of a controller, and closes it. Without TLS that does not prove who accepted it,
+    /// but a mistyped address rarely accepts one.
+    #[doc(hidden)]
+    pub async fn dial(&self, at: &Endpoint, expected: ControllerId) -> std::io::Result<()> {
+        self.dialer().dial(at, Some(expected)).await.map(drop)
     }
 
     /// Assigns its id and this cluster to a blank controller. Returns once both are on its disk. `Step::AddLearner`

@@ -22,8 +22,6 @@ use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 const FIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Requests to one successor, a heartbeat apart, before the next one is asked.
 const REQUESTS_PER_SUCCESSOR: usize = 4;
-/// The successor's vote, that of a voter, its committed vote, and this controller's.
-const SYNCS_PER_TRANSFER: u32 = 4;
 
 impl Node {
     /// Transfers leadership to a live, caught-up voter, and waits until it leads.
@@ -39,9 +37,9 @@ impl Node {
                 return Err(unfit(if is_member { "does not vote" } else { "is not a member" }));
             }
             let status = self
-                .leading_when(|now| check_fit(now, to, self.lease()).is_ok())
+                .leading_when(|now| check_fit(now, to, self.limits().lease).is_ok())
                 .await?;
-            check_fit(&status, to, self.lease()).map_err(unfit)?;
+            check_fit(&status, to, self.limits().lease).map_err(unfit)?;
             if self.transfer(&[to]).await? == to {
                 Ok(())
             } else {
@@ -75,7 +73,7 @@ impl Node {
     /// The voters that can take over from this leader, the best first.
     pub(crate) fn successors(&self, status: &Status) -> Vec<ControllerId> {
         let drained = self.read(|state| state.drained.clone());
-        ranked(status, &self.voters(), &drained, self.lease())
+        ranked(status, &self.voters(), &drained, self.limits().lease)
     }
 
     pub(crate) fn voters(&self) -> BTreeSet<ControllerId> {
@@ -88,14 +86,9 @@ impl Node {
         resigned.filter(|(led, _)| *led == term).map(|(_, at)| at)
     }
 
-    pub(crate) fn lease(&self) -> Duration {
-        Duration::from_millis(self.settings().election_max_ms)
-    }
-
     /// How long a successor may take. Its disk is taken to be as slow as this one.
     pub(crate) fn leader_change_timeout(&self) -> Duration {
-        let sync = self.sync_times().median.unwrap_or_default();
-        self.settings().leader_change_timeout() + sync * SYNCS_PER_TRANSFER
+        self.limits().transfer(self.sync_times().median.unwrap_or_default())
     }
 
     fn leading(&self) -> Result<Arc<Status>, ChangeError> {
@@ -123,7 +116,7 @@ impl Node {
         let term = self.leading()?.term;
         let since = self.resigned(term).unwrap_or_else(Instant::now);
         *self.inner.resigned.lock() = Some((term, since));
-        let (me, heartbeat) = (self.me().id, Duration::from_millis(self.settings().heartbeat_ms));
+        let (me, heartbeat) = (self.me().id, self.limits().heartbeat);
         let other_leader = |status: &Status| status.leader.filter(|leader| Some(*leader) != me);
         let transferred = async {
             for request in 0.. {

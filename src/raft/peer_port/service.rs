@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::snapshot_pieces;
@@ -158,7 +159,7 @@ impl RaftPeer for PeerService {
         let (caller, message) = split(request);
         let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
         let request = convert::parse_vote_request(&message, self.node.inner.log.vote(), &bounds)?;
-        self.node.inner.lease().end_if_lapsed(&raft).await;
+        self.node.inner.end_lapsed_lease(&raft).await;
         let answer = answered(raft.vote(request)).await?;
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))
     }
@@ -167,8 +168,15 @@ impl RaftPeer for PeerService {
         let (caller, message) = split(request);
         let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
         let request = convert::parse_vote_request(&message, self.node.inner.log.vote(), &bounds)?;
-        self.node.inner.lease().end_if_lapsed(&raft).await;
-        let answer = answered(raft.pre_vote(request)).await?;
+        self.node.inner.end_lapsed_lease(&raft).await;
+        let (candidate, last_log) = (request.vote.leader_id.voted_for, request.last_log_id);
+        let mut answer = answered(raft.pre_vote(request)).await?;
+        // Only now, because the request may have waited while a vote was saved.
+        if answer.vote_granted {
+            let seen = self.node.inner.seen(answer.vote);
+            let mut candidacy = self.node.inner.candidacy.lock();
+            answer.vote_granted = candidacy.backs(&seen, Instant::now(), candidate, last_log > answer.last_log_id);
+        }
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))
     }
 

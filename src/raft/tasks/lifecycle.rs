@@ -7,9 +7,8 @@ use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
 
-use super::election::{self, Elections};
 use super::identify_members::MemberChecks;
-use super::{handover, leader_loop, log_retention};
+use super::{election, handover, leader_loop, log_retention};
 use crate::errors::StartError;
 use crate::network::client::Network;
 use crate::network::peer_channel::{ChannelContext, ChannelPool};
@@ -84,25 +83,29 @@ impl Node {
     /// Only those get the node that act as it: they publish its status, propose, or transfer its leadership.
     fn spawn_tasks(&self, id: ControllerId, raft: RaftHandle, pool: Arc<ChannelPool>) {
         let inner = &self.inner;
-        let (log, directory, applied) = (inner.log.clone(), inner.directory.clone(), Arc::clone(&inner.applied));
-        let (storage, links) = ((directory.clone(), log.clone()), Arc::clone(&inner.links));
-        let elections = Elections {
-            id,
-            timing: inner.settings.timing(),
-            lease: inner.lease(),
-            contact: Arc::clone(&inner.contact),
-            applied: Arc::clone(&applied),
-            log,
-            directory,
-            random: Arc::clone(&inner.seams.random),
-        };
+        let (applied, links) = (Arc::clone(&inner.applied), Arc::clone(&inner.links));
+        let storage = (inner.directory.clone(), inner.log.clone());
         let retention = log_retention::run(id, raft.clone(), storage, links, inner.status.subscribe());
         self.spawn("status", watch_status(self.clone(), raft.clone()));
         self.spawn("log retention", retention);
         self.spawn("leader loop", leader_loop::run(self.clone(), raft.clone()));
-        self.spawn("election", election::run(elections, raft.clone()));
+        self.spawn("election", election::run(self.clone(), raft.clone()));
         self.spawn("handover", handover::run(self.clone(), raft));
         self.spawn("peer checks", MemberChecks { id, applied, pool }.run());
+    }
+
+    /// Saves a small state that has changed as a snapshot, from which a damaged log can be salvaged. The caller sets the
+    /// deadline.
+    #[doc(hidden)]
+    pub async fn snapshot_if_small(&self) {
+        let applied = self.read(|state| state.applied.map(|at| at.index));
+        if let Ok(raft) = self.running()
+            && log_retention::wants_snapshot(&self.inner.directory, applied)
+            && Box::pin(raft.trigger().snapshot()).await.is_ok()
+        {
+            self.await_status(|now| now.snapshot.map(|at| at.index) >= applied)
+                .await;
+        }
     }
 
     /// Stops all tasks without waiting for them, like a crash. Acknowledged writes are on disk. The tasks keep the node

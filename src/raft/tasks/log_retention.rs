@@ -2,12 +2,14 @@
 //!
 //! openraft would purge everything up to the newest snapshot. Here the log is kept from the *second newest* snapshot
 //! on, which replaces a damaged newest one, and from the end of each snapshot that is being sent, so that its receiver
-//! can continue with the log. A log that grows too large gets its snapshot early.
+//! can continue with the log. A log that grows too large gets its snapshot early. So does a small state, which
+//! would otherwise have none for months: one flipped bit makes the whole log unreadable.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::log::store::LogStore;
 use crate::node::inner::RaftHandle;
@@ -21,6 +23,9 @@ use pilothouse_storage::Directory;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A log with more bytes behind its newest snapshot gets a new one, however few entries these are.
 const SNAPSHOT_EVERY_BYTES: u64 = 256 * 1024 * 1024;
+/// A state whose last snapshot was smaller gets a new one at each orderly stop, and at this interval if it has changed.
+const SMALL_STATE_BYTES: u64 = 10_000_000;
+const SMALL_STATE_SNAPSHOT_EVERY: Duration = Duration::from_secs(3_600);
 /// Size up to which the log is kept for slow members. Beyond it, they need another snapshot.
 pub const PINNED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// The log is kept only for members that responded within this time.
@@ -45,6 +50,15 @@ fn slowest(status: &Status, purged: Option<u64>) -> Option<u64> {
         .min()
 }
 
+/// Whether the state is small, and has changed since its newest snapshot.
+pub(super) fn wants_snapshot(directory: &Directory, applied: Option<u64>) -> bool {
+    let newest = directory.snapshots().newest();
+    let is_small = newest
+        .as_ref()
+        .is_none_or(|file| file.length_bytes() < SMALL_STATE_BYTES);
+    is_small && applied > newest.map(|file| file.position().index)
+}
+
 /// Purges the log and requests snapshots until the node stops.
 pub(super) async fn run(
     id: ControllerId,
@@ -55,6 +69,7 @@ pub(super) async fn run(
 ) {
     let (log, files) = (directory.log(), directory.snapshots());
     let (sizes, transfers) = (store.sizes(), links.transfers());
+    let mut looked = Instant::now();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let purged = log.purged().map(|position| position.index);
@@ -69,8 +84,13 @@ pub(super) async fn run(
         }
         let covered = files.newest().map(|file| file.position().index);
         let grown = sizes.after(covered.unwrap_or(0), purged) > staggered(SNAPSHOT_EVERY_BYTES, id);
+        let mut aged = false;
+        if looked.elapsed() >= SMALL_STATE_SNAPSHOT_EVERY {
+            looked = Instant::now();
+            aged = wants_snapshot(&directory, status.applied.map(|at| at.index));
+        }
         // openraft ignores this while it builds a snapshot.
-        if grown && raft.trigger().snapshot().await.is_err() {
+        if (grown || aged) && raft.trigger().snapshot().await.is_err() {
             return;
         }
     }

@@ -100,7 +100,9 @@ impl Stopped {
             // Most directories lack one of them.
             let _ = fs::remove_file(log_path.join(mark));
         }
-        let store = SledLog::open(&log_path).ok();
+        let store = SledLog::open(&log_path)
+            .inspect_err(|error| tracing::warn!(%error, "the store of the log cannot be opened; only a snapshot can be salvaged"))
+            .ok();
         if let Some(Err(error)) = store.as_ref().map(|store| journaled_log::salvage(&log_path, store)) {
             tracing::warn!(%error, "cannot use the journal");
         }

@@ -84,6 +84,31 @@ async fn the_only_copy_is_salvaged_up_to_its_damage() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_does_not_open_after_an_orderly_stop_costs_nothing() {
+    let mut fleet = Fleet::found(1).await;
+    fleet.cli(&["routers", "ban", "kept", "--yes"]).await.is(0, "kept");
+    let unit = &mut fleet.controllers[0].1;
+    unit.process().signal(nix::sys::signal::Signal::SIGTERM);
+    assert!(unit.ended().await.success());
+    let (config, data) = (unit.config.clone(), fleet.data("controller-1"));
+    let store = data.join("log/db");
+    let flipped: Vec<_> = fs::read(&store).unwrap().iter().map(|byte| byte ^ 1).collect();
+    fs::write(store, flipped).unwrap();
+
+    let recover = [
+        "controller",
+        "recover",
+        "--yes",
+        "--accept-loss",
+        "--config",
+        text(&config),
+    ];
+    run(&recover, &[]).await.is(0, "continues alone");
+    let (_, state) = pilothouse::controller::recovering::survey(&data).unwrap();
+    assert_eq!(state.banned, ["kept".parse().unwrap()].into());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_missing_journal_is_not_taken_for_an_empty_one() {
     let mut fleet = Fleet::found(1).await;
     fleet.controllers[0].1.kill().await;

@@ -43,6 +43,20 @@ async fn voters_with_slow_disks_elect_a_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_waits_for_slow_disks() {
+    let nodes = Nodes::found(3).await;
+    for controller in &nodes.controllers {
+        controller.disk.slow_down(Duration::from_millis(1_200));
+    }
+    let (leader, heir) = (nodes.leader().await, nodes.followers().await[0]);
+    let node = nodes.controllers[leader].node();
+    while node.sync_times().median < Some(Duration::from_secs(1)) {
+        writes_without(&nodes, &[]).await;
+    }
+    node.transfer_leadership(nodes.controllers[heir].id()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_a_slow_disk_hands_over() {
     let nodes = Nodes::found(3).await;
     let slow = nodes.leader().await;

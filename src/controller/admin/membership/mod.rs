@@ -2,8 +2,10 @@
 //! progress. `domain::membership` decides what is allowed; Raft executes the steps.
 
 pub(crate) mod invited;
+mod new_addresses;
 mod newcomer;
 mod progress;
+mod promotion;
 pub(crate) mod services;
 mod turns;
 
@@ -88,6 +90,11 @@ impl MembershipChanges {
             wait: false,
             may_strand,
         };
+        if let RequestedChange::Change(Request::Demote(id)) = asked
+            && let Some(plan) = promotion::plan_to_cancel(&self.leader, id)
+        {
+            return Ok(plan);
+        }
         let (request, plan) = change.prepare(asked).await?;
         let (now, present) = (self.leader.node().read(membership), self.leader.present());
         Ok(admin::ChangePlan {
@@ -182,6 +189,11 @@ impl MembershipChange<'_> {
 
     /// Releases `turn` as soon as nothing is left to change.
     async fn make(&self, asked: RequestedChange, origin: &Origin, turn: &mut Option<Turn>) -> Result<End, AdminError> {
+        if let RequestedChange::Change(Request::Demote(id)) = asked
+            && promotion::cancel(&self.changes.leader, id).await?
+        {
+            return Ok(End::Done(id));
+        }
         let (term, deadline) = (self.node().status().term, Instant::now() + LEADER_WITHIN);
         let request = match self.prepare_and_run(asked, origin).await {
             Ok((request, None)) => request,
@@ -364,7 +376,7 @@ impl MembershipChange<'_> {
         let deadline = Instant::now() + MOVED_WITHIN;
         let waits = || self.wait && !self.reporter.0.is_closed() && Instant::now() < deadline;
         loop {
-            match self.node().execute_step(step, precondition).await {
+            match new_addresses::execute(self.node(), step, precondition).await {
                 Err(ChangeError::Unconfirmed { id, at, reason }) if waits() && self.node().status().leads() => {
                     self.reporter
                         .report(format!("waiting for controller {id} to listen at {at}: {reason}"))

@@ -29,6 +29,27 @@ impl ClusterState {
         ids
     }
 
+    /// The invitation by which this learner is still to be promoted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn promotion_of(&self, learner: ControllerId) -> Option<TokenId> {
+        let promotes = |one: &Invitation| one.controller == learner && self.awaits_promotion(one);
+        self.invitations
+            .iter()
+            .find(|(_, one)| promotes(one))
+            .map(|(id, _)| *id)
+    }
+
+    /// The invitations that have expired or done their work, and still hold what opens their file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn spent_invitations(&self, now_ms: u64) -> Vec<TokenId> {
+        let has_ended = |one: &Invitation| one.expires_ms <= now_ms || self.used_ids.contains(&one.controller);
+        let is_spent = |one: &Invitation| one.expires_ms != 0 && has_ended(one) && !self.awaits_promotion(one);
+        let spent = self.invitations.iter().filter(|(_, one)| is_spent(one));
+        spent.map(|(id, _)| *id).collect()
+    }
+
     fn awaits_promotion(&self, one: &Invitation) -> bool {
         let applied = self.membership.as_ref();
         let is_member = applied.is_some_and(|applied| applied.membership.member(one.controller).is_some());

@@ -220,6 +220,10 @@ fn other_findings() -> Vec<Event> {
             controller: pilothouse_domain::fixtures::id(2),
             times: 2,
         },
+        Event::PromotionWaits {
+            controller: pilothouse_domain::fixtures::id(4),
+            reason: "it is drained".into(),
+        },
         Event::ServicesHeldBack {
             message: "no address would be left for api".into(),
             hint: "add it to [services] again",

@@ -1,0 +1,33 @@
+//! A second opinion on the new addresses of the leader, which reaches itself even at `localhost`.
+
+use futures::future::join_all;
+
+use crate::cluster::dialing::{self, Unreached};
+use crate::cluster::leader::LIVE_WITHIN;
+use pilothouse_domain::membership_change::Step;
+use pilothouse_domain::state::LogPosition;
+use pilothouse_raft::{ChangeError, Node};
+
+/// Executes a step. If it confirms addresses of this controller, one of the other live members must reach them too.
+pub(super) async fn execute(node: &Node, step: &Step, last: LogPosition) -> Result<LogPosition, ChangeError> {
+    let position = node.execute_step(step, last).await?;
+    let raft = node.status();
+    let Step::ConfirmAddresses { id, peer, services, .. } = step else {
+        return Ok(position);
+    };
+    let each: Vec<_> = peer.iter().chain(services).map(std::slice::from_ref).collect();
+    let others = raft
+        .live(LIVE_WITHIN)
+        .filter(|other| raft.id == Some(*id) && other != id);
+    let opinions = join_all(others.map(|other| dialing::check(node, other, *id, &each))).await;
+    let is_confirmed = opinions.iter().any(Result::is_ok);
+    for opinion in opinions {
+        if let Err(Unreached::Failed { from, at, reason, .. }) = opinion
+            && !is_confirmed
+        {
+            let reason = format!("controller {from} cannot connect there: {reason}");
+            return Err(ChangeError::Unconfirmed { id: *id, at, reason });
+        }
+    }
+    Ok(position)
+}

@@ -1,0 +1,240 @@
+//! When a voter stands for election, and whose pre-vote it grants.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::limits::{EARLY_ATTEMPTS_MAX, GROWTH_MAX, Limits, SYNCS_PER_ELECTION};
+
+/// What a controller that does not lead sees.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Seen {
+    pub(crate) term: u64,
+    /// Whether that term has a leader.
+    pub(crate) is_decided: bool,
+    /// The last message of a leader.
+    pub(crate) heard: Option<Instant>,
+    /// When it last saved a vote, and how long that took.
+    pub(crate) voted: Option<(Instant, Duration)>,
+    /// Its place among the voters other than the leader.
+    pub(crate) turn: u32,
+}
+
+/// What it remembers.
+#[derive(Debug)]
+pub(crate) struct Candidacy {
+    limits: Limits,
+    /// When it started, last led, heard a leader or voted. All waits count from here.
+    since: Instant,
+    /// The last term that had a leader.
+    led_term: u64,
+    /// The last message of the leader whose connection broke.
+    broken_after: Option<Instant>,
+    /// When it last stood, and how often.
+    stood: Option<(Instant, u32)>,
+    favourite: Option<Favourite>,
+}
+
+/// The candidate that it last backed, which may be itself.
+#[derive(Debug, Clone, Copy)]
+struct Favourite {
+    id: u64,
+    until: Instant,
+    /// From then on it has none, so that one who cannot win does not hold the others back.
+    limit: Instant,
+}
+
+impl Candidacy {
+    pub(crate) const fn new(limits: Limits, now: Instant, led_term: u64) -> Self {
+        Self {
+            limits,
+            since: now,
+            led_term,
+            broken_after: None,
+            stood: None,
+            favourite: None,
+        }
+    }
+
+    /// Notes that the leader's connection broke, as it does when a process crashes.
+    pub(crate) const fn lose_leader(&mut self, seen: &Seen) {
+        self.broken_after = seen.heard;
+    }
+
+    /// When to stand, unless a leader is heard or a vote is given before. `luck` is a random number from 0 to 1.
+    pub(crate) fn due(&mut self, seen: &Seen, luck: f64) -> Instant {
+        self.observe(seen);
+        let limits = self.limits;
+        let spread = (limits.lease - limits.timeout_min).mul_f64(luck);
+        let timeout = limits.timeout_min + spread;
+        let follows = seen.is_decided && seen.heard.is_some();
+        let has_crashed = follows && self.broken_after == seen.heard;
+        match self.stood {
+            Some((at, attempts)) if has_crashed && attempts < EARLY_ATTEMPTS_MAX => at + limits.retry,
+            Some((at, _)) => at + timeout,
+            None if has_crashed => self.since + limits.lease + limits.turn * seen.turn,
+            None if follows => self.since + (limits.lease + timeout).max(limits.silence + spread),
+            None => {
+                let lost_terms = seen.term.saturating_sub(self.led_term).saturating_sub(1);
+                let growth = timeout * ((1 << lost_terms.min(3)) - 1);
+                let sync = seen.voted.map_or(Duration::ZERO, |(_, took)| took);
+                let longer = growth.min(GROWTH_MAX) + sync * SYNCS_PER_ELECTION;
+                // Up to half as much again, so that two slow candidates drift apart.
+                self.since + timeout + longer.mul_f64(1.0 + luck / 2.0)
+            }
+        }
+    }
+
+    /// Counts an attempt that is due. Returns whether to make it, or to leave this one to the favourite.
+    pub(crate) fn stands(&mut self, now: Instant, own_id: u64) -> bool {
+        let attempts = self.stood.map_or(0, |(_, attempts)| attempts);
+        self.stood = Some((now, attempts.saturating_add(1)));
+        self.favours(now, own_id, false)
+    }
+
+    /// Whether to grant a pre-vote that Raft allows. `is_ahead`: the candidate's log is newer than this one.
+    pub(crate) fn backs(&mut self, seen: &Seen, now: Instant, candidate: u64, is_ahead: bool) -> bool {
+        self.observe(seen);
+        // Its vote is on the way to a candidate, whose disk may be as slow. A new term would depose that one as it wins.
+        let holds = |(at, sync): (Instant, Duration)| now < at + self.limits.timeout_min + sync;
+        let is_electing = !seen.is_decided && seen.voted.is_some_and(holds);
+        !is_electing && self.favours(now, candidate, is_ahead)
+    }
+
+    /// Of candidates whose requests cross on slow links, only the one with the lowest id goes on. Two would split the votes.
+    fn favours(&mut self, now: Instant, id: u64, is_ahead: bool) -> bool {
+        let goes_first = |favourite: Favourite| favourite.id < id && now < favourite.until;
+        if !is_ahead && self.favourite.is_some_and(goes_first) {
+            return false;
+        }
+        let limit = self.favourite.map_or(now + self.limits.silence, |known| known.limit);
+        let until = limit.min(now + self.limits.timeout_min);
+        self.favourite = Some(Favourite { id, until, limit });
+        true
+    }
+
+    fn observe(&mut self, seen: &Seen) {
+        let newest = seen.heard.max(seen.voted.map(|(at, _)| at));
+        if let Some(at) = newest.filter(|at| *at > self.since) {
+            self.since = at;
+            self.stood = None;
+            self.favourite = None;
+        }
+        if seen.is_decided {
+            self.led_term = seen.term;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pilothouse_domain::timing::Profile;
+
+    const fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    /// A voter that has heard the leader of term 5 at `start`.
+    fn follower(start: Instant) -> (Candidacy, Seen) {
+        let seen = Seen {
+            term: 5,
+            is_decided: true,
+            heard: Some(start),
+            ..Seen::default()
+        };
+        (Candidacy::new(Limits::of(Profile::Local.timing()), start, 5), seen)
+    }
+
+    /// A voter that has saved its vote at `start`, in this term.
+    fn voter(start: Instant, term: u64, sync_ms: u64) -> (Candidacy, Seen) {
+        let seen = Seen {
+            term,
+            voted: Some((start, ms(sync_ms))),
+            ..Seen::default()
+        };
+        (follower(start).0, seen)
+    }
+
+    #[test]
+    fn a_crashed_leader_is_replaced_sooner_than_a_silent_one() {
+        let start = Instant::now();
+        for (has_crashed, turn, luck, expected) in [
+            (true, 0, 0.0, [500, 625, 750, 1_150]),
+            (true, 1, 1.0, [550, 675, 800, 1_300]),
+            (false, 0, 0.0, [1_500, 1_900, 2_300, 2_700]),
+            (false, 1, 1.0, [1_600, 2_100, 2_600, 3_100]),
+        ] {
+            let (mut own, mut seen) = follower(start);
+            seen.turn = turn;
+            if has_crashed {
+                own.lose_leader(&seen);
+            }
+            for expected_ms in expected {
+                let due = own.due(&seen, luck);
+                assert_eq!(due - start, ms(expected_ms), "{has_crashed} {turn}");
+                assert!(own.stands(due, 2));
+            }
+            seen.heard = Some(start + ms(5_000));
+            assert_eq!(own.due(&seen, 0.0) - start, ms(6_500), "the leader is back");
+        }
+    }
+
+    #[test]
+    fn the_timeout_grows_with_lost_terms_and_slow_disks() {
+        let start = Instant::now();
+        for (term, sync_ms, luck, expected_ms) in [
+            (6, 0, 0.0, 400),
+            (6, 0, 1.0, 500),
+            (7, 0, 0.0, 800),
+            (8, 0, 0.0, 1_600),
+            (9, 0, 0.0, 3_200),
+            (u64::MAX, 0, 0.0, 3_200),
+            (6, 1_000, 0.0, 3_400),
+            (6, 1_000, 1.0, 5_000),
+        ] {
+            let (mut own, seen) = voter(start, term, sync_ms);
+            assert_eq!(own.due(&seen, luck) - start, ms(expected_ms), "{term} {sync_ms}");
+        }
+    }
+
+    #[test]
+    fn a_vote_holds_until_its_candidate_has_had_time_to_win() {
+        let start = Instant::now();
+        for (sync_ms, after_ms, backs) in [
+            (0, 399, false),
+            (0, 400, true),
+            (3_000, 3_399, false),
+            (3_000, 3_400, true),
+        ] {
+            let (mut own, seen) = voter(start, 6, sync_ms);
+            assert_eq!(own.backs(&seen, start + ms(after_ms), 1, true), backs);
+        }
+    }
+
+    #[test]
+    fn the_lowest_id_goes_first_but_not_for_ever() {
+        let start = Instant::now();
+        let (mut own, seen) = follower(start);
+        // This is voter 3.
+        for (at_ms, id, is_ahead, goes_on) in [
+            (500, 3, false, true),
+            (510, 4, false, false),
+            (520, 4, true, true),
+            (530, 2, false, true),
+            (540, 3, false, false),
+            (930, 3, false, true),
+            (1_900, 1, false, true),
+            (1_999, 2, false, false),
+            (2_000, 1, false, true),
+            (2_001, 2, false, true),
+        ] {
+            let now = start + ms(at_ms);
+            let outcome = match id {
+                3 => own.stands(now, id),
+                _ => own.backs(&seen, now, id, is_ahead),
+            };
+            assert_eq!(outcome, goes_on, "at {at_ms}");
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! When a leader that cannot do its work hands over to another voter, or steps down.
+//!
+//! With a slow or full disk, it still commits entries on the disks of the others, but it can neither publish controller
+//! lists nor vote. Without a quorum, its heartbeats keep the voters that it still reaches from electing another leader
+//! (Raft thesis, 6.2). After a transfer that failed, openraft would stay mute for good.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::limits::{DISK_BEHIND_COMMITS, DISK_BEHIND_MIN, Limits, SLOW_LINKS_PAUSE};
+
+/// What a leader sees.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Seen {
+    pub(crate) term: u64,
+    /// When it began to transfer leadership.
+    pub(crate) resigned: Option<Instant>,
+    /// Typical duration of its syncs.
+    pub(crate) sync: Duration,
+    pub(crate) disk_is_full: bool,
+    pub(crate) log: Log,
+    pub(crate) followers: Followers,
+    /// Whether a voter is live and caught up.
+    pub(crate) has_successor: bool,
+}
+
+/// Positions in the leader's log.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Log {
+    pub(crate) last: Option<u64>,
+    pub(crate) committed: Option<u64>,
+    pub(crate) durable_below: u64,
+}
+
+/// How the other voters answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Followers {
+    Timely,
+    /// A majority answers, but not within the lease.
+    Slow,
+    Minority,
+    /// A leader that no voter hears blocks no election. It stays, and reports the lost quorum.
+    Silent,
+}
+
+/// What to do, and the reason for the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Stay,
+    HandOver(&'static str),
+    StepDown(&'static str),
+}
+
+const ABANDONED: Decision = Decision::StepDown("no voter has taken over");
+const BAD_DISK: Decision = Decision::HandOver("the disk of the log is full, or much slower than the others");
+const SLOW_LINKS: Decision = Decision::HandOver("the links to a majority are slow");
+const NO_MAJORITY: Decision = Decision::StepDown("no majority responds");
+
+/// What a controller remembers of its time as leader.
+#[derive(Debug, Default)]
+pub(crate) struct Reign {
+    term: u64,
+    unsynced: Option<Unsynced>,
+    /// Since when no majority has been timely.
+    late_since: Option<Instant>,
+    /// When it last handed over because of slow links. This outlasts the term.
+    left_slow_links: Option<Instant>,
+}
+
+/// An entry that is not on the leader's disk yet.
+#[derive(Debug, Clone, Copy)]
+struct Unsynced {
+    index: u64,
+    appended: Instant,
+    committed: Option<Instant>,
+}
+
+impl Reign {
+    /// Called at short intervals while this controller leads.
+    pub(crate) fn decide(&mut self, limits: &Limits, seen: &Seen, now: Instant) -> Decision {
+        if self.term != seen.term {
+            self.term = seen.term;
+            self.unsynced = None;
+            self.late_since = None;
+        }
+        match seen.resigned {
+            Some(at) if now >= at + limits.transfer(seen.sync) => return ABANDONED,
+            Some(_) => return Decision::Stay,
+            None => {}
+        }
+        if (self.disk_is_behind(seen.log, now) || seen.disk_is_full) && seen.has_successor {
+            return BAD_DISK;
+        }
+        let late_for = now - *self.late_since.get_or_insert(now);
+        let has_paused = self.left_slow_links.is_none_or(|at| now >= at + SLOW_LINKS_PAUSE);
+        match seen.followers {
+            Followers::Timely => {
+                self.late_since = None;
+                self.left_slow_links = None;
+                Decision::Stay
+            }
+            // It may be a stall. The answers were overdue for a lease before they were seen as late.
+            _ if late_for + limits.lease < limits.silence => Decision::Stay,
+            Followers::Slow if has_paused && seen.has_successor => {
+                self.left_slow_links = Some(now);
+                SLOW_LINKS
+            }
+            Followers::Minority => NO_MAJORITY,
+            Followers::Slow | Followers::Silent => Decision::Stay,
+        }
+    }
+
+    /// Whether this disk still lacks an entry long after the disks of a majority have committed it.
+    fn disk_is_behind(&mut self, log: Log, now: Instant) -> bool {
+        let newest = log.last.map(|index| Unsynced {
+            index,
+            appended: now,
+            committed: None,
+        });
+        let mut known = [self.unsynced, newest].into_iter().flatten();
+        self.unsynced = known.find(|entry| entry.index >= log.durable_below);
+        let is_committed = |entry: &&mut Unsynced| log.committed >= Some(entry.index);
+        self.unsynced.as_mut().filter(is_committed).is_some_and(|entry| {
+            let committed = *entry.committed.get_or_insert(now);
+            now - committed > DISK_BEHIND_MIN.max((committed - entry.appended) * DISK_BEHIND_COMMITS)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Decision::Stay;
+    use super::Followers::{Minority, Silent, Slow, Timely};
+    use super::*;
+    use pilothouse_domain::timing::Profile;
+
+    /// The time in milliseconds, what has changed since the row before, and the decision.
+    type Row<'a> = (u64, &'a dyn Fn(&mut Seen), Decision);
+
+    fn play(start: Instant, rows: &[Row<'_>]) {
+        let mut reign = Reign::default();
+        let mut seen = Seen {
+            term: 1,
+            resigned: None,
+            sync: Duration::ZERO,
+            disk_is_full: false,
+            log: Log::default(),
+            followers: Timely,
+            has_successor: true,
+        };
+        for (at_ms, change, expected) in rows {
+            change(&mut seen);
+            let now = start + Duration::from_millis(*at_ms);
+            let decision = reign.decide(&Limits::of(Profile::Local.timing()), &seen, now);
+            assert_eq!(decision, *expected, "at {at_ms}");
+        }
+    }
+
+    #[test]
+    fn a_transfer_is_taken_back_later_on_slow_disks() {
+        let start = Instant::now();
+        let rows: &[Row<'_>] = &[
+            (2_999, &|seen| seen.resigned = Some(start), Stay),
+            (3_000, &|_| (), ABANDONED),
+            (6_999, &|seen| seen.sync = Duration::from_secs(1), Stay),
+            (7_000, &|_| (), ABANDONED),
+        ];
+        play(start, rows);
+    }
+
+    #[test]
+    fn a_disk_is_left_behind_only_by_much_faster_ones() {
+        let rows: &[Row<'_>] = &[
+            (0, &|seen| seen.log.last = Some(1), Stay),
+            (5, &|seen| seen.log.committed = Some(1), Stay),
+            (1_255, &|_| (), Stay),
+            (1_256, &|_| (), BAD_DISK),
+            (1_300, &|seen| seen.log.durable_below = 2, Stay),
+            // All disks are slow.
+            (2_000, &|seen| seen.log.last = Some(2), Stay),
+            (5_000, &|seen| seen.log.committed = Some(2), Stay),
+            (9_000, &|_| (), Stay),
+            (9_001, &|seen| seen.disk_is_full = true, BAD_DISK),
+            (9_002, &|seen| seen.has_successor = false, Stay),
+        ];
+        play(Instant::now(), rows);
+    }
+
+    #[test]
+    fn a_leader_gives_way_only_if_another_may_do_better() {
+        let rows: &[Row<'_>] = &[
+            (0, &|seen| seen.followers = Minority, Stay),
+            (999, &|_| (), Stay),
+            (1_000, &|_| (), NO_MAJORITY),
+            (1_001, &|seen| seen.followers = Silent, Stay),
+            (1_002, &|seen| seen.followers = Slow, SLOW_LINKS),
+            // It is elected again, over the same links.
+            (2_000, &|seen| seen.term = 3, Stay),
+            (301_001, &|_| (), Stay),
+            (301_002, &|_| (), SLOW_LINKS),
+            (302_000, &|seen| seen.followers = Timely, Stay),
+            (303_000, &|seen| seen.followers = Slow, Stay),
+            (304_000, &|_| (), SLOW_LINKS),
+        ];
+        play(Instant::now(), rows);
+    }
+}

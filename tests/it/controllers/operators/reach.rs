@@ -1,0 +1,126 @@
+//! Members that cannot all dial each other.
+
+use pilothouse::controller::config::ControllerFile;
+use pilothouse::domain::command::Change;
+use pilothouse::domain::ids::{ControllerId, TokenId};
+use pilothouse::domain::invitation::{Invitation, Opener};
+use pilothouse::domain::membership_change::Step;
+use pilothouse::domain::token::Redemption;
+
+use crate::controllers::cluster::{Cluster, endpoint, eventually};
+
+impl Cluster {
+    fn port(&self, place: usize) -> u16 {
+        self.controllers[place].peer.port()
+    }
+
+    /// Starts the next controller, as if it had used an invitation once `before` has set the scene.
+    async fn invited(&mut self, before: impl FnOnce(&Self, usize)) -> ControllerId {
+        let id = ControllerId::new(self.controllers.len() as u64 + 1).unwrap();
+        let file = ControllerFile {
+            id: Some(id.get()),
+            ..Default::default()
+        };
+        let place = self.newcomer_with(&format!("invited-{id}"), file).await;
+        before(self, place);
+        let node = self.controllers[self.leader().await].running().node();
+        eventually("a feature level", async || node.read(|state| state.level)).await;
+        let peer = endpoint(self.controllers[place].peer);
+        let invitation = Invitation::new(id, peer, [1; 32], Opener([2; 32]), node.clock_ms() + 600_000);
+        let token = TokenId::from_u128(id.get().into());
+        node.propose(Change::Invite(token, invitation.into())).await.unwrap();
+        let redemption = Redemption {
+            id: token,
+            secret_sha256: [1; 32],
+            subject: id.to_string().parse().unwrap(),
+            key_sha256: [3; 32],
+        };
+        node.propose(Change::RedeemToken(redemption)).await.unwrap();
+        self.serves(place).await;
+        id
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invited_learners_wait_until_they_would_be_of_use() {
+    let mut cluster = Cluster::of(3).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let walled = |cluster: &Cluster, place| cluster.network.one_way(cluster.port(place), cluster.port(follower));
+    cluster.invited(walled).await;
+    cluster.invited(|_, _| ()).await;
+    let reason = format!(
+        "4 does not vote yet: controller {} cannot connect to controller 4",
+        follower + 1
+    );
+    cluster.shows(leader, "cluster status --wide", &reason).await;
+
+    cluster.run(leader, "cluster drain 5 --yes").await.is(0, "drained");
+    cluster
+        .shows(leader, "events", "5 does not vote yet: it is drained")
+        .await;
+    cluster.run(leader, "cluster demote 4").await.is(0, "");
+    cluster.run(leader, "cluster demote 4").await.is(1, "learner");
+    cluster.run(leader, "cluster undrain 5").await.is(0, "");
+    cluster.invited(|_, _| ()).await;
+    let node = cluster.controllers[leader].running().node();
+    eventually("5 and 6 vote, and no invitation can open a file", async || {
+        node.read(|state| {
+            let voters = state.membership.as_ref()?.membership.voters();
+            let is_shut = state.invitations.values().all(|one| one.opener == Opener([0; 32]));
+            (is_shut && voters.iter().map(|id| id.get()).eq([1, 2, 3, 5, 6])).then_some(())
+        })
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_its_followers_cannot_dial_hands_over() {
+    let cluster = Cluster::of(3).await;
+    let walled = cluster.leader().await;
+    let others: Vec<_> = (0..3).filter(|place| *place != walled).collect();
+    for other in &others {
+        cluster.network.one_way(cluster.port(walled), cluster.port(*other));
+    }
+    eventually("another one leads", async || {
+        others.iter().find(|place| cluster.controllers[**place].leads())
+    })
+    .await;
+    cluster.run(others[0], "routers ban edge --yes").await.is(0, "edge");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_does_not_confirm_its_own_address() {
+    let cluster = Cluster::of(2).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let port = cluster.controllers[leader].router.port();
+    cluster.network.separate(cluster.port(follower), port);
+    let line = format!("cluster set-address {} --router http://localhost:{port}", leader + 1);
+    cluster.run(leader, &line).await.is(1, "cannot connect there");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newcomer_joins_although_it_has_entries_that_were_never_committed() {
+    let mut cluster = Cluster::of(3).await;
+    let (old, follower) = (cluster.leader().await, cluster.follower().await);
+    let new = cluster.newcomer("newcomer").await;
+    let node = cluster.controllers[old].running().node();
+    let peer = endpoint(cluster.controllers[new].peer);
+    let member = node
+        .identify(&peer, None)
+        .await
+        .unwrap()
+        .member(ControllerId::new(4).unwrap());
+    for other in (0..3).filter(|place| *place != old) {
+        cluster.network.separate(cluster.port(old), cluster.port(other));
+    }
+    let last = node.read(|state| state.membership.as_ref().unwrap().position);
+    let step = Step::AddLearner(member);
+    tokio::select! {
+        added = node.execute_step(&step, last) => panic!("{added:?}"),
+        _ = eventually("it has the log", async || cluster.controllers[new].last_log()) => {}
+    }
+    cluster.network.cut(cluster.port(old));
+    cluster
+        .shows(follower, &format!("cluster add --peer {peer} -o json"), "\"member\": 4")
+        .await;
+}
