@@ -1,5 +1,5 @@
-# No ready controller is stopped while another one is down. The budget guards evictions. Rollouts and scaling delete pods
-# without asking it, so the admission policy guards those.
+# No ready controller is stopped while another one is known to be down. The budget guards evictions. Rollouts and scaling
+# delete pods without asking it, so the admission policy guards those. It needs ../keep-policy.yaml to survive a reinstallation.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -29,10 +29,12 @@ spec:
     resourceRules:
       - {apiGroups: [""], apiVersions: [v1], operations: [DELETE], resources: [pods]}
   variables:
-    # Pods that are not ready or already stopping may always go, and so may all when Pilothouse is uninstalled.
+    # Pods that are not ready or already stopping may always go, and so may all when Pilothouse is uninstalled. A pod
+    # whose node was deleted has failed, and still counts as ready.
     - name: guarded
       expression: >-
         oldObject.status.?conditions.orValue([]).exists(c, c.type == 'Ready' && c.status == 'True')
+        && oldObject.status.phase == 'Running'
         && !has(oldObject.metadata.deletionTimestamp)
         && !has(params.metadata.deletionTimestamp)
         && namespaceObject.status.phase != 'Terminating'

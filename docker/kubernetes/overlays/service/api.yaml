@@ -27,3 +27,18 @@ spec:
     - ports: [{protocol: TCP, port: api}]
   egress:
     - ports: [{protocol: TCP, port: 6443}]
+---
+# The controllers check the service.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: pilothouse-api-checks
+  namespace: pilothouse
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: pilothouse
+      app.kubernetes.io/component: controller
+  policyTypes: [Egress]
+  egress:
+    - ports: [{protocol: TCP, port: 6443}]

@@ -20,7 +20,9 @@ patches:
                 env:
                   - name: NODE_IP
                     valueFrom: {fieldRef: {fieldPath: status.hostIP}}
+                  # On IPv6 nodes, write [$(NODE_IP)]:6443.
                   - {name: PILOTHOUSE_SERVICES__API, value: '["$(NODE_IP):6443"]'}
+                  - {name: PILOTHOUSE_CHECKS__API, value: '{url = "http://{address}/readyz"}'}
   - patch: |
       apiVersion: apps/v1
       kind: DaemonSet
