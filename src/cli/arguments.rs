@@ -29,7 +29,7 @@ pub use crate::lab::conformance::arguments::{
     CaseSelection, ConformanceCommand, LiarConformance, ReportForm, RouterConformance,
 };
 pub use crate::pki::arguments::{
-    PkiCluster, PkiCommand, PkiInit, PkiIssue, PkiRenew, PkiRotate, PkiShow, RotationRisk,
+    PkiCluster, PkiCommand, PkiInit, PkiIssue, PkiOperator, PkiRenew, PkiRotate, PkiShow, RotationRisk,
 };
 pub use crate::routers::arguments::{Filter, RoutersCommand, Targets};
 pub use crate::routers::token::arguments::{TokenCommand, TokenCreate};

@@ -35,7 +35,6 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const OTHER_FAMILY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Least time for each name that a short one may stand for.
 const NAME_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-const HOST_NAME: &str = "/proc/sys/kernel/hostname";
 /// Most bytes read of a file. Hosts files that block advertisements have a few MiB.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
@@ -62,15 +61,16 @@ impl Lookup for HostLookup {
         let host = self.clone();
         Box::pin(async move {
             // One blocking task for all files: each such task may start another thread.
-            let files =
-                tokio::task::spawn_blocking(|| [host.hosts, host.resolv_conf, HOST_NAME.into()].map(read)).await;
-            let [hosts, resolv_conf, host_name] = files.map_err(|why| why.to_string())?;
+            let files = tokio::task::spawn_blocking(|| [host.hosts, host.resolv_conf].map(read)).await;
+            let [hosts, resolv_conf] = files.map_err(|why| why.to_string())?;
             let listed = in_hosts_file(&hosts, &name);
             if !listed.is_empty() {
                 found.add(&listed);
                 return Ok(());
             }
-            let conf = ResolvConf::parse(&resolv_conf).on_host(&host_name);
+            // Not from /proc/sys, which the router's unit hides.
+            let host_name = nix::unistd::gethostname().unwrap_or_default();
+            let conf = ResolvConf::parse(&resolv_conf).on_host(&host_name.to_string_lossy());
             let servers: Vec<_> = conf
                 .nameservers
                 .iter()

@@ -132,6 +132,18 @@ impl ServiceManager {
             .await;
     }
 
+    /// Asks for time without a limit, while a first start waits for its cluster. Never returns.
+    #[doc(hidden)]
+    pub async fn keep_waiting(&self) {
+        let mut ticks = ticks(self.intervals.extend_interval);
+        loop {
+            ticks.tick().await;
+            let status = NotifyState::Status("waiting for the cluster");
+            self.send(&[NotifyState::ExtendTimeoutUsec(START_EXTENSION_US), status])
+                .await;
+        }
+    }
+
     /// Starts to send notifications, until [`NotifierHandle::finish`].
     #[must_use]
     pub fn notify_in_background(self, stop: CancellationToken) -> (ReadySignal, NotifierHandle) {

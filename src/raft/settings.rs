@@ -220,8 +220,8 @@ impl NodeSettings {
         Config {
             cluster_name: "pilothouse".to_owned(),
             heartbeat_interval: millis(limits.heartbeat_answer),
-            election_timeout_min: millis(limits.vote_answer),
-            election_timeout_max: self.election_max_ms.max(millis(limits.vote_answer).saturating_add(1)),
+            election_timeout_min: millis(limits.writable),
+            election_timeout_max: self.election_max_ms.max(millis(limits.writable).saturating_add(1)),
             enable_heartbeat: false,
             enable_elect: false,
             enable_pre_vote: Some(true),

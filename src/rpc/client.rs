@@ -28,7 +28,7 @@ pub use self::streams::{EventStream, Progress};
 use super::status::{hint_of, reason_of};
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::{AdminId, ControllerId, RouterId};
+use pilothouse_domain::ids::{AdminId, ClusterId, ControllerId, RouterId};
 use pilothouse_net::stagger::{self, Schedule};
 use pilothouse_net::{ADDRESS_TIMEOUT, DialError};
 use pilothouse_proto::admin::admin_client::AdminClient as Wire;
@@ -65,6 +65,11 @@ pub const HOPS_METADATA: &str = "pilothouse-hops";
 pub const OPERATOR_METADATA: &str = "pilothouse-operator";
 /// Metadata: the controller that received the request from the operator.
 pub const THROUGH_METADATA: &str = "pilothouse-through";
+/// Metadata: the id of the cluster that the request is meant for. A controller of another one refuses it, with the next.
+#[doc(hidden)]
+pub const CLUSTER_METADATA: &str = "pilothouse-cluster";
+#[doc(hidden)]
+pub const OTHER_CLUSTER: &str = "other_cluster";
 
 /// The controller that a client is connected to.
 type Connection = Option<(Target, Wire<Channel>)>;
@@ -78,6 +83,7 @@ pub struct AdminClient {
     patience: Duration,
     security: Security,
     whom: Option<ControllerId>,
+    cluster: Option<MetadataValue<Ascii>>,
     /// Whether the connection leads to the controller with the best view.
     has_chosen: bool,
     /// The operator that the request is forwarded for, and the id of the controller that received it.
@@ -111,6 +117,7 @@ impl AdminClient {
             patience: FORWARDED_ANSWER_TIMEOUT,
             security,
             whom: None,
+            cluster: None,
             has_chosen: false,
             operator: None,
         }
@@ -135,6 +142,14 @@ impl AdminClient {
             whom: Some(whom),
             ..self
         }
+    }
+
+    /// Passes over the controllers of other clusters.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_cluster(self, id: ClusterId) -> Self {
+        let cluster = id.to_string().parse().ok();
+        Self { cluster, ..self }
     }
 
     /// States the operator that the requests are forwarded for, and the controller that received them.
@@ -305,6 +320,9 @@ impl AdminClient {
             let (at, wire) = self.channel().await?;
             let mut request = Request::new(question.clone());
             request.metadata_mut().insert(HOPS_METADATA, self.hops.into());
+            if let Some(cluster) = &self.cluster {
+                request.metadata_mut().insert(CLUSTER_METADATA, cluster.clone());
+            }
             if let Some((operator, through)) = &self.operator {
                 request.metadata_mut().insert(OPERATOR_METADATA, operator.clone());
                 request.metadata_mut().insert(THROUGH_METADATA, (*through).into());
@@ -428,7 +446,7 @@ async fn alive(channel: Channel) -> Result<Channel, String> {
 
 /// Whether another controller may be able to handle a request that this one rejected.
 fn others_may_know(reason: &str) -> bool {
-    reason == NOT_MEMBER || reason == Denial::Unknown.code()
+    [NOT_MEMBER, OTHER_CLUSTER, Denial::Unknown.code()].contains(&reason)
 }
 
 /// Whether the transport failed before the controller responded.

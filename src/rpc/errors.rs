@@ -103,7 +103,14 @@ pub enum EnrolmentError {
     NoGrace(#[from] pilothouse_domain::certificates::grace::GraceRefusal),
     #[error("this controller cannot reach the invited host at {peer}: {reason}")]
     NotReached { peer: String, reason: String },
+    #[error("an issuer was replaced after the invitation was made")]
+    OutdatedInvitation,
 }
+
+#[doc(hidden)]
+pub const NOT_REACHED: &str = "not_reached";
+#[doc(hidden)]
+pub const OUTDATED_INVITATION: &str = "outdated_invitation";
 
 impl EnrolmentError {
     /// Stable code for metrics. The client may receive a less specific one. New ones are added; existing ones never
@@ -120,7 +127,8 @@ impl EnrolmentError {
             Self::NoLeader { .. } => "no_leader",
             Self::NotSigned { .. } => "not_signed",
             Self::NoGrace(refusal) => refusal.code(),
-            Self::NotReached { .. } => "not_reached",
+            Self::NotReached { .. } => NOT_REACHED,
+            Self::OutdatedInvitation => OUTDATED_INVITATION,
         }
     }
 }

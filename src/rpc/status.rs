@@ -222,7 +222,9 @@ impl From<EnrolmentError> for Status {
         match error {
             EnrolmentError::Invalid { .. } => refusal(Code::InvalidArgument, code, message, ""),
             EnrolmentError::Refused(why) => refusal(Code::PermissionDenied, why.public_code(), message, why.hint()),
-            EnrolmentError::NotReached { .. } => refusal(Code::FailedPrecondition, code, message, ""),
+            EnrolmentError::NotReached { .. } | EnrolmentError::OutdatedInvitation => {
+                refusal(Code::FailedPrecondition, code, message, "")
+            }
             EnrolmentError::NoGrace(_) => refusal(Code::PermissionDenied, code, message, GraceRefusal::HINT),
             EnrolmentError::TooOften { retry_after_ms, .. } => temporary_refusal(code, &message, retry_after_ms),
             EnrolmentError::NoIssuer => refusal(

@@ -25,7 +25,7 @@ use super::authority::{Issuer, PrivateKey};
 use super::certificate::{Leaf, read_leaf};
 use super::handshake::{HandshakeConfigs, ListenerKind, ServerConfigs};
 use super::rotation::router_issuers::RouterIssuers;
-use super::rotation::statement::{Statement, newest_s};
+use super::rotation::statement::{Statement, anchor_names, newest_s};
 use super::validity::Validity;
 use super::verify::TrustAnchors;
 use pilothouse_domain::principal::{RoleKind, TrustDomain};
@@ -71,6 +71,7 @@ pub struct Credentials {
     chain: Vec<CertificateDer<'static>>,
     anchors: TrustAnchors,
     anchor_certificates: Vec<CertificateDer<'static>>,
+    trusted: Vec<String>,
     validities: Vec<(&'static str, Validity)>,
     pub(super) statement: Option<Arc<Statement>>,
     /// The number of that statement, unless the anchors were changed by hand since, and the start of the router issuer.
@@ -140,6 +141,7 @@ impl Credentials {
             leaf,
             chain,
             anchors,
+            trusted: trusted(files)?,
             anchor_certificates: controllers,
             validities,
             statement,
@@ -190,6 +192,12 @@ impl Credentials {
     /// The trust anchors of controllers, each as DER.
     pub fn controller_anchors(&self) -> impl Iterator<Item = &[u8]> {
         self.anchor_certificates.iter().map(AsRef::as_ref)
+    }
+
+    /// The anchors of all roles, each as by [`anchor_names`], sorted.
+    #[doc(hidden)]
+    pub fn trusted(&self) -> &[String] {
+        &self.trusted
     }
 
     /// The validity of each certificate file, by name. A chain ends with its first certificate to end. Trust anchors end
@@ -258,6 +266,22 @@ impl Credentials {
             ..self.clone()
         }
     }
+}
+
+fn trusted(files: &CredentialFiles) -> Result<Vec<String>, CredentialsError> {
+    let mut names = Vec::new();
+    for (kind, path) in [
+        (RoleKind::Controller, Some(&files.ca_controllers)),
+        (RoleKind::Router, files.ca_routers.as_ref()),
+        (RoleKind::Admin, files.ca_admins.as_ref()),
+    ] {
+        if let Some(path) = path {
+            names.extend(anchor_names(kind, &read(path)?));
+        }
+    }
+    names.sort();
+    names.dedup();
+    Ok(names)
 }
 
 /// Loads the private key, and checks that it belongs to the chain.

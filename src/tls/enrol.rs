@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use sha2::{Digest, Sha256};
 
 use super::authority::{Issuer, LeafSpec, PrivateKey, Request, ValidityPeriod, certificate_text};
+use super::rotation::Statement;
 use super::security::Security;
 use super::store::CredentialStore;
 use pilothouse_domain::ids::RouterId;
@@ -29,6 +30,12 @@ pub trait ClusterTrust: Send + Sync {
 
     /// The trust anchors of controllers, as PEM.
     fn ca_controllers(&self) -> String;
+
+    /// The statement of these anchors.
+    #[doc(hidden)]
+    fn statement(&self) -> Option<Statement> {
+        None
+    }
 
     /// SHA-256 of each trust anchor, over its DER.
     fn ca_sha256(&self) -> Vec<[u8; 32]>;
@@ -88,6 +95,10 @@ impl RouterIssuer for CredentialStore {
 }
 
 impl ClusterTrust for CredentialStore {
+    fn statement(&self) -> Option<Statement> {
+        self.current().statement().cloned()
+    }
+
     fn domain(&self) -> String {
         self.current().domain().to_string()
     }

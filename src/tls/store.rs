@@ -4,8 +4,8 @@
 //! a renamed directory.
 
 use std::io::Read;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rustls::ClientConfig;
@@ -19,6 +19,9 @@ use super::handshake::with_trust;
 use super::verify::ServerTrust;
 use pilothouse_ops::events::since_1970;
 use pilothouse_ops::files::open_regular;
+
+/// Held from reading files until they are in use. Otherwise a reload could replace what was installed meanwhile.
+pub(super) static REPLACING: Mutex<()> = Mutex::new(());
 
 /// Interval between two comparisons of the files.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -157,18 +160,13 @@ impl CredentialStore {
             if rejected != Some(now) {
                 (rejected, since, reported) = (Some(now), tokio::time::Instant::now(), false);
             }
-            let files = Arc::clone(&self.files);
-            let Ok(loaded) = tokio::task::spawn_blocking(move || Credentials::load(&files)).await else {
+            let store = self.clone();
+            let Ok(loaded) = tokio::task::spawn_blocking(move || store.reload()).await else {
                 continue;
             };
-            match loaded
-                .map_err(|why| why.to_string())
-                .and_then(|credentials| self.check_successor(credentials))
-            {
+            match loaded {
                 // The files may have changed after they were hashed; the next comparison then finds a difference.
                 Ok(credentials) => {
-                    let credentials = Arc::new(credentials);
-                    self.current.send_replace(Arc::clone(&credentials));
                     (used, rejected) = (now, None);
                     report(Reload::Replaced(credentials));
                 }
@@ -179,6 +177,15 @@ impl CredentialStore {
                 Err(_) => {}
             }
         }
+    }
+
+    /// Loads the files and puts them to use. It blocks.
+    fn reload(&self) -> Result<Arc<Credentials>, String> {
+        let _turn = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
+        let loaded = Credentials::load(&self.files).map_err(|why| why.to_string())?;
+        let credentials = Arc::new(self.check_successor(loaded)?);
+        self.current.send_replace(Arc::clone(&credentials));
+        Ok(credentials)
     }
 
     async fn fingerprint(&self) -> [u8; 32] {

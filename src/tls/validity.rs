@@ -23,8 +23,9 @@ pub enum Expiry {
 
 const DAY_S: i64 = 24 * 60 * 60;
 /// Time before the end at which to report, and the fraction of the validity period that it may cover at most: a
-/// certificate that is valid for one day should not raise an alert as soon as it is issued.
-const STEPS: [(i64, i64); 3] = [(DAY_S, 12), (7 * DAY_S, 6), (30 * DAY_S, 3)];
+/// certificate that is valid for one day should not raise an alert as soon as it is issued. The last tenth always counts,
+/// because an issuer takes longer to replace.
+const STEPS: [(i64, i64); 4] = [(DAY_S, 12), (7 * DAY_S, 6), (30 * DAY_S, 3), (i64::MAX, 10)];
 
 impl Validity {
     /// How close the end is at `now`, in Unix seconds.

@@ -55,7 +55,8 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
         Hardship::UnevenDisksAndKill => {
             // Without the leader, every majority needs one of them.
             for host in rest.sample(rng, all.len() / 2) {
-                host.set(Setting::SyncUs, rng.random_range(500_000..=3_000_000));
+                // A client waits for 3 s.
+                host.set(Setting::SyncUs, rng.random_range(500_000..=2_500_000));
             }
             without(world, leader, writes(30)).await;
         }

@@ -8,13 +8,14 @@ use super::render::{MembershipChange, changed};
 use crate::routers::render_fleet::spread;
 use crate::routers::selection::converge;
 use crate::shell::flags::{Output, Reach};
+use crate::shell::lifetimes::KEYS_LEFT_BEHIND;
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::text::json;
-use crate::shell::reach::{CHANGE_MAX, WAIT_MAX, connect, request, within};
+use crate::shell::reach::{CHANGE_MAX, WAIT_MAX, connect, open, request, within};
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::admin::change_request::Change as Wire;
@@ -135,6 +136,7 @@ pub(super) async fn run(
         Some(Wire::PromoteAll(learners)) => learners.ids.clone(),
         _ => Vec::new(),
     };
+    let is_removal = matches!(asked.change, Some(Wire::Remove(_)));
     let request = ChangeRequest {
         wait: change.wait,
         ..asked
@@ -148,6 +150,9 @@ pub(super) async fn run(
             console.err_paint(Tone::Doubtful, "warning:"),
             done.warning
         ));
+    }
+    if is_removal && open(&change.reach).is_ok_and(|(_, _, security)| security.store().is_some()) {
+        console.note(KEYS_LEFT_BEHIND);
     }
     Ok(MembershipChange {
         change: name,

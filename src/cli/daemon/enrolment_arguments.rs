@@ -9,6 +9,7 @@ use clap::Args;
 
 use crate::cluster::setup::arguments::RouterPurpose;
 use crate::shell::flags::OutputFlag;
+use crate::shell::homes;
 use pilothouse_domain::ids::{ControllerId, ControllerName, RouterId};
 use pilothouse_domain::principal::TrustDomain;
 
@@ -48,8 +49,8 @@ pub struct RouterEnroll {
     /// Id of this router, if the token is for several [default: the name of this host, with the prefix of the token]
     #[arg(long)]
     pub id: Option<RouterId>,
-    /// Data directory of the router, where it saves its lists
-    #[arg(long, value_name = "DIR")]
+    /// Data directory of the router, where it saves its lists [default: that of `router run --token-file`]
+    #[arg(long, value_name = "DIR", default_value_os_t = homes::of(homes::ROUTER).join("data"), hide_default_value = true)]
     pub data_dir: PathBuf,
     /// Output directory of the key and certificates [default: tls, next to the data directory]
     #[arg(long, value_name = "DIR")]

@@ -5,6 +5,7 @@ pub(crate) mod change;
 pub(crate) mod config;
 pub(crate) mod controller;
 pub(crate) mod enrolment_arguments;
+pub(crate) mod first_start;
 pub(crate) mod health;
 pub(crate) mod process;
 pub(crate) mod router;

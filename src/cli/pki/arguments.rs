@@ -7,12 +7,10 @@ use clap::{Args, Subcommand};
 use strum::VariantArray as _;
 
 use crate::shell::flags::{OutputFlag, Reach};
-use crate::shell::lifetimes::ISSUER_DAYS;
+use crate::shell::lifetimes::{ISSUER_DAYS, days};
+use pilothouse_domain::ids::AdminId;
 use pilothouse_domain::principal::{RoleKind, TrustDomain};
 use pilothouse_tls::authority::plural;
-
-/// Longest lifetime in days: a century, so that every expiry date can be encoded.
-const DAYS_MAX: i64 = 36_500;
 
 /// Default number of controllers and of routers in `pki cluster`: one controller may fail.
 const CLUSTER_OF: u64 = 3;
@@ -49,6 +47,31 @@ pub enum PkiCommand {
     /// Run it on the host of the authority, also from cron. It copies no file and restarts nothing, and can be repeated
     /// after any interruption. With `-o json`: `changes`, `dry_run`. See `pilothouse help certificates`.
     Rotate(Box<PkiRotate>),
+    /// Write the directory of an operator: a certificate, and the settings that reach the cluster
+    ///
+    /// With --out, it is for a second operator, who copies it to ~/.config/pilothouse. Without, it rebuilds your own beside a
+    /// backup of the authority; name the admin ports with --endpoint then.
+    Operator(Box<PkiOperator>),
+}
+
+/// `pki operator`
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct PkiOperator {
+    /// Name in the certificate and in the audit trail
+    pub name: AdminId,
+    /// Directory of the issuers [default: that of `cluster init`]
+    #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::homes::authority(), hide_default_value = true)]
+    pub dir: PathBuf,
+    /// Output directory [default: the one that contains DIR]
+    #[arg(long, value_name = "OUT")]
+    pub out: Option<PathBuf>,
+    /// Lifetime of the certificate [default: with --out 90, else that of the controllers]
+    #[arg(long, value_name = "DAYS", value_parser = days())]
+    pub days: Option<u32>,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
 }
 
 /// `pki rotate`
@@ -64,6 +87,9 @@ pub struct PkiRotate {
     /// The key of that issuer was stolen: print what to install on which host, and change nothing
     #[arg(long, requires = "issuer")]
     pub stolen: bool,
+    /// Give the controllers and you this lifetime, now and at every later rotation; 3650 lasts as long as the issuers
+    #[arg(long, value_name = "DAYS", value_parser = days(), conflicts_with = "stolen")]
+    pub days: Option<u32>,
     /// Show what would be done, and change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -121,7 +147,7 @@ pub struct PkiIssue {
     /// IP address that HTTP clients of the controller connect to (repeatable)
     #[arg(long, value_name = "ADDRESS")]
     pub ip: Vec<IpAddr>,
-    /// Lifetime of the certificate [default: 365 for a controller, 90 for a router or an admin]
+    /// Lifetime of the certificate [default: for a controller that of its cluster, or 365; 90 for a router or an admin]
     #[arg(long, value_name = "DAYS", value_parser = days())]
     pub days: Option<u32>,
     /// Certificate request to sign, instead of creating a key
@@ -187,10 +213,6 @@ pub struct PkiShow {
     /// Output format.
     #[command(flatten)]
     pub output: OutputFlag,
-}
-
-fn days() -> clap::builder::RangedI64ValueParser<u32> {
-    clap::value_parser!(u32).range(1..=DAYS_MAX)
 }
 
 fn count() -> clap::builder::RangedU64ValueParser<u64> {

@@ -103,5 +103,6 @@ fn issue(
     };
     let signed = IssuedCertificate::with_new_key(&issuer, &leaf)?;
     authority.fill(out, identity.kind, identity.kind == RoleKind::Controller, &signed)?;
+    authority.note_operator(&leaf.principal.role, &signed.chain);
     report(&signed, &leaf.principal, out, console)
 }

@@ -1,18 +1,16 @@
 //! `pki issue` and `pki renew --in`: create and renew the key, certificate and CA files of one identity.
 
 use std::path::Path;
-use std::time::SystemTime;
 
 use super::arguments::{PkiIssue, PkiRenew};
 use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate, refuse_existing};
-use crate::shell::lifetimes::leaf_lifetime;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::instant;
 use pilothouse_domain::principal::{Principal, Role, RoleKind};
 use pilothouse_tls::authority::{
-    CertificateInfo, Issuer, LeafSpec, Request, ValidityPeriod, describe, leaf_issued_by, plural, read_certificates,
+    CertificateInfo, Issuer, LeafSpec, Request, describe, leaf_issued_by, plural, read_certificates,
 };
 use pilothouse_tls::config::file_names::{CERTIFICATE, KEY, ROUTER_ISSUER, ROUTER_ISSUER_KEY};
 
@@ -42,11 +40,11 @@ pub(super) fn issue(asked: &PkiIssue, console: Console) -> Result<ExitStatus, Fa
         },
         dns: asked.dns.clone(),
         ips: asked.ip.clone(),
-        valid: ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(asked.days, kind)),
+        valid: authority.validity(kind, asked.days, None)?,
     };
     let signed = signed_by(&issuer, &leaf, asked.csr.as_deref())?;
     authority.fill(&out, kind, asked.with_router_issuer, &signed)?;
-    authority.note_operator(&leaf.principal, &signed);
+    authority.note_operator(&leaf.principal.role, &signed.chain);
     report(&signed, &leaf.principal, &out, console)?;
     let secret = if signed.key.is_some() {
         "; key.pem is secret: only the user of the daemon may read it"
@@ -83,7 +81,7 @@ pub(super) fn renew(asked: &PkiRenew, out: &Path, console: Console) -> Result<Ex
         _ => {}
     }
     let issuer = authority.issuer(kind)?;
-    let valid = ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(asked.days, kind));
+    let valid = authority.validity(kind, asked.days, Some(out))?;
     let leaf = LeafSpec {
         principal,
         dns: held.dns,
@@ -98,7 +96,7 @@ pub(super) fn renew(asked: &PkiRenew, out: &Path, console: Console) -> Result<Ex
         authority.copy_router_issuer(out)?;
     }
     signed.put(out)?;
-    authority.note_operator(&leaf.principal, &signed);
+    authority.note_operator(&leaf.principal.role, &signed.chain);
     report(&signed, &leaf.principal, out, console)?;
     console.note(&format!(
         "copy the files in {} to the host that uses them; they are reloaded without a restart",

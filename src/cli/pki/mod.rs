@@ -3,6 +3,7 @@
 pub(crate) mod arguments;
 mod cluster;
 mod identities;
+mod operator;
 pub mod render;
 mod rollover;
 mod rotate;
@@ -32,6 +33,10 @@ pub(crate) fn dispatch(command: PkiCommand, console: Console) -> Result<ExitStat
             (None, None) => Err(Failure::usage("nothing to renew is given").hint("give --in OUT or --issuer ROLES")),
         },
         PkiCommand::Show(asked) => show::show(&asked, console),
+        PkiCommand::Operator(mut asked) => {
+            crate::shell::homes::follow_settings(&mut asked.dir, asked.reach.config.as_deref());
+            crate::shell::process::runtime::wait_for(operator::write(&asked, console))
+        }
         PkiCommand::Rotate(mut asked) => {
             crate::shell::homes::follow_settings(&mut asked.dir, asked.reach.config.as_deref());
             crate::shell::process::runtime::wait_for(rotate::rotate(&asked, console))

@@ -54,6 +54,13 @@ pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resu
     let authority = AuthorityDir(&asked.dir);
     let dir = asked.dir.display();
     let current = authority.issuer(kind)?;
+    let left = authority.operators_of(&authority.predecessors(kind)?);
+    if !left.is_empty() {
+        let left = crate::shell::output::text::listed(&left);
+        console.note(&format!(
+            "warning: these lose their access once the controllers have the new files: {left}"
+        ));
+    }
     authority.write_anchors(kind, &current.certificate_pem())?;
     tell_routers(&authority, kind)?;
     console.data(&format!(

@@ -141,13 +141,10 @@ async fn trust_reset(
                 RouterFilter::default(),
                 Vec::from_iter(selector.iter().map(Selector::of)),
             );
-            ids = selection::find(reach, &all, "", None)
-                .await?
-                .routers
-                .into_iter()
-                .filter(|router| selectors.iter().all(|one| one.matches(&router.labels)))
-                .map(|router| router.id)
-                .collect();
+            let mut routers = selection::find(reach, &all, "", None).await?.routers;
+            routers.retain(|router| selectors.iter().all(|one| one.matches(&router.labels)));
+            selection::refuse_ambiguous(&selectors, &routers)?;
+            ids = routers.into_iter().map(|router| router.id).collect();
         }
         if ids.is_empty() {
             return Err(Failure::new("no router has these labels").hint("`pilothouse routers list -o json` shows them"));

@@ -21,7 +21,8 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::text::counted;
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{
-    FindRoutersRequest, ForgetRoutersRequest, ListRoutersRequest, ListRoutersResponse, RouterFilter, RouterSummary,
+    FindRoutersRequest, ForgetRoutersRequest, ListRoutersRequest, ListRoutersResponse, RouterFilter, RouterStatus,
+    RouterSummary,
 };
 use pilothouse_rpc::fleet::{EXAMPLES, matches, summarize};
 
@@ -227,6 +228,18 @@ pub(crate) async fn converge(percent: f64, reach: &Reach, console: Console) -> R
     }
 }
 
+/// A change must not reach routers by a reading that the operator did not mean.
+pub(super) fn refuse_ambiguous(selectors: &[Selector], selected: &[RouterStatus]) -> Result<(), Failure> {
+    let labels = || selected.iter().map(|router| &router.labels);
+    match selectors.iter().find_map(|one| one.ambiguous_among(labels())) {
+        None => Ok(()),
+        Some(text) => Err(Failure::usage(format!(
+            "{text:?} selects some routers as one label, and others as several conditions"
+        ))
+        .hint("nothing was changed; name the routers by their ids, or give each condition its own -l")),
+    }
+}
+
 /// Deletes or bans exactly the routers that the operator has confirmed, even if others match by then.
 pub(crate) async fn forget(
     targets: Targets,
@@ -240,6 +253,7 @@ pub(crate) async fn forget(
         return Err(Failure::usage("this filter matches every router").hint("give a condition"));
     }
     let mut found = selection.find(reach, "", None).await?;
+    refuse_ambiguous(&selection.selectors, &found.routers)?;
     if ban && !targets.dry_run && found.routers.is_empty() {
         return Err(Failure::new("no router matches, so none was banned")
             .hint("`pilothouse routers list -o wide` shows the labels"));

@@ -8,6 +8,7 @@ pub(crate) mod homes;
 pub(crate) mod input;
 pub(crate) mod lifetimes;
 pub(crate) mod new_config;
+pub(crate) mod operator_home;
 pub(crate) mod output;
 pub(crate) mod process;
 pub(crate) mod reach;

@@ -1,6 +1,6 @@
 //! Writes the first configuration of a daemon; never overwrites an existing one.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::config_layers::{FlagValue, quoted};
 use super::output::failure::Failure;
+use pilothouse_ops::files::NewFile;
 
 /// Makes a path absolute, because a daemon may be started in any directory.
 pub(crate) fn absolute(path: &Path) -> Result<PathBuf, Failure> {
@@ -67,13 +68,11 @@ pub(crate) fn write_new(path: &Path, text: &str) -> Result<(), Failure> {
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
         }
-        let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
-        let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-        if written.is_err() {
-            // An incomplete configuration must not remain.
-            let _ = fs::remove_file(path);
-        }
-        written
+        // A start that finds the file takes it for complete.
+        let new = NewFile::begin(path, 0o666)?;
+        new.file().write_all(text.as_bytes())?;
+        new.file().sync_all()?;
+        new.commit().map_err(|error| error.why)
     };
     written().map_err(|why| {
         Failure::from(why)

@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use super::config_layers::{Layers, LoadError, RawConfig, load};
 use super::flags::{ADMIN_SOCKET, Reach};
-use super::homes;
 use super::output::console::Console;
 use super::output::exit::ExitStatus;
 use super::output::failure::Failure;
 use super::output::progress::Progress;
+use super::{homes, operator_home};
 use pilothouse_controller::config::ControllerFile;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::principal::RoleKind;
@@ -38,6 +38,7 @@ const LISTENS_WITHIN: Duration = Duration::from_secs(1);
 const FORMING_CHECKED_EVERY: Duration = Duration::from_millis(100);
 
 const RENEW_OWN: &str = "`pilothouse pki rotate` or `pki renew` renews it, on the host of the authority";
+pub(crate) const REBUILD: &str = "`pilothouse pki operator NAME --endpoint https://HOST:7003` writes your certificate and settings beside the authority";
 /// A terminal shows that a command waits once it takes longer than this.
 const QUIET_FOR: Duration = Duration::from_secs(1);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
@@ -77,7 +78,7 @@ pub(crate) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
     }
     let dial = || AdminClient::connect(&endpoints, socket.clone(), security.clone());
     if HAS_WAITED.swap(true, Relaxed) {
-        return Ok(dial().await?);
+        return Ok(bound(dial().await?, reach).await);
     }
     // Controllers that `cluster init` has prepared first unpack their files.
     let is_prepared = reach.endpoints.is_empty() && with_usual_file(reach).config != reach.config;
@@ -94,9 +95,19 @@ pub(crate) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
             Err(why) => began.elapsed() < listens_within && matches!(why, ClientError::Unreachable { .. }),
         };
         if !waits {
-            return Ok(dialed?);
+            return Ok(bound(dialed?, reach).await);
         }
         tokio::time::sleep(FORMING_CHECKED_EVERY).await;
+    }
+}
+
+/// Binds a client to the cluster of the operator's settings, unless flags name other endpoints.
+pub(crate) async fn bound(client: AdminClient, reach: &Reach) -> AdminClient {
+    match with_usual_file(reach).config {
+        Some(file) if file.ends_with(homes::CLIENT) && reach.endpoints.is_empty() => {
+            operator_home::bind(client, &file).await
+        }
+        _ => client,
     }
 }
 
@@ -128,6 +139,9 @@ pub(crate) fn open(reach: &Reach) -> Result<(Vec<Endpoint>, Option<PathBuf>, Sec
     let security = match (tls, endpoints.is_empty()) {
         (Some(tls), _) => tls.open().map_err(|why| Failure::new(why.to_string()))?,
         // Only the socket is left, which needs no certificate.
+        (None, true) if socket.is_none() && homes::authority().is_dir() => {
+            return Err(Failure::new("no controller is given, and this host has only the authority").hint(REBUILD));
+        }
         (None, true) => Security::default(),
         (None, false) => {
             return Err(Failure::new("no certificate to show to the controllers").hint(

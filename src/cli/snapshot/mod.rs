@@ -54,8 +54,15 @@ async fn save(asked: SnapshotSave, console: Console) -> Result<ExitStatus, Failu
         let mut saving = UnfinishedSnapshot::begin(&file).map_err(Failure::of)?;
         download(&mut client, stale, &mut saving, &progress).await?;
         progress.so_far("checking the snapshot".to_owned());
-        let (saved, state) = saving.complete().map_err(Failure::of)?;
-        Ok(Some(table(&saved, &state, console.style())))
+        Ok(Some(match saving.complete_or_keep().map_err(Failure::of)? {
+            Some((saved, state)) => table(&saved, &state, console.style()),
+            None => {
+                console.note(
+                    "warning: the cluster is newer than this command, which has checked only the checksum: upgrade it",
+                );
+                String::new()
+            }
+        }))
     };
     let saved = within(reach.deadline_or(SAVE_MAX), saving).await?;
     drop(progress);

@@ -92,6 +92,12 @@ impl Inspector {
                     not_after_s: validity.not_after,
                 })
                 .collect(),
+            clock_s: pilothouse_tls::store::unix_now(),
+            anchors: credentials.as_ref().map_or(0, |own| own.anchors_number()),
+            trusted: credentials
+                .as_ref()
+                .map(|own| own.trusted().to_vec())
+                .unwrap_or_default(),
             log_filter: log_filter::current().unwrap_or_default(),
             ..Inspection::default()
         };

@@ -483,6 +483,9 @@ pub enum Event {
     #[error("controller {controller} lost the leadership within a minute, {times} times in a row")]
     #[strum(message = "look at its log for crashes, or lower its raft.priority; it waits twice as long each time")]
     LeaderUnsteady { controller: ControllerId, times: u32 },
+    #[error("the token is for the cluster {token}, but this router is enrolled in {own}, and stays there")]
+    #[strum(message = "to move it, stop it, delete its directory, and start it with that token; else remove the token")]
+    TokenOfOtherCluster { token: String, own: String },
     #[error("the invited controller {controller} does not vote yet: {reason}")]
     #[strum(message = "mend that, and it is promoted; `pilothouse cluster demote ID` keeps it a learner")]
     PromotionWaits { controller: ControllerId, reason: String },

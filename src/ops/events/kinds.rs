@@ -69,6 +69,8 @@ kinds! {
         "The router adopted the first list of a later epoch, because the cluster was recovered or restored.";
     TrustReset: Router, Once, Warning, "An operator made the router accept a list that it had refused.";
     TaskPanicked: Router, Once, Error, "A task of the router panicked and was restarted.";
+    TokenOfOtherCluster: Router, Lasting, Warning,
+        "An enrolled router was started with a token of another trust domain. Ends with a start without that token.";
     FellBack: Router, Lasting, Warning,
         "The router uses an older list, or no controller of its list answers. Ends when the router knows that it \
          holds the newest list.";

@@ -225,6 +225,7 @@ impl Event {
             RoutersLost { routers, examples },
             BackupOld { age_s, every_s },
             LeaderUnsteady { controller, times }, PromotionWaits { controller, reason },
+            TokenOfOtherCluster { token, own },
             ServicesKept { services },
             ClientsRefused { at, reason },
             ServiceDown { service }, AddressFailing { service, address }, SeveralPrimaries { service, addresses },

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use pilothouse_domain::timing::Timing;
 
+/// Longest wait for a vote. The voter may need several syncs, and a vote that is dropped costs another term.
+pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Attempts in quick succession after a leader's connection broke. The lease of another voter may end a heartbeat later.
 pub(super) const EARLY_ATTEMPTS_MAX: u32 = 3;
 /// Most that lost terms add to the election timeout.
@@ -41,8 +43,8 @@ pub(crate) struct Limits {
     transfer: Duration,
     /// 3 s: openraft counts the answer to a heartbeat.
     pub(crate) heartbeat_answer: Duration,
-    /// 4 s: openraft counts a vote, and accepts writes after a majority's answer.
-    pub(crate) vote_answer: Duration,
+    /// 4 s: openraft accepts writes after a majority's answer, and waits for a pre-vote.
+    pub(crate) writable: Duration,
 }
 
 impl Limits {
@@ -60,7 +62,7 @@ impl Limits {
             retry: heartbeat * 5 / 4,
             transfer: (lease * 3).max(ms(3_000)),
             heartbeat_answer: heartbeat.max(ms(3_000)),
-            vote_answer: timeout_min.max(ms(4_000)),
+            writable: timeout_min.max(ms(4_000)),
         }
     }
 

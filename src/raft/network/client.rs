@@ -19,6 +19,7 @@ use super::append::{AppendSession, AppendStream};
 use super::convert::{self, MalformedMessage};
 use super::peer_channel::{ChannelPool, PeerChannel, Traffic};
 use super::{commit_delay, snapshot_pieces, snapshot_stream};
+use crate::elections::limits::VOTE_TIMEOUT;
 use crate::state::snapshot::RaftSnapshot;
 use crate::types::{NodeRecord, TypeConfig, Vote};
 use pilothouse_domain::membership::Member;
@@ -79,12 +80,12 @@ impl Client {
         self.pool.channel(&self.node, Traffic::Control)
     }
 
-    /// Sends one request, and waits for the response within openraft's timeout. It skips the backoff: votes and transfers
+    /// Sends one request, and waits for the response within this time. It skips the backoff: votes and transfers
     /// have their own pace, and writes wait for them.
     async fn request<T>(
         &self,
         action: RPCTypes,
-        option: &RPCOption,
+        within: Duration,
         channel: &PeerChannel,
         call: impl Future<Output = Result<T, Status>> + Send,
     ) -> Result<T, RPCError<TypeConfig>> {
@@ -103,9 +104,9 @@ impl Client {
                 }
             }
         };
-        match tokio::time::timeout(option.hard_ttl(), response).await {
+        match tokio::time::timeout(within, response).await {
             Ok(response) => response,
-            Err(_) => Err(self.timeout(action, option.hard_ttl()).into()),
+            Err(_) => Err(self.timeout(action, within).into()),
         }
     }
 
@@ -164,7 +165,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let channel = self.control();
         let message = convert::vote_request(&rpc, channel.header());
@@ -173,7 +174,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             channel.check_voter(answer.from.as_ref())?;
             well_formed(convert::parse_vote_response(&answer, &channel.bounds())).map(|vote| channel.vote_result(vote))
         };
-        self.request(RPCTypes::Vote, &option, &channel, call).await
+        self.request(RPCTypes::Vote, VOTE_TIMEOUT, &channel, call).await
     }
 
     async fn pre_vote(
@@ -188,7 +189,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             channel.check_voter(answer.from.as_ref())?;
             well_formed(convert::parse_vote_response(&answer, &channel.bounds())).map(|vote| channel.vote_result(vote))
         };
-        self.request(RPCTypes::Vote, &option, &channel, call).await
+        self.request(RPCTypes::Vote, option.hard_ttl(), &channel, call).await
     }
 
     async fn full_snapshot(
@@ -218,7 +219,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
             channel.check_answer(answer.from.as_ref())?;
             well_formed(convert::parse_transfer_response(&answer, &req, &channel.bounds()))
         };
-        self.request(RPCTypes::TransferLeader, &option, &channel, call).await
+        self.request(RPCTypes::TransferLeader, option.hard_ttl(), &channel, call)
+            .await
     }
 
     /// Short, because each channel has its own backoff, which grows with every failure.

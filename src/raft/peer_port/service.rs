@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::snapshot_pieces;
 use super::snapshot_pieces::IncomingSnapshot;
 use super::snapshot_stream;
+use crate::elections::limits::VOTE_TIMEOUT;
 use crate::log::bounds::TermAndIndexBounds;
 use crate::network::convert;
 use crate::network::convert::MalformedMessage;
@@ -31,8 +32,6 @@ use pilothouse_proto::peer::{
 
 /// An append stream is closed when it is idle for this long. The leader opens another one when it needs it.
 const APPEND_IDLE_MS_MAX: u64 = 60_000;
-/// Longest time to wait for openraft's response.
-const RESPONSE_MS_MAX: u64 = 5_000;
 
 pub struct PeerService {
     node: Node,
@@ -273,11 +272,11 @@ fn sender_of(message: &mut AppendRequest) -> Option<&mut Party> {
 }
 
 async fn answered<T, E: std::fmt::Display>(response: impl Future<Output = Result<T, E>>) -> Result<T, Status> {
-    match tokio::time::timeout(Duration::from_millis(RESPONSE_MS_MAX), response).await {
+    match tokio::time::timeout(VOTE_TIMEOUT, response).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(error)) => Err(Status::unavailable(error.to_string())),
         Err(_) => Err(Status::deadline_exceeded(format!(
-            "Raft did not answer within {RESPONSE_MS_MAX} ms"
+            "Raft did not answer within {VOTE_TIMEOUT:?}"
         ))),
     }
 }

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use super::{Copy, Error, state_in};
+use crate::state::snapshot;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_ops::files::NewFile;
 use pilothouse_storage::SnapshotFile;
@@ -31,14 +32,27 @@ impl UnfinishedSnapshot {
 
     /// Checks the whole file, then replaces `target` with it. After an error `target` is unchanged.
     pub fn complete(self) -> Result<(SnapshotFile, ClusterState), Error> {
-        let failed = |source| Error::Write {
-            path: self.0.target().to_path_buf(),
-            source,
-        };
-        self.0.file().sync_all().map_err(failed)?;
+        self.0.file().sync_all().map_err(|why| self.failed(why))?;
         let read = state_in(self.0.temporary())?;
-        self.0.commit().map_err(|error| failed(error.why))?;
+        self.0.commit().map_err(|error| self.failed(error.why))?;
         Ok(read)
+    }
+
+    /// The same, but keeps a file with the right checksum that only a newer build can read, and returns `None` for it.
+    #[doc(hidden)]
+    pub fn complete_or_keep(self) -> Result<Option<(SnapshotFile, ClusterState)>, Error> {
+        self.0.file().sync_all().map_err(|why| self.failed(why))?;
+        let read = match state_in(self.0.temporary()) {
+            Err(Error::Snapshot(why @ snapshot::Error::Content { .. })) if why.needs_newer_build() => None,
+            read => Some(read?),
+        };
+        self.0.commit().map_err(|error| self.failed(error.why))?;
+        Ok(read)
+    }
+
+    fn failed(&self, source: io::Error) -> Error {
+        let path = self.0.target().to_path_buf();
+        Error::Write { path, source }
     }
 }
 
@@ -66,5 +80,38 @@ impl Copy {
             written += piece.len() as u64;
         }
         saving.complete().map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pilothouse_domain::feature::FeatureLevel;
+    use pilothouse_domain::state::LogPosition;
+
+    #[test]
+    fn keeps_a_snapshot_of_a_newer_level_unless_it_is_damaged() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory =
+            pilothouse_storage::Directory::open_with(&folder.path().join("data"), Default::default()).unwrap();
+        let state = ClusterState {
+            applied: Some(LogPosition { term: 1, index: 1 }),
+            level: FeatureLevel::new(FeatureLevel::SUPPORTED.get() + 1),
+            ..ClusterState::default()
+        };
+        let mut bytes = snapshot::copy(&directory.snapshots(), &state)
+            .unwrap()
+            .read_chunk(0)
+            .unwrap()
+            .to_vec();
+        let save = |name: &str, bytes: &[u8]| {
+            let mut saving = UnfinishedSnapshot::begin(&folder.path().join(name)).unwrap();
+            saving.write_all(bytes).unwrap();
+            let is_read = saving.complete_or_keep().map(|read| read.is_some()).ok();
+            (is_read, folder.path().join(name).exists())
+        };
+        assert_eq!(save("newer", &bytes), (Some(false), true));
+        *bytes.last_mut().unwrap() ^= 1;
+        assert_eq!(save("damaged", &bytes), (None, false));
     }
 }

@@ -16,6 +16,7 @@ use crate::list_store;
 use crate::outputs::Forwarders;
 use crate::status::OutputStatus;
 use pilothouse_ops::change::{self, Change, Changed, Changes, Outcome};
+use pilothouse_ops::events::Event;
 use pilothouse_ops::files::open_regular;
 use pilothouse_ops::{Check, ReadySignal, ServiceStatus};
 
@@ -57,6 +58,7 @@ pub async fn run_with_changes(
     stop: CancellationToken,
     mut changes: Changes<RouterConfig>,
     predecessor: Option<Predecessor>,
+    condition: Option<Event>,
 ) -> Result<(), RunError> {
     let mut running = match predecessor {
         // A stop must wait, or it would reset the connections.
@@ -69,6 +71,9 @@ pub async fn run_with_changes(
     let status = Arc::new(Mutex::new(running.agent.service_status()));
     ready.notify(latest(&status));
     loop {
+        if let Some(condition) = &condition {
+            running.agent.events().raise(condition.clone());
+        }
         let (change, reply) = tokio::select! {
             () = stop.cancelled() => break,
             () = running.agent.ended() => return Err(AgentError::Ended.into()),

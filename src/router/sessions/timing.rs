@@ -71,8 +71,9 @@ impl Timing {
         retry: Backoff::DIAL,
         stable: Duration::from_secs(10),
         retry_after_max: Duration::from_secs(60),
+        // Its first returns show the controllers that two hosts have this id.
         superseded: Backoff {
-            base: Duration::from_secs(60),
+            base: Duration::from_secs(2),
             cap: Duration::from_secs(600),
         },
         // Several elections at the longest common election timeout.

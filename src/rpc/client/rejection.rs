@@ -10,6 +10,8 @@ use super::{AdminClient, ClientError, Target};
 
 /// A controller that accepts the certificate sends nothing.
 const REJECTED_WITHIN: Duration = Duration::from_millis(700);
+const REJECTED: &str = "it has expired, was made with a wrong clock, or its issuer was replaced: check the clock, then run \
+                        `pilothouse pki rotate` on the host of the authority, or get a new one from there";
 
 impl AdminClient {
     /// The same error, unless the certificate is its cause.
@@ -34,7 +36,7 @@ impl AdminClient {
             at: at.clone(),
             reason: "certificate_rejected".into(),
             message: format!("{at} rejects your certificate ({why})"),
-            hint: Some("it may have expired, or its issuer was replaced: get a new one from the authority".into()),
+            hint: Some(REJECTED.into()),
             code: Code::Unauthenticated,
         })
     }

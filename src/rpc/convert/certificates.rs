@@ -32,6 +32,7 @@ pub fn install(
     let own = store.current();
     Ok(InstalledCertificates {
         anchors: own.anchors_number(),
+        trusted: own.trusted().to_vec(),
         certificate: own.chain_pem(),
         request: store.request().unwrap_or_default(),
         router_issuer_request: own.router_issuer_request().unwrap_or_default(),

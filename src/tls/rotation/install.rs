@@ -3,7 +3,7 @@
 //! The sender needs no trust: everything is checked against the files in use, and loaded once before it replaces them.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::PoisonError;
 
 use super::statement::{Statement, is_ours, newest_s};
 use crate::authority::{
@@ -11,12 +11,9 @@ use crate::authority::{
     replace_issuer, stage_certificates,
 };
 use crate::credentials::{CredentialFiles, Credentials, CredentialsError, certificates};
-use crate::store::CredentialStore;
+use crate::store::{CredentialStore, REPLACING};
 use pilothouse_domain::certificates::grace::Policy;
 use pilothouse_domain::principal::RoleKind;
-
-/// Held from the checks of an update until its files are in use.
-static INSTALLING: Mutex<()> = Mutex::new(());
 
 /// What to replace.
 #[derive(Debug)]
@@ -85,7 +82,7 @@ impl Credentials {
 impl CredentialStore {
     /// Replaces files and puts them to use. It blocks. A statement with a number that is not higher changes nothing.
     pub fn install(&self, update: &Update) -> Result<(), InstallError> {
-        let _turn = INSTALLING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
         // Not those in use: an operator may just have replaced the files after a theft.
         let present = Credentials::load(self.files())?;
         let mut next = self.files().clone();
@@ -101,8 +98,10 @@ impl CredentialStore {
         let loaded = self.check_successor(Credentials::load(&next)?).map_err(refused)?;
         // Every certificate is public, so anyone could send an earlier one, or this one with a shorter chain.
         let is_same = loaded.chain().next() == present.chain().next();
-        if matches!(update, Update::Certificate(_)) && (is_same || loaded.leaf().not_before < present.leaf().not_before)
-        {
+        // One from the future was made with a wrong clock.
+        let is_earlier =
+            loaded.leaf().not_before < present.leaf().not_before && present.leaf().not_before <= self.clock_s();
+        if matches!(update, Update::Certificate(_)) && (is_same || is_earlier) {
             return Err(refused(
                 "the certificate is not newer than the one in use: check the clocks",
             ));
@@ -124,7 +123,7 @@ impl CredentialStore {
                 "no trusted issuer of controllers has signed the anchors: copy the files by hand",
             ));
         }
-        if statement.goes_back_from(&trusted) {
+        if statement.goes_back_from(&trusted, next.expected) {
             return Err(refused("the anchors are older than those in use"));
         }
         let stated = statement.anchors();

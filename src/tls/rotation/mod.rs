@@ -13,4 +13,6 @@ pub(crate) mod statement;
 mod tests;
 
 pub use self::install::{InstallError, Update};
+#[doc(hidden)]
+pub use self::statement::anchor_names;
 pub use self::statement::{Anchors, Statement, newest_s};

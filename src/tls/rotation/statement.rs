@@ -1,16 +1,18 @@
 //! A statement of trust anchors. Controllers and operators only carry it: its signature decides.
 //!
-//! It is kept as a section of `ca-controllers.pem`, which other programs skip. So it changes in one step with those
+//! It is kept as an indented section of `ca-controllers.pem`, which other programs skip. So it changes in one step with those
 //! anchors, goes wherever the file is copied, and ends when the file is replaced after a theft.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use rustls::pki_types::CertificateDer;
+use sha2::{Digest as _, Sha256};
 
-use crate::authority::{Issuer, IssuerError, certificate_text, issuer_scope, section};
+use crate::authority::{Issuer, IssuerError, certificate_text, issuer_scope, plural, section};
 use crate::certificate::{has_signed, since_s};
 use crate::pem::{self, INTERMEDIATES_MAX};
+use pilothouse_domain::principal::RoleKind;
 
 /// Prefix of the signed message. It separates statements from every other use of the key.
 const CONTEXT: &[u8] = b"pilothouse trust anchors 1\0";
@@ -90,7 +92,9 @@ impl Statement {
     /// Its section of a PEM file.
     #[must_use]
     pub fn to_pem(&self) -> String {
-        section(LABEL, &self.to_bytes())
+        // Java takes every section at the start of a line for a certificate.
+        let section = section(LABEL, &self.to_bytes());
+        section.lines().map(|line| format!(" {line}\n")).collect()
     }
 
     #[must_use]
@@ -133,19 +137,28 @@ impl Statement {
     }
 
     /// Whether it would bring an older issuer of controllers back, or drop the newest. A router that has just enrolled
-    /// has no number to tell that by.
-    pub(super) fn goes_back_from(&self, trusted: &[CertificateDer<'static>]) -> bool {
+    /// has no number to tell that by. A controller may drop the newest, which may have been planted.
+    pub(super) fn goes_back_from(&self, trusted: &[CertificateDer<'static>], holder: RoleKind) -> bool {
         let newest_s = trusted.iter().filter(|one| is_ours(one)).map(|one| since_s(one)).max();
         let stated = pem::certificates(self.anchors.controllers.as_bytes()).unwrap_or_default();
         let is_older = |one: &CertificateDer<'_>| Some(since_s(one)) < newest_s;
         let mut ours = stated.iter().filter(|one| is_ours(one));
-        ours.clone().all(is_older) || ours.any(|one| is_older(one) && !trusted.contains(one))
+        let drops_newest = holder != RoleKind::Controller && ours.clone().all(is_older);
+        drops_newest || ours.any(|one| is_older(one) && !trusted.contains(one))
     }
 }
 
 /// Whether `pilothouse pki` has created this anchor.
 pub(super) fn is_ours(anchor: &CertificateDer<'_>) -> bool {
     issuer_scope(&certificate_text(anchor)).is_ok()
+}
+
+/// Names by which hosts compare their anchors for a role: `ROLES:SHA-256` for each certificate of a PEM text.
+#[doc(hidden)]
+#[must_use]
+pub fn anchor_names(kind: RoleKind, pem: &[u8]) -> Vec<String> {
+    let name = |one: &CertificateDer<'_>| format!("{}:{:x}", plural(kind), Sha256::digest(one));
+    pem::certificates(pem).unwrap_or_default().iter().map(name).collect()
 }
 
 /// When the newest certificate of a PEM text became valid, in Unix seconds; 0 if there is none. Each issuer of an

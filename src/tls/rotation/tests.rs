@@ -231,5 +231,7 @@ fn statement_keeps_its_bytes() {
         "7craf"
     );
     assert_eq!(statement.anchors().encode_to_vec(), statement.to_bytes()[2..16]);
-    assert_eq!(statement.to_pem(), file.replace('\r', "") + "\n");
+    let indented: String = file.lines().map(|line| format!(" {line}\n")).collect();
+    assert_eq!(statement.to_pem(), indented);
+    assert_eq!(Statement::in_file(indented.as_bytes()), Some(statement));
 }

@@ -14,11 +14,20 @@ use pilothouse_domain::principal::RoleKind;
 pub(super) type Authority = CertifiedIssuer<'static, KeyPair>;
 
 pub(super) fn authority(name: &str) -> Authority {
-    CertifiedIssuer::self_signed(ca_params(name), KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(
+        ca_params(name),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    )
+    .unwrap()
 }
 
 pub(super) fn intermediate(name: &str, by: &Authority) -> Authority {
-    CertifiedIssuer::signed_by(ca_params(name), KeyPair::generate().unwrap(), by).unwrap()
+    CertifiedIssuer::signed_by(
+        ca_params(name),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        by,
+    )
+    .unwrap()
 }
 
 pub(super) fn ca_params(name: &str) -> CertificateParams {
@@ -56,7 +65,7 @@ pub(super) struct Issued {
 }
 
 pub(super) fn issue(wanted: &Wanted, by: &Authority) -> Issued {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     Issued {
         pem: issue_for(wanted, &key, by),
         key: key.serialize_pem(),

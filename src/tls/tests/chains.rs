@@ -11,7 +11,10 @@ use pilothouse_domain::principal::RoleKind;
 
 /// A root, or an intermediate of `by`.
 fn ending_in(days: i64, by: Option<&Authority>, usages: &[ExtendedKeyUsagePurpose]) -> Authority {
-    let (mut params, key) = (ca_params(&format!("{days} days")), KeyPair::generate().unwrap());
+    let (mut params, key) = (
+        ca_params(&format!("{days} days")),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    );
     params.not_after = OffsetDateTime::now_utc() + Duration::days(days);
     params.extended_key_usages = usages.to_vec();
     match by {

@@ -263,6 +263,10 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
             "token revoke $(pilothouse token list | awk '/north-/ { print $1 }')",
         ),
         ("--in DIR", "--in tls/bob"),
+        (
+            "admin --endpoint https://10.0.0.1:7003,https://10.0.0.2:7003",
+            "admin --out rebuilt",
+        ),
         ("routers ban ID", "routers ban edge-1"),
         ("cluster remove ID", "cluster remove 3 --yes"),
         ("admins ban NAME", "admins ban bob"),

@@ -103,7 +103,7 @@ fn trusts(dir: &Path, roles: &str, other: &Path) -> bool {
 fn authority_is_created_once_with_private_keys() {
     let authority = Authority::made();
     assert_eq!(mode(&authority.dir), 0o700);
-    let mut expected = Vec::new();
+    let mut expected = vec!["operators".to_owned()];
     for roles in ["controllers", "routers", "admins"] {
         let key = format!("issuer-{roles}-key.pem");
         assert_eq!(mode(&authority.dir.join(&key)), 0o600);

@@ -12,6 +12,13 @@ async fn last_address_stays_until_the_service_is_retired() {
     cli(&fleet, "cluster members").await.is(0, "api=127.0.0.2:9");
     reconfigure(&mut fleet, 0, without_services).await;
     published(&fleet, 1).await;
+    eventually("the change is in the audit trail", SOON, || async {
+        let trail = cli(&fleet, "events --audit").await.out;
+        expect(trail.contains("set the services of controller 1 to []"), || {
+            trail.clone()
+        })
+    })
+    .await;
     cli(&fleet, "cluster remove 2 --yes")
         .await
         .is(1, "api would lose its last address");

@@ -5,10 +5,11 @@ use std::fs;
 use pilothouse::tls::invitation::InvitationFile;
 
 use super::Site;
+use crate::support::process::Process;
 
 impl Site {
     /// Invites host N into the file `N`. Returns the id of the token.
-    async fn invite(&self, n: u8, flags: &str) -> String {
+    pub(super) async fn invite(&self, n: u8, flags: &str) -> String {
         let made = self
             .run(&format!("cluster invite {} -o json{flags}", self.host(n)))
             .await
@@ -18,7 +19,7 @@ impl Site {
     }
 
     /// Expects that a start with this file fails, and leaves neither a key nor a configuration.
-    async fn refuses(&self, file: &str, flags: &str, words: &str) {
+    pub(super) async fn refuses(&self, file: &str, flags: &str, words: &str) {
         let start = format!("controller run --invitation {file} --home refused{flags}");
         let answer = self.run(&start).await.is(1, words);
         assert!(!answer.err.contains("phi1_"), "{answer:?}");
@@ -98,12 +99,13 @@ async fn unusable_invitation_gets_its_reason_and_leaves_nothing() {
     });
     site.refuses("unsealed", "", "its keys cannot be opened").await;
     site.refuses("3", " --service api=nowhere", "--service").await;
-    site.refuses(
-        "3",
-        &format!(" --listen-peer {}", site.host(7)),
-        "cannot reach the invited host",
-    )
-    .await;
+    let elsewhere = format!(
+        "controller run --invitation 3 --home elsewhere --listen-peer {}",
+        site.host(7)
+    );
+    let waiting = Process::of(&mut site.command(&elsewhere), &site.at("elsewhere.log"));
+    site.logs("elsewhere.log", "cannot reach the invited host").await;
+    drop(waiting);
     let foreign = format!("controller run --invitation {} --home home-1", other.at("1").display());
     site.run(&foreign).await.is(1, "for another cluster");
 

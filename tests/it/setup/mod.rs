@@ -1,10 +1,12 @@
 //! `cluster init`, invitations, `router run --token-file` and `dashboard`, with real processes.
 
 mod dashboard;
+mod first_start;
 mod homes;
 mod invitations;
 mod readme;
 mod routers;
+mod trust;
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -16,7 +18,7 @@ use tempfile::TempDir;
 use crate::support::fleet::Answer;
 use crate::support::ports::free_port;
 use crate::support::process::{PROGRAM, Process, command};
-use crate::support::{SOON, STEADY, eventually};
+use crate::support::{SOON, STEADY, eventually, expect};
 
 /// An operator's directory, and hosts on loopback addresses that no other test has.
 struct Site {
@@ -35,13 +37,17 @@ fn steady() -> [(&'static str, String); 3] {
 impl Site {
     /// Runs `cluster init` for this many hosts. The file of host N is then `N`.
     async fn prepared(founders: u8) -> Self {
+        Self::prepared_with(founders, "").await
+    }
+
+    async fn prepared_with(founders: u8, flags: &str) -> Self {
         let (folder, network) = (TempDir::new().unwrap(), free_port().to_be_bytes());
         let site = Self { folder, network };
         let hosts: Vec<_> = (1..=founders).map(|n| site.host(n)).collect();
         let files = site
-            .run(&format!("cluster init {}", hosts.join(" ")))
+            .run(&format!("cluster init {}{flags}", hosts.join(" ")))
             .await
-            .is(0, "")
+            .is(0, "the certificates end at 20")
             .out;
         for (n, file) in (1..).zip(files.lines()) {
             fs::rename(site.at(file), site.at(&format!("{n}"))).unwrap();
@@ -83,6 +89,15 @@ impl Site {
     fn controller(&self, n: u8) -> Process {
         let mut command = self.command(&format!("controller run --invitation {n} --home home-{n}"));
         Process::of(command.envs(steady()), &self.at(&format!("{n}.log")))
+    }
+
+    /// Waits until the log in this file has these words.
+    async fn logs(&self, file: &str, words: &str) {
+        eventually(words, SOON, || async {
+            let log = fs::read_to_string(self.at(file)).unwrap_or_default();
+            expect(log.contains(words), || log.clone())
+        })
+        .await;
     }
 
     /// Repeats a command until it prints these words.

@@ -10,12 +10,12 @@ use super::Site;
 use crate::support::process::Process;
 
 impl Site {
-    async fn share_token(&self) {
+    pub(super) async fn share_token(&self) {
         let token = self.run("token create --role router --prefix edge- --uses 3").await;
         fs::write(self.at("token"), token.is(0, "").out).unwrap();
     }
 
-    fn router(&self, home: &str) -> Process {
+    pub(super) fn router(&self, home: &str) -> Process {
         let line = format!("router run --token-file token --id edge-1 --label rack=7 --home {home}");
         Process::of(&mut self.command(&line), &self.at(&format!("{home}.log")))
     }
@@ -35,6 +35,16 @@ async fn enrolment_writes_what_the_router_is_for() {
         site.host(9)
     );
     site.run(&format!("{enroll} {more}")).await.is(0, "");
+    // As a script for 0.5 does.
+    let written = fs::read_to_string(site.at("edge/router.toml")).unwrap();
+    fs::write(
+        site.at("edge/router.toml"),
+        format!("http = '{}'\n{written}", site.host(8)),
+    )
+    .unwrap();
+    site.run("config show --config edge/router.toml")
+        .await
+        .is(0, &site.host(8));
     let _router = Process::of(
         &mut site.command("router run --config edge/router.toml"),
         &site.at("log"),
@@ -78,15 +88,14 @@ async fn cloned_router_is_named_on_both_sides() {
         file: Some(site.at("first/router.toml")),
         ..Layers::default()
     };
-    let mut parts = AgentParts::default();
-    parts.timing.superseded = parts.timing.retry;
     let config = load::<RouterFile>(&layers).unwrap().written.validate().unwrap();
-    let original = Agent::start(config, parts).await.unwrap();
+    let original = Agent::start(config, AgentParts::default()).await.unwrap();
     let mut status = original.status();
     status.wait_for(|status| status.registered).await.unwrap();
     let line = "router run --config first/router.toml --data-dir clone --http 127.0.0.1:0";
     let _clone = Process::of(&mut site.command(line), &site.at("clone.log"));
     site.shows("check --routers", "two hosts run as router edge-1").await;
+    site.shows("events", "two hosts run as router edge-1").await;
     let conditions = original.events().active_conditions();
     assert!(
         conditions.iter().any(|one| one.event.code() == "router_twice"),

@@ -11,6 +11,7 @@ use crate::shell::config_layers::{FlagValue, parse_value};
 use crate::shell::flags::Reach;
 use crate::shell::flags::duration;
 use crate::shell::homes;
+use crate::shell::lifetimes::{ISSUER_DAYS, days};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::AdminId;
 use pilothouse_domain::principal::TrustDomain;
@@ -39,6 +40,9 @@ pub struct ClusterInit {
     /// Time within which each host must have started once, as in 12h or 30d
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = duration)]
     pub ttl: Duration,
+    /// Lifetime of the controllers' certificates and of yours; a shorter one needs `pki rotate` from cron
+    #[arg(long, value_name = "DAYS", default_value_t = ISSUER_DAYS, value_parser = days())]
+    pub days: u32,
 }
 
 /// `cluster invite`

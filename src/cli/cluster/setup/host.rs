@@ -1,6 +1,8 @@
 //! The name and the ports of a controller, which follow from its peer address.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use rustix::net::sockopt::ipv6_v6only;
 
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::NAME_BYTES_MAX;
@@ -35,9 +37,18 @@ pub(crate) fn listen(peer: &Endpoint, port: Port) -> SocketAddr {
         Some(address) if address.is_loopback() => address,
         Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
         None if peer.host() == "localhost" => Ipv4Addr::LOCALHOST.into(),
+        // A name may have addresses of either family.
+        None if has_dual_stack() => Ipv6Addr::UNSPECIFIED.into(),
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
     (address, peer.port().saturating_add(port as u16)).into()
+}
+
+/// Whether a listener on `[::]` gets the connections of both families on this host.
+fn has_dual_stack() -> bool {
+    let takes_both = |socket: UdpSocket| ipv6_v6only(&socket) == Ok(false);
+    UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok()
+        && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok_and(takes_both)
 }
 
 #[cfg(test)]
@@ -55,7 +66,8 @@ mod tests {
                 listen(&peer, Port::Router)
             )
         };
-        assert_eq!(shown("https://c-1:7001"), "c-1 https://c-1:7003 0.0.0.0:7002");
+        let any = if has_dual_stack() { "[::]" } else { "0.0.0.0" };
+        assert_eq!(shown("https://c-1:7001"), format!("c-1 https://c-1:7003 {any}:7002"));
         assert_eq!(
             shown("https://127.0.0.2:11"),
             "127.0.0.2-11 https://127.0.0.2:13 127.0.0.2:12"

@@ -6,31 +6,33 @@ use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use serde_json::json;
+use time::OffsetDateTime;
 
 use super::arguments::{ClusterInit, ClusterInvite};
 use super::host::{self, Port};
+use crate::routers::token::unwritten;
 use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate, make_private, refuse_existing};
-use crate::shell::config_layers::quoted;
 use crate::shell::flags::Output;
-use crate::shell::homes;
-use crate::shell::lifetimes::{issuer_lifetime, leaf_lifetime};
-use crate::shell::new_config::{absolute, write_new};
+use crate::shell::lifetimes::{ISSUER_DAYS, issuer_lifetime};
+use crate::shell::new_config::absolute;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::shell::reach::{open, request};
+use crate::shell::output::text::instant;
+use crate::shell::reach::{REBUILD, open, request};
+use crate::shell::{homes, operator_home};
 use pilothouse_domain::controller_list::CONTROLLERS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::invitation::shares_ports;
 use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
 use pilothouse_domain::timing::millis;
-use pilothouse_proto::admin::{CreateTokenRequest, Invite};
+use pilothouse_proto::admin::{CreateTokenRequest, InspectRequest, Invite};
 use pilothouse_rpc::join_token::JoinToken;
-use pilothouse_tls::authority::{LeafSpec, ValidityPeriod};
+use pilothouse_tls::authority::{LeafSpec, ValidityPeriod, leaf_issued_by};
 use pilothouse_tls::invitation::{InvitationFile, Keys};
 use pilothouse_tls::store::unix_now;
 
@@ -53,7 +55,7 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
     let files: Vec<_> = asked.hosts.iter().map(of_host).collect();
     let remedy = match own[2].exists() {
         true => "it belongs to a cluster: for another one, choose another directory with --home",
-        false => "if an earlier `cluster init` was interrupted, delete ca, tls and its invitations; else use --home",
+        false => &format!("if it is of a cluster that runs, {REBUILD}; else move ca and tls away, or use --home"),
     };
     refuse_existing(&own, remedy)?;
     refuse_existing(&files, "move it away, or choose another directory with --out")?;
@@ -62,11 +64,11 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
     lock.try_lock()
         .map_err(|_| Failure::new("another `cluster init` is running"))?;
     let mut made = Vec::new();
-    if let Err(failure) = found(asked, &own, &files, &mut made) {
-        made.iter()
-            .for_each(|path| _ = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path)));
-        return Err(failure);
-    }
+    let end = found(asked, &own, &files, &mut made).inspect_err(|_| {
+        for path in &made {
+            _ = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
+        }
+    })?;
     for file in &files {
         console.data(&format!("{}\n", file.display()))?;
     }
@@ -75,6 +77,11 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
          pilothouse controller run --invitation FILE\nthe authority is in {}: back it up, and keep it off the controllers",
         own[0].display()
     ));
+    let renewal = match asked.days < ISSUER_DAYS {
+        true => "run `pilothouse pki rotate` daily from cron",
+        false => "in their last year, replace the issuers: `pilothouse help certificates`",
+    };
+    console.note(&format!("the certificates end at {}; {renewal}", instant(end)));
     if names.len().is_multiple_of(2) {
         console.note("warning: an even number of voters tolerates no more failures than one fewer");
     }
@@ -87,8 +94,13 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
     Ok(ExitStatus::Done)
 }
 
-/// Writes everything, and notes in `made` what it has created.
-fn found(asked: &ClusterInit, own: &[PathBuf; 3], files: &[PathBuf], made: &mut Vec<PathBuf>) -> Result<(), Failure> {
+/// Writes everything, and notes in `made` what it has created. Returns when the certificates end.
+fn found(
+    asked: &ClusterInit,
+    own: &[PathBuf; 3],
+    files: &[PathBuf],
+    made: &mut Vec<PathBuf>,
+) -> Result<OffsetDateTime, Failure> {
     let [ca, tls, client] = own;
     for directory in [ca, tls] {
         fs::DirBuilder::new().create(directory)?;
@@ -102,16 +114,13 @@ fn found(asked: &ClusterInit, own: &[PathBuf; 3], files: &[PathBuf], made: &mut 
         .map_or_else(random, Ok)
         .map_err(Failure::of)?;
     let authority = AuthorityDir(ca);
-    authority.found(
-        &domain,
-        ValidityPeriod::starting(SystemTime::now(), issuer_lifetime(None)),
-    )?;
-    authority.fill(
-        tls,
-        RoleKind::Admin,
-        false,
-        &issue(&authority, Role::Admin(asked.admin.clone()), None)?,
-    )?;
+    let issuers_last = issuer_lifetime(Some(asked.days.max(ISSUER_DAYS)));
+    authority.found(&domain, ValidityPeriod::starting(SystemTime::now(), issuers_last))?;
+    authority.remember_days(asked.days)?;
+    let (_, signed) = authority.add_operator(&asked.admin, tls, None)?;
+    let end = leaf_issued_by(&signed.chain, &authority.current(RoleKind::Admin)?)
+        .map_err(Failure::of)?
+        .not_after;
     for ((id, peer), path) in (1_u64..).zip(&asked.hosts).zip(files) {
         let mut file = invitation(&authority, &id.to_string(), peer, asked.ttl)?;
         file.founders = asked.hosts.iter().map(Endpoint::to_string).collect();
@@ -122,12 +131,9 @@ fn found(asked: &ClusterInit, own: &[PathBuf; 3], files: &[PathBuf], made: &mut 
         };
         written().map_err(|why| Failure::from(why).doing(format!("cannot write {}", path.display())))?;
     }
-    let endpoint = |peer| format!("    {},\n", quoted(host::url(peer, Port::Admin)));
-    let (endpoints, tls): (String, _) = (asked.hosts.iter().map(endpoint).collect(), tls.to_string_lossy());
-    write_new(
-        client,
-        &format!("endpoints = [\n{endpoints}]\n\n[tls]\ndir = {}\n", quoted(tls)),
-    )
+    let endpoints = asked.hosts.iter().map(|peer| host::url(peer, Port::Admin));
+    operator_home::write_settings(client, endpoints, tls)?;
+    Ok(end)
 }
 
 pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<ExitStatus, Failure> {
@@ -144,6 +150,10 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
         ))
         .hint("name the cluster's authority with --dir, and an admin's certificate with --tls-dir"));
     }
+    let asking = request(&asked.reach, async |mut client| {
+        client.inspect(InspectRequest::default()).await
+    });
+    authority.check_not_outdated(asking.await?.anchors)?;
     let opener: [u8; 32] = rand::random();
     let creation = CreateTokenRequest {
         role: RoleKind::Controller.to_string(),
@@ -168,7 +178,7 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
     if out.metadata()?.is_file() {
         _ = out.set_permissions(Permissions::from_mode(0o600));
     }
-    console.data(&match asked.reach.output.output {
+    let text = match asked.reach.output.output {
         Output::Table => format!("{file}\n"),
         Output::Json => crate::shell::output::text::json(&json!({
             "invitation": file.to_string(),
@@ -176,7 +186,8 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
             "token_id": made.token_id,
             "expires_ms": made.expires_ms,
         })),
-    })?;
+    };
+    console.secret(&text).map_err(|why| unwritten(why, &made.token_id))?;
     console.note(&format!(
         "this secret invitation for controller {} works once; `pilothouse token revoke {}` ends it\n\
          on {}, run: pilothouse controller run --invitation FILE",
@@ -184,40 +195,30 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
         made.token_id,
         asked.host.host()
     ));
+    remember_endpoint(asked, console);
+    Ok(ExitStatus::Done)
+}
+
+fn remember_endpoint(asked: &ClusterInvite, console: Console) {
     let own = asked.reach.config.clone().or_else(homes::client);
     if let Some(own) = own.filter(|own| asked.reach.endpoints.is_empty() && own.with_file_name("ca").is_dir()) {
         let endpoint = host::url(&asked.host, Port::Admin);
-        if let Err(why) = remember(&own, &endpoint) {
+        if let Err(why) = operator_home::add_endpoint(&own, &endpoint) {
             console.note(&format!(
                 "warning: add {endpoint} to the endpoints in {} ({why})",
                 own.display()
             ));
         }
     }
-    Ok(ExitStatus::Done)
 }
 
-/// Adds an endpoint to the operator's settings, which must outlive the founders.
-fn remember(path: &Path, endpoint: &str) -> io::Result<()> {
-    const LIST: &str = "endpoints = [";
-    let (text, endpoint) = (fs::read_to_string(path)?, quoted(endpoint));
-    if text.contains(&endpoint) {
-        return Ok(());
-    }
-    let at = text.find(LIST).ok_or_else(|| io::Error::other("it was edited"))? + LIST.len();
-    let new = pilothouse_ops::files::NewFile::begin(path, 0o600)?;
-    write!(new.file(), "{}\n    {endpoint},{}", &text[..at], &text[at..])?;
-    new.commit().map_err(|why| io::Error::other(format!("{why:?}")))
-}
-
-fn issue(authority: &AuthorityDir<'_>, role: Role, at: Option<&Endpoint>) -> Result<IssuedCertificate, Failure> {
+fn issue(authority: &AuthorityDir<'_>, role: Role, at: &Endpoint) -> Result<IssuedCertificate, Failure> {
     let issuer = authority.issuer(role.kind())?;
-    let names = at.iter().filter(|at| at.address().is_none()).map(|at| at.host());
-    let addresses = at.and_then(Endpoint::address).into_iter();
+    let name = at.address().is_none().then(|| at.host());
     let leaf = LeafSpec {
-        dns: names.chain(at.map(|_| "localhost")).map(str::to_owned).collect(),
-        ips: addresses.chain(at.map(|_| Ipv4Addr::LOCALHOST.into())).collect(),
-        valid: ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(None, role.kind())),
+        dns: name.into_iter().chain(["localhost"]).map(str::to_owned).collect(),
+        ips: at.address().into_iter().chain([Ipv4Addr::LOCALHOST.into()]).collect(),
+        valid: authority.validity(role.kind(), None, None)?,
         principal: Principal {
             domain: issuer.trust_domain().clone(),
             role,
@@ -234,7 +235,7 @@ fn invitation(
     ttl: Duration,
 ) -> Result<InvitationFile, Failure> {
     let role = Role::new(RoleKind::Controller, id).map_err(Failure::new)?;
-    let (own, routers) = (issue(authority, role, Some(peer))?, authority.issuer(RoleKind::Router)?);
+    let (own, routers) = (issue(authority, role, peer)?, authority.issuer(RoleKind::Router)?);
     let (mut file, mut keys) = (InvitationFile::default(), Keys::default());
     keys.own = own.key.iter().map(|key| key.pem()).collect();
     keys.router_issuer = routers.key_pem().pem().to_owned();

@@ -58,7 +58,8 @@ fn with_timeouts(mut config: MergedConfig<ControllerFile>) -> Vec<Setting> {
 /// Detects the role of a configuration file: the one that knows more of its keys.
 pub(crate) fn detect_role(file: Option<&Path>) -> Result<Role, Failure> {
     let text = file.and_then(|path| crate::shell::input::decoded(&std::fs::read(path).ok()?));
-    let Ok(written) = toml_edit::de::from_str::<Map<String, Value>>(&text.unwrap_or_default()) else {
+    let text = crate::shell::config_layers::without_enrolled_http(&text.unwrap_or_default());
+    let Ok(written) = toml_edit::de::from_str::<Map<String, Value>>(&text) else {
         // Loading it as either role names the line.
         return Ok(Role::Controller);
     };

@@ -6,6 +6,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::daemon::first_start::patiently;
+use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::retry::{Backoff, delay};
@@ -14,9 +16,11 @@ use pilothouse_domain::token::TokenRefusal;
 use pilothouse_proto::enrolment::AcceptRequest;
 use pilothouse_proto::enrolment::enrolment_client::EnrolmentClient;
 use pilothouse_router::{Connector as _, TcpConnector};
+use pilothouse_rpc::errors::{NOT_REACHED, OUTDATED_INVITATION};
 use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_rpc::status::{is_not_ready, reason_of};
 use pilothouse_tls::invitation::{InvitationFile, host_sha256};
+use pilothouse_tls::rotation::Statement;
 use pilothouse_tls::store::unix_now;
 use pilothouse_tls::{BootstrapClient, ListenerKind, Security};
 
@@ -31,7 +35,12 @@ const MESSAGE_CHARS_MAX: usize = 300;
 pub(crate) const INVITE_AGAIN: &str = "create another one with `pilothouse cluster invite`";
 
 /// Returns what opens the keys. Meanwhile `peer_port` shows the controllers that they reach this host.
-pub(crate) async fn opener(file: &InvitationFile, host: &[u8], peer_port: TcpListener) -> Result<Vec<u8>, Failure> {
+pub(crate) async fn opener(
+    file: &InvitationFile,
+    host: &[u8],
+    peer_port: TcpListener,
+    console: Console,
+) -> Result<Vec<u8>, Failure> {
     let token: JoinToken = file
         .token
         .parse()
@@ -44,7 +53,7 @@ pub(crate) async fn opener(file: &InvitationFile, host: &[u8], peer_port: TcpLis
         }
     };
     tokio::select! {
-        opened = ask_each(file, &token, host) => opened,
+        opened = patiently(console, async || ask_each(file, &token, host).await) => opened,
         never = answering => never,
     }
 }
@@ -57,13 +66,20 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
         token_id: token.id.to_bytes().into(),
         secret: token.secret.bytes().into(),
         host: host.into(),
+        anchors: Some(Statement::in_file(file.ca_controllers.as_bytes()).map_or(0, |stated| stated.number())),
     };
-    let (mut attempts, mut is_unknown) = (String::new(), false);
+    let mut attempts = String::new();
+    let (mut is_unknown, mut is_known) = (false, false);
     for at in &token.controllers {
         let refusal = match ask_when_ready(&Security::Bootstrap(client.clone()), at, &request).await {
             Ok(opener) => return Ok(opener),
             Err(refusal) => refusal,
         };
+        if reason_of(&refusal) == Some(OUTDATED_INVITATION) {
+            return Err(Failure::new("an issuer was replaced after it was made")
+                .hint(format!("revoke it (`pilothouse token list`), and {INVITE_AGAIN}")));
+        }
+        is_known |= reason_of(&refusal) == Some(NOT_REACHED);
         match reason_of(&refusal).and_then(TokenRefusal::from_public_code) {
             Some(TokenRefusal::Used) => {
                 return Err(
@@ -77,10 +93,10 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
         }
         attempts += &format!("\n  {at}: {}", excerpt(refusal.message(), MESSAGE_CHARS_MAX));
     }
-    if is_unknown && !attempts.contains(&file.peer) || file.expires_s <= unix_now().cast_unsigned() {
+    if is_unknown && !is_known || file.expires_s <= unix_now().cast_unsigned() {
         return Err(ended(file));
     }
-    Err(Failure::new(format!("no controller has accepted it{attempts}")).hint(
+    Err(Failure::new(format!("no controller has accepted the invitation{attempts}")).passing().hint(
         "it is still unused: check that this is the invited host, and that it and the controllers of its cluster reach \
          each other; if all of those were replaced since, invite it again",
     ))

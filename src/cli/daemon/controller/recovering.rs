@@ -42,7 +42,7 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
     }
     let source = plan.damage().map_or("this data", |_| "the salvaged log");
     console.note(&to_repeat(&plan, source));
-    carry_out(plan, asked.yes, console).await
+    carry_out(plan, &config.tls, asked.yes, console).await
 }
 
 /// The directory of an invited controller has its data in `data`. A data directory may have such a folder too.
@@ -87,7 +87,7 @@ pub(crate) async fn restore(asked: ControllerRestore, console: Console) -> Resul
     let plan = plan.map_err(refused)?;
     console.note(&to_repeat(&plan, "the snapshot"));
     let missing = missing(&plan, &config.tls);
-    let restored = carry_out(plan, asked.yes, console).await?;
+    let restored = carry_out(plan, &config.tls, asked.yes, console).await?;
     missing
         .iter()
         .for_each(|what| console.note(&format!("missing on this controller: {what}")));
@@ -107,7 +107,7 @@ fn missing(plan: &Plan, tls: &TlsConfig) -> Vec<&'static str> {
     issuer.into_iter().collect()
 }
 
-async fn carry_out(plan: Plan, yes: bool, console: Console) -> Result<ExitStatus, Failure> {
+async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> Result<ExitStatus, Failure> {
     console.note(&describe(&plan));
     for lost in plan.from.services().lost_in(&plan.recovered.services()) {
         console.note(&format!(
@@ -129,6 +129,9 @@ async fn carry_out(plan: Plan, yes: bool, console: Console) -> Result<ExitStatus
          3. pilothouse cluster add --peer https://HOST:PORT --wait, then promote it\n\
          Routers that held a list of several controllers follow once a second one is promoted: two must sign.",
     );
+    if matches!(tls, TlsConfig::Files(_)) {
+        console.note(crate::shell::lifetimes::KEYS_LEFT_BEHIND);
+    }
     Ok(ExitStatus::Done)
 }
 

@@ -13,13 +13,15 @@ use super::accept::{self, INVITE_AGAIN};
 use crate::cluster::setup::host;
 use crate::cluster::setup::host::Port;
 use crate::daemon::arguments::ControllerFlags;
+use crate::daemon::first_start;
 use crate::shell::authority_dir::make_private;
 use crate::shell::config_layers::FlagValue;
 use crate::shell::configured::configured;
 use crate::shell::homes;
-use crate::shell::new_config::{absolute, toml_lines, write_new};
+use crate::shell::new_config::{absolute, refuse_existing, toml_lines, write_new};
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
+use crate::shell::output::text::instant;
 use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::Principal;
@@ -36,7 +38,7 @@ pub(crate) async fn unpack(path: &Path, flags: &ControllerFlags, console: Consol
         (Ok(file), true) => check_same(&file, &home),
         // An operator should delete it.
         (Err(_), true) => Ok(()),
-        (Ok(file), false) => unpack_into(&file, &home, flags).await.inspect(|()| {
+        (Ok(file), false) => unpack_into(&file, &home, flags, console).await.inspect(|()| {
             console.note(&format!(
                 "wrote {}; later starts do not need the invitation",
                 config.display()
@@ -84,19 +86,26 @@ fn check_same(file: &InvitationFile, home: &Path) -> Result<(), Failure> {
     .hint("if that controller was removed from its cluster, delete the directory; else choose another with --home"))
 }
 
-async fn unpack_into(file: &InvitationFile, home: &Path, flags: &ControllerFlags) -> Result<(), Failure> {
+async fn unpack_into(
+    file: &InvitationFile,
+    home: &Path,
+    flags: &ControllerFlags,
+    console: Console,
+) -> Result<(), Failure> {
     let settings = settings(file, home)?;
     // Find every mistake before the invitation is used up.
     let config = configured::<ControllerFile>(None, [settings.clone(), flags.values()].concat())?;
+    let _alone = first_start::lock(home)?;
+    refuse_existing(&homes::config_in(home, homes::CONTROLLER))?;
+    first_start::patiently(console, async || check_clock(file)).await?;
     let listen = config.listen;
     let peer_port = bind(listen.peer).await?;
     for other in [listen.router, listen.admin, listen.http] {
         bind(other).await?;
     }
-    make_private(home)?;
     let (tls, host) = (home.join("tls"), home.join("host"));
     if file.founders.is_empty() {
-        let opener = accept::opener(file, &host_number(&host)?, peer_port).await?;
+        let opener = accept::opener(file, &host_number(&host)?, peer_port, console).await?;
         install(file, file.keys(Some(&opener)), &tls)?;
     } else {
         found(file, &config, &tls, peer_port).await?;
@@ -121,7 +130,26 @@ async fn found(file: &InvitationFile, config: &ControllerConfig, tls: &Path, por
         return Ok(());
     }
     let checked = accept::check_no_member_calls(&config.tls.open().map_err(Failure::of)?, port).await;
-    checked.inspect_err(|_| _ = is_new && fs::remove_dir_all(tls).is_ok())
+    if checked.is_err() && is_new {
+        _ = fs::remove_dir_all(tls);
+    }
+    checked
+}
+
+/// The other members would reject a certificate from the future. A host that has just booted may not know the time yet.
+fn check_clock(file: &InvitationFile) -> Result<(), Failure> {
+    match describe(&file.certificate).map_err(Failure::of)?.first() {
+        Some(leaf) if leaf.not_before.unix_timestamp() > unix_now() => {
+            let start = instant(leaf.not_before);
+            let failure = Failure::new(format!(
+                "by the clock of this host, its certificate begins only at {start}"
+            ));
+            Err(failure
+                .passing()
+                .hint("correct this clock, or that of the operator and make the invitation again"))
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn bind(address: std::net::SocketAddr) -> Result<TcpListener, Failure> {
@@ -134,6 +162,7 @@ fn host_number(path: &Path) -> io::Result<Vec<u8>> {
     if !path.exists() {
         let new = NewFile::begin(path, 0o600)?;
         new.file().write_all(&rand::random::<[u8; 32]>())?;
+        new.file().sync_all()?;
         new.commit().map_err(|why| io::Error::other(format!("{why:?}")))?;
     }
     fs::read(path)

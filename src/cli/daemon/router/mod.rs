@@ -10,7 +10,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use self::enroll::{before_run, enroll};
+use self::enroll::{before_run, enroll, foreign_token};
 use self::prepare::prepare;
 use super::arguments::{RouterCommand, RouterFlags};
 use super::change::listening::{Reloadable, Sources};
@@ -140,7 +140,7 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
             Some(_) => RouterFile::try_out(&config).await?,
             None => log_checks(config.clone()),
         }
-        run_with_changes(config, ready, stop, changes, predecessor)
+        run_with_changes(config, ready, stop, changes, predecessor, foreign_token(flags))
             .await
             .map_err(|error| match error {
                 RunError::Agent(error) => Failure::of(error),

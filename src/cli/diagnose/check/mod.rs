@@ -1,5 +1,6 @@
 //! `check`: collects what the checks need. `host` judges this host; `cluster` judges the responses of controllers.
 
+mod anchors;
 mod cluster;
 mod host;
 
@@ -103,8 +104,10 @@ pub(crate) async fn of_cluster(reach: &Reach) -> Findings {
         );
         let (upgrade, members) = tokio::join!(other.upgrade(UpgradeRequest::default()), members);
         let own = client.security().store().map(|store| store.current());
-        let own = own.and_then(|own| Some(own.validities().first()?.1));
-        Ok(cluster::controllers(&status, &upgrade?, &members, own, unix_now()))
+        let validity = own.as_ref().and_then(|own| Some(own.validities().first()?.1));
+        let mut findings = cluster::controllers(&status, &upgrade?, &members, validity, unix_now());
+        anchors::compare(&members, own.as_ref().map_or(&[], |own| own.trusted()), &mut findings);
+        Ok(findings)
     });
     or_failed("connection", findings.await)
 }

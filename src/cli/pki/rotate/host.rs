@@ -2,18 +2,22 @@
 
 use std::time::{Duration, SystemTime};
 
+use time::OffsetDateTime;
+
 use super::Rotation;
 use crate::shell::lifetimes::leaf_lifetime;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::instant;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::principal::Role;
+use pilothouse_domain::principal::{Role, RoleKind};
 use pilothouse_domain::renewal::due;
 use pilothouse_proto::admin::{InstallCertificatesRequest, InstalledCertificates, MemberStatus};
 use pilothouse_rpc::client::{AdminClient, ClientError};
 use pilothouse_rpc::convert::certificates;
-use pilothouse_tls::authority::{CLOCK_SKEW, LeafSpec, Request, ValidityPeriod, describe, leaf_issued_by};
+use pilothouse_tls::authority::{
+    CLOCK_SKEW, CertificateInfo, LeafSpec, Request, ValidityPeriod, describe, leaf_issued_by,
+};
 use pilothouse_tls::store::unix_now;
 use pilothouse_tls::{CredentialStore, Security};
 
@@ -90,8 +94,8 @@ pub(super) fn explained(error: ClientError) -> Failure {
 }
 
 impl Rotation<'_> {
-    /// Renews a certificate if it is due, or with `must_move` if a replaced issuer has signed it. Key, names and length
-    /// of life stay the same.
+    /// Renews a certificate if it is due, or with `must_move` if a replaced issuer has signed it. Key and names stay the
+    /// same.
     pub(super) async fn renew(&mut self, host: &mut Host, must_move: bool) -> Result<(), Failure> {
         let (kind, chain) = (host.role.kind(), &host.files.certificate);
         let issuer = self.authority.issuer(kind)?;
@@ -104,9 +108,10 @@ impl Rotation<'_> {
             return Ok(());
         };
         host.is_ours = true;
-        let (from_s, until_s) = (held.not_before.unix_timestamp(), held.not_after.unix_timestamp());
-        let is_due = due(from_s, until_s, 0) <= unix_now() && held.not_after < issuer.not_after();
-        if !(is_due || must_move && leaf_issued_by(chain, &issuer.certificate_pem()).is_err()) {
+        let wanted = self.wanted(host, &held);
+        let lifetime = wanted.unwrap_or(kept(kind, &held, &ours)?);
+        let is_left_behind = must_move && leaf_issued_by(chain, &issuer.certificate_pem()).is_err();
+        if !is_left_behind && !is_due(&held, issuer.not_after(), wanted) {
             return Ok(());
         }
         // Otherwise a controller could show the certificate of another, and get one for its own key.
@@ -119,12 +124,6 @@ impl Rotation<'_> {
                     .hint("look at its key and its log"),
             );
         };
-        let was_cut = describe(&ours)
-            .map_err(Failure::of)?
-            .iter()
-            .any(|one| one.not_after == held.not_after);
-        let lifetime = Duration::from_secs(until_s.abs_diff(from_s)).saturating_sub(CLOCK_SKEW);
-        let lifetime = if was_cut { leaf_lifetime(None, kind) } else { lifetime };
         let leaf = LeafSpec {
             principal,
             dns: held.dns,
@@ -132,17 +131,69 @@ impl Rotation<'_> {
             valid: ValidityPeriod::starting(SystemTime::now(), lifetime),
         };
         let certificate = issuer.sign(&request, &leaf).map_err(Failure::of)?;
+        if let Way::Local(store) = &host.way {
+            let tried = self.try_own(store, &certificate).await?;
+            self.stand_in = self.asked.dry_run.then_some(tried);
+        }
         if self.step(format!(
             "renewing {}, whose certificate ends at {}",
             host.name,
             instant(held.not_after)
         )) {
             host.install(InstallCertificatesRequest {
-                certificate,
+                certificate: certificate.clone(),
                 ..Default::default()
             })
             .await?;
+            self.authority.note_operator(&host.role, &certificate);
         }
         Ok(())
     }
+
+    /// The authority's lifetime, if it applies. A second operator keeps a short one, unless they ask for another.
+    fn wanted(&self, host: &Host, held: &CertificateInfo) -> Option<Duration> {
+        let kind = host.role.kind();
+        let applies = match &host.way {
+            Way::Direct(_) => true,
+            Way::Local(store) => {
+                let is_beside = store
+                    .files()
+                    .certificate
+                    .parent()
+                    .is_some_and(|tls| self.authority.is_beside(tls));
+                let is_long = lifetime_of(held) > leaf_lifetime(None, kind);
+                is_beside || is_long || self.asked.days.is_some()
+            }
+        };
+        self.days
+            .filter(|_| applies)
+            .map(|days| leaf_lifetime(Some(days), kind))
+    }
+}
+
+/// The lifetime of a certificate, or the default if the end of one of its `issuers` has cut it.
+fn kept(kind: RoleKind, held: &CertificateInfo, issuers: &str) -> Result<Duration, Failure> {
+    let issuers = describe(issuers).map_err(Failure::of)?;
+    let was_cut = issuers.iter().any(|one| one.not_after == held.not_after);
+    Ok(if was_cut {
+        leaf_lifetime(None, kind)
+    } else {
+        lifetime_of(held)
+    })
+}
+
+fn lifetime_of(held: &CertificateInfo) -> Duration {
+    (held.not_after - held.not_before)
+        .unsigned_abs()
+        .saturating_sub(CLOCK_SKEW)
+}
+
+/// Whether a certificate is old, from the future, or has another lifetime than the `wanted` one.
+fn is_due(held: &CertificateInfo, issuer_end: OffsetDateTime, wanted: Option<Duration>) -> bool {
+    let (from_s, until_s) = (held.not_before.unix_timestamp(), held.not_after.unix_timestamp());
+    let is_old = due(from_s, until_s, 0) <= unix_now();
+    let is_short = wanted.is_some_and(|wanted| lifetime_of(held) < wanted);
+    let is_long = wanted.is_some_and(|wanted| lifetime_of(held) > wanted);
+    let can_last_longer = held.not_after < issuer_end;
+    (is_old || is_short) && can_last_longer || is_long || from_s > unix_now()
 }

@@ -25,7 +25,7 @@ use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::{InstallCertificatesRequest, RouterCertificate, RouterFilter, RouterStatus};
-use pilothouse_tls::authority::{Request, leaf_issued_by, plural, split_bundle};
+use pilothouse_tls::authority::{Request, plural, split_bundle};
 use pilothouse_tls::rotation::{Statement, newest_s};
 use pilothouse_tls::verify::INTERMEDIATES_MAX;
 
@@ -41,7 +41,7 @@ impl Rotation<'_> {
         controllers: &mut [Host],
         own: &mut Host,
     ) -> Result<(), Failure> {
-        let (roles, is_begun) = (plural(kind), self.check_place(kind, controllers)?);
+        let (roles, is_begun) = (plural(kind), self.is_begun(kind)?);
         if kind == RoleKind::Controller {
             self.check_chain(is_begun).await?;
         }
@@ -73,11 +73,16 @@ impl Rotation<'_> {
         if kind == RoleKind::Controller {
             self.report_anchors(last.number()).await?;
         }
-        self.authority.save(&last)
+        self.authority.save(&last)?;
+        if kind == RoleKind::Admin {
+            self.authority.mark_operators_known()?;
+        }
+        self.note_new_statement();
+        Ok(())
     }
 
-    /// Checks that this authority is the cluster's, and not an old copy. Returns whether the replacement has begun.
-    fn check_place(&self, kind: RoleKind, controllers: &[Host]) -> Result<bool, Failure> {
+    /// Fails while another issuer is being replaced.
+    fn is_begun(&self, kind: RoleKind) -> Result<bool, Failure> {
         for other in RoleKind::VARIANTS.iter().filter(|other| **other != kind) {
             if !self.authority.predecessors(*other)?.is_empty() {
                 return Err(
@@ -86,15 +91,7 @@ impl Rotation<'_> {
                 );
             }
         }
-        let is_begun = !self.authority.predecessors(kind)?.is_empty();
-        let number = self.authority.statement().map_or(0, |last| last.number()) + u64::from(is_begun);
-        match controllers.iter().find(|host| host.files.anchors > number) {
-            None => Ok(is_begun),
-            Some(host) => Err(
-                Failure::new(format!("{} has newer anchors than this authority", host.name))
-                    .hint("use the newest copy of the authority's directory"),
-            ),
-        }
+        Ok(!self.authority.predecessors(kind)?.is_empty())
     }
 
     /// Checks that routers with their present anchors will verify the new issuer of controllers.
@@ -200,13 +197,11 @@ impl Rotation<'_> {
     }
 
     fn check_admins(&self, old: &str, own: &Host) -> Result<(), Failure> {
-        let chains = self.authority.operators().into_iter();
-        let held = chains.filter_map(|chain| leaf_issued_by(&chain, old).ok());
-        let valid = held.filter(|one| one.not_after > time::OffsetDateTime::now_utc());
-        let mut others: Vec<_> = valid.filter_map(|one| Some(one.principal?.role.to_string())).collect();
+        let mut others = self.authority.operators_of(old);
         others.retain(|other| *other != own.name);
-        others.sort();
-        others.dedup();
+        if !self.authority.knows_its_operators() {
+            others.push("any operator that a version before 0.7 has not noted".to_owned());
+        }
         if others.is_empty() || self.accepts(RotationRisk::LockOutAdmins) {
             return Ok(());
         }

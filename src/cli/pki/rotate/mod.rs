@@ -5,14 +5,19 @@
 //! | module | what it is |
 //! |---|---|
 //! | `host` | the files of one controller or of the operator, and their renewal |
+//! | `own` | the operator's certificate, which is tried before it is used, and the operator's clock |
+//! | `anchors` | members that trust other issuers than the authority |
 //! | `issuer` | the steps that replace an issuer, and who would be cut off by them |
 //! | `stolen` | what to do by hand after a theft |
 
+mod anchors;
 mod host;
 mod issuer;
+mod own;
 mod stolen;
 
 use std::fs::File;
+use std::time::SystemTime;
 
 use strum::VariantArray as _;
 
@@ -23,19 +28,24 @@ use crate::shell::flags::Output;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::text::json;
-use crate::shell::reach::{ANSWER_MAX, open, within};
+use crate::shell::output::text::{instant, json};
+use crate::shell::reach::{ANSWER_MAX, bound, endpoints, open, within};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_rpc::client::AdminClient;
-use pilothouse_tls::authority::{describe, plural};
-use pilothouse_tls::store::unix_now;
-use pilothouse_tls::{CredentialStore, Expiry, Security, Validity};
+use pilothouse_tls::authority::{CertificateInfo, describe, plural};
+use pilothouse_tls::{CredentialStore, Security};
 
 struct Rotation<'a> {
     asked: &'a PkiRotate,
     authority: AuthorityDir<'a>,
     console: Console,
+    /// The admin ports that the operator has named.
+    endpoints: Vec<Endpoint>,
+    /// The authority's lifetime; without one, each certificate keeps its own.
+    days: Option<u32>,
+    /// In a dry run, the operator's credentials with the certificate that was not saved.
+    stand_in: Option<CredentialStore>,
     /// What was done, or would be.
     changes: Vec<String>,
 }
@@ -51,10 +61,18 @@ pub(super) async fn rotate(asked: &PkiRotate, console: Console) -> Result<ExitSt
     lock.try_lock().map_err(|_| {
         Failure::new(format!("another `pki rotate` is using {}", asked.dir.display())).hint("wait until it has ended")
     })?;
+    let days = if asked.days.is_some() {
+        asked.days
+    } else {
+        authority.days()?
+    };
     let mut rotation = Rotation {
         asked,
         authority,
         console,
+        endpoints: endpoints(&asked.reach)?,
+        days,
+        stand_in: None,
         changes: Vec::new(),
     };
     rotation.run().await?;
@@ -76,18 +94,22 @@ impl Rotation<'_> {
         else {
             return Err(Failure::usage("this needs the certificate of an admin").hint("give it with --tls-dir DIR"));
         };
-        let mut own = Host::own(store)?;
-        let mut problems = Vec::new();
-        // Controllers may not trust a new issuer of admins yet.
-        if self.authority.predecessors(RoleKind::Admin)?.is_empty() || store.current().leaf().not_after < unix_now() {
-            problems.extend(self.renew(&mut own, false).await.err());
+        self.check_clock(store).await?;
+        if let Some(days) = self.asked.days.filter(|_| !self.asked.dry_run) {
+            self.authority.remember_days(days)?;
         }
-        let security = self.security(store);
+        let mut own = Host::own(store)?;
+        // The replacement of the issuer of admins renews it once the controllers trust the new one.
+        let unrenewed = self.renew(&mut own, false).await.err();
+        let mut problems = Vec::from_iter(unrenewed.filter(|_| self.asked.issuer != Some(RoleKind::Admin)));
+        let security = self.security(self.stand_in.as_ref().unwrap_or(store));
         let asking = async {
             let client = AdminClient::connect(&endpoints, socket, security.clone()).await;
-            Ok(client.map_err(host::explained)?.status().await?)
+            let mut client = bound(client.map_err(host::explained)?, &self.asked.reach).await;
+            Ok(client.status().await?)
         };
-        let members = within(self.asked.reach.deadline_or(ANSWER_MAX), asking).await?.members;
+        let status = within(self.asked.reach.deadline_or(ANSWER_MAX), asking).await;
+        let members = status.map_err(|why| problems.pop().unwrap_or(why))?.members;
         let mut controllers = Vec::new();
         for member in &members {
             let advertised = member.admin.iter().filter_map(|at| at.parse::<Endpoint>().ok());
@@ -97,6 +119,7 @@ impl Rotation<'_> {
                 .collect();
             match Host::controller(member, &addresses, &security).await {
                 Ok(mut host) => {
+                    self.authority.check_not_outdated(host.files.anchors)?;
                     problems.extend(self.renew(&mut host, false).await.err());
                     controllers.push(host);
                 }
@@ -116,9 +139,10 @@ impl Rotation<'_> {
                     .hint("name the cluster's authority with --dir, and not an older copy of it"),
             );
         }
+        self.align_anchors(&mut controllers).await?;
         match self.asked.issuer {
             Some(kind) => self.replace_issuer(kind, &mut controllers, &mut own).await,
-            None => RoleKind::VARIANTS.iter().try_for_each(|kind| self.note_issuer(*kind)),
+            None => self.check_issuers(),
         }
     }
 
@@ -140,22 +164,25 @@ impl Rotation<'_> {
         !self.asked.dry_run
     }
 
-    /// Warns if an issuer needs the operator.
-    fn note_issuer(&self, kind: RoleKind) -> Result<(), Failure> {
-        let issuer = describe(&self.authority.current(kind)?).map_err(Failure::of)?;
-        let expiry = issuer.first().map_or(Expiry::Far, |issuer| {
-            let [not_before, not_after] = [issuer.not_before, issuer.not_after].map(|at| at.unix_timestamp());
-            Validity { not_before, not_after }.expiry(unix_now())
-        });
-        let state = match expiry {
-            _ if !self.authority.predecessors(kind)?.is_empty() => "is being replaced".to_owned(),
-            Expiry::Far => return Ok(()),
-            Expiry::Expired => "has expired".to_owned(),
-            within => format!("expires {within}"),
-        };
-        let roles = plural(kind);
-        self.console
-            .note(&format!("warning: the issuer of {roles} {state}: add --issuer {roles}"));
-        Ok(())
+    /// Warns of an open replacement, and fails in the last tenth of an issuer's life, so that cron reports it.
+    fn check_issuers(&self) -> Result<(), Failure> {
+        if let Some(roles) = self.authority.replacing()?.map(plural) {
+            self.console.note(&format!(
+                "warning: the issuer of {roles} is being replaced: add --issuer {roles}"
+            ));
+        }
+        let mut ending = Vec::new();
+        for kind in RoleKind::VARIANTS {
+            let issuers = describe(&self.authority.current(*kind)?).map_err(Failure::of)?;
+            let is_ending =
+                |one: &&CertificateInfo| one.not_after - (one.not_after - one.not_before) / 10 <= SystemTime::now();
+            let end = issuers.first().filter(is_ending).map(|one| instant(one.not_after));
+            ending.extend(end.map(|end| format!("the issuer of {} ends at {end}", plural(*kind))));
+        }
+        if ending.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::new(ending.join("; "))
+            .hint("no certificate outlasts its issuer: replace each with --issuer ROLES"))
     }
 }

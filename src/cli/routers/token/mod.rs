@@ -1,6 +1,7 @@
 //! `token …`: creates, lists and revokes join tokens.
 
 pub(crate) mod arguments;
+mod pins;
 
 use self::arguments::{TokenCommand, TokenCreate};
 use super::render_fleet::tokens;
@@ -11,7 +12,7 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::staleness;
 use crate::shell::output::text::json;
 use crate::shell::output::view::View;
-use crate::shell::reach::request;
+use crate::shell::reach::{open, request};
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest};
 use pilothouse_rpc::join_token::{CONTROLLERS_IN_TOKEN_MAX, JoinToken};
@@ -84,16 +85,20 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
         invite: None,
     };
     let mut made = request(&reach, async |mut client| client.create_token(asked).await).await?;
-    if !seeds.is_empty() {
+    let (_, _, security) = open(&reach)?;
+    if !seeds.is_empty() || security.store().is_some() {
         let mut token: JoinToken = made
             .token
             .parse()
             .map_err(|why| Failure::new(format!("the token {why}")))?;
         token.controllers.splice(..0, seeds);
         token.controllers.truncate(CONTROLLERS_IN_TOKEN_MAX);
+        if let Some(own) = security.store() {
+            pins::keep_own(&mut token, own, &made.anchors, console)?;
+        }
         made.token = token.to_string();
     }
-    console.data(&match reach.output.output {
+    let text = match reach.output.output {
         Output::Json => json(&serde_json::json!({
             "token": made.token,
             "role": role.to_string(),
@@ -102,11 +107,19 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
             "expires_ms": made.expires_ms,
         })),
         Output::Table => format!("{}\n", made.token),
-    })?;
+    };
+    console.secret(&text).map_err(|why| unwritten(why, &made.token_id))?;
     console.note(&format!(
         "this secret token is valid for {certificates} for {role} {shown} within {}, and is not shown again\n\
          on the host of the {role}, run: pilothouse router run --token-file FILE",
         crate::shell::output::text::lasting(ttl)
     ));
     Ok(ExitStatus::Done)
+}
+
+pub(crate) fn unwritten(why: std::io::Error, token_id: &str) -> Failure {
+    let failure = Failure::from(why).doing("the secret was created, but could not be written");
+    failure.hint(format!(
+        "run `pilothouse token revoke {token_id}`, and create another one"
+    ))
 }

@@ -1,5 +1,6 @@
 //! The directory of a certificate authority, and the directories of certificates that it issues.
 
+mod records;
 mod succession;
 
 use std::fs;
@@ -10,7 +11,8 @@ use std::path::{Path, PathBuf};
 use strum::VariantArray as _;
 
 use super::output::failure::Failure;
-use pilothouse_domain::principal::{Principal, RoleKind, TrustDomain};
+use pilothouse_domain::ids::AdminId;
+use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
 use pilothouse_tls::authority::{
     Issuer, IssuerError, LeafSpec, PrivateKey, Request, ValidityPeriod, make_request, merge_bundles, plural,
     read_certificates, read_key, write_certificates, write_pair,
@@ -19,7 +21,6 @@ use pilothouse_tls::config::file_names::{CERTIFICATE, KEY, ROUTER_ISSUER, ROUTER
 
 /// Only the owner has access.
 const DIR_MODE: u32 = 0o700;
-const OPERATORS: &str = "operators";
 
 /// The directory of an authority, with one issuer per role.
 pub(crate) struct AuthorityDir<'a>(pub(crate) &'a Path);
@@ -50,6 +51,7 @@ impl AuthorityDir<'_> {
             "replace an issuer with `pilothouse pki renew --issuer`, or choose another directory with --dir",
         )?;
         make_authority(self.0)?;
+        self.mark_operators_known()?;
         let made = RoleKind::VARIANTS.iter().copied().map(|kind| {
             let issuer = Issuer::create(domain, kind, valid).map_err(Failure::of)?;
             self.put_issuer(&issuer)?;
@@ -142,27 +144,27 @@ impl AuthorityDir<'_> {
         signed.put(out)
     }
 
-    /// Keeps the newest certificate of an operator, so that a replacement of their issuer can name them.
-    pub(crate) fn note_operator(&self, owner: &Principal, signed: &IssuedCertificate) {
-        let directory = self.0.join(OPERATORS);
-        // An authority on a read-only medium still issues certificates.
-        if owner.role.kind() == RoleKind::Admin && make_private(&directory).is_ok() {
-            let name = owner.role.to_string().replace([' ', '/'], "-");
-            _ = write_certificates(&directory.join(name + ".pem"), &signed.chain);
-        }
-    }
-
-    /// Those certificates, and the ones in `issued`, where version 0.5 kept some.
-    pub(crate) fn operators(&self) -> Vec<String> {
-        let paths = |name| {
-            fs::read_dir(self.0.join(name))
-                .into_iter()
-                .flatten()
-                .flatten()
-                .map(|entry| entry.path())
+    /// Issues a certificate with a new key to an admin, into a directory.
+    pub(crate) fn add_operator(
+        &self,
+        name: &AdminId,
+        out: &Path,
+        days: Option<u32>,
+    ) -> Result<(Principal, IssuedCertificate), Failure> {
+        let issuer = self.issuer(RoleKind::Admin)?;
+        let leaf = LeafSpec {
+            principal: Principal {
+                domain: issuer.trust_domain().clone(),
+                role: Role::Admin(name.clone()),
+            },
+            dns: Vec::new(),
+            ips: Vec::new(),
+            valid: self.validity(RoleKind::Admin, days, Some(out))?,
         };
-        let all = paths(OPERATORS).chain(paths("issued").map(|folder| folder.join(CERTIFICATE)));
-        all.filter_map(|path| read_certificates(&path).ok()).collect()
+        let signed = IssuedCertificate::with_new_key(&issuer, &leaf)?;
+        self.fill(out, RoleKind::Admin, false, &signed)?;
+        self.note_operator(&leaf.principal.role, &signed.chain);
+        Ok((leaf.principal, signed))
     }
 
     /// Copies the issuer of routers. The other issuers never leave this directory.

@@ -5,6 +5,8 @@
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use strum::VariantArray as _;
+
 use super::AuthorityDir;
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::principal::RoleKind;
@@ -103,9 +105,38 @@ impl AuthorityDir<'_> {
         if let Some(last) = last.filter(|last| *last.anchors() == anchors) {
             return Ok(last);
         }
+        self.restate(anchors)
+    }
+
+    /// Signs and saves these anchors under the next number.
+    pub(crate) fn restate(&self, anchors: Anchors) -> Result<Statement, Failure> {
         let next = self.sign_next(anchors)?;
         self.save(&next)?;
         Ok(next)
+    }
+
+    /// The role whose issuer is being replaced.
+    pub(crate) fn replacing(&self) -> Result<Option<RoleKind>, Failure> {
+        for kind in RoleKind::VARIANTS {
+            if !self.predecessors(*kind)?.is_empty() {
+                return Ok(Some(*kind));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Fails if a controller has a statement with this number that this directory has not made.
+    pub(crate) fn check_not_outdated(&self, in_use: u64) -> Result<(), Failure> {
+        // The statement that ends a replacement is saved last.
+        let unsaved = u64::from(self.replacing()?.is_some());
+        if in_use <= self.statement().map_or(0, |last| last.number()) + unsaved {
+            return Ok(());
+        }
+        Err(Failure::new(format!(
+            "{} is outdated: a controller has newer anchors than this authority",
+            self.0.display()
+        ))
+        .hint("use the newest copy; if that is lost, see `pilothouse help certificates`"))
     }
 
     /// The statement that ends the replacement of an issuer. It is not saved, so the replacement is still in progress.

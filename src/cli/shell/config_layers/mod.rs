@@ -26,6 +26,7 @@ use toml_edit::de::from_document;
 pub use environment::{parse_value, variables};
 pub use error::LoadError;
 pub use origins::{Origin, Origins};
+pub(crate) use tidy::without_enrolled_http;
 
 pub const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Largest total length of the full keys in a file or value, as in `members[0].name`; 64 founding members need 6 KiB.
@@ -204,10 +205,14 @@ fn read(path: &Path) -> Result<Document<String>, LoadError> {
     }
     read.map_err(unreadable)?;
     let other_encoding = || unreadable(std::io::Error::new(std::io::ErrorKind::InvalidData, "save it as UTF-8"));
-    Document::parse(super::input::decoded(&bytes).ok_or_else(other_encoding)?).map_err(|why| LoadError::NotToml {
-        path: path.into(),
-        why: why.to_string(),
-    })
+    let text = super::input::decoded(&bytes).ok_or_else(other_encoding)?;
+    let again = |why| Document::parse(without_enrolled_http(&text)).map_err(|_| why);
+    Document::parse(text.clone())
+        .or_else(again)
+        .map_err(|why| LoadError::NotToml {
+            path: path.into(),
+            why: why.to_string(),
+        })
 }
 
 /// Merges tables. Any other value replaces that of the lower layer.

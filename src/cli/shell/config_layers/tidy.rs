@@ -13,6 +13,13 @@ const PATHS: [&str; 5] = [
     "/traces/ca",
 ];
 
+/// Turns the line `http` that `router enroll` writes into a comment. Scripts for 0.5, which wrote none, add their own.
+pub(crate) fn without_enrolled_http(text: &str) -> String {
+    let is_enrolled = |line: &str| line.starts_with("http = \"unix:") && line.trim_end().ends_with("/http.sock\"");
+    let mark = |line| if is_enrolled(line) { "#" } else { "" };
+    text.split_inclusive('\n').flat_map(|line| [mark(line), line]).collect()
+}
+
 /// A relative path follows the working directory, unless it exists only beside the configuration file.
 pub(super) fn paths(values: &mut Value, file: &Path) {
     let find = |value: &mut Value| {

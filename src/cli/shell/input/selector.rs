@@ -69,8 +69,10 @@ impl Selector {
             is_in_set = c == '(' || is_in_set && c != ')';
             c == ',' && !is_in_set
         };
-        let terms = text.split(separates).map(term).collect::<Option<_>>();
-        let whole = text.split_once('=').filter(|(key, _)| !key.is_empty() && is_word(key));
+        let terms: Option<Vec<_>> = text.split(separates).map(term).collect();
+        // A key with a space has only this reading.
+        let is_key = |key: &str| !key.is_empty() && (is_word(key) || terms.is_none() && key.split(' ').all(is_word));
+        let whole = text.split_once('=').filter(|(key, _)| is_key(key));
         let whole = whole.map(|(key, value)| (key.to_owned(), value.to_owned()));
         (whole.is_some() || terms.is_some()).then_some(Self { whole, terms })
     }
@@ -91,6 +93,23 @@ impl Selector {
     }
 
     pub(crate) fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
+        self.readings(labels).contains(&true)
+    }
+
+    /// The text of this selector if both of its readings select some of these routers, and not the same ones.
+    pub(crate) fn ambiguous_among<'a>(
+        &self,
+        routers: impl Iterator<Item = &'a BTreeMap<String, String>>,
+    ) -> Option<String> {
+        let all: Vec<_> = routers.map(|labels| self.readings(labels)).collect();
+        let both_select = all.iter().any(|[whole, _]| *whole) && all.iter().any(|[_, terms]| *terms);
+        let differ = all.iter().any(|[whole, terms]| whole != terms);
+        let (key, value) = self.whole.as_ref().filter(|_| both_select && differ)?;
+        Some(format!("{key}={value}"))
+    }
+
+    /// Whether it matches as one label, and as terms.
+    fn readings(&self, labels: &BTreeMap<String, String>) -> [bool; 2] {
         let holds = |term: &Term| {
             let is_wanted = |value| term.values.as_ref().is_none_or(|wanted| wanted.contains(value));
             let is_within = |value: &&String| {
@@ -100,13 +119,30 @@ impl Selector {
             labels.get(&term.key).filter(is_within).is_some_and(is_wanted) != term.is_negated
         };
         let is_label = |(key, value): &(String, String)| labels.get(key) == Some(value);
-        self.whole.as_ref().is_some_and(is_label) || self.terms.as_ref().is_some_and(|all| all.iter().all(holds))
+        [
+            self.whole.as_ref().is_some_and(is_label),
+            self.terms.as_ref().is_some_and(|all| all.iter().all(holds)),
+        ]
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_readings_that_select_different_routers_are_ambiguous() {
+        let labels = |pairs: &[(&str, &str)]| pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
+        let routers = [
+            labels(&[("uplink", "fiber,lte"), ("a b", "c")]),
+            labels(&[("uplink", "fiber"), ("lte", "")]),
+        ];
+        let is_ambiguous = |text, some: &[_]| Selector::parse(text).unwrap().ambiguous_among(some.iter()).is_some();
+        assert!(is_ambiguous("uplink=fiber,lte", &routers));
+        assert!(!is_ambiguous("uplink=fiber,lte", &routers[..1]) && !is_ambiguous("uplink=fiber,lte", &routers[1..]));
+        assert!(!is_ambiguous("uplink=fiber", &routers));
+        assert!(Selector::parse("a b=c").unwrap().matches(&routers[0]));
+    }
 
     #[test]
     fn selects_as_kubectl_does_and_by_whole_values() {

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -92,6 +93,17 @@ impl Console {
                 Err(error)
             }
         }
+    }
+
+    /// Writes a secret that is not shown again, so a closed pipe is an error. Warns if it goes to a file that others can read.
+    pub(crate) fn secret(&self, text: &str) -> io::Result<()> {
+        let mut out = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        out.write_all(text.as_bytes())?;
+        let target = out.metadata()?;
+        if target.is_file() && target.mode() & 0o044 != 0 {
+            self.note("warning: other users can read the file with this secret; run `chmod 600` on it");
+        }
+        if target.is_file() { out.sync_all() } else { Ok(()) }
     }
 
     /// Whether a write to stdout has failed, as on a full disk.

@@ -15,6 +15,8 @@ pub struct Failure {
     status: ExitStatus,
     error: anyhow::Error,
     hint: Option<String>,
+    /// Whether it may end without the operator.
+    is_passing: bool,
 }
 
 impl Failure {
@@ -24,6 +26,7 @@ impl Failure {
             status: ExitStatus::Failed,
             error: anyhow::anyhow!("{message}"),
             hint: None,
+            is_passing: false,
         }
     }
 
@@ -40,6 +43,17 @@ impl Failure {
             hint: Some(hint.into()),
             ..self
         }
+    }
+
+    pub(crate) fn passing(self) -> Self {
+        Self {
+            is_passing: true,
+            ..self
+        }
+    }
+
+    pub(crate) const fn is_passing(&self) -> bool {
+        self.is_passing
     }
 
     /// Adds the operation that failed, in front of the cause.
@@ -102,6 +116,7 @@ impl From<anyhow::Error> for Failure {
             status: ExitStatus::Failed,
             error,
             hint: None,
+            is_passing: false,
         }
     }
 }
@@ -119,6 +134,7 @@ impl From<LoadError> for Failure {
             status: ExitStatus::Failed,
             error: error.into(),
             hint: Some(hint),
+            is_passing: false,
         }
     }
 }

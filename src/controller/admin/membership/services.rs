@@ -7,8 +7,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{MembershipChanges, Turn};
+use crate::cluster::leader::Origin;
 use crate::cluster::peers;
 use crate::cluster::peers::count_request;
+use crate::events::audit::{Action, outcome};
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::{Refusal, Request};
@@ -124,10 +126,26 @@ pub(crate) async fn publish(
         .leader
         .node()
         .read(|state| Some(wanted(state, configured)).filter(|next| has_services(state) && *next != state.services()));
-    match next {
-        Some(next) => changes.make(turn, Request::SetServices(next)).await,
-        None => Ok(()),
+    let Some(next) = next else { return Ok(()) };
+    let before = changes.leader.node().read(ClusterState::services);
+    changes.make(turn, Request::SetServices(next.clone())).await?;
+    for id in configured.keys().filter(|id| next.of(**id) != before.of(**id)) {
+        let origin = Origin::here(format!("the configuration of controller {id}"));
+        changes
+            .audit
+            .record(&origin, setting(*id, &next.of(*id)), outcome(&Ok::<_, AdminError>(())))
+            .await;
     }
+    Ok(())
+}
+
+fn setting(id: ControllerId, services: &ServiceAddresses) -> Action {
+    let mut pairs = Vec::new();
+    for (name, addresses) in services.iter() {
+        pairs.extend(addresses.iter().map(|address| format!("{name}={address}")));
+    }
+    let words = format!("set the services of controller {id} to [{}]", pairs.join(", "));
+    Action::new("set_services", format!("controller {id}"), words)
 }
 
 /// Publishes the services of a new member at once, because the operator's next step may depend on them.

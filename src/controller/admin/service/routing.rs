@@ -5,6 +5,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Request, Response, Status};
 
 use super::{ADMIN_REQUEST_BYTES_MAX, AdminService, SHOW_WITHIN};
@@ -13,14 +15,17 @@ use crate::cluster::view::View;
 use crate::events::audit::Action;
 use crate::transport::guard::caller;
 use pilothouse_domain::access::Caller;
-use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::principal::Role;
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::admin;
 use pilothouse_proto::admin::admin_server::AdminServer;
-use pilothouse_rpc::client::{AdminClient, ClientError, HOPS_METADATA, OPERATOR_METADATA, THROUGH_METADATA};
+use pilothouse_rpc::client::{
+    AdminClient, CLUSTER_METADATA, ClientError, HOPS_METADATA, OPERATOR_METADATA, OTHER_CLUSTER, THROUGH_METADATA,
+};
 use pilothouse_rpc::errors::AdminError;
 use pilothouse_rpc::session::TEXT_CHARS_MAX;
+use pilothouse_rpc::status::refusal;
 
 /// How often the request was forwarded. A missing or malformed number means that it was not forwarded.
 pub(super) fn hops<T>(request: &Request<T>) -> u32 {
@@ -59,10 +64,25 @@ fn forwarded_newer(leader: ControllerId, error: ClientError) -> AdminError {
     }
 }
 
+fn other_cluster(own: ClusterId) -> Status {
+    refusal(
+        Code::FailedPrecondition,
+        OTHER_CLUSTER,
+        format!("the controller that responds belongs to cluster {own}, which is not the one of your earlier commands"),
+        "start the controllers of yours; if you have founded it again on purpose, delete `cluster-id` beside client.toml",
+    )
+}
+
 impl AdminService {
-    /// The service with its message size limit.
-    pub(crate) fn server(self) -> AdminServer<Self> {
-        AdminServer::new(self).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX)
+    /// The service with its message size limit. It refuses requests that are meant for another cluster.
+    pub(crate) fn server(self) -> InterceptedService<AdminServer<Self>, impl Interceptor + Clone> {
+        let node = self.leader.node().clone();
+        let check = move |request: Request<()>| match (text(&request, CLUSTER_METADATA), node.me().cluster) {
+            (Some(meant), Some((own, _))) if meant != own.to_string() => Err(other_cluster(own)),
+            _ => Ok(request),
+        };
+        let server = AdminServer::new(self).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
+        InterceptedService::new(server, check)
     }
 
     /// Serves a request `here` if this controller leads, or else forwards it. If that leader refuses because it

@@ -100,7 +100,7 @@ impl Enroller {
             subject: RouterId::new(invitation.controller.to_string())?,
             key_sha256: Sha256::digest(&request.host).into(),
         };
-        let opened = self.redeem_invitation(&invitation, &redemption).await;
+        let opened = self.redeem_invitation(&invitation, &redemption, request.anchors).await;
         if !matches!(opened, Err(EnrolmentError::Refused(TokenRefusal::WrongSecret))) {
             let subject = format!("controller {}", invitation.controller);
             let action = Action::new("use_invitation", &subject, format!("open the key of {subject}"));
@@ -114,9 +114,18 @@ impl Enroller {
         })
     }
 
-    async fn redeem_invitation(&self, invitation: &Invitation, redemption: &Redemption) -> Result<(), EnrolmentError> {
+    async fn redeem_invitation(
+        &self,
+        invitation: &Invitation,
+        redemption: &Redemption,
+        anchors: Option<u64>,
+    ) -> Result<(), EnrolmentError> {
         let judged = invitation.judge(redemption, self.node().clock_ms());
         judged.map_err(EnrolmentError::Refused)?;
+        let own = self.authority.trust.as_ref().and_then(|trust| trust.statement());
+        if own.zip(anchors).is_some_and(|(own, invited)| invited < own.number()) {
+            return Err(EnrolmentError::OutdatedInvitation);
+        }
         let reached = tokio::time::timeout(REACHED_WITHIN, reach(&invitation.peer, redemption.key_sha256)).await;
         let reached = reached.unwrap_or_else(|_| Err("no response".to_owned()));
         reached.map_err(|reason| EnrolmentError::NotReached {

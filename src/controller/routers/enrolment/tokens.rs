@@ -74,6 +74,7 @@ impl Enroller {
             token: token.to_string(),
             expires_ms,
             token_id: id.to_string(),
+            anchors: trust.statement().map(|own| own.to_bytes()).unwrap_or_default(),
         })
     }
 

@@ -62,7 +62,8 @@ pub struct Policy {
 
 impl GraceRefusal {
     /// What the operator can do about any of them.
-    pub const HINT: &str = "if this is the right host, create a token for it and run `pilothouse router enroll` there";
+    pub const HINT: &str = "if this is the right host, create a token for it and run `pilothouse router enroll` there; \
+                            many routers that are late return by themselves if you raise certificates.grace_days";
 
     /// Stable code. New ones are added; existing ones never change.
     #[must_use]

@@ -259,6 +259,10 @@ fn other_findings() -> Vec<Event> {
 
 fn service_events() -> Vec<Event> {
     vec![
+        Event::TokenOfOtherCluster {
+            token: "new.example".into(),
+            own: "old.example".into(),
+        },
         Event::ServicesKept { services: "api".into() },
         Event::ServiceDown {
             service: "api".into(),

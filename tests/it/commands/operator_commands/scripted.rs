@@ -288,6 +288,7 @@ impl Admin for Scripted {
     ) -> Result<Response<CreateTokenResponse>, Status> {
         self.note(request.into_inner());
         Ok(Response::new(CreateTokenResponse {
+            anchors: Vec::new(),
             token: "pht1_secret".into(),
             expires_ms: 7,
             token_id: Default::default(),

@@ -1,6 +1,5 @@
 //! Members that cannot all dial each other.
 
-use pilothouse::controller::config::ControllerFile;
 use pilothouse::domain::command::Change;
 use pilothouse::domain::ids::{ControllerId, TokenId};
 use pilothouse::domain::invitation::{Invitation, Opener};
@@ -17,16 +16,12 @@ impl Cluster {
     /// Starts the next controller, as if it had used an invitation once `before` has set the scene.
     async fn invited(&mut self, before: impl FnOnce(&Self, usize)) -> ControllerId {
         let id = ControllerId::new(self.controllers.len() as u64 + 1).unwrap();
-        let file = ControllerFile {
-            id: Some(id.get()),
-            ..Default::default()
-        };
-        let place = self.newcomer_with(&format!("invited-{id}"), file).await;
+        let place = self.newcomer(&format!("invited-{id}")).await;
         before(self, place);
         let node = self.controllers[self.leader().await].running().node();
         eventually("a feature level", async || node.read(|state| state.level)).await;
         let peer = endpoint(self.controllers[place].peer);
-        let invitation = Invitation::new(id, peer, [1; 32], Opener([2; 32]), node.clock_ms() + 600_000);
+        let invitation = Invitation::new(id, peer.clone(), [1; 32], Opener([2; 32]), node.clock_ms() + 600_000);
         let token = TokenId::from_u128(id.get().into());
         node.propose(Change::Invite(token, invitation.into())).await.unwrap();
         let redemption = Redemption {
@@ -36,6 +31,10 @@ impl Cluster {
             key_sha256: [3; 32],
         };
         node.propose(Change::RedeemToken(redemption)).await.unwrap();
+        // Without a certificate it does not know its id, so the leader would not add it.
+        let step = Step::AddLearner(node.identify(&peer, None).await.unwrap().member(id));
+        let last = node.read(|state| state.membership.as_ref().unwrap().position);
+        node.execute_step(&step, last).await.unwrap();
         self.serves(place).await;
         id
     }
@@ -52,7 +51,7 @@ async fn invited_learners_wait_until_they_would_be_of_use() {
         "4 does not vote yet: controller {} cannot connect to controller 4",
         follower + 1
     );
-    cluster.shows(leader, "cluster status --wide", &reason).await;
+    cluster.shows(leader, "check", &reason).await;
 
     cluster.run(leader, "cluster drain 5 --yes").await.is(0, "drained");
     cluster

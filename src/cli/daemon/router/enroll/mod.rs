@@ -11,8 +11,9 @@ use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
-pub(crate) use self::settings::before_run;
+pub(crate) use self::settings::{before_run, foreign_token};
 use crate::daemon::enrolment_arguments::{RouterEnroll, SecretText};
+use crate::daemon::first_start;
 use crate::shell::config_layers::quoted;
 use crate::shell::flags::Output;
 use crate::shell::new_config::{absolute, beside, refuse_existing, toml_lines, write_new};
@@ -62,7 +63,7 @@ pub(crate) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
     if asked.if_needed && enrolled_before(asked, console).await? {
         return Ok(ExitStatus::Done);
     }
-    let (token, places, config) = write_files(asked, console).await?;
+    let (token, places, config) = write_files(asked, Start::Command, console).await?;
     let held = listed(
         config,
         &places,
@@ -81,9 +82,17 @@ pub(crate) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<Exi
     Ok(ExitStatus::Done)
 }
 
+/// What asks for the enrollment: a command fails at once, and a daemon waits for its cluster.
+#[derive(Clone, Copy)]
+enum Start {
+    Command,
+    Daemon,
+}
+
 /// Gets the certificate and writes the configuration. Returns the least settings that fetch a list.
 async fn write_files(
     asked: &RouterEnroll,
+    start: Start,
     console: Console,
 ) -> Result<(JoinToken, RouterPaths, RouterConfig), Failure> {
     let mut token = token(asked.token.clone(), asked.token_file.clone())?;
@@ -100,12 +109,17 @@ async fn write_files(
     router_file(&token, &places, &[]).validate().map_err(Failure::of)?;
     let more = toml_lines(&settings::values(asked, &places.data_dir)?);
     let within = Duration::from_secs(asked.timeout.get().into());
+    let _alone = first_start::lock(&places.tls_dir)?;
     let enrolment = identity::prepare(&places.tls_dir, &principal).map_err(Failure::of)?;
     let is_first = matches!(enrolment, Enrolment::Requested(_));
     let seeds = match enrolment {
         Enrolment::Requested(made) => {
             refuse_existing(&places.config)?;
-            certified(&token, &places, &made, within, console).await?
+            let attempt = async || certified(&token, &places, &made, within, console).await;
+            match start {
+                Start::Command => attempt().await?,
+                Start::Daemon => first_start::patiently(console, attempt).await?,
+            }
         }
         Enrolment::Complete if asked.again || until(&identity::certificate(&places.tls_dir))? <= now() => {
             again::replace(&token, &places.tls_dir, asked.again, within, console).await?
@@ -365,8 +379,8 @@ fn refused(error: EnrollError) -> Failure {
         } => Failure::new(format!("{at} refused: {message} ({reason})")).hint(hint),
         EnrollError::NotIssued(attempts) => {
             let attempts: String = attempts.iter().map(|attempt| format!("\n  {attempt}")).collect();
-            Failure::new(format!("no controller issued a certificate{attempts}")).hint(
-                "check that a controller runs and is reachable; the key is kept, so the same token can be used again, \
+            Failure::new(format!("no controller issued a certificate{attempts}")).passing().hint(
+                "check this host's clock, and that a controller runs and is reachable; the key is kept, so the same token can be used again, \
                  unless all controllers or their issuer were replaced since: then create a new token",
             )
         }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::{enrolled_before, write_files};
+use super::{Start, enrolled_before, token, write_files};
 use crate::cluster::setup::arguments::RouterPurpose;
 use crate::daemon::arguments::RouterFlags;
 use crate::daemon::enrolment_arguments::{RouterEnroll, STEP_SECONDS};
@@ -16,7 +16,9 @@ use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::ids::RouterId;
+use pilothouse_ops::events::Event;
 use pilothouse_router::config::RouterFile;
+use pilothouse_tls::identity::certificate_owner;
 
 /// Longest path of a Unix socket.
 const SOCKET_BYTES_MAX: usize = 107;
@@ -49,9 +51,21 @@ pub(crate) async fn before_run(flags: &RouterFlags, console: Console) -> Result<
     };
     if !config.exists() || !enrolled_before(&asked, console).await? {
         check(flags.values())?;
-        write_files(&asked, console).await?;
+        write_files(&asked, Start::Daemon, console).await?;
     }
     Ok(ExitStatus::Done)
+}
+
+/// The condition of an enrolled router that was started with a token of another cluster.
+pub(crate) fn foreign_token(flags: &RouterFlags) -> Option<Event> {
+    // A pipe may never end.
+    let file = flags.token_file.clone().filter(|file| file.is_file())?;
+    let given = token(None, Some(file)).ok()?.trust_domain;
+    let own = certificate_owner(&flags.home().join("tls")).ok()???.domain;
+    (given != own).then(|| Event::TokenOfOtherCluster {
+        token: given.to_string(),
+        own: own.to_string(),
+    })
 }
 
 /// The name of this host, behind the prefix of a shared token unless it begins with that.

@@ -1,0 +1,68 @@
+//! What the first starts of both daemons share: they run alone, and wait for their cluster.
+
+use std::fs::File;
+use std::path::Path;
+
+use crate::shell::authority_dir::make_private;
+use crate::shell::output::console::Console;
+use crate::shell::output::failure::Failure;
+use crate::shell::process::signals;
+use pilothouse_domain::retry::{Backoff, delay};
+use pilothouse_ops::service_manager::ServiceManager;
+use tokio::time::{Duration, Instant};
+
+const RETRY: Backoff = Backoff {
+    base: Duration::from_millis(500),
+    cap: Duration::from_secs(15),
+};
+/// The reason for the wait is repeated at most this often.
+const NOTED_EVERY: Duration = Duration::from_secs(60);
+
+/// Creates a directory, and keeps other starts out of it for as long as the result lives.
+pub(crate) fn lock(directory: &Path) -> Result<File, Failure> {
+    make_private(directory)?;
+    let opened = File::open(directory)?;
+    match pilothouse_ops::files::lock(&opened) {
+        Ok(()) => Ok(opened),
+        Err(_) => Err(
+            Failure::new(format!("another process is setting up {}", directory.display()))
+                .hint("let that one run, or stop it first"),
+        ),
+    }
+}
+
+/// Repeats an attempt until it succeeds or fails for good. A signal ends the process, which loses nothing.
+pub(crate) async fn patiently<T>(
+    console: Console,
+    attempt: impl AsyncFn() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let manager = ServiceManager::from_env();
+    let attempts = async {
+        let (mut failures, mut note_at) = (0_u32, Instant::now());
+        loop {
+            let failure = match attempt().await {
+                Err(failure) if failure.is_passing() => failure,
+                outcome => return outcome,
+            };
+            if failures == 0 {
+                // The first process of a container has no default handlers.
+                let stop = signals::stop_requested()?;
+                tokio::spawn(async move {
+                    stop.cancelled().await;
+                    std::process::exit(0)
+                });
+            }
+            if Instant::now() >= note_at {
+                let (reason, hint) = failure.into_texts();
+                console.note(&format!("waiting for the cluster: {reason}\nhint: {hint}"));
+                note_at = Instant::now() + NOTED_EVERY;
+            }
+            tokio::time::sleep(delay(RETRY, failures, rand::random())).await;
+            failures = failures.saturating_add(1);
+        }
+    };
+    tokio::select! {
+        outcome = attempts => outcome,
+        () = manager.keep_waiting() => unreachable!("it never returns"),
+    }
+}

@@ -1,0 +1,41 @@
+//! Compares the issuers that the members trust. Pure.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::render_daemon::InspectionResult;
+use crate::shell::output::checks::{Findings, Grade};
+use crate::shell::output::text::listed;
+
+const HINT: &str = "`pilothouse pki rotate` mends that, or completes a replacement with --issuer; if you know of none, find \
+                    out who has changed the ca-*.pem files";
+
+/// `own` are the operator's anchors, which are those of controllers alone. Members without TLS report none.
+pub(super) fn compare(members: &[InspectionResult], own: &[String], findings: &mut Findings) {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for member in members
+        .iter()
+        .flat_map(|(_, member)| member)
+        .filter(|one| !one.trusted.is_empty())
+    {
+        groups.entry(&member.trusted).or_default().push(&member.name);
+    }
+    let Some((trusted, _)) = groups.first_key_value() else {
+        return;
+    };
+    let of_controllers = trusted.iter().filter(|name| name.starts_with("controllers:")).count();
+    let has_more = !own.is_empty() && of_controllers > own.len() && own.iter().all(|name| trusted.contains(name));
+    if groups.len() > 1 {
+        let groups: Vec<_> = groups.values().map(|names| listed(names)).collect();
+        let finding = format!("the members trust different issuers: {}", groups.join(" | "));
+        findings.push(Grade::Fail, "anchors", &finding, HINT);
+    } else if has_more {
+        findings.push(
+            Grade::Warn,
+            "anchors",
+            "the members trust an issuer of controllers that you do not",
+            HINT,
+        );
+    } else {
+        findings.push(Grade::Ok, "anchors", "the members trust the same issuers", "");
+    }
+}

@@ -1,0 +1,62 @@
+//! `pki operator`: writes the directory of a second operator, or rebuilds the first one's beside a backup of the authority.
+
+use std::path::Path;
+
+use super::arguments::PkiOperator;
+use super::identities::report;
+use crate::shell::authority_dir::{AuthorityDir, make_private, refuse_existing};
+use crate::shell::flags::Reach;
+use crate::shell::new_config::{absolute, beside};
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::reach::{endpoints, request};
+use crate::shell::{homes, operator_home};
+use pilothouse_domain::principal::RoleKind;
+use pilothouse_proto::admin::InspectRequest;
+
+pub(super) async fn write(asked: &PkiOperator, console: Console) -> Result<ExitStatus, Failure> {
+    let authority = AuthorityDir(&asked.dir);
+    authority.issuer(RoleKind::Admin)?;
+    let endpoints = endpoints(&asked.reach)?;
+    if endpoints.is_empty() {
+        return Err(
+            Failure::usage("no controller is given").hint("name their admin ports, as in --endpoint https://HOST:7003")
+        );
+    }
+    let tls = match &asked.out {
+        Some(out) => absolute(out)?.join("tls"),
+        None => beside(&absolute(&asked.dir)?, "tls")?,
+    };
+    let settings = tls.with_file_name(homes::CLIENT);
+    refuse_existing(
+        &[tls.clone(), settings.clone()],
+        "move it away, or choose another directory with --out",
+    )?;
+    make_private(&tls)?;
+    let (owner, signed) = authority.add_operator(&asked.name, &tls, asked.days)?;
+    // The directory of a second operator moves to another host.
+    let named = if asked.out.is_some() { Path::new("tls") } else { &tls };
+    operator_home::write_settings(&settings, endpoints.iter().map(ToString::to_string), named)?;
+    report(&signed, &owner, &tls, console)?;
+    let with_it = Reach {
+        endpoints,
+        tls_dir: Some(tls),
+        ..asked.reach.clone()
+    };
+    let inspected = request(&with_it, async |mut client| {
+        client.inspect(InspectRequest::default()).await
+    })
+    .await;
+    let checked = inspected.and_then(|controller| authority.check_not_outdated(controller.anchors));
+    checked.map_err(|why| {
+        why.doing("the directory is written, but its authority could not be confirmed as the cluster's")
+    })?;
+    if let Some(out) = &asked.out {
+        console.note(&format!(
+            "{} is a key: hand it over as ~/.config/pilothouse, and delete it here",
+            out.display()
+        ));
+    }
+    Ok(ExitStatus::Done)
+}
