@@ -203,6 +203,7 @@ async fn run_beside_a_cluster(script: &str) {
         .args(["--foreground", "180", "bash", "-euxc", &script])
         .current_dir(folder.path())
         .env("XDG_CONFIG_HOME", folder.path().join("config"))
+        .env("XDG_STATE_HOME", folder.path().join("state"))
         .env("PATH", path);
     let Output { status, stdout, stderr } = shell.output().await.unwrap();
     let said = [stdout, stderr].concat();
@@ -263,6 +264,7 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
             "token revoke $(pilothouse token list | awk '/north-/ { print $1 }')",
         ),
         ("--in DIR", "--in tls/bob"),
+        ("--token-file token    #", "--token-file token --data-dir data    #"),
         (
             "admin --endpoint https://10.0.0.1:7003,https://10.0.0.2:7003",
             "admin --out rebuilt",
