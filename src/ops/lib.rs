@@ -5,29 +5,25 @@
 pub mod alerts;
 #[doc(hidden)]
 pub mod change;
-pub mod check;
-pub mod command;
 pub mod config;
-pub mod descriptors;
 pub mod events;
-pub mod files;
+mod health;
+mod host;
 pub mod http;
-mod latency;
-pub mod library_log_throttle;
-pub mod liveness;
-pub mod log_filter;
-pub mod log_queue;
-pub mod log_throttle;
-pub mod process;
+mod logging;
+mod measuring;
 mod renamed;
-pub mod service_manager;
 
-pub use check::Check;
+pub use health::check::Check;
+pub use health::liveness::Liveness;
+pub use health::service_manager::{ReadySignal, ServiceStatus};
+pub use health::{check, liveness, service_manager};
+pub use host::{command, descriptors, files};
 #[cfg(feature = "http")]
 pub use http::{HttpService, Incoming, serve};
-pub use latency::Latency;
-pub use liveness::Liveness;
-pub use log_throttle::{KeyedLogThrottle, LogThrottle};
+pub use logging::log_throttle::{KeyedLogThrottle, LogThrottle};
+pub use logging::{library_log_throttle, log_filter, log_queue, log_throttle};
+pub use measuring::latency::Latency;
+pub use measuring::process;
 #[doc(hidden)]
 pub use renamed::*;
-pub use service_manager::{ReadySignal, ServiceStatus};

@@ -3,7 +3,7 @@
 use tokio_util::sync::CancellationToken;
 
 use crate::events::{Events, NumberedEvent};
-use crate::service_manager::{NotifierHandle, ReadySignal, ServiceManager, ServiceStatus};
+use crate::health::service_manager::{NotifierHandle, ReadySignal, ServiceManager, ServiceStatus};
 
 #[cfg(feature = "http")]
 #[deprecated(note = "use `HttpService`")]
@@ -15,7 +15,7 @@ pub type Vitals = ServiceStatus;
 
 #[deprecated(note = "use `service_manager`")]
 pub mod supervisor {
-    pub use crate::service_manager::{
+    pub use crate::health::service_manager::{
         NotifierHandle as Attended, ReadySignal as Ready, ServiceManager as Supervisor, ServiceStatus as Vitals,
     };
 }

@@ -29,44 +29,35 @@
 #![warn(missing_docs)]
 
 pub mod agent;
-#[cfg(feature = "alerts")]
-mod alerts;
-pub mod candidates;
+mod certificates;
 pub mod config;
-mod credentials;
-pub mod enrolling;
 #[cfg(test)]
 mod fixtures;
 #[doc(hidden)]
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
 pub mod handover;
-#[cfg(feature = "http")]
-mod http;
 pub mod keeper;
 pub mod list_store;
-mod mailbox;
-pub mod metrics;
-mod outage_alarm;
 pub mod outputs;
 mod renamed;
-mod renewing;
+mod reporting;
+mod selection;
 #[cfg(test)]
 mod sequences;
-pub mod session_registry;
 pub mod sessions;
 mod side_tasks;
-pub mod status;
-mod status_line;
-pub mod telemetry;
 mod verdicts;
 
 pub use agent::{Agent, AgentError, AgentParts};
-#[cfg(feature = "http")]
-pub use http::{listen, run};
-pub use outage_alarm::NO_CONTROLLER_AFTER;
+pub use certificates::enrolling;
 pub use pilothouse_tls::TlsFile;
 #[doc(hidden)]
 pub use renamed::*;
+#[cfg(feature = "http")]
+pub use reporting::http::{listen, run};
+pub use reporting::outage_alarm::NO_CONTROLLER_AFTER;
+pub use reporting::{metrics, status, telemetry};
+pub use selection::{candidates, session_registry};
 pub use sessions::{ConnectError, Connected, Connector, TcpConnector, Timing};
 
 /// Version of this build, as routers report it to controllers.

@@ -36,11 +36,11 @@ pub mod generations {
 
 #[deprecated(note = "use `telemetry`")]
 pub mod instruments {
-    pub use crate::telemetry::Telemetry as Instruments;
+    pub use crate::reporting::telemetry::Telemetry as Instruments;
 }
 
 #[cfg(feature = "http")]
 #[deprecated(note = "use the function `listen` of the crate")]
 pub mod listen {
-    pub use crate::http::listen;
+    pub use crate::reporting::http::listen;
 }

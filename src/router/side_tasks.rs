@@ -9,7 +9,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::metrics::Metrics;
+use crate::reporting::metrics::Metrics;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_ops::events::{Event, Events};
 

@@ -11,9 +11,9 @@ use rustls::sign::SigningKey;
 use rustls::{Error, SignatureScheme};
 
 use super::certificate::unix_time;
-use super::credentials::Credentials;
-use super::store::CredentialStore;
-use super::verify::VerifyError;
+use crate::connections::verify::VerifyError;
+use crate::files::credentials::Credentials;
+use crate::files::store::CredentialStore;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::Role;
 

@@ -23,39 +23,31 @@
 //! | [`enrol`] | the traits through which a controller signs certificates of routers; tests replace them |
 
 pub mod authority;
-pub mod bootstrap_trust;
 pub mod certificate;
-pub mod certificate_monitor;
-#[cfg(feature = "alerts")]
-#[doc(hidden)]
-pub mod check_tls;
-pub mod config;
-pub mod credentials;
+mod connections;
 pub mod endorsement;
-pub mod enrol;
-mod handshake;
-pub mod identity;
-pub mod invitation;
-mod pem;
-mod provider;
-pub mod renewal;
+mod enrolment;
+mod files;
 pub mod rotation;
-pub mod security;
-pub mod store;
 pub mod validity;
-pub mod verify;
-#[cfg(feature = "alerts")]
-pub mod webhook_tls;
 
 #[cfg(test)]
 mod tests;
 
-pub use bootstrap_trust::{BootstrapClient, BootstrapError};
-pub use config::{ControllerTlsFile, TlsConfig, TlsFile};
-pub use credentials::{CredentialFiles, Credentials, CredentialsError};
-pub use handshake::ListenerKind;
-pub use security::{ControllerConnection, PeerCheck, Security, Stream, expect_controller, failure_kind};
-pub use store::{CredentialStore, Reload};
+#[cfg(feature = "alerts")]
+#[doc(hidden)]
+pub use connections::check_tls;
+pub use connections::handshake::ListenerKind;
+pub use connections::security::{ControllerConnection, PeerCheck, Security, Stream, expect_controller, failure_kind};
+#[cfg(feature = "alerts")]
+pub use connections::webhook_tls;
+pub use connections::{security, verify};
+pub use enrolment::bootstrap_trust::{BootstrapClient, BootstrapError};
+pub use enrolment::{bootstrap_trust, enrol, identity, invitation, renewal};
+pub use files::config::{ControllerTlsFile, TlsConfig, TlsFile};
+pub use files::credentials::{CredentialFiles, Credentials, CredentialsError};
+pub use files::store::{CredentialStore, Reload};
+pub use files::{certificate_monitor, config, credentials, store};
 pub use validity::{Expiry, Validity};
 
 #[doc(hidden)]

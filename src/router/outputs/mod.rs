@@ -35,7 +35,7 @@ pub use self::template::{TemplateError, render, resolve_and_render};
 pub use self::view::{AddressView, ControllerView, ListView};
 use super::config::RouterConfig;
 use super::side_tasks::SideTasks;
-use super::telemetry::Telemetry;
+use crate::reporting::telemetry::Telemetry;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::ids::Zone;
 use pilothouse_domain::retry::{self, Backoff};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::config::Forward;
-use crate::status::{AddressStatus, OutputStatus};
-use crate::telemetry::Telemetry;
+use crate::reporting::status::{AddressStatus, OutputStatus};
+use crate::reporting::telemetry::Telemetry;
 use pilothouse_domain::controller_list::ControllerList;
 use pilothouse_domain::services::ServiceName;
 use pilothouse_ops::events::{Event, Kind, Subject};

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tonic::transport::Channel;
 
-use crate::telemetry::chain;
+use crate::reporting::telemetry::chain;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::Principal;
 use pilothouse_net::DialError;

@@ -10,8 +10,8 @@ use crate::authority::{
     FileError, Issuer, PrivateKey, StagedCertificateFile, certificate_text, make_request_with_key, merge_bundles,
     replace_issuer, stage_certificates,
 };
-use crate::credentials::{CredentialFiles, Credentials, CredentialsError, certificates};
-use crate::store::{CredentialStore, REPLACING};
+use crate::files::credentials::{CredentialFiles, Credentials, CredentialsError, certificates};
+use crate::files::store::{CredentialStore, REPLACING};
 use pilothouse_domain::certificates::grace::Policy;
 use pilothouse_domain::principal::RoleKind;
 

@@ -31,12 +31,12 @@ pub(crate) struct RouterIssuers {
 
 impl RouterIssuers {
     pub(crate) fn new(trusted: &[CertificateDer<'static>], former_pem: &str) -> Self {
-        let mut former = crate::pem::certificates(former_pem.as_bytes()).unwrap_or_default();
+        let mut former = crate::files::pem::certificates(former_pem.as_bytes()).unwrap_or_default();
         former.retain(|one| !trusted.contains(one));
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(former.iter().cloned());
         let known = |one: &CertificateDer<'_>| Some((key_identifier(&parsed(one)?, false)?, since_s(one)));
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), crate::provider::ring());
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), crate::connections::provider::ring());
         Self {
             trusted: trusted.iter().filter_map(known).collect(),
             former: former.iter().filter_map(known).collect(),

@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::authority::{Issuer, IssuerError, certificate_text, issuer_scope, plural, section};
 use crate::certificate::{has_signed, since_s};
-use crate::pem::{self, INTERMEDIATES_MAX};
+use crate::files::pem::{self, INTERMEDIATES_MAX};
 use pilothouse_domain::principal::RoleKind;
 
 /// Prefix of the signed message. It separates statements from every other use of the key.
@@ -123,7 +123,9 @@ impl Statement {
             }
         }
         let message = [CONTEXT, &self.signed.anchors].concat();
-        let algorithms = crate::provider::ring().signature_verification_algorithms.all;
+        let algorithms = crate::connections::provider::ring()
+            .signature_verification_algorithms
+            .all;
         let mut keys = signers
             .iter()
             .filter_map(|one| webpki::EndEntityCert::try_from(one).ok());

@@ -5,7 +5,7 @@ use time::{Duration, OffsetDateTime};
 
 use super::authority::{Authority, Trust, Wanted, ca_params, issue, wanted};
 use super::handshakes::CONTROLLER;
-use crate::store::unix_now;
+use crate::files::store::unix_now;
 use crate::{Credentials, CredentialsError};
 use pilothouse_domain::principal::RoleKind;
 

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 
 use super::authority::{Issued, Trust, Wanted, issue, wanted};
 use super::handshakes::{ADMIN, CONTROLLER, ROUTER, side};
-use crate::{ListenerKind, Security, webhook_tls};
+use crate::{ListenerKind, Security, connections::webhook_tls};
 use pilothouse_domain::access::Caller;
 use pilothouse_net::connect_to;
 
@@ -18,7 +18,7 @@ use pilothouse_net::connect_to;
 async fn scrape(server: &Security, trust: &Trust, name: &str, own: Option<&Issued>) -> Result<Caller, String> {
     let mut roots = RootCertStore::empty();
     roots.add(trust.controllers.der().clone()).unwrap();
-    let provider = crate::provider::ring();
+    let provider = crate::connections::provider::ring();
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap();

@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use super::authority::{Trust, issue, wanted};
 use crate::authority::{Issuer, UnexpectedCertificate, ValidityPeriod, check_issued, make_request};
 use crate::certificate::{InvalidLeaf, read_leaf};
-use crate::credentials::{ANCHORS_MAX, FILE_BYTES_MAX};
+use crate::files::credentials::{ANCHORS_MAX, FILE_BYTES_MAX};
 use crate::{
     BootstrapClient, BootstrapError, CredentialFiles, Credentials, ListenerKind, Security, TlsConfig, TlsFile,
 };

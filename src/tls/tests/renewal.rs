@@ -6,7 +6,7 @@ use rcgen::KeyPair;
 
 use super::authority::{Trust, Wanted, issue, issue_for, wanted};
 use crate::CredentialStore;
-use crate::renewal::RenewalError;
+use crate::enrolment::renewal::RenewalError;
 use pilothouse_domain::principal::RoleKind;
 
 const ROUTER: &str = "spiffe://example.org/router/edge-7";

@@ -11,10 +11,13 @@ const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
 /// The files that register metrics, by the daemons that serve them.
 const METRICS: [(&str, &str); 3] = [
     ("Controllers", "controller/metrics.rs controller/health/gauges.rs"),
-    ("Routers", "router/metrics.rs router/outputs/forward/metrics.rs"),
+    (
+        "Routers",
+        "router/reporting/metrics.rs router/outputs/forward/metrics.rs",
+    ),
     (
         "Both",
-        "ops/events/mod.rs ops/alerts/metrics.rs tls/certificate_monitor.rs ops/process.rs",
+        "ops/events/mod.rs ops/alerts/metrics.rs tls/files/certificate_monitor.rs ops/measuring/process.rs",
     ),
 ];
 

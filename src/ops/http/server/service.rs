@@ -16,7 +16,7 @@ use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 
 use super::BODY_BYTES_MAX;
-use crate::check::{self, Check};
+use crate::health::check::{self, Check};
 
 const CLASSIC_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

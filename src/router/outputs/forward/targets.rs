@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::metrics::ForwardMetrics;
 use super::target::Target;
 use crate::config::Forward;
-use crate::status::AddressStatus;
+use crate::reporting::status::AddressStatus;
 use crate::verdicts::Verdicts;
 use pilothouse_domain::controller_list::{Backend, ControllerList};
 use pilothouse_domain::ids::Zone;

@@ -1,0 +1,4 @@
+//! What the metrics of all daemons share.
+
+pub(crate) mod latency;
+pub mod process;

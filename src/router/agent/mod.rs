@@ -1,0 +1,488 @@
+//! The agent: connects keeper, sessions and outputs, and restarts the first two from disk after a panic in one of them.
+//!
+//! It keeps running while no controller responds. Subscribers keep the last list during a restart.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use prometheus_client::registry::Registry;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::config::{Output, RouterConfig};
+use super::handover::record::Parked;
+use super::keeper::{Keeper, LivenessProbe, PublishedState, Verifier};
+use super::list_store::{Disk, HostDisk, ListStore, OpenError, SavedAddresses, SavedPrimaries, SavedState};
+use super::outputs::{Applying, Forwarders, ListView};
+use super::sessions::{Connector, Context, EventReporter, Registrar, Timing, description, second_opinions, slot};
+use super::side_tasks::{SideTasks, panic_message};
+use crate::certificates::credentials::{Loader, PendingCredentials};
+use crate::certificates::renewing::CertificateRenewer;
+use crate::reporting::metrics::Metrics;
+use crate::reporting::status::AgentStatus;
+use crate::reporting::telemetry::Telemetry;
+use crate::selection::session_registry::SessionRegistry;
+use crate::{outputs, reporting::outage_alarm, reporting::status_line};
+use pilothouse_domain::acceptance::HeldList;
+use pilothouse_domain::ids::{RouterId, Zone};
+use pilothouse_domain::principal::Role;
+use pilothouse_domain::retry::{self, Backoff};
+use pilothouse_net::Resolver;
+use pilothouse_ops::events::{Event, Events};
+use pilothouse_ops::{KeyedLogThrottle, Liveness, ServiceStatus};
+use pilothouse_tls::certificate_monitor::{self, CertificateMetrics};
+
+// Its path in version 0.2.
+#[cfg(feature = "http")]
+#[doc(hidden)]
+pub use crate::run;
+
+/// Delay before a restart after a panic, so that a panic that repeats at once does not cause a busy loop.
+const RESTART: Backoff = Backoff {
+    base: Duration::from_millis(200),
+    cap: Duration::from_secs(30),
+};
+/// Longest time that [`Agent::stop`] waits for sessions, keeper and a save in progress.
+const STOP_MAX: Duration = Duration::from_secs(5);
+
+/// Returns random numbers, uniformly distributed over all of `u32`.
+type Random = Arc<dyn Fn() -> u32 + Send + Sync>;
+
+/// Why an agent did not start, or ended.
+#[derive(Debug, thiserror::Error)]
+pub enum AgentError {
+    /// Another process uses the data directory. No other defect of the directory prevents a start.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The task that restarts the agent's parts is gone.
+    #[error("the router agent ended unexpectedly: this is a bug; start it again and report it")]
+    Ended,
+    #[doc(hidden)]
+    #[deprecated(note = "never returned: the agent starts, raises a condition and retries")]
+    #[error("cannot listen on {at}")]
+    Listen { at: String, source: std::io::Error },
+    #[doc(hidden)]
+    #[deprecated(note = "never returned: the agent starts, raises a condition and retries")]
+    #[error(transparent)]
+    Tls(#[from] pilothouse_tls::CredentialsError),
+    #[doc(hidden)]
+    #[deprecated(note = "never returned: the agent starts, raises a condition and retries")]
+    #[error("the certificate is that of {certificate}, but this is router {id}")]
+    OtherCertificate { certificate: Role, id: RouterId },
+}
+
+/// Dependencies of an [`Agent`] that tests and simulations replace. Use [`AgentParts::default`] otherwise.
+#[derive(Clone)]
+pub struct AgentParts {
+    /// File operations in the data directory.
+    pub disk: Arc<dyn Disk>,
+    /// Connects to controllers. `None`: over TCP, with the configured TLS settings.
+    pub connector: Option<Arc<dyn Connector>>,
+    /// Verifies the signatures of lists. `None`: against the configured certificate authorities for controllers.
+    pub verifier: Option<Verifier>,
+    /// Timeouts and intervals of the sessions.
+    pub timing: Timing,
+    /// Source of randomness, for jitter and for the order in which controllers are tried. Must be uniform over `u32`.
+    pub random: Random,
+}
+
+impl Default for AgentParts {
+    fn default() -> Self {
+        Self {
+            disk: Arc::new(HostDisk),
+            connector: None,
+            verifier: None,
+            timing: Timing::DEFAULT,
+            random: Arc::new(rand::random),
+        }
+    }
+}
+
+impl fmt::Debug for AgentParts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AgentParts")
+            .field("timing", &self.timing)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A running router agent. Start it with [`Agent::start`], follow [`Agent::lists`], and end it with [`Agent::stop`].
+/// Dropping it also ends it, but without waiting for a save in progress.
+#[derive(Debug)]
+pub struct Agent {
+    lists: watch::Receiver<Option<HeldList>>,
+    pub(super) zone: Option<Zone>,
+    #[cfg(feature = "http")]
+    pub(super) verdicts: Arc<crate::verdicts::Verdicts>,
+    status: watch::Receiver<AgentStatus>,
+    liveness: Liveness,
+    registry: Arc<Registry>,
+    pub(super) side_tasks: SideTasks,
+    pub(super) forwarders: Forwarders,
+    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
+    pub(super) applying: Applying,
+    task: Option<JoinHandle<()>>,
+    _stop: DropGuard,
+}
+
+impl Agent {
+    /// Locks the data directory, loads the best saved list and starts to connect to controllers. Returns before any
+    /// controller has responded.
+    ///
+    /// An unwritable directory or an unusable certificate does not prevent the start: the agent raises a condition in
+    /// [`Agent::events`] and retries.
+    ///
+    /// # Errors
+    /// [`AgentError::Open`] if another process uses the directory.
+    pub async fn start(config: RouterConfig, parts: AgentParts) -> Result<Self, AgentError> {
+        let mut agent = Self::start_without_forwarders(config, parts).await?;
+        agent.forwarders.start(Parked::default());
+        Ok(agent)
+    }
+
+    pub(super) async fn start_without_forwarders(config: RouterConfig, parts: AgentParts) -> Result<Self, AgentError> {
+        let opened = open(&config, &parts).await?;
+        let mut registry = Registry::default();
+        pilothouse_ops::process::register(&mut registry);
+        let events = Events::new(&mut registry);
+        let metrics = Metrics::new(&mut registry);
+        let telemetry = Telemetry::new(events.clone(), metrics, AgentStatus::blank(config.id.clone()));
+        if config.output != Output::default() {
+            telemetry.applied(Default::default());
+        }
+        telemetry.upkeep.lock().anchors = config.renew_certificate.then_some(0);
+        let published = PublishedState::default();
+        let (lists, status) = (published.lists.subscribe(), telemetry.status());
+        let stop = CancellationToken::new();
+        let side_tasks = SideTasks {
+            events: events.clone(),
+            metrics: telemetry.metrics.clone(),
+            random: parts.random.clone(),
+            stop: stop.clone(),
+        };
+        let credentials = load_credentials(&side_tasks, &config, &events, &mut registry);
+        let (known, after) = (published.known.subscribe(), config.no_controller_after);
+        let (followed, raised) = (status.clone(), events.clone());
+        side_tasks.spawn("reach", move || {
+            outage_alarm::follow(followed.clone(), known.clone(), raised.clone(), after)
+        });
+        #[cfg(feature = "alerts")]
+        crate::reporting::alerts::send(&config, status.clone(), &side_tasks, &mut registry);
+        let verifier = parts.verifier.clone().unwrap_or_else(|| credentials.verifier());
+        let connector = parts.connector.clone().unwrap_or_else(|| Arc::new(credentials.clone()));
+        let event_reporter = Arc::new(EventReporter::new(events, format!("router {}", config.id)));
+        let (liveness, probe) = (Liveness::new("the keeper of the list"), watch::Sender::default());
+        let (live, probes) = (liveness.clone(), probe.subscribe());
+        side_tasks.spawn("liveness", move || live.clone().poll(keeper_responds(probes.clone())));
+        let runtime = Arc::new(AgentRuntime {
+            config,
+            parts,
+            connector,
+            verifier,
+            published,
+            telemetry,
+            event_reporter,
+            probe,
+            stop,
+        });
+        runtime.keep_primaries(&side_tasks).await;
+        // Wait for the first start, so that the saved list is published when this function returns.
+        let tasks = runtime.start_parts(opened).await;
+        let (forwarders, applying) =
+            outputs::start(&runtime.config, &lists, &side_tasks, &runtime.telemetry, &mut registry);
+        let renewer = runtime.certificate_renewer(credentials);
+        side_tasks.spawn("renewal", move || renewer.clone().run());
+        Ok(Self {
+            lists,
+            zone: runtime.config.zone.clone(),
+            #[cfg(feature = "http")]
+            verdicts: runtime.telemetry.verdicts.clone(),
+            status,
+            liveness,
+            registry: Arc::new(registry),
+            _stop: side_tasks.stop.clone().drop_guard(),
+            side_tasks,
+            forwarders,
+            applying,
+            task: Some(tokio::spawn(runtime.supervise(tasks))),
+        })
+    }
+
+    /// Subscribes to the list in use. The value is `None` only until the router has held its first list.
+    ///
+    /// A borrowed value blocks the agent. Clone it in a statement of its own, and keep no borrow across a call, another
+    /// borrow or an `await`.
+    #[must_use]
+    pub fn lists(&self) -> watch::Receiver<Option<HeldList>> {
+        self.lists.clone()
+    }
+
+    /// The list in use with its services, as the JSON file shows it; `None` before the first list. [`Self::lists`] tells
+    /// when it changes.
+    #[must_use]
+    pub fn view(&self) -> Option<ListView> {
+        let held = self.lists.borrow().clone()?;
+        Some(ListView::in_zone(&held, self.zone.as_ref()))
+    }
+
+    /// Subscribes to the status: list, sessions, counters and failures. Borrow it as briefly as [`Self::lists`].
+    #[must_use]
+    pub fn status(&self) -> watch::Receiver<AgentStatus> {
+        self.status.clone()
+    }
+
+    /// Events and active conditions that an operator may have to act on.
+    #[must_use]
+    pub fn events(&self) -> &Events {
+        &self.side_tasks.events
+    }
+
+    /// The metrics, in the format of Prometheus.
+    #[must_use]
+    pub fn registry(&self) -> &Arc<Registry> {
+        &self.registry
+    }
+
+    /// Liveness and a status line for a service manager.
+    #[must_use]
+    pub fn service_status(&self) -> ServiceStatus {
+        let status = self.status();
+        ServiceStatus {
+            alive: self.liveness.check(),
+            status: Arc::new(move || status_line::line(&status.borrow())),
+        }
+    }
+
+    /// Returns when the agent has ended: after a stop, or after a failure that it cannot recover from.
+    pub async fn ended(&mut self) {
+        if let Some(task) = &mut self.task {
+            let _ = task.await;
+            self.task = None;
+        }
+    }
+
+    /// Closes the sessions, waits for a save in progress and unlocks the data directory. Forwarders stop accepting, and
+    /// give requests in flight up to 4 seconds. Takes at most 5 seconds.
+    pub async fn stop(mut self) {
+        let task = self.task.take();
+        tokio::join!(self.stop_parts(task), self.forwarders.stop());
+    }
+
+    /// The forwarders go on with the list and the verdicts that they have.
+    #[cfg(feature = "http")]
+    pub(super) async fn stop_except_forwarders(mut self) -> Forwarders {
+        self.verdicts.freeze();
+        let task = self.task.take();
+        self.stop_parts(task).await;
+        let Self { forwarders, .. } = self;
+        forwarders
+    }
+
+    async fn stop_parts(&self, task: Option<JoinHandle<()>>) {
+        self.side_tasks.stop.cancel();
+        if let Some(task) = task
+            && tokio::time::timeout(STOP_MAX, task).await.is_err()
+        {
+            tracing::warn!("the router did not stop in time; acknowledged lists are saved unless reported otherwise");
+        }
+    }
+}
+
+/// Asks the current keeper whether it responds.
+fn keeper_responds(probe: watch::Receiver<Option<LivenessProbe>>) -> impl Fn() -> BoxFuture<'static, bool> {
+    move || {
+        let probe = probe.borrow().clone();
+        Box::pin(async move {
+            match probe {
+                Some(probe) => probe.responds().await,
+                None => true,
+            }
+        })
+    }
+}
+
+/// Loads the certificate as soon as it is usable, and monitors its expiry from then on.
+fn load_credentials(
+    tasks: &SideTasks,
+    config: &RouterConfig,
+    events: &Events,
+    registry: &mut Registry,
+) -> PendingCredentials {
+    let (loader, credentials) = Loader::new(
+        config.tls.clone(),
+        config.id.clone(),
+        events.clone(),
+        Arc::clone(&tasks.random),
+    );
+    tasks.spawn("credentials", move || Arc::clone(&loader).run());
+    let (awaited, events, metrics) = (credentials.clone(), events.clone(), CertificateMetrics::new(registry));
+    let stop = tasks.stop.clone();
+    tasks.spawn("certificate", move || {
+        let (mut awaited, events, metrics, stop) = (awaited.clone(), events.clone(), metrics.clone(), stop.clone());
+        async move { certificate_monitor::follow(awaited.get().await.security, events, metrics, stop).await }
+    });
+    credentials
+}
+
+async fn open(config: &RouterConfig, parts: &AgentParts) -> Result<(ListStore, SavedState), OpenError> {
+    let (path, disk) = (config.data_dir.clone(), Arc::clone(&parts.disk));
+    let opened = tokio::task::spawn_blocking(move || ListStore::open_or_read(&path, disk)).await;
+    let (store, mut saved) = opened.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))?;
+    if let Some(configured) = config.cluster {
+        let cluster = *saved.trust.cluster.get_or_insert(configured);
+        if cluster != configured {
+            tracing::warn!(
+                %cluster,
+                %configured,
+                "this router belongs to another cluster than configured: correct `cluster`, or move it with `pilothouse \
+                 router trust`"
+            );
+        }
+    }
+    Ok((store, saved))
+}
+
+/// State that survives a restart of the agent's parts. Subscribers stay connected to these channels.
+struct AgentRuntime {
+    config: RouterConfig,
+    parts: AgentParts,
+    connector: Arc<dyn Connector>,
+    verifier: Verifier,
+    published: PublishedState,
+    telemetry: Telemetry,
+    event_reporter: Arc<EventReporter>,
+    /// Probe of the current keeper; `None` during a restart.
+    probe: watch::Sender<Option<LivenessProbe>>,
+    stop: CancellationToken,
+}
+
+impl AgentRuntime {
+    /// Starts all parts from the content of the data directory. The tasks end when `stop` is cancelled.
+    async fn start_parts(&self, (store, loaded): (ListStore, SavedState)) -> JoinSet<()> {
+        let AgentParts {
+            disk, timing, random, ..
+        } = self.parts.clone();
+        let connector = Arc::clone(&self.connector);
+        let registry = SessionRegistry::new(self.telemetry.clone());
+        let registrar = Registrar::new(description(&self.config), loaded.registration, random.clone());
+        let (keeper, handle) = Keeper::new(
+            (store, loaded),
+            self.config.seeds.clone(),
+            disk.clone(),
+            self.published.clone(),
+            self.telemetry.clone(),
+            (registry.clone(), self.verifier.clone()),
+            random.clone(),
+        );
+        let keeper = keeper.allowing_trust_resets(self.config.allow_trust_reset);
+        self.probe.send_replace(Some(handle.liveness_probe()));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(keeper.run());
+        let addresses = SavedAddresses {
+            dir: self.config.data_dir.clone(),
+            disk: disk.clone(),
+        };
+        addresses.restore(Resolver::system()).await;
+        let saving = self
+            .stop
+            .clone()
+            .run_until_cancelled_owned(addresses.follow(Resolver::system().clone()));
+        tasks.spawn(async {
+            saving.await;
+        });
+        handle.registered(registrar.current()).await;
+        let context = Arc::new(Context {
+            router: self.config.id.clone(),
+            zone: self.config.zone.clone(),
+            connector,
+            timing,
+            random: random.clone(),
+            keeper: handle,
+            known: self.published.known.subscribe(),
+            lists: self.published.lists.subscribe(),
+            registry,
+            registrar,
+            telemetry: self.telemetry.clone(),
+            event_reporter: self.event_reporter.clone(),
+            log_throttle: KeyedLogThrottle::new(),
+            stop: self.stop.clone(),
+        });
+        for _ in 0..self.config.sessions {
+            tasks.spawn(slot(Arc::clone(&context)));
+        }
+        tasks.spawn(second_opinions(context, self.config.sessions == 1));
+        tasks
+    }
+
+    async fn keep_primaries(&self, tasks: &SideTasks) {
+        let saved = SavedPrimaries::new(&self.config.data_dir, self.parts.disk.clone());
+        self.telemetry.verdicts.modes.send_replace(saved.read().await);
+        let modes = self.telemetry.verdicts.modes.subscribe();
+        tasks.spawn("primaries", move || saved.clone().follow(modes.clone()));
+    }
+
+    fn certificate_renewer(&self, credentials: PendingCredentials) -> CertificateRenewer {
+        CertificateRenewer {
+            credentials,
+            known: self.published.known.subscribe(),
+            telemetry: self.telemetry.clone(),
+            renews: self.config.renew_certificate,
+            random: self.parts.random.clone(),
+        }
+    }
+
+    /// Runs until `stop` is cancelled. When a task panics, all parts are stopped and started again from disk.
+    async fn supervise(self: Arc<Self>, mut tasks: JoinSet<()>) {
+        for attempt in 0.. {
+            let fault = loop {
+                match tasks.join_next().await {
+                    None => return,
+                    Some(Ok(())) => {}
+                    Some(Err(fault)) => break fault,
+                }
+            };
+            self.telemetry.metrics.restarted();
+            self.telemetry.events.raise(Event::TaskPanicked {
+                task: "agent",
+                message: panic_message(fault),
+            });
+            tasks.shutdown().await;
+            // During a restart there is no keeper to probe, however long the disk is unavailable. The last list stays
+            // in use.
+            self.probe.send_replace(None);
+            match self.restart(attempt).await {
+                Some(begun) => tasks = begun,
+                None => return,
+            }
+        }
+    }
+
+    /// Restarts the parts, with retries. Returns `None` if the router is stopping.
+    async fn restart(self: &Arc<Self>, attempt: u32) -> Option<JoinSet<()>> {
+        for failed in attempt.. {
+            tokio::select! {
+                () = self.stop.cancelled() => return None,
+                () = tokio::time::sleep(retry::delay(RESTART, failed, (self.parts.random)())) => {}
+            }
+            // Runs in its own task, so that a panic in it leads to another attempt.
+            let runtime = Arc::clone(self);
+            let begun = tokio::spawn(async move {
+                let opened = open(&runtime.config, &runtime.parts).await?;
+                Ok::<_, OpenError>(runtime.start_parts(opened).await)
+            });
+            match begun.await {
+                Ok(Ok(begun)) => return Some(begun),
+                Ok(Err(error)) => tracing::error!(%error, "cannot reopen the data directory; will retry"),
+                Err(fault) => tracing::error!(%fault, "panic during a restart; will retry; report this bug"),
+            }
+        }
+        None
+    }
+}
+
+#[doc(hidden)]
+#[deprecated(note = "use `AgentParts`")]
+pub type Parts = AgentParts;

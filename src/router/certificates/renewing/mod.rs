@@ -1,0 +1,241 @@
+//! Looks after the router's certificate, its trust anchors, and the time by which it judges both.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `survey` | asks three controllers for the time and the newest anchors, whatever the own clock shows |
+//! | `trial` | gets a certificate from one controller after the other, until the others accept it |
+//! | `calls` | the addresses to ask, and the requests |
+//!
+//! `domain::renewal` has the decisions, and `tls` manages the files.
+
+mod calls;
+mod survey;
+mod trial;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use self::calls::Controllers;
+use self::trial::NotRenewed;
+use crate::certificates::credentials::PendingCredentials;
+use crate::certificates::mailbox::Hints;
+use crate::reporting::status::SessionState;
+use crate::reporting::telemetry::Telemetry;
+use crate::selection::candidates::KnownControllers;
+use pilothouse_domain::rate_limit::{Bucket, Rate};
+use pilothouse_domain::renewal::{clocks_differ, due, is_urgent, pause_if_clock_is_ahead, pause_max};
+use pilothouse_domain::retry::{Backoff, delay, spread};
+use pilothouse_domain::timing::millis;
+use pilothouse_ops::events::{Event, Kind, Subject};
+use pilothouse_tls::CredentialStore;
+use pilothouse_tls::certificate::Leaf;
+
+/// Interval of the checks. No longer sleep, because clocks jump, hosts are suspended and files are replaced manually.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay between two attempts to renew. They may be rare, because weeks remain.
+const AGAIN: Backoff = Backoff {
+    base: Duration::from_secs(60),
+    cap: Duration::from_secs(60 * 60),
+};
+/// Delay between two surveys of a router that is cut off, or whose certificate is not valid by its clock.
+const SURVEYS: Backoff = Backoff {
+    base: Duration::from_secs(4),
+    cap: Duration::from_secs(15 * 60),
+};
+/// A router counts as cut off after this time without a session: longer than a fleet takes to reconnect.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(30);
+/// How often a router acts on the hints of controllers, one of which may be lying.
+const HINTS: Rate = Rate {
+    burst: 12,
+    every_ms: 5 * 60_000,
+};
+/// A whole fleet gets a hint at once, and acting on it costs the controllers about as much as this many reconnects.
+const RECONNECTS_PER_HINT: u32 = 8;
+/// Number of consecutive failures that raises an alert. One or two may be caused by a restart of the controllers.
+const FAILURES_REPORTED: u32 = 3;
+
+/// The task that looks after the certificate of a router.
+#[derive(Clone)]
+pub(crate) struct CertificateRenewer {
+    pub(crate) credentials: PendingCredentials,
+    pub(crate) known: watch::Receiver<Arc<KnownControllers>>,
+    pub(crate) telemetry: Telemetry,
+    /// Whether it may write the files. Otherwise it only keeps the time.
+    pub(crate) renews: bool,
+    pub(crate) random: Arc<dyn Fn() -> u32 + Send + Sync>,
+}
+
+/// Attempts in a row that have not helped, and when the next one is due.
+#[derive(Default)]
+struct Attempts {
+    failed: u32,
+    next: Option<Instant>,
+}
+
+impl Attempts {
+    fn is_due(&self) -> bool {
+        self.next.is_none_or(|next| next <= Instant::now())
+    }
+
+    fn postpone(&mut self, backoff: Backoff, random: u32) {
+        self.next = Some(Instant::now() + delay(backoff, self.failed, random));
+        self.failed = self.failed.saturating_add(1);
+    }
+}
+
+impl CertificateRenewer {
+    /// Runs forever, starting when there is a certificate. Returns at once over plain text.
+    pub(crate) async fn run(mut self) {
+        let Some(store) = self.credentials.get().await.security.store().cloned() else {
+            return;
+        };
+        let (drawn, began, mut hinted) = ((self.random)(), Instant::now(), Bucket::default());
+        let (mut surveys, mut renewals, mut served) = (Attempts::default(), Attempts::default(), began);
+        let (mut shown, mut is_refused) = (store.current().leaf().clone(), false);
+        loop {
+            let mut hints = self.take_hints(&store);
+            hints.has_lapsed &= !is_refused;
+            let is_news = hints.anchors > 0 || hints.issuer_s > 0 || hints.ahead_s.is_some() || hints.has_lapsed;
+            if is_news && hinted.take(HINTS, millis(began.elapsed())).is_ok() {
+                sleep(spread(hints.spread * RECONNECTS_PER_HINT, (self.random)())).await;
+            } else {
+                hints = Hints::default();
+            }
+            // Controllers learn of a certificate only from a new connection.
+            let is_new = std::mem::replace(&mut shown, store.current().leaf().clone()) != shown;
+            is_refused = (is_refused || hints.has_lapsed) && !is_new;
+            if self.has_session() {
+                (served, is_refused) = (Instant::now(), false);
+            }
+            let is_in_trouble = is_refused || !is_valid(&store) || served.elapsed() > CUT_OFF_AFTER;
+            let is_due = is_in_trouble && surveys.is_due();
+            if is_due || is_new || hints.anchors > 0 || hints.ahead_s.is_some() {
+                if self.survey(&store).await && is_due {
+                    renewals.next = None;
+                }
+                surveys.postpone(SURVEYS, (self.random)());
+            }
+            if !is_in_trouble {
+                surveys = Attempts::default();
+            }
+            hints.has_lapsed = is_refused;
+            if self.renews && self.renew_if_needed(&store, &hints, drawn, &mut renewals).await {
+                (shown, is_refused) = (store.current().leaf().clone(), false);
+                self.telemetry.upkeep.lock().hints.has_lapsed = false;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// The hints that are news to this router.
+    fn take_hints(&self, store: &CredentialStore) -> Hints {
+        let (own, mut mailbox) = (store.current(), self.telemetry.upkeep.lock());
+        mailbox.anchors = self.renews.then(|| own.anchors_number());
+        let hints = std::mem::take(&mut mailbox.hints);
+        let if_above = |heard, own| if self.renews && heard > own { heard } else { 0 };
+        let corrects = |ahead_s: &i64| {
+            let correction_s = if clocks_differ(*ahead_s, 0) { *ahead_s } else { 0 };
+            clocks_differ(correction_s, store.correction_s())
+        };
+        Hints {
+            anchors: if_above(hints.anchors, own.anchors_number()),
+            issuer_s: if_above(hints.issuer_s, own.issuer_s()),
+            ahead_s: hints.ahead_s.filter(corrects),
+            has_lapsed: hints.has_lapsed && self.renews,
+            spread: hints.spread,
+        }
+    }
+
+    fn has_session(&self) -> bool {
+        let status = self.telemetry.status();
+        let mut sessions = status.borrow().sessions.clone().into_iter();
+        sessions.any(|session| session.state != SessionState::Connecting)
+    }
+
+    fn controllers(&self) -> Controllers {
+        let (status, known) = (self.telemetry.status().borrow().clone(), self.known.borrow().clone());
+        Controllers::new(&status, known, &*self.random)
+    }
+
+    /// Returns whether it has renewed the certificate.
+    async fn renew_if_needed(
+        &self,
+        store: &CredentialStore,
+        hints: &Hints,
+        drawn: u32,
+        attempts: &mut Attempts,
+    ) -> bool {
+        let Leaf {
+            not_before, not_after, ..
+        } = *store.current().leaf();
+        let is_needed = hints.has_lapsed || store.now_s() >= due(not_before, not_after, drawn);
+        let events = &self.telemetry.events;
+        let issuer_after_s = match (is_needed && attempts.is_due(), hints.issuer_s > 0) {
+            (true, _) => None,
+            (false, true) => Some(store.current().issuer_s()),
+            (false, false) => {
+                // An operator has replaced the file, or the clock was wrong.
+                if !is_needed && attempts.failed > 0 {
+                    *attempts = Attempts::default();
+                    events.resolve(Kind::NotRenewed, &Subject::Itself);
+                }
+                return false;
+            }
+        };
+        let has_lapsed = hints.has_lapsed || !is_valid(store);
+        let renewed = trial::renew(store, &self.controllers(), issuer_after_s, has_lapsed).await;
+        self.telemetry.metrics.renewal(renewed.is_ok());
+        match &renewed {
+            Ok(()) => {
+                let next = pause_for_wrong_clock(store).map(|pause| Instant::now() + pause);
+                *attempts = Attempts { failed: 0, next };
+                events.resolve(Kind::NotRenewed, &Subject::Itself);
+            }
+            Err(why) if issuer_after_s.is_some() => tracing::warn!(%why, "cannot move to the new issuer yet"),
+            Err(why) => self.report(store, attempts, why),
+        }
+        renewed.is_ok()
+    }
+
+    fn report(&self, store: &CredentialStore, attempts: &mut Attempts, why: &NotRenewed) {
+        let (
+            Leaf {
+                not_before, not_after, ..
+            },
+            now_s,
+        ) = (store.current().leaf().clone(), store.now_s());
+        let [base, cap] = [AGAIN.base, AGAIN.cap].map(|usual| pause_max(usual, not_after, now_s));
+        attempts.postpone(Backoff { base, cap }, (self.random)());
+        if attempts.failed < FAILURES_REPORTED {
+            return tracing::warn!(%why, attempts.failed, "cannot renew the certificate; it stays in use");
+        }
+        self.telemetry.events.raise(Event::NotRenewed {
+            urgent: is_urgent(not_before, not_after, now_s),
+            message: why.to_string(),
+        });
+    }
+}
+
+/// Whether the certificate is valid by the corrected clock.
+fn is_valid(store: &CredentialStore) -> bool {
+    let Leaf {
+        not_before, not_after, ..
+    } = *store.current().leaf();
+    (not_before..=not_after).contains(&store.clock_s())
+}
+
+/// The time until the next renewal, if the certificate that was just issued shows that this host's clock is ahead.
+/// Controllers before 0.6 do not state their time.
+fn pause_for_wrong_clock(store: &CredentialStore) -> Option<Duration> {
+    let (own, now_s) = (store.current(), store.now_s());
+    let issued = own.leaf().made_s().cast_signed();
+    let pause = pause_if_clock_is_ahead(issued, own.leaf().not_after, now_s)?;
+    tracing::warn!(
+        ahead_s = now_s - issued,
+        "the clock of this host is ahead of the controllers: correct it"
+    );
+    Some(pause)
+}

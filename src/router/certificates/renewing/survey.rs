@@ -1,0 +1,52 @@
+//! Asks controllers for the time and for the newest anchors. It works with any clock and with a lapsed certificate.
+
+use std::collections::BTreeMap;
+
+use futures::{StreamExt as _, stream};
+
+use super::calls::{self, blocking};
+use super::{CertificateRenewer, is_valid};
+use crate::certificates::mailbox::ahead_s;
+use pilothouse_domain::renewal::clock_correction;
+use pilothouse_ops::events::{Event, Kind, Subject};
+use pilothouse_tls::rotation::{Statement, Update};
+use pilothouse_tls::{CredentialStore, Security};
+
+/// Controllers that are heard: two of them agree even if one lies.
+const WITNESSES: usize = 3;
+
+impl CertificateRenewer {
+    /// Returns whether any controller has answered.
+    pub(super) async fn survey(&self, store: &CredentialStore) -> bool {
+        let controllers = self.controllers();
+        let security = Security::Tls(store.ignoring_the_clock(store.current().leaf().not_before));
+        let each = stream::iter(controllers.addresses.clone()).map(|at| calls::trust(security.clone(), at));
+        let (mut asked, mut answers) = (each.buffer_unordered(WITNESSES), BTreeMap::new());
+        while answers.len() < WITNESSES
+            && let Some(answer) = asked.next().await
+        {
+            answers.extend(answer.ok().filter(|(id, _)| controllers.counts(*id)));
+        }
+        drop(asked);
+        let times: Vec<_> = answers.values().filter_map(|answer| ahead_s(answer.time_s)).collect();
+        if let Some(by_s) = clock_correction(&times, controllers.has_sole_voter() || !is_valid(store)) {
+            store.correct_clock(by_s);
+            match by_s {
+                0 => self.telemetry.events.resolve(Kind::ClockWrong, &Subject::Itself),
+                _ => self.telemetry.events.raise(Event::ClockWrong { by_s: -by_s }),
+            }
+        }
+        for (controller, answer) in &answers {
+            let is_newer = |one: &Statement| self.renews && one.number() > store.current().anchors_number();
+            let Some(statement) = Statement::from_bytes(&answer.anchors).filter(is_newer) else {
+                continue;
+            };
+            let (number, store) = (statement.number(), store.clone());
+            match blocking(move || store.install(&Update::Anchors(statement))).await {
+                Ok(()) => tracing::info!(%controller, number, "installed new trust anchors"),
+                Err(why) => tracing::warn!(%controller, number, %why, "cannot install new trust anchors"),
+            }
+        }
+        !answers.is_empty()
+    }
+}

@@ -1,0 +1,201 @@
+//! A router's HTTP API for its own host: `/api/v1/status`, `/api/v1/controllers` and the readiness checks. It is
+//! read-only.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Query, Request, State};
+use axum::http::StatusCode;
+use axum::http::header::HOST;
+use axum::http::uri::Authority;
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use serde::Deserialize;
+use tokio::sync::{Semaphore, watch};
+
+use crate::outputs::ListView;
+use crate::reporting::status::AgentStatus;
+use pilothouse_domain::acceptance::HeldList;
+use pilothouse_domain::ids::Zone;
+use pilothouse_domain::services::verdicts::View;
+use pilothouse_ops::Check;
+use pilothouse_ops::events::Events;
+use pilothouse_rpc::convert::events;
+
+/// Longest wait for a newer list: less than the server allows a request.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(8);
+/// Most requests that wait. They leave half of the server's connections to probes and scrapers.
+const WAITING_MAX: usize = 64;
+
+#[derive(Deserialize)]
+struct ListQuery {
+    /// Wait for a list that is newer than this version.
+    after: Option<String>,
+}
+
+#[derive(Clone)]
+struct AgentWatches {
+    status: watch::Receiver<AgentStatus>,
+    lists: watch::Receiver<Option<HeldList>>,
+    zone: Option<Zone>,
+    verdicts: watch::Receiver<Option<View>>,
+    waiting: Arc<Semaphore>,
+}
+
+/// The two API routes. `/api/v1/controllers` responds with 404 until the router holds a list.
+pub(super) fn routes(
+    status: watch::Receiver<AgentStatus>,
+    lists: watch::Receiver<Option<HeldList>>,
+    zone: Option<Zone>,
+    verdicts: watch::Receiver<Option<View>>,
+) -> Router {
+    let waiting = Arc::new(Semaphore::new(WAITING_MAX));
+    Router::new()
+        .route("/api/v1/status", get(show_status))
+        .route("/api/v1/controllers", get(show_controllers))
+        .with_state(AgentWatches {
+            status,
+            lists,
+            zone,
+            verdicts,
+            waiting,
+        })
+}
+
+/// `/api/v1/conditions`: what is wrong at the moment, with hints.
+pub(super) fn conditions(own: Events) -> Router {
+    let show = async move || Json(events::conditions(&own.active_conditions(), own.instance(), "router").events);
+    Router::new().route("/api/v1/conditions", get(show))
+}
+
+/// Rejects requests under any host name but `localhost`. Otherwise a web page could read the list through a browser on
+/// this host, after its owner has pointed its name to a loopback address.
+pub(super) fn reject_other_names(routes: Router) -> Router {
+    routes.route_layer(middleware::from_fn(check_host))
+}
+
+async fn check_host(request: Request, next: Next) -> Response {
+    let is_allowed = request
+        .headers()
+        .get(HOST)
+        .is_none_or(|host| host.to_str().is_ok_and(is_local));
+    if is_allowed {
+        next.run(request).await
+    } else {
+        (StatusCode::FORBIDDEN, "use localhost or an IP address as the host\n").into_response()
+    }
+}
+
+fn is_local(authority: &str) -> bool {
+    authority.parse::<Authority>().is_ok_and(|authority| {
+        let host = authority.host();
+        let address = host.trim_start_matches('[').trim_end_matches(']');
+        host.eq_ignore_ascii_case("localhost") || address.parse::<IpAddr>().is_ok()
+    })
+}
+
+/// The checks of `/readyz`. A router is ready as soon as it holds a saved list and its outputs work, even if no controller is reachable: its
+/// data plane can work with that.
+pub(super) fn checks(status: &watch::Receiver<AgentStatus>) -> Vec<Check> {
+    let check = |name, run: fn(&AgentStatus) -> Result<(), String>| {
+        let status = status.clone();
+        Check::new(name, move || run(&status.borrow()))
+    };
+    vec![
+        check("list", holds_list),
+        check("saved", is_saved),
+        check("outputs", outputs_work),
+    ]
+}
+
+/// An output that is still busy with a newer list counts as working.
+fn outputs_work(status: &AgentStatus) -> Result<(), String> {
+    let mut outputs = status.outputs.iter();
+    let failing = outputs.find(|output| output.error.is_some() || output.applied.is_none());
+    failing.map_or(Ok(()), |one| Err(format!("output.{}: {}", one.output, one.problem())))
+}
+
+fn holds_list(status: &AgentStatus) -> Result<(), String> {
+    if status.held.is_some() {
+        return Ok(());
+    }
+    let failures: String = status
+        .failures
+        .iter()
+        .map(|(at, why)| format!("; {at}: {why}"))
+        .collect();
+    Err(format!(
+        "no list was ever received: check the seeds and the network{failures}"
+    ))
+}
+
+fn is_saved(status: &AgentStatus) -> Result<(), String> {
+    let reason = "the list is held in memory only: free space, or repair the data directory";
+    if status.saved { Ok(()) } else { Err(reason.to_owned()) }
+}
+
+async fn show_status(State(followed): State<AgentWatches>) -> Json<AgentStatus> {
+    Json(followed.status.borrow().clone())
+}
+
+async fn show_controllers(State(mut followed): State<AgentWatches>, Query(query): Query<ListQuery>) -> Response {
+    if let Some(after) = query.after {
+        let parts = after.split_once('.');
+        let Some(after) = parts.and_then(|(epoch, index)| Some((epoch.parse().ok()?, index.parse().ok()?))) else {
+            return (
+                StatusCode::BAD_REQUEST,
+                "`after` is a version, as in 1.7; 0.0 is before all lists\n",
+            )
+                .into_response();
+        };
+        let Ok(_place) = followed.waiting.try_acquire() else {
+            return (StatusCode::TOO_MANY_REQUESTS, "too many requests wait for a list\n").into_response();
+        };
+        let is_newer = |held: &HeldList| (held.list.version().epoch.get(), held.list.version().index) > after;
+        let newer = followed.lists.wait_for(|held| held.as_ref().is_some_and(is_newer));
+        drop(tokio::time::timeout(WAIT_TIMEOUT, newer).await);
+    }
+    let held = followed.lists.borrow().clone();
+    let Some(held) = held else {
+        return (StatusCode::NOT_FOUND, "no list is held yet\n").into_response();
+    };
+    let mut list = ListView::in_zone(&held, followed.zone.as_ref());
+    followed
+        .verdicts
+        .borrow()
+        .iter()
+        .for_each(|view| list.add_verdicts(view));
+    Json(list).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+    use tower::ServiceExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn rejects_requests_under_the_name_of_another_host() {
+        let routes = reject_other_names(Router::new().route("/", get(|| async { "list" })));
+        for (host, status) in [
+            ("127.0.0.1:7080", StatusCode::OK),
+            ("[::1]:7080", StatusCode::OK),
+            ("localhost", StatusCode::OK),
+            ("rebound.example:7080", StatusCode::FORBIDDEN),
+        ] {
+            let request = axum::http::Request::get("/")
+                .header(HOST, host)
+                .body(Body::empty())
+                .unwrap();
+            assert_eq!(
+                routes.clone().oneshot(request).await.unwrap().status(),
+                status,
+                "{host}"
+            );
+        }
+    }
+}

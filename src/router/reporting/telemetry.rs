@@ -1,0 +1,101 @@
+//! Events, metrics and status of a router, shared by all its parts. Clones share their values.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::certificates::mailbox::Mailbox;
+use crate::reporting::metrics::Metrics;
+use crate::reporting::status::AgentStatus;
+use crate::verdicts::Verdicts;
+use pilothouse_ops::events::Events;
+use pilothouse_proto::router::Outputs;
+
+/// Events, metrics and status of one router.
+#[derive(Debug, Clone)]
+pub struct Telemetry {
+    /// Events and active conditions that an operator may have to act on.
+    pub events: Events,
+    /// Prometheus metrics.
+    pub metrics: Metrics,
+    status: Arc<watch::Sender<AgentStatus>>,
+    /// What the sessions report about the outputs; `None` if there are none.
+    pub(crate) outputs: watch::Sender<Option<Outputs>>,
+    /// What the sessions have heard about certificates, and what they report.
+    pub(crate) upkeep: Arc<parking_lot::Mutex<Mailbox>>,
+    /// What the sessions have heard about the applications, and what they report.
+    pub(crate) verdicts: Arc<Verdicts>,
+}
+
+impl Telemetry {
+    /// Starts with this status, and sets the gauges accordingly.
+    #[must_use]
+    pub fn new(events: Events, metrics: Metrics, blank: AgentStatus) -> Self {
+        metrics.observe(&blank);
+        Self {
+            events,
+            metrics,
+            status: Arc::new(watch::Sender::new(blank)),
+            outputs: watch::Sender::default(),
+            upkeep: Arc::default(),
+            verdicts: Verdicts::new(),
+        }
+    }
+
+    /// Subscribes to the status.
+    #[must_use]
+    pub fn status(&self) -> watch::Receiver<AgentStatus> {
+        self.status.subscribe()
+    }
+
+    /// Changes the status, and the gauges with it.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut AgentStatus)) {
+        self.status.send_modify(|status| {
+            change(status);
+            self.metrics.observe(status);
+        });
+    }
+
+    pub(crate) fn adopted(&self) {
+        self.metrics.adopted();
+        self.update(|status| status.offers.adopted += 1);
+    }
+
+    pub(crate) fn merged(&self) {
+        self.metrics.merged();
+        self.update(|status| status.offers.merged += 1);
+    }
+
+    pub(crate) fn unchanged(&self) {
+        self.metrics.unchanged();
+        self.update(|status| status.offers.unchanged += 1);
+    }
+
+    pub(crate) fn refused(&self, reason: &'static str) {
+        self.metrics.refused(reason);
+        self.update(|status| *status.offers.refused.entry(reason).or_default() += 1);
+    }
+
+    pub(crate) fn applied(&self, report: Outputs) {
+        self.outputs
+            .send_if_modified(|known| known.replace(report.clone()) != Some(report));
+    }
+
+    pub(crate) fn saved(&self, saved: bool) {
+        self.update(|status| status.saved = saved);
+    }
+}
+
+/// An error and its causes on one line, for logs and events.
+pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        // Some errors already end with their cause.
+        if !text.ends_with(&cause.to_string()) {
+            text.push_str(&format!(": {cause}"));
+        }
+        source = cause.source();
+    }
+    text
+}

@@ -1,0 +1,373 @@
+//! Tracks which controllers the sessions of a router use, so that two sessions never use the same one. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::reporting::status::{SessionState, SessionStatus};
+use crate::reporting::telemetry::Telemetry;
+use crate::selection::candidates::{Candidate, Circumstances, Tier};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::{ClusterId, ControllerId};
+
+/// A controller that responded at an unlisted endpoint is remembered for this long. Then the endpoint may be tried
+/// again, since its host name may point to another controller.
+const ALIAS_VALID: Duration = Duration::from_secs(600);
+/// Most endpoints whose failures and controllers are remembered. Beyond it all are forgotten, which only costs extra
+/// attempts.
+const REMEMBERED_MAX: usize = 512;
+/// A member without leader contact for longer than this may have been removed without knowing it. Lists from other
+/// controllers are then no longer rejected because of it. Longer than an election or a restart of all controllers.
+const LEADER_UNHEARD_MAX: Duration = Duration::from_secs(60);
+
+/// The sessions of one router.
+#[derive(Debug)]
+pub struct SessionRegistry {
+    telemetry: Telemetry,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    entries: BTreeMap<u64, Entry>,
+    next: u64,
+    aliases: BTreeMap<Endpoint, (ControllerId, Instant)>,
+    failures: BTreeMap<Endpoint, u32>,
+    /// Endpoints whose last connection attempt failed.
+    unreachable: BTreeSet<Endpoint>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    candidate: Candidate,
+    answered: Option<Responder>,
+    displaced: CancellationToken,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Responder {
+    by: ControllerIdentity,
+    order: u64,
+    /// Whether the controller has had no leader contact for longer than [`LEADER_UNHEARD_MAX`].
+    cut_off: bool,
+}
+
+/// The identity that a controller reports. Every cluster counts its controller ids from 1, so an id is meaningless
+/// without its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ControllerIdentity {
+    /// Id within the cluster; `None` in protocol 1.
+    pub id: Option<ControllerId>,
+    /// The controller's cluster; `None` in protocol 1.
+    pub cluster: Option<ClusterId>,
+    /// Whether the cluster differs from the router's.
+    pub foreign: bool,
+}
+
+impl Entry {
+    fn controller(&self) -> Option<ControllerId> {
+        self.answered
+            .map_or(self.candidate.controller, |answered| answered.by.id)
+    }
+
+    /// The controller of the router's own cluster that this session uses or tries.
+    fn occupies(&self) -> Option<ControllerId> {
+        self.controller()
+            .filter(|_| !self.answered.is_some_and(|answered| answered.by.foreign))
+    }
+
+    /// Whether this is an attempt to reach a member of the held list whose last attempt did not fail.
+    fn may_reach_a_member(&self, unreachable: &BTreeSet<Endpoint>) -> bool {
+        self.answered.is_none() && self.candidate.tier == Tier::Held && !unreachable.contains(&self.candidate.endpoint)
+    }
+}
+
+impl SessionRegistry {
+    /// Creates an empty registry.
+    #[must_use]
+    pub fn new(telemetry: Telemetry) -> Arc<Self> {
+        Arc::new(Self {
+            telemetry,
+            inner: Mutex::default(),
+        })
+    }
+
+    /// Controllers of the router's cluster with an open session.
+    pub fn reached(&self) -> impl Iterator<Item = ControllerId> + use<> {
+        let inner = self.inner.lock();
+        let reached: BTreeSet<_> = inner
+            .entries
+            .values()
+            .filter(|entry| entry.answered.is_some())
+            .filter_map(Entry::occupies)
+            .collect();
+        reached.into_iter()
+    }
+
+    /// Whether a member of the held list responds, or may be about to. A member that is being connected to counts until
+    /// an attempt has failed, and then not before it responds again. A member without leader contact does not count.
+    pub fn member_answers(&self, is_member: impl Fn(Option<ClusterId>, ControllerId) -> bool) -> bool {
+        let inner = self.inner.lock();
+        inner.entries.values().any(|entry| match entry.answered {
+            Some(Responder { cut_off: true, .. }) => false,
+            Some(Responder {
+                by: ControllerIdentity {
+                    id: Some(id), cluster, ..
+                },
+                ..
+            }) => is_member(cluster, id),
+            Some(_) => false,
+            None => entry.may_reach_a_member(&inner.unreachable),
+        })
+    }
+
+    /// Input for the next choice of a candidate.
+    #[must_use]
+    pub fn circumstances(&self) -> Circumstances {
+        let mut inner = self.inner.lock();
+        let now = Instant::now();
+        // An operator who replaces a lost cluster points the seeds at the new one.
+        let is_cut_off = inner
+            .entries
+            .values()
+            .any(|entry| entry.answered.is_some_and(|answered| answered.cut_off));
+        let valid = if is_cut_off { LEADER_UNHEARD_MAX } else { ALIAS_VALID };
+        inner.aliases.retain(|_, (_, since)| *since + valid > now);
+        Circumstances {
+            busy: inner.entries.values().filter_map(Entry::occupies).collect(),
+            busy_endpoints: inner
+                .entries
+                .values()
+                .map(|entry| entry.candidate.endpoint.clone())
+                .collect(),
+            aliases: inner
+                .aliases
+                .iter()
+                .map(|(endpoint, (id, _))| (endpoint.clone(), *id))
+                .collect(),
+            failures: inner.failures.clone(),
+            ..Circumstances::default()
+        }
+    }
+
+    /// Reserves a candidate for one session. Returns `None` if another session uses its controller or endpoint.
+    #[must_use]
+    pub fn reserve(self: &Arc<Self>, candidate: &Candidate) -> Option<Reservation> {
+        let mut inner = self.inner.lock();
+        let taken = |entry: &Entry| {
+            entry.candidate.endpoint == candidate.endpoint
+                || candidate
+                    .controller
+                    .is_some_and(|controller| entry.occupies() == Some(controller))
+        };
+        if inner.entries.values().any(taken) {
+            return None;
+        }
+        let number = inner.next;
+        inner.next += 1;
+        let displaced = CancellationToken::new();
+        let entry = Entry {
+            candidate: candidate.clone(),
+            answered: None,
+            displaced: displaced.clone(),
+        };
+        inner.entries.insert(number, entry);
+        drop(inner);
+        self.publish_status();
+        Some(Reservation {
+            registry: self.clone(),
+            number,
+            candidate: candidate.clone(),
+            displaced,
+        })
+    }
+
+    /// Counts a failed session or attempt at this endpoint, so that others are tried first.
+    pub fn failed(&self, endpoint: &Endpoint) {
+        let mut inner = self.inner.lock();
+        if inner.failures.len() >= REMEMBERED_MAX && !inner.failures.contains_key(endpoint) {
+            inner.failures.clear();
+        }
+        let failures = inner.failures.entry(endpoint.clone()).or_default();
+        *failures = failures.saturating_add(1);
+    }
+
+    /// Records that no controller could be reached at this endpoint, and counts it as a failure.
+    pub fn mark_unreachable(&self, endpoint: &Endpoint) {
+        self.failed(endpoint);
+        let mut inner = self.inner.lock();
+        if inner.unreachable.len() >= REMEMBERED_MAX {
+            inner.unreachable.clear();
+        }
+        inner.unreachable.insert(endpoint.clone());
+    }
+
+    /// Whether the last connection attempt to this endpoint failed.
+    #[must_use]
+    pub fn is_unreachable(&self, endpoint: &Endpoint) -> bool {
+        self.inner.lock().unreachable.contains(endpoint)
+    }
+
+    fn answered(&self, number: u64, by: ControllerIdentity) {
+        let id = by.id.filter(|_| !by.foreign);
+        let mut inner = self.inner.lock();
+        let order = inner.next;
+        inner.next += 1;
+        // The controller ends the older of two sessions of one router. End it here as well, or its end would look as if
+        // another router used the same id.
+        for (other, entry) in &inner.entries {
+            if id.is_some() && *other != number && entry.occupies() == id {
+                entry.displaced.cancel();
+            }
+        }
+        let Some(entry) = inner.entries.get_mut(&number) else {
+            return;
+        };
+        entry.answered = Some(Responder {
+            by,
+            order,
+            cut_off: false,
+        });
+        let candidate = entry.candidate.clone();
+        inner.failures.remove(&candidate.endpoint);
+        inner.unreachable.remove(&candidate.endpoint);
+        if let Some(id) = id.filter(|id| candidate.controller != Some(*id)) {
+            if inner.aliases.len() >= REMEMBERED_MAX {
+                inner.aliases.clear();
+            }
+            inner.aliases.insert(candidate.endpoint, (id, Instant::now()));
+        }
+        drop(inner);
+        self.publish_status();
+    }
+
+    fn leader_contact(&self, number: u64, age: Duration) {
+        if let Some(answered) = self
+            .inner
+            .lock()
+            .entries
+            .get_mut(&number)
+            .and_then(|entry| entry.answered.as_mut())
+        {
+            answered.cut_off = age > LEADER_UNHEARD_MAX;
+        }
+    }
+
+    fn release(&self, number: u64) {
+        self.inner.lock().entries.remove(&number);
+        self.publish_status();
+    }
+
+    /// Updates the router's status. The oldest open session is the active one.
+    fn publish_status(&self) {
+        let inner = self.inner.lock();
+        let mut entries: Vec<_> = inner.entries.values().collect();
+        entries.sort_by_key(|entry| entry.answered.map_or(u64::MAX, |answered| answered.order));
+        let sessions = entries.iter().enumerate().map(|(place, entry)| SessionStatus {
+            endpoint: entry.candidate.endpoint.clone(),
+            controller: entry.controller(),
+            foreign: entry.answered.is_some_and(|answered| answered.by.foreign),
+            known_from: entry.candidate.tier,
+            state: match entry.answered {
+                None => SessionState::Connecting,
+                Some(_) if place == 0 => SessionState::Active,
+                Some(_) => SessionState::Warm,
+            },
+        });
+        let sessions = sessions.collect();
+        self.telemetry.update(|status| status.sessions = sessions);
+    }
+}
+
+/// A candidate that is reserved for one session. Dropping it releases the candidate.
+#[derive(Debug)]
+pub struct Reservation {
+    registry: Arc<SessionRegistry>,
+    number: u64,
+    candidate: Candidate,
+    displaced: CancellationToken,
+}
+
+impl Reservation {
+    /// Address of the candidate.
+    #[must_use]
+    pub const fn endpoint(&self) -> &Endpoint {
+        &self.candidate.endpoint
+    }
+
+    /// How the router knows the address.
+    #[must_use]
+    pub const fn tier(&self) -> Tier {
+        self.candidate.tier
+    }
+
+    /// Records that a controller has responded. An older session of this router with the same controller ends.
+    pub fn answered(&self, by: ControllerIdentity) {
+        self.registry.answered(self.number, by);
+    }
+
+    /// Records how long ago the controller had contact with a leader.
+    pub fn leader_contact(&self, age: Duration) {
+        self.registry.leader_contact(self.number, age);
+    }
+
+    /// Returns when a newer session of this router uses the same controller.
+    pub async fn displaced(&self) {
+        self.displaced.cancelled().await;
+    }
+
+    /// Whether a newer session of this router uses the same controller.
+    #[must_use]
+    pub fn is_displaced(&self) -> bool {
+        self.displaced.is_cancelled()
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.registry.release(self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reporting::metrics::Metrics;
+    use crate::reporting::status::AgentStatus;
+    use pilothouse_domain::ids::RouterId;
+    use pilothouse_ops::events::Events;
+
+    #[test]
+    fn member_counts_as_responding_while_it_is_in_contact_with_a_leader() {
+        let status = AgentStatus::blank(RouterId::new("edge-1").unwrap());
+        let registry = SessionRegistry::new(Telemetry::new(Events::default(), Metrics::default(), status));
+        let (id, cluster) = (ControllerId::new(1), Some(ClusterId::from_u128(7)));
+        let endpoint = "http://10.0.0.1:7002".parse().unwrap();
+        let reservation = registry
+            .reserve(&Candidate {
+                endpoint,
+                controller: id,
+                tier: Tier::Held,
+            })
+            .unwrap();
+        reservation.answered(ControllerIdentity {
+            id,
+            cluster,
+            foreign: false,
+        });
+        let answers = || registry.member_answers(|of, member| of == cluster && Some(member) == id);
+        assert!(answers(), "before its first heartbeat");
+        for (age, counts) in [
+            (LEADER_UNHEARD_MAX, true),
+            (LEADER_UNHEARD_MAX * 2, false),
+            (Duration::ZERO, true),
+        ] {
+            reservation.leader_contact(age);
+            assert_eq!(answers(), counts, "{age:?}");
+        }
+    }
+}

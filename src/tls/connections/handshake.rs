@@ -1,0 +1,216 @@
+//! The rustls configurations of each listener and of the clients, derived from certificate, key and trust anchors.
+
+use std::io;
+use std::sync::Arc;
+
+use rustls::client::{ResolvesClientCert, Resumption};
+use rustls::crypto::CryptoProvider;
+use rustls::server::{Acceptor, NoServerSessionStorage};
+use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, NamedGroup, ServerConfig, SignatureScheme};
+use strum::VariantArray as _;
+use tokio::net::TcpStream;
+use tokio_rustls::{LazyConfigAcceptor, TlsStream};
+
+use crate::certificate::read_leaf;
+use crate::connections::verify::{ClientVerifier, ServerTrust, ServerVerifier, TrustAnchors};
+use pilothouse_domain::principal::RoleKind;
+
+/// A listening port. It decides which roles may connect, and whether they need a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::VariantArray)]
+pub enum ListenerKind {
+    /// Raft and other traffic between controllers.
+    Peer,
+    /// Router sessions and enrolment. Enrolment comes without a certificate.
+    Router,
+    /// The admin API, for operators and for controllers that forward a request.
+    Admin,
+    /// Probes and metrics. Only actions need an admin certificate.
+    Http,
+}
+
+impl ListenerKind {
+    const fn roles(self) -> &'static [RoleKind] {
+        match self {
+            Self::Peer => &[RoleKind::Controller],
+            Self::Router => &[RoleKind::Router, RoleKind::Admin, RoleKind::Controller],
+            Self::Admin => &[RoleKind::Admin, RoleKind::Controller],
+            Self::Http => &[RoleKind::Admin],
+        }
+    }
+
+    const fn mandatory(self) -> bool {
+        matches!(self, Self::Peer | Self::Admin)
+    }
+
+    fn protocols(self) -> Vec<Vec<u8>> {
+        match self {
+            Self::Http => vec![b"http/1.1".to_vec()],
+            Self::Admin => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
+            Self::Peer | Self::Router => vec![b"h2".to_vec()],
+        }
+    }
+}
+
+/// Built once for each set of credentials, because every handshake needs one of them.
+#[derive(Clone)]
+pub(crate) struct HandshakeConfigs {
+    /// In the order of [`ListenerKind`].
+    pub(crate) servers: Vec<ServerConfigs>,
+    /// That of the router port, if it admits lapsed certificates.
+    pub(crate) with_grace: ServerConfigs,
+    pub(crate) client: Arc<ClientConfig>,
+    pub(crate) http_client: Arc<ClientConfig>,
+}
+
+impl HandshakeConfigs {
+    pub(crate) fn new(
+        provider: &Arc<CryptoProvider>,
+        anchors: &TrustAnchors,
+        key: &Arc<CertifiedKey>,
+    ) -> Result<Self, rustls::Error> {
+        let server = |listener| ServerConfigs::new(provider, anchors, key, listener, false);
+        let servers = ListenerKind::VARIANTS
+            .iter()
+            .copied()
+            .map(server)
+            .collect::<Result<_, _>>()?;
+        let client = client_config(provider, anchors, key)?;
+        let http_client = Arc::new(http_client_config(&client));
+        Ok(Self {
+            servers,
+            with_grace: ServerConfigs::new(provider, anchors, key, ListenerKind::Router, true)?,
+            client,
+            http_client,
+        })
+    }
+}
+
+/// The configurations of one listener. rustls exchanges keys with P-384 whenever both sides can, at several times the
+/// cost of a handshake. So that group is left to a key of its strength, and to clients that offer no other.
+#[derive(Clone)]
+pub(crate) struct ServerConfigs {
+    pub(crate) usual: Arc<ServerConfig>,
+    with_p384: Arc<ServerConfig>,
+}
+
+impl ServerConfigs {
+    fn new(
+        provider: &CryptoProvider,
+        anchors: &TrustAnchors,
+        key: &Arc<CertifiedKey>,
+        listener: ListenerKind,
+        has_grace: bool,
+    ) -> Result<Self, rustls::Error> {
+        let mut usual = provider.clone();
+        if key
+            .key
+            .choose_scheme(&[SignatureScheme::ECDSA_NISTP384_SHA384])
+            .is_none()
+        {
+            usual.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+        }
+        Ok(Self {
+            usual: server_config(usual, anchors, key, listener, has_grace)?,
+            with_p384: server_config(provider.clone(), anchors, key, listener, has_grace)?,
+        })
+    }
+
+    pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let offered = start.client_hello().named_groups().unwrap_or_default();
+        let usual = &self.usual.crypto_provider().kx_groups;
+        let is_usual = usual.iter().any(|group| offered.contains(&group.name()));
+        let config = if is_usual { &self.usual } else { &self.with_p384 };
+        Ok(start.into_stream(Arc::clone(config)).await?.into())
+    }
+}
+
+/// Issues no session tickets: a resumed session would skip the verification of the client.
+fn server_config(
+    mut provider: CryptoProvider,
+    anchors: &TrustAnchors,
+    key: &Arc<CertifiedKey>,
+    listener: ListenerKind,
+    has_grace: bool,
+) -> Result<Arc<ServerConfig>, rustls::Error> {
+    let clients = ClientVerifier {
+        anchors: anchors.clone(),
+        roles: listener.roles(),
+        mandatory: listener.mandatory(),
+        has_grace,
+    };
+    // As strong as the key exchange, and processors have instructions for its hash, which most lack for SHA-384.
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+    let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .with_client_cert_verifier(Arc::new(clients))
+        .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(Arc::clone(key))));
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    config.ignore_client_order = true;
+    config.alpn_protocols = listener.protocols();
+    Ok(Arc::new(config))
+}
+
+fn client_config(
+    provider: &Arc<CryptoProvider>,
+    anchors: &TrustAnchors,
+    key: &Arc<CertifiedKey>,
+) -> Result<Arc<ClientConfig>, rustls::Error> {
+    let algorithms = provider.signature_verification_algorithms;
+    let servers = ServerVerifier {
+        trust: ServerTrust::Controllers(anchors.clone()),
+        algorithms,
+    };
+    let mut config = ClientConfig::builder_with_provider(Arc::clone(provider))
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(servers))
+        .with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(Arc::clone(key))));
+    if let Some(Ok(own)) = key.cert.first().map(|own| read_leaf(own)) {
+        config.time_provider = Arc::new(own);
+    }
+    config.resumption = Resumption::disabled();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// Verifies controllers like `client`, but speaks HTTP/1.1 and presents no certificate: the HTTP port rejects
+/// certificates of controllers.
+fn http_client_config(client: &ClientConfig) -> ClientConfig {
+    let mut config = client.clone();
+    config.client_auth_cert_resolver = Arc::new(NoClientCertificate);
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    config
+}
+
+/// Accepts any server certificate. Use it only where a forged answer does no harm, as in a liveness probe.
+pub(crate) fn unverified_http_client_config(http_client: &ClientConfig) -> ClientConfig {
+    with_trust(http_client, ServerTrust::AnyCertificate)
+}
+
+/// The same client, with another rule for servers.
+pub(crate) fn with_trust(client: &ClientConfig, trust: ServerTrust) -> ClientConfig {
+    let algorithms = client.crypto_provider().signature_verification_algorithms;
+    let mut config = client.clone();
+    config
+        .dangerous()
+        .set_certificate_verifier(Arc::new(ServerVerifier { trust, algorithms }));
+    config
+}
+
+#[derive(Debug)]
+struct NoClientCertificate;
+
+impl ResolvesClientCert for NoClientCertificate {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        false
+    }
+}

@@ -1,0 +1,271 @@
+//! The `[tls]` table in the configuration of controllers, routers and operators.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::connections::security::Security;
+use crate::files::credentials::{CredentialFiles, CredentialsError};
+use crate::files::store::CredentialStore;
+use pilothouse_domain::endpoint::{Endpoint, Scheme};
+use pilothouse_domain::principal::{RoleKind, TrustDomain};
+use pilothouse_ops::config::Problems;
+
+/// File names in `tls.dir`, as `pilothouse pki issue` writes them.
+pub mod file_names {
+    /// PEM chain of this process: the leaf, then the intermediates.
+    pub const CERTIFICATE: &str = "certificate.pem";
+    pub const KEY: &str = "key.pem";
+    pub const CA_CONTROLLERS: &str = "ca-controllers.pem";
+    pub const CA_ROUTERS: &str = "ca-routers.pem";
+    pub const CA_ADMINS: &str = "ca-admins.pem";
+    pub const ROUTER_ISSUER: &str = "router-issuer.pem";
+    pub const ROUTER_ISSUER_KEY: &str = "router-issuer-key.pem";
+}
+
+/// The table as written for routers and operators. Unknown keys are errors.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct TlsFile {
+    /// Directory with all files under their default names. Each key below overrides one of them.
+    pub dir: Option<PathBuf>,
+    /// PEM certificate chain of this process, leaf first.
+    pub certificate: Option<PathBuf>,
+    /// PEM key of the certificate. Other users must not be able to read it.
+    pub key: Option<PathBuf>,
+    pub ca_controllers: Option<PathBuf>,
+    /// The trust domain that the certificate must have. By default any.
+    pub trust_domain: Option<String>,
+    /// Plain text instead of TLS, on loopback only.
+    pub insecure: Option<bool>,
+    /// Allows plain text to and from other hosts. Needs `insecure`.
+    pub insecure_off_loopback: Option<bool>,
+}
+
+/// As [`TlsFile`], for controllers, which also verify routers and admins. Unknown keys are errors.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ControllerTlsFile {
+    pub dir: Option<PathBuf>,
+    pub certificate: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+    pub ca_controllers: Option<PathBuf>,
+    pub ca_routers: Option<PathBuf>,
+    pub ca_admins: Option<PathBuf>,
+    /// PEM certificate of the issuer that signs routers, on controllers that enrol them.
+    pub router_issuer: Option<PathBuf>,
+    pub router_issuer_key: Option<PathBuf>,
+    pub trust_domain: Option<String>,
+    pub insecure: Option<bool>,
+    pub insecure_off_loopback: Option<bool>,
+}
+
+/// The validated `[tls]` table.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TlsConfig {
+    /// Plain text instead of TLS.
+    Insecure {
+        /// Whether other hosts may connect and be connected to.
+        off_loopback: bool,
+    },
+    Files(Box<CredentialFiles>),
+}
+
+impl TlsConfig {
+    /// Loads the credentials, if TLS is configured.
+    pub fn open(&self) -> Result<Security, CredentialsError> {
+        match self {
+            Self::Insecure { off_loopback } => Ok(Security::Plain {
+                off_loopback: *off_loopback,
+            }),
+            Self::Files(files) => CredentialStore::open((**files).clone()).map(Security::Tls),
+        }
+    }
+
+    /// As [`TlsConfig::open`], but retries while the files are being replaced. For long-running processes.
+    pub async fn open_with_retry(&self) -> Result<Security, CredentialsError> {
+        match self {
+            Self::Insecure { .. } => self.open(),
+            Self::Files(files) => CredentialStore::open_with_retry((**files).clone())
+                .await
+                .map(Security::Tls),
+        }
+    }
+
+    /// The scheme that addresses must have with this configuration.
+    pub const fn scheme(&self) -> Scheme {
+        match self {
+            Self::Insecure { .. } => Scheme::Plain,
+            Self::Files(_) => Scheme::Tls,
+        }
+    }
+
+    /// Reports an address of `key` whose scheme contradicts this configuration.
+    pub fn check(&self, key: &str, endpoint: &Endpoint, problems: &mut Problems) {
+        match (self.scheme(), endpoint.scheme()) {
+            (Scheme::Tls, Scheme::Plain) => problems.add(
+                key,
+                format!("{endpoint} is plain text"),
+                "write https://HOST:PORT; http:// works only with tls.insecure = true",
+            ),
+            (Scheme::Plain, Scheme::Tls) => problems.add(
+                key,
+                format!("{endpoint} asks for TLS, and tls.insecure is set"),
+                "write http://HOST:PORT, or remove tls.insecure and set tls.dir",
+            ),
+            _ => {}
+        }
+    }
+}
+
+impl TlsFile {
+    /// Plain text on loopback.
+    #[must_use]
+    pub fn plain() -> Self {
+        Self {
+            insecure: Some(true),
+            ..Self::default()
+        }
+    }
+
+    /// Validates the table for a process with the `expected` role. Returns `None` if it reported a problem.
+    pub fn resolve(self, expected: RoleKind, problems: &mut Problems) -> Option<TlsConfig> {
+        let Self {
+            dir,
+            certificate,
+            key,
+            ca_controllers,
+            trust_domain,
+            insecure,
+            insecure_off_loopback,
+        } = self;
+        let written = ControllerTlsFile {
+            dir,
+            certificate,
+            key,
+            ca_controllers,
+            trust_domain,
+            insecure,
+            insecure_off_loopback,
+            ..ControllerTlsFile::default()
+        };
+        written.resolve_for(expected, problems)
+    }
+}
+
+impl ControllerTlsFile {
+    /// Plain text on loopback.
+    #[must_use]
+    pub fn plain() -> Self {
+        Self {
+            insecure: Some(true),
+            ..Self::default()
+        }
+    }
+
+    /// Validates the table for a controller. Returns `None` if it reported a problem.
+    pub fn resolve(self, problems: &mut Problems) -> Option<TlsConfig> {
+        self.resolve_for(RoleKind::Controller, problems)
+    }
+
+    fn resolve_for(self, expected: RoleKind, problems: &mut Problems) -> Option<TlsConfig> {
+        let insecure = self.insecure.unwrap_or(false);
+        let off_loopback = self.insecure_off_loopback.unwrap_or(false);
+        if off_loopback && !insecure {
+            let key = "tls.insecure_off_loopback";
+            problems.add(key, "is set without tls.insecure", "remove it, or set tls.insecure too");
+            return None;
+        }
+        match (insecure, self.names_files()) {
+            (true, true) => {
+                problems.add(
+                    "tls.insecure",
+                    "is set beside certificates",
+                    "choose one: plain text, or TLS",
+                );
+                None
+            }
+            (true, false) => Some(TlsConfig::Insecure { off_loopback }),
+            (false, false) => {
+                problems.add(
+                    "tls",
+                    "names no certificate",
+                    "set tls.dir to what `pilothouse pki issue` wrote; or tls.insecure = true for plain text on this host",
+                );
+                None
+            }
+            (false, true) => self
+                .files(expected, problems)
+                .map(|files| TlsConfig::Files(Box::new(files))),
+        }
+    }
+
+    fn names_files(&self) -> bool {
+        let others = [
+            &self.ca_routers,
+            &self.ca_admins,
+            &self.router_issuer,
+            &self.router_issuer_key,
+        ];
+        let own = [&self.dir, &self.certificate, &self.key, &self.ca_controllers];
+        own.into_iter().chain(others).any(Option::is_some)
+    }
+
+    fn files(self, expected: RoleKind, problems: &mut Problems) -> Option<CredentialFiles> {
+        let usual = |name: &str| self.dir.as_ref().map(|dir| dir.join(name));
+        let mut needed = |key: &str, written: &Option<PathBuf>, name: &str| {
+            let path = written.clone().or_else(|| usual(name));
+            if path.is_none() {
+                problems.add(
+                    key,
+                    "is missing",
+                    format!("name the file, or set tls.dir, where it is {name}"),
+                );
+            }
+            path
+        };
+        let certificate = needed("tls.certificate", &self.certificate, file_names::CERTIFICATE);
+        let key = needed("tls.key", &self.key, file_names::KEY);
+        let ca_controllers = needed("tls.ca_controllers", &self.ca_controllers, file_names::CA_CONTROLLERS);
+        let (mut ca_routers, mut ca_admins, mut router_issuer) = (None, None, None);
+        if expected == RoleKind::Controller {
+            ca_routers = Some(needed("tls.ca_routers", &self.ca_routers, file_names::CA_ROUTERS)?);
+            ca_admins = Some(needed("tls.ca_admins", &self.ca_admins, file_names::CA_ADMINS)?);
+            router_issuer = self.issuer(problems)?;
+        }
+        let trust_domain = self.trust_domain.clone().map(TrustDomain::new).transpose();
+        let trust_domain = trust_domain
+            .map_err(|why| problems.add("tls.trust_domain", why.to_string(), "write it as in \"example.org\""))
+            .ok()?;
+        Some(CredentialFiles {
+            certificate: certificate?,
+            key: key?,
+            ca_controllers: ca_controllers?,
+            ca_routers,
+            ca_admins,
+            router_issuer,
+            trust_domain,
+            expected,
+        })
+    }
+
+    /// The router issuer and its key. Unlike the other files they are optional, so the defaults count only if they
+    /// exist.
+    fn issuer(&self, problems: &mut Problems) -> Option<Option<(PathBuf, PathBuf)>> {
+        let usual = |name: &str| self.dir.as_ref().map(|dir| dir.join(name)).filter(|path| path.exists());
+        let certificate = self.router_issuer.clone().or_else(|| usual(file_names::ROUTER_ISSUER));
+        let key = self
+            .router_issuer_key
+            .clone()
+            .or_else(|| usual(file_names::ROUTER_ISSUER_KEY));
+        if certificate.is_some() != key.is_some() {
+            problems.add(
+                "tls.router_issuer",
+                "and tls.router_issuer_key belong together",
+                "give both, or neither: then other controllers enroll routers",
+            );
+            return None;
+        }
+        Some(certificate.zip(key))
+    }
+}

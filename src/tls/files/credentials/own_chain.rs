@@ -1,0 +1,104 @@
+//! The part of a process's own chain that peers depend on: whether they would accept it, and when it ends.
+
+use rustls::pki_types::CertificateDer;
+
+use super::{CredentialFiles, CredentialsError, certificates};
+use crate::certificate::{allows_clients, has_signed, unix_time, validity};
+use crate::connections::verify::{INTERMEDIATES_MAX, TrustAnchors};
+use crate::validity::Validity;
+use pilothouse_domain::principal::RoleKind;
+
+pub(super) struct OwnChain<'a> {
+    all: &'a [CertificateDer<'static>],
+    /// The leaf and its intermediates, without what the file has besides.
+    used: Vec<&'a CertificateDer<'static>>,
+    /// The trust anchors that signed the last of those. A root can be issued again for the same key.
+    roots: Vec<&'a CertificateDer<'static>>,
+}
+
+impl<'a> OwnChain<'a> {
+    /// `chain` begins with the leaf. Only controllers have the `anchors` of their own role.
+    pub(super) fn new(chain: &'a [CertificateDer<'static>], anchors: &'a [CertificateDer<'static>]) -> Self {
+        let (mut used, mut last) = (vec![&chain[0]], &chain[0]);
+        loop {
+            let roots: Vec<_> = anchors.iter().filter(|anchor| has_signed(anchor, last)).collect();
+            let sent = chain.iter().take(1 + INTERMEDIATES_MAX);
+            let issuers = sent.filter(|one| !used.contains(one) && has_signed(one, last));
+            match issuers.max_by_key(|one| validity(one).map(|valid| valid.not_after)) {
+                Some(next) if roots.is_empty() => last = next,
+                _ => {
+                    return Self {
+                        all: chain,
+                        used,
+                        roots,
+                    };
+                }
+            }
+            used.push(last);
+        }
+    }
+
+    fn validity(&self) -> Option<Validity> {
+        let each = self.used.iter().filter_map(|one| validity(one));
+        each.min_by_key(|valid| valid.not_after)
+    }
+
+    /// Checks that controllers with the same trust anchors would accept the chain. Otherwise only their logs would say
+    /// why it cannot join. Ignores expiry: the check runs at the last second at which the whole chain is valid.
+    pub(super) fn check_accepted_by_peers(
+        &self,
+        anchors: &TrustAnchors,
+        files: &CredentialFiles,
+    ) -> Result<(), CredentialsError> {
+        let rejected = |reason| CredentialsError::Content {
+            path: files.certificate.clone(),
+            reason,
+        };
+        // A root in the file is an anchor for the peers, whose usages they do not check.
+        let limits =
+            |(at, one): (usize, &&CertificateDer<'_>)| (at == 0 || !has_signed(one, one)) && !allows_clients(one);
+        if let Some(at) = self.used.iter().enumerate().position(limits) {
+            let whose = if at == 0 { "its" } else { "an intermediate's" };
+            return Err(rejected(format!(
+                "would be rejected by every controller: {whose} extended key usage lacks clientAuth"
+            )));
+        }
+        if files.expected != RoleKind::Controller {
+            return Ok(());
+        }
+        let last_s = self.validity().map_or(0, |valid| valid.not_after - 1);
+        let verified = anchors.controller(&self.all[0], &self.all[1..], unix_time(last_s));
+        verified.map(drop).map_err(|why| {
+            let anchors = files.ca_controllers.display();
+            rejected(format!(
+                "would be rejected by every other controller that trusts {anchors}: {why}"
+            ))
+        })
+    }
+
+    /// The validity of each file, by its name in metrics and events.
+    pub(super) fn validities(
+        &self,
+        files: &CredentialFiles,
+    ) -> Result<Vec<(&'static str, Validity)>, CredentialsError> {
+        let mut validities = Vec::from_iter(self.validity().map(|valid| ("certificate", valid)));
+        let others = [
+            ("ca-controllers", Some(&files.ca_controllers)),
+            ("ca-routers", files.ca_routers.as_ref()),
+            ("ca-admins", files.ca_admins.as_ref()),
+            ("router-issuer", files.router_issuer.as_ref().map(|(path, _)| path)),
+        ];
+        for (name, path) in others.into_iter().filter_map(|(name, path)| Some((name, path?))) {
+            let mut all = certificates(path)?;
+            if *path == files.ca_controllers && !self.roots.is_empty() {
+                all.retain(|one| self.roots.contains(&one));
+            }
+            let last = all
+                .iter()
+                .filter_map(|one| validity(one))
+                .max_by_key(|one| one.not_after);
+            validities.extend(last.map(|last| (name, last)));
+        }
+        Ok(validities)
+    }
+}

@@ -1,0 +1,251 @@
+//! The credentials in use, and their reload: new connections use the newest credentials, open ones keep theirs.
+//!
+//! The files are read and compared every second. File system notifications would miss a replaced Kubernetes secret and
+//! a renamed directory.
+
+use std::io::Read;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use rustls::ClientConfig;
+use sha2::{Digest, Sha256};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::authority::PrivateKey;
+use crate::connections::handshake::with_trust;
+use crate::connections::verify::ServerTrust;
+use crate::files::credentials::{CredentialFiles, Credentials, CredentialsError, FILE_BYTES_MAX};
+use pilothouse_ops::events::since_1970;
+use pilothouse_ops::files::open_regular;
+
+/// Held from reading files until they are in use. Otherwise a reload could replace what was installed meanwhile.
+pub(crate) static REPLACING: Mutex<()> = Mutex::new(());
+
+/// Interval between two comparisons of the files.
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long files may fail to fit together before that is reported: certificate and key are replaced one after the
+/// other.
+pub const SETTLE_WITHIN: Duration = Duration::from_secs(3);
+
+/// The credentials in use. Clones share them.
+#[derive(Debug, Clone)]
+pub struct CredentialStore {
+    files: Arc<CredentialFiles>,
+    /// Hash of the files, taken before they were first loaded.
+    first: [u8; 32],
+    pub(crate) current: Arc<watch::Sender<Arc<Credentials>>>,
+    /// Seconds by which the controllers are ahead of this host's clock.
+    pub(crate) correction_s: Arc<AtomicI64>,
+    /// If set, any controller passes whose certificate was valid at some moment since then, in Unix seconds.
+    valid_since_s: Option<i64>,
+}
+
+/// Delay before files that do not fit together are loaded again.
+const OPEN_AGAIN_AFTER: Duration = Duration::from_millis(200);
+
+/// The result of comparing the files with the credentials in use.
+#[derive(Debug, Clone)]
+pub enum Reload {
+    /// The files changed, and these credentials are now in use.
+    Replaced(Arc<Credentials>),
+    /// The files match the credentials in use.
+    Unchanged(Arc<Credentials>),
+    /// The files changed and cannot be used, for this reason. The earlier credentials stay in use.
+    Failed(String),
+}
+
+impl CredentialStore {
+    pub fn open(files: CredentialFiles) -> Result<Self, CredentialsError> {
+        // Hashed before loading, so that a change in between is found by the next comparison.
+        let first = fingerprint(&files);
+        let current = watch::Sender::new(Arc::new(Credentials::load(&files)?));
+        Ok(Self {
+            files: Arc::new(files),
+            first,
+            current: Arc::new(current),
+            correction_s: Arc::default(),
+            valid_since_s: None,
+        })
+    }
+
+    /// As [`CredentialStore::open`], but tries for [`SETTLE_WITHIN`], because the files may be in the middle of a
+    /// replacement.
+    pub async fn open_with_retry(files: CredentialFiles) -> Result<Self, CredentialsError> {
+        let deadline = tokio::time::Instant::now() + SETTLE_WITHIN;
+        loop {
+            match Self::open(files.clone()) {
+                Err(_) if tokio::time::Instant::now() < deadline => tokio::time::sleep(OPEN_AGAIN_AFTER).await,
+                opened => return opened,
+            }
+        }
+    }
+
+    /// Copies the store with another certificate chain and key (both PEM) that are in no file and are never reloaded.
+    pub fn with_identity(&self, chain: &str, key: &PrivateKey) -> Result<Self, String> {
+        let credentials = self.current().with_identity(chain, key)?;
+        Ok(Self {
+            current: Arc::new(watch::Sender::new(Arc::new(credentials))),
+            ..self.clone()
+        })
+    }
+
+    pub fn current(&self) -> Arc<Credentials> {
+        self.current.borrow().clone()
+    }
+
+    pub fn files(&self) -> &CredentialFiles {
+        &self.files
+    }
+
+    /// Seconds that are added to this host's clock wherever certificates are judged.
+    pub fn correction_s(&self) -> i64 {
+        self.correction_s.load(Relaxed)
+    }
+
+    /// Sets that correction. The clock itself stays as it is.
+    pub fn correct_clock(&self, by_s: i64) {
+        self.correction_s.store(by_s, Relaxed);
+    }
+
+    /// The corrected clock, in Unix seconds.
+    pub fn clock_s(&self) -> i64 {
+        unix_now().saturating_add(self.correction_s())
+    }
+
+    /// The same, but never before the start of the own certificate.
+    pub fn now_s(&self) -> i64 {
+        self.clock_s().max(self.current().leaf().not_before)
+    }
+
+    /// The same credentials for a client that cannot rely on the time. It accepts a controller whose certificate was
+    /// valid at any moment since `since_s`, in Unix seconds.
+    #[must_use]
+    pub fn ignoring_the_clock(&self, since_s: i64) -> Self {
+        Self {
+            valid_since_s: Some(since_s),
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn client(&self) -> Arc<ClientConfig> {
+        let current = self.current();
+        let (from_s, until_s) = match self.valid_since_s {
+            Some(since_s) => (since_s, None),
+            None if self.correction_s() != 0 => (self.now_s(), Some(self.now_s())),
+            None => return current.client(),
+        };
+        let range = from_s..=until_s.unwrap_or(i64::MAX).max(from_s);
+        let trust = ServerTrust::ControllersWithin(current.anchors().clone(), range);
+        Arc::new(with_trust(&current.client(), trust))
+    }
+
+    /// Compares the files every [`POLL_INTERVAL`] until `stop`, and reports the result of each comparison.
+    pub async fn follow(&self, stop: CancellationToken, mut report: impl FnMut(Reload)) {
+        let mut used = self.first;
+        let (mut rejected, mut since): (Option<[u8; 32]>, _) = (None, tokio::time::Instant::now());
+        let mut reported = false;
+        while stop
+            .run_until_cancelled(tokio::time::sleep(POLL_INTERVAL))
+            .await
+            .is_some()
+        {
+            let now = self.fingerprint().await;
+            if now == used {
+                (rejected, reported) = (None, false);
+                report(Reload::Unchanged(self.current()));
+                continue;
+            }
+            if rejected != Some(now) {
+                (rejected, since, reported) = (Some(now), tokio::time::Instant::now(), false);
+            }
+            let store = self.clone();
+            let Ok(loaded) = tokio::task::spawn_blocking(move || store.reload()).await else {
+                continue;
+            };
+            match loaded {
+                // The files may have changed after they were hashed; the next comparison then finds a difference.
+                Ok(credentials) => {
+                    (used, rejected) = (now, None);
+                    report(Reload::Replaced(credentials));
+                }
+                Err(why) if !reported && since.elapsed() >= SETTLE_WITHIN => {
+                    reported = true;
+                    report(Reload::Failed(why));
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Loads the files and puts them to use. It blocks.
+    fn reload(&self) -> Result<Arc<Credentials>, String> {
+        let _turn = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
+        let loaded = Credentials::load(&self.files).map_err(|why| why.to_string())?;
+        let credentials = Arc::new(self.check_successor(loaded)?);
+        self.current.send_replace(Arc::clone(&credentials));
+        Ok(credentials)
+    }
+
+    async fn fingerprint(&self) -> [u8; 32] {
+        let files = Arc::clone(&self.files);
+        tokio::task::spawn_blocking(move || fingerprint(&files))
+            .await
+            .unwrap_or_default()
+    }
+
+    /// Rejects a certificate with another identity, because a running process cannot change its own, and an invalid one
+    /// in place of a valid one. One that is not valid yet is loaded again until it is.
+    pub(crate) fn check_successor(&self, credentials: Credentials) -> Result<Credentials, String> {
+        let (current, path) = (self.current(), self.files.certificate.display());
+        let (used, new) = (current.leaf(), credentials.leaf());
+        if new.principal != used.principal {
+            let (new, used) = (&new.principal, &used.principal);
+            return Err(format!(
+                "{path}: the certificate belongs to {new}, but this process is {used}: restore its own certificate"
+            ));
+        }
+        let now = self.clock_s();
+        if (used.not_before..=used.not_after).contains(&now) && used != new {
+            if new.not_after < now {
+                return Err(format!("{path}: the certificate has expired: issue a new one"));
+            }
+            if new.not_before > now {
+                let wait_s = new.not_before - now;
+                return Err(format!(
+                    "{path}: the certificate is not valid for another {wait_s} s: wait, or check the clocks"
+                ));
+            }
+        }
+        Ok(credentials)
+    }
+}
+
+/// Hashes the content of all files. An unreadable file counts as empty; loading it reports the error.
+fn fingerprint(files: &CredentialFiles) -> [u8; 32] {
+    let mut hash = Sha256::new();
+    for path in files.paths() {
+        let mut bytes = Vec::new();
+        let file = open_regular(path);
+        let _ = file.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+        hash.update((bytes.len() as u64).to_be_bytes());
+        hash.update(&bytes);
+    }
+    hash.finalize().into()
+}
+
+#[cfg(test)]
+impl CredentialStore {
+    /// Presents a chain and key that [`Credentials::load`] would reject.
+    pub(crate) fn present(&self, chain: &str, key: &str) {
+        let other = self.current().presenting(chain, key);
+        self.current.send_replace(Arc::new(other));
+    }
+}
+
+/// Seconds since 1970.
+#[must_use]
+pub fn unix_now() -> i64 {
+    i64::try_from(since_1970().as_secs()).unwrap_or(i64::MAX)
+}
