@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # deny.sh CHECK...: runs these checks of cargo-deny without a network. It is installed from conda-forge if micromamba is
-# there, because to compile it takes minutes.
+# there, because to compile it takes minutes. deny.sh --fetch gets the advisories.
 
 source "$(dirname "$0")/stages.sh"
 
@@ -13,6 +13,7 @@ if ! command -v cargo-deny >/dev/null; then
         cargo install --locked --debug --root "$tools" cargo-deny@0.19
     fi
 fi
+[[ $1 != --fetch ]] || exec timeout 120 cargo-deny fetch --config .cargo/deny.toml db
 # The crates of all platforms.
 cargo fetch --locked
 cargo-deny --offline --all-features check --config .cargo/deny.toml --deny warnings "$@"

@@ -4,6 +4,14 @@
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# Stages cannot read the terminal, so the question comes before the first one.
+if [[ -t 0 && ! -e target/may-install ]]; then
+    echo "These checks install the tools that they miss: with apt-get (through sudo), rustup and cargo, and into target/."
+    read -r -p "Allow that in this checkout? [y/N] " answer
+    [[ $answer == [yY]* ]] || { echo "Nothing was installed or run. \`cargo test\` needs no other tool." >&2; exit 2; }
+    mkdir -p target
+    touch target/may-install
+fi
 exec </dev/null
 export CI=true CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=never RUST_BACKTRACE=1 PYTHONDONTWRITEBYTECODE=1
 
@@ -57,7 +65,7 @@ summary() {
     printf '\n'
     printf '    %s\n' "${TIMINGS[@]}"
     printf '==> all %d stages passed in %d s\n' "${#TIMINGS[@]}" "$((SECONDS - BEGAN))"
-    ((${#NOT_RUN[@]} == 0)) || printf '==> NOT RUN: %s\n' "${NOT_RUN[@]}"
+    ((${#NOT_RUN[@]} == 0)) || printf '==> NOT RUN: %s\n' "${NOT_RUN[@]}" | tee -a "${NOT_RUN_FILE:-/dev/null}"
 }
 
 # has_containers: succeeds if a Docker daemon responds and Compose is installed.

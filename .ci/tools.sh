@@ -12,4 +12,6 @@ need chrt util-linux
 need setpriv util-linux
 need prlimit util-linux
 need setfacl acl
+need openssl openssl
+need pkill procps
 .ci/data-planes.sh

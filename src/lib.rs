@@ -32,6 +32,7 @@
 //! | [`guide`] | pages for operators: `pilothouse help TOPIC` prints them |
 //! | [`proto`] | generated messages, and the codec that bounds what decoding them may allocate |
 //!
+//! [`guide::embedding`] names the API that is meant for other programs.
 //! [`guide::architecture`] follows a list through these crates, and says where a change goes.
 
 pub use pilothouse_cli as cli;

@@ -36,7 +36,7 @@ pub use crate::routers::token::arguments::{TokenCommand, TokenCreate};
 pub use crate::shell::flags::{ADMIN_SOCKET, Output, OutputFlag, Reach};
 pub use crate::snapshot::arguments::{SnapshotCommand, SnapshotSave};
 
-/// Raft-replicated controllers, and router agents that always keep a usable list of them.
+/// Keeps edge hosts connected to a service while the hosts behind it fail or are replaced.
 #[derive(Debug, Parser)]
 #[command(
     name = "pilothouse",

@@ -38,7 +38,7 @@ pub use self::shell::process::{logging, panics, parent, signals};
 
 use std::ffi::OsString;
 
-use clap::{CommandFactory as _, FromArgMatches as _};
+use clap::FromArgMatches as _;
 
 use self::shell::output::console::{Console, Tone};
 use self::shell::output::exit::ExitStatus;
@@ -47,7 +47,7 @@ use arguments::Arguments;
 /// Parses the arguments, runs the command and prints its error. Returns the exit status of the process.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
     let console = Console::detect();
-    let matches = without_empty_variables(Arguments::command()).try_get_matches_from(arguments);
+    let matches = without_empty_variables(help::groups::program(console.style())).try_get_matches_from(arguments);
     let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(error) => {

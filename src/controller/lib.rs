@@ -39,3 +39,10 @@ pub use self::transport::{accept, call_limits, listeners, rate_limits, tasks};
 
 pub use self::daemon::{ControllerParts, RunningController, run};
 pub use self::error::ControllerError;
+
+/// The metrics that only controllers have, for the manual.
+#[doc(hidden)]
+pub fn declared_metrics() -> Vec<pilothouse_ops::table::Declared> {
+    let counted = metrics::Metrics::DECLARED.iter().copied();
+    counted.chain(health::gauges::declared_metrics()).collect()
+}

@@ -1,171 +1,56 @@
 //! The metrics of a controller. Their names are stable.
 
-use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-use prometheus_client::encoding::{EncodeLabelSet, LabelValueEncoder};
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
 
 use pilothouse_domain::acceptance::Refusal;
 use pilothouse_domain::command::{RegistrationEffect, RegistrationRefusal};
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::feature::FeatureLevel;
-use pilothouse_ops::Latency;
 use pilothouse_ops::events::since_1970;
 
-/// A label whose values are names from the code, never external input.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Name(&'static str);
-
-impl prometheus_client::encoding::EncodeLabelValue for Name {
-    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
-        self.0.encode(encoder)
+pilothouse_ops::metrics! {
+    /// A controller's metrics. Clones share them.
+    pub struct Metrics {
+        sessions: Gauge = "pilothouse_sessions", "Live router sessions";
+        watchers: Gauge = "pilothouse_watchers", "Open watch streams";
+        ahead: Gauge = "pilothouse_routers_ahead",
+            "Routers with a session here that hold newer lists than the published one";
+        list_epoch: Gauge = "pilothouse_list_epoch", "Epoch of the published list, or 0";
+        list_index: Gauge = "pilothouse_list_index", "Index of the published list, or 0";
+        withheld: Counter[reason] = "pilothouse_lists_withheld_total",
+            "Lists that were not published because routers would reject them";
+        refused: Counter[reason] = "pilothouse_offers_refused_total", "Lists that routers rejected";
+        registrations: Counter[effect] = "pilothouse_registrations_total", "Registrations by effect";
+        registration_entries: Counter = "pilothouse_registration_entries_total",
+            "Log entries written for batches of registrations";
+        enrolments: Counter[effect] = "pilothouse_enrolments_total", "Requests for router certificates by effect";
+        connections_refused: Counter[port] = "pilothouse_connections_refused_total",
+            "Connections rejected before their first request";
+        calls_denied: Counter[reason] = "pilothouse_calls_denied_total", "Calls rejected as unauthorized";
+        level: Gauge = "pilothouse_feature_level", "Feature level of the cluster, or 0";
+        level_newest: Gauge = "pilothouse_feature_level_newest",
+            "Newest feature level that a member supports, as seen by the leader; 0 on other controllers";
+        states_differ: Gauge = "pilothouse_states_differ",
+            "Members whose replicated state differs from that of this leader";
+        backed_up: Gauge = "pilothouse_backup_time_seconds",
+            "Time of the last complete backup, in seconds since 1970, or 0";
+        acknowledgements: Histogram = "pilothouse_list_adoption_seconds", "Time from a commit to each acknowledgement";
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Reason {
-    reason: Name,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Effect {
-    effect: Name,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Port {
-    port: Name,
-}
-
-type Count = Gauge<u64, AtomicU64>;
-
-/// A controller's metrics. Clones share them.
-#[derive(Debug, Clone, Default)]
-pub struct Metrics {
-    sessions: Count,
-    watchers: Count,
-    ahead: Count,
-    list_epoch: Count,
-    list_index: Count,
-    withheld: Family<Reason, Counter>,
-    refused: Family<Reason, Counter>,
-    registrations: Family<Effect, Counter>,
-    registration_entries: Counter,
-    enrolments: Family<Effect, Counter>,
-    connections_refused: Family<Port, Counter>,
-    calls_denied: Family<Reason, Counter>,
-    level: Count,
-    level_newest: Count,
-    states_differ: Count,
-    backed_up: Count,
-    acknowledgements: Latency,
+/// The value of a gauge.
+fn gauged(count: impl TryInto<i64>) -> i64 {
+    count.try_into().unwrap_or(i64::MAX)
 }
 
 impl Metrics {
-    /// Registers all metrics, with names that begin with `pilothouse_`.
-    #[must_use]
-    pub fn new(registry: &mut Registry) -> Self {
-        let m = Self::default();
-        m.register_routers(registry);
-        registry.register(
-            "pilothouse_connections_refused",
-            "Connections rejected before their first request",
-            m.connections_refused.clone(),
-        );
-        m.register_upkeep(registry);
-        registry.register(
-            "pilothouse_calls_denied",
-            "Calls rejected as unauthorized",
-            m.calls_denied.clone(),
-        );
-        m.acknowledgements.register(
-            registry,
-            "pilothouse_list_adoption",
-            "Time from a commit to each acknowledgement",
-        );
-        m
-    }
-
-    fn register_routers(&self, registry: &mut Registry) {
-        registry.register("pilothouse_sessions", "Live router sessions", self.sessions.clone());
-        registry.register(
-            "pilothouse_routers_ahead",
-            "Routers with a session here that hold newer lists than the published one",
-            self.ahead.clone(),
-        );
-        registry.register("pilothouse_watchers", "Open watch streams", self.watchers.clone());
-        registry.register(
-            "pilothouse_list_epoch",
-            "Epoch of the published list, or 0",
-            self.list_epoch.clone(),
-        );
-        registry.register(
-            "pilothouse_list_index",
-            "Index of the published list, or 0",
-            self.list_index.clone(),
-        );
-        registry.register(
-            "pilothouse_lists_withheld",
-            "Lists that were not published because routers would reject them",
-            self.withheld.clone(),
-        );
-        registry.register(
-            "pilothouse_offers_refused",
-            "Lists that routers rejected",
-            self.refused.clone(),
-        );
-        registry.register(
-            "pilothouse_registrations",
-            "Registrations by effect",
-            self.registrations.clone(),
-        );
-        registry.register(
-            "pilothouse_registration_entries",
-            "Log entries written for batches of registrations",
-            self.registration_entries.clone(),
-        );
-        registry.register(
-            "pilothouse_enrolments",
-            "Requests for router certificates by effect",
-            self.enrolments.clone(),
-        );
-    }
-
-    /// Upgrades, snapshots and backups.
-    fn register_upkeep(&self, registry: &mut Registry) {
-        registry.register(
-            "pilothouse_feature_level",
-            "Feature level of the cluster, or 0",
-            self.level.clone(),
-        );
-        registry.register(
-            "pilothouse_feature_level_newest",
-            "Newest feature level that a member supports, as seen by the leader; 0 on other controllers",
-            self.level_newest.clone(),
-        );
-        registry.register(
-            "pilothouse_states_differ",
-            "Members whose replicated state differs from that of this leader",
-            self.states_differ.clone(),
-        );
-        registry.register(
-            "pilothouse_backup_time_seconds",
-            "Time of the last complete backup, in seconds since 1970, or 0",
-            self.backed_up.clone(),
-        );
-    }
-
     pub(super) fn backed_up(&self, saved: SystemTime) {
         self.backed_up
-            .set(saved.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+            .set(gauged(saved.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()));
     }
 
     pub(super) fn backup_age(&self) -> Option<Duration> {
-        let saved_s = self.backed_up.get();
+        let saved_s = self.backed_up.get().unsigned_abs();
         (saved_s > 0).then(|| since_1970().saturating_sub(Duration::from_secs(saved_s)))
     }
 
@@ -174,62 +59,56 @@ impl Metrics {
     }
 
     pub(super) fn sessions_and_watchers(&self, sessions: usize, watchers: usize) {
-        self.sessions.set(sessions as u64);
-        self.watchers.set(watchers as u64);
+        self.sessions.set(gauged(sessions));
+        self.watchers.set(gauged(watchers));
     }
 
     pub(super) fn routers_ahead(&self, routers: usize) {
-        self.ahead.set(routers as u64);
+        self.ahead.set(gauged(routers));
     }
 
     pub(super) fn published(&self, version: ListVersion) {
-        self.list_epoch.set(u64::from(version.epoch.get()));
-        self.list_index.set(version.index);
+        self.list_epoch.set(version.epoch.get().into());
+        self.list_index.set(gauged(version.index));
     }
 
     pub(super) fn withheld(&self, reason: &'static str) {
-        self.withheld.get_or_create(&Reason { reason: Name(reason) }).inc();
+        self.withheld.of([reason]).inc();
     }
 
     /// Unknown reasons are counted as `other`, so that no router can make the set of series grow.
     pub(super) fn refused_by_router(&self, reason: &str) {
-        let reason = Name(Refusal::known_code(reason).unwrap_or("other"));
-        self.refused.get_or_create(&Reason { reason }).inc();
+        let reason = Refusal::known_code(reason).unwrap_or("other");
+        self.refused.of([reason]).inc();
     }
 
     pub(super) fn registration(&self, outcome: &Result<RegistrationEffect, RegistrationRefusal>) {
-        let effect = Name(match outcome {
+        let effect = match outcome {
             Ok(RegistrationEffect::New) => "new",
             Ok(RegistrationEffect::Updated) => "updated",
             Ok(RegistrationEffect::Unchanged) => "unchanged",
             Err(_) => "refused",
-        });
-        self.registrations.get_or_create(&Effect { effect }).inc();
+        };
+        self.registrations.of([effect]).inc();
     }
 
     pub(super) fn registration_too_fast(&self) {
-        self.registrations
-            .get_or_create(&Effect {
-                effect: Name("too_fast"),
-            })
-            .inc();
+        self.registrations.of(["too_fast"]).inc();
     }
 
     /// `effect` is `enrolled`, `renewed`, or the code of an error.
     pub(super) fn enrolment(&self, effect: &'static str) {
-        self.enrolments.get_or_create(&Effect { effect: Name(effect) }).inc();
+        self.enrolments.of([effect]).inc();
     }
 
     /// The counter of one port: `peer`, `router`, `admin`, `socket` or `http`.
-    pub(super) fn connections_refused(&self, port: &'static str) -> Counter {
-        self.connections_refused
-            .get_or_create(&Port { port: Name(port) })
-            .clone()
+    pub(super) fn connections_refused(&self, port: &'static str) -> pilothouse_ops::table::Counter {
+        self.connections_refused.of([port])
     }
 
     /// `reason` is `Denial::code`.
     pub(super) fn call_denied(&self, reason: &'static str) {
-        self.calls_denied.get_or_create(&Reason { reason: Name(reason) }).inc();
+        self.calls_denied.of([reason]).inc();
     }
 
     pub(super) fn feature_level(&self, current: Option<FeatureLevel>) {
@@ -246,7 +125,7 @@ impl Metrics {
     }
 
     pub(super) fn states_differ(&self, members: usize) {
-        self.states_differ.set(members as u64);
+        self.states_differ.set(gauged(members));
     }
 
     pub(super) fn registration_entry(&self) {
@@ -270,9 +149,6 @@ mod tests {
         }
         let metrics = Metrics::default();
         metrics.refused_by_router("whatever a router may say");
-        assert_eq!(
-            metrics.refused.get_or_create(&Reason { reason: Name("other") }).get(),
-            1
-        );
+        assert_eq!(metrics.refused.of(["other"]).get(), 1);
     }
 }

@@ -26,10 +26,13 @@ macro_rules! pages {
 }
 
 pages! {
+    tutorial: "tutorial", "tutorial.md", "An etcd behind a router, on one machine in ten minutes";
     concepts: "concepts", "concepts.md", "The list, versions, signatures, seeds and feature levels";
     setup: "setup", "setup.md", "What `cluster init`, invitations and tokens create";
     by_hand: "by-hand", "by-hand.md", "A cluster from certificates and files of your own";
     agent: "agent", "agent.md", "Services, the forwarder, templates and the JSON file";
+    recipes: "recipes", "recipes.md", "A Kubernetes API, PostgreSQL, nginx and HAProxy";
+    troubleshooting: "troubleshooting", "troubleshooting.md", "From a symptom to its cause";
     changes: "changes", "changes.md", "Reload a daemon, and upgrade an agent without cutting a connection";
     operations: "operations", "operations.md", "Daily commands and snapshots";
     fleet: "fleet", "fleet.md", "Filters, maintenance, zones and tokens for many routers";
@@ -37,6 +40,7 @@ pages! {
     events: "alerts", "events.md", "How to see events, and get alerts";
     configuration: "configuration", "configuration.md", "Sources of settings, networks, clocks and names";
     upgrades: "upgrades", "upgrades.md", "How to upgrade a cluster, or go back";
+    release: "release", "release.md", "What this version gives you, and needs from you";
     recovery: "recovery", "recovery.md", "How to recover from lost controllers";
     certificates: "certificates", "certificates.md", "Renewal, new issuers, and your own CA";
     security: "security", "security.md", "Roles, bans, and stolen keys";
@@ -47,7 +51,8 @@ pages! {
     event_kinds: "event-kinds", "event-kinds.md", "What each event means";
     limits: "limits", "limits.md", "The limits that you can meet";
     capacity: "capacity", "capacity.md", "What a fleet needs, and a comparison with etcd";
-    promises: "promises", "promises.md", "What is guaranteed, and tested";
+    promises: "promises", "promises.md", "What is guaranteed";
+    embedding: "embedding", "embedding.md", "The Rust API, and a router inside your program";
     robustness: "robustness", "robustness.md", "How the promises are tested with faults";
     architecture: "architecture", "architecture.md", "Where things are in the code, and how to contribute";
 }

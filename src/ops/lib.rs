@@ -1,5 +1,14 @@
 //! Operation of a process: events, alerts, metrics, HTTP and the service manager. It does not know controllers or
 //! routers.
+//!
+//! | folder | what it is |
+//! |---|---|
+//! | [`events`], `alerts` | what happened, and who is told |
+//! | `health` | checks, liveness, and notifications for systemd |
+//! | `measuring` | tables of metrics, latencies, and the metrics of the process |
+//! | `logging` | filters, throttles and the queue of the log |
+//! | `host` | files, commands and descriptors |
+//! | [`http`], [`config`] | a small server and client, and what the configurations share |
 
 #[cfg(feature = "alerts")]
 pub mod alerts;
@@ -25,5 +34,7 @@ pub use logging::log_throttle::{KeyedLogThrottle, LogThrottle};
 pub use logging::{library_log_throttle, log_filter, log_queue, log_throttle};
 pub use measuring::latency::Latency;
 pub use measuring::process;
+#[doc(hidden)]
+pub use measuring::table;
 #[doc(hidden)]
 pub use renamed::*;

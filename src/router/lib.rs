@@ -10,19 +10,15 @@
 //!
 //! ```text
 //! agent ─ starts the parts below, and restarts them from disk after a panic
-//!   ├── keeper ─── the only owner of the held list: decide, save, publish, answer
+//!   ├── keeper ─────── the only owner of the held list: decide, save, publish, answer
 //!   │     └── list_store ── the data directory
-//!   ├── sessions ─ one active, one warm; `candidates` orders the controllers to try
-//!   ├── session_registry ─ which controllers the sessions use
-//!   ├── credentials ─ loads the router's certificate in the background
-//!   ├── outputs ── for the data plane: a forwarder, templates, a JSON file, a command
-//!   ├── renewing ─ renews the certificate through a controller, if configured
-//!   ├── outage_alarm ─ alerts when no controller was reachable for too long
-//!   ├── alerts ─── sends events to a webhook, if configured
-//!   └── status_line ─ one line for the service manager
-//! http ─────── status and list over HTTP, for this host only
-//! handover ── reloads and upgrades, which keep the forwarded connections
-//! enrolling ─ before the first start: a certificate for a join token, and the first list
+//!   ├── sessions ───── one active, one warm
+//!   ├── selection ──── which controllers the sessions use, and which they try next
+//!   ├── verdicts ───── the results of the controllers' checks
+//!   ├── outputs ────── for the data plane: a forwarder, templates, a JSON file, a command
+//!   ├── certificates ─ enrols with a token, loads the certificate, and renews it
+//!   └── reporting ──── status, HTTP, metrics and alerts
+//! handover ─ reloads and upgrades, which keep the forwarded connections
 //! ```
 //!
 //! `http`, `alerts` and `templates` are cargo features, on by default. `pilothouse router run` calls [`run`], which needs `http`.
@@ -45,7 +41,6 @@ mod selection;
 #[cfg(test)]
 mod sequences;
 pub mod sessions;
-mod side_tasks;
 mod verdicts;
 
 pub use agent::{Agent, AgentError, AgentParts};
@@ -62,3 +57,13 @@ pub use sessions::{ConnectError, Connected, Connector, TcpConnector, Timing};
 
 /// Version of this build, as routers report it to controllers.
 pub const SOFTWARE_VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The metrics that only routers have, for the manual.
+#[doc(hidden)]
+pub fn declared_metrics() -> Vec<pilothouse_ops::table::Declared> {
+    [
+        metrics::Metrics::DECLARED,
+        outputs::forward::metrics::Families::DECLARED,
+    ]
+    .concat()
+}

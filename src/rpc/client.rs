@@ -4,6 +4,7 @@
 
 mod best;
 mod calls;
+mod dialing;
 mod error;
 mod rejection;
 mod streams;
@@ -13,16 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::net::UnixStream;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
-use tonic_health::pb::HealthCheckRequest;
-use tonic_health::pb::health_client::HealthClient;
 
 use self::calls::Call;
+use self::dialing::{alive, dial};
 pub use self::error::{ClientError, Target};
 pub use self::streams::{EventStream, Progress};
 use super::status::{hint_of, reason_of};
@@ -30,7 +28,6 @@ use pilothouse_domain::access::Denial;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{AdminId, ClusterId, ControllerId, RouterId};
 use pilothouse_net::stagger::{self, Schedule};
-use pilothouse_net::{ADDRESS_TIMEOUT, DialError};
 use pilothouse_proto::admin::admin_client::AdminClient as Wire;
 use pilothouse_proto::admin::{
     AllowRouterRequest, BanAdminRequest, ChangeProgress, ChangeRequest, EventsRequest, FinalizeUpgradeRequest,
@@ -53,9 +50,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for the response when a controller forwards a request. It is shorter than that of the original client,
 /// which therefore receives the reason of a failure.
 const FORWARDED_ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
-/// A controller that accepts a connection but does not respond within this time is treated as unreachable, and another
-/// one is asked.
-const ALIVE_WITHIN: Duration = Duration::from_secs(2);
 /// Largest response in bytes: a page of routers, or the status of 64 members.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 const NOT_MEMBER: &str = "not_member";
@@ -395,55 +389,6 @@ impl AdminClient {
     }
 }
 
-async fn dial(security: &Security, whom: Option<ControllerId>, target: &Target) -> Result<Channel, String> {
-    match target {
-        Target::Endpoint(endpoint) => {
-            let (security, to) = (security.clone(), endpoint.clone());
-            let connector = tower::service_fn(move |_| {
-                let (security, to) = (security.clone(), to.clone());
-                async move {
-                    let dialed = security
-                        .dial_expecting(&to, ADDRESS_TIMEOUT, pilothouse_tls::expect_controller(whom))
-                        .await?;
-                    Ok::<_, DialError>(TokioIo::new(dialed.stream))
-                }
-            });
-            // tonic uses plain text here, because the connector adds TLS if needed.
-            let endpoint = tonic::transport::Endpoint::from_shared(endpoint.plain().to_string());
-            let endpoint = endpoint.map_err(|e| root_cause(&e))?;
-            endpoint
-                .connect_with_connector(connector)
-                .await
-                .map_err(|e| root_cause(&e))
-        }
-        Target::Socket(path) => {
-            let path = path.clone();
-            let connector = tower::service_fn(move |_| {
-                let path = path.clone();
-                async move { UnixStream::connect(path).await.map(TokioIo::new) }
-            });
-            // The connector ignores this address.
-            let endpoint = tonic::transport::Endpoint::from_static("http://localhost");
-            endpoint
-                .connect_with_connector(connector)
-                .await
-                .map_err(|e| root_cause(&e))
-        }
-    }
-}
-
-/// Checks that the controller responds at all, because a suspended process still accepts connections.
-async fn alive(channel: Channel) -> Result<Channel, String> {
-    let mut client = HealthClient::new(channel.clone());
-    match tokio::time::timeout(ALIVE_WITHIN, client.check(HealthCheckRequest::default())).await {
-        Ok(Err(status)) if lost(&status) => Err(root_cause(&status)),
-        Ok(_) => Ok(channel),
-        Err(_) => Err(format!(
-            "it accepts connections, but does not respond within {ALIVE_WITHIN:?}"
-        )),
-    }
-}
-
 /// Whether another controller may be able to handle a request that this one rejected.
 fn others_may_know(reason: &str) -> bool {
     [NOT_MEMBER, OTHER_CLUSTER, Denial::Unknown.code()].contains(&reason)
@@ -472,13 +417,4 @@ fn refused(at: Target, status: &Status) -> ClientError {
         hint: hint_of(status).map(str::to_owned),
         code: status.code(),
     }
-}
-
-/// Returns the innermost cause, because transport errors have no useful message themselves.
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
-    }
-    innermost.to_string()
 }

@@ -2,25 +2,13 @@
 //!
 //! | module | what it is |
 //! |---|---|
-//! | [`certificate`] | parses the identity and validity of a leaf certificate |
-//! | [`verify`] | verifies certificate chains against the trust anchors of each role |
+//! | [`certificate`], [`validity`] | the identity and the lifetime of a certificate |
 //! | [`endorsement`] | signatures on controller lists |
-//! | [`credentials`], [`store`] | loads certificate, key and trust anchors from disk, and reloads them without a
-//! restart |
-//! | `handshake` | rustls configurations of each listener and of the clients |
-//! | [`bootstrap_trust`] | a client without a certificate that learns which issuers to trust |
-//! | [`identity`] | the key and certificate files of a node that is being enrolled |
-//! | [`renewal`] | replaces a certificate with a later one for the same key |
-//! | [`rotation`] | signed statements of trust anchors, their installation, and routers with lapsed certificates |
-//! | `pem` | reads PEM as editors and `cat` leave it |
-//! | [`security`] | transport security: every outgoing and incoming connection passes through it |
-//! | [`certificate_monitor`] | metrics and events about certificates that expire, change or cannot be loaded |
-//! | [`config`] | the `[tls]` table of every configuration file |
+//! | `connections` | [`security`], through which every connection passes; [`verify`]; TLS to webhooks and applications |
+//! | `files` | the `[tls]` table; loads and reloads certificate, key and anchors, and reports on them |
+//! | `enrolment` | how a node gets its certificate: tokens, invitations and renewal |
 //! | [`authority`] | issuers, requests and certificates, for `pilothouse pki` and enrolment |
-//! | [`invitation`] | the file with the certificates and sealed keys of a new controller |
-//! | [`webhook_tls`] | TLS to external servers such as an Alertmanager |
-//! | `check_tls` | TLS to the applications that a controller checks |
-//! | [`enrol`] | the traits through which a controller signs certificates of routers; tests replace them |
+//! | [`rotation`] | signed statements of trust anchors, their installation, and routers with lapsed certificates |
 
 pub mod authority;
 pub mod certificate;

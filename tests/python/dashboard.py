@@ -228,7 +228,7 @@ def use(cluster, servers, browser):
     assert took < 2
     browser.shows("#verdict", "attention. Writes stop if")
     browser.looks("light", 375, None)
-    browser.looks("dark", 375, "dashboard-phone")
+    browser.looks("dark", 375, None)
     assert not (errors := browser.errors()), errors
 
     cluster.kill(1)

@@ -1,38 +1,28 @@
-//! Checks that the patches in `tests/guards` still apply. Each removes a guard, to test that a test fails without it.
+//! Checks that each promise has a patch in `tests/guards`, and each patch a promise. `.ci/guards.sh` applies them.
 
-use std::path::Path;
-use std::process::Command;
+use std::collections::BTreeSet;
+
+use super::source::{document, texts};
 
 #[test]
-fn every_guard_can_still_be_removed() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let entries = |folder| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let patches = entries(root.join("tests/guards"))
-        .filter(|path| path.is_dir())
-        .flat_map(entries);
-    let patches: Vec<_> = patches
-        .filter(|path| path.extension().is_some_and(|kind| kind == "patch"))
-        .collect();
-    assert!(patches.len() >= 20, "only {} patches were found", patches.len());
+fn promises_and_guards_name_each_other() {
+    let page = document("src/guide/promises.md");
+    let headings = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("## ")?.split_once(": "));
+    let promises: BTreeSet<_> = headings.map(|(number, _)| format!("promise: {number}")).collect();
+    let patches = texts(&["tests/guards"], |text| text.contains("\n+++ "));
+    let mut guarded = BTreeSet::new();
     for patch in patches {
-        let text = std::fs::read_to_string(&patch).unwrap();
+        let mut lines = patch.text.lines();
+        let (test, promise) = (lines.next().unwrap(), lines.next().unwrap());
         assert!(
-            text.starts_with("test: "),
-            "{}: its first line must name the test",
-            patch.display()
+            test.starts_with("test: ") && promises.contains(promise),
+            "{}: see tests/guards/README.md",
+            patch.path
         );
-        let mut check = Command::new("git");
-        let done = check
-            .current_dir(root)
-            .args(["apply", "--check", "--recount"])
-            .arg(&patch)
-            .output()
-            .unwrap();
-        let why = String::from_utf8_lossy(&done.stderr);
-        assert!(
-            done.status.success(),
-            "recreate this patch, see tests/guards/README.md: {}: {why}",
-            patch.display()
-        );
+        guarded.insert(promise.to_owned());
     }
+    assert!(!promises.is_empty());
+    assert_eq!(guarded, promises);
 }

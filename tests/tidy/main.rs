@@ -4,18 +4,17 @@
 //! [`exceptions`].
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on must stop")]
 
+mod api;
 mod circles;
 mod exceptions;
 mod guards;
 mod limits;
 mod manifests;
-mod readme;
 mod rules;
 mod samples;
 mod scripts;
 mod source;
 mod wire;
-mod wording;
 
 use exceptions::EXCEPTIONS;
 use rules::RULES;

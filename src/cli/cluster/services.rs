@@ -1,4 +1,4 @@
-//! `cluster services …` and `router render`.
+//! `cluster services …`.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +19,6 @@ use crate::shell::reach::request;
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::{AddressStatus, MemberStatus, RetireServiceRequest, StatusResponse};
-use pilothouse_router::config::{RouterConfig, TemplateSource};
-use pilothouse_router::list_store::inspect;
-use pilothouse_router::outputs;
 
 pub(crate) async fn dispatch(asked: ClusterServices, console: Console) -> Result<ExitStatus, Failure> {
     match asked.command {
@@ -155,7 +152,9 @@ async fn show(reach: &Reach, console: Console) -> Result<(), Failure> {
     let mut conditions = cluster.members.iter().flat_map(|member| &member.conditions);
     match conditions.find(|one| one.code == pilothouse_ops::events::Kind::ServicesHeldBack.as_str()) {
         Some(held_back) => console.note(&format!("{}\nhint: {}", held_back.message, held_back.hint)),
-        None if services.is_empty() => console.note("no controller has [services]: see `pilothouse help agent`"),
+        None if services.is_empty() => console.note(
+            "no controller has [services] yet; those of a new one take a few seconds: see `pilothouse help agent`",
+        ),
         None => {}
     }
     staleness::check(&view)
@@ -179,36 +178,5 @@ async fn retire(name: &ServiceName, lift: bool, reach: &Reach, console: Console)
         Output::Json => json(&json!({ "service": name, "retired": !lift, "changed": changed })),
         Output::Table => format!("the service {name} {state}\n"),
     })?;
-    Ok(())
-}
-
-/// Prints one template, or all that are configured. It writes nothing and runs no command.
-pub(crate) async fn render(
-    source: Option<TemplateSource>,
-    config: &RouterConfig,
-    console: Console,
-) -> Result<(), Failure> {
-    let configured = config.output.template.iter().map(|template| template.source.clone());
-    let sources: Vec<_> = source.map_or_else(|| configured.collect(), |source| vec![source]);
-    if sources.is_empty() {
-        return Err(Failure::usage("no template is configured").hint("name one, as in `router render builtin:nginx`"));
-    }
-    let saved = config
-        .data_dir
-        .exists()
-        .then(|| inspect(&config.data_dir))
-        .transpose()
-        .map_err(Failure::of)?;
-    let Some(held) = saved.as_ref().and_then(|saved| saved.in_use()) else {
-        let reason = format!("{} has no saved list", config.data_dir.display());
-        return Err(Failure::new(reason).hint("start the router once with `pilothouse router run`"));
-    };
-    let list = held.for_data_plane(config.zone.as_ref());
-    for source in &sources {
-        if sources.len() > 1 {
-            console.note(&format!("==> {source}"));
-        }
-        console.data(&outputs::resolve_and_render(source, &list).await.map_err(Failure::of)?)?;
-    }
     Ok(())
 }

@@ -50,7 +50,11 @@ pub(super) async fn write(asked: &PkiOperator, console: Console) -> Result<ExitS
     .await;
     let checked = inspected.and_then(|controller| authority.check_not_outdated(controller.anchors));
     checked.map_err(|why| {
-        why.doing("the directory is written, but its authority could not be confirmed as the cluster's")
+        why.doing("the directory is written, but its authority could not be confirmed as the cluster's").hint(format!(
+            "check this host's clock, and the admin ports in {}; for an old backup of the authority, see `pilothouse help \
+             certificates`",
+            settings.display()
+        ))
     })?;
     if let Some(out) = &asked.out {
         console.note(&format!(

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
+use super::output::failure::Failure;
+use super::output::text::lasting;
 use pilothouse_domain::principal::RoleKind;
+use pilothouse_tls::authority::CLOCK_SKEW;
+use pilothouse_tls::store::unix_now;
 
 /// Default lifetime of an issuer: ten years, because its replacement touches every host.
 pub(crate) const ISSUER_DAYS: u32 = 3650;
@@ -41,4 +45,21 @@ pub(crate) fn issuer_lifetime(asked: Option<u32>) -> Duration {
 /// Parses a flag with a lifetime.
 pub(crate) fn days() -> clap::builder::RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=i64::from(DAYS_MAX))
+}
+
+/// Fails if no controller's clock agrees with this host's, by which new certificates begin. An older build tells 0.
+pub(crate) fn check_clock(controllers_s: impl IntoIterator<Item = i64>) -> Result<(), Failure> {
+    let told = controllers_s.into_iter().filter(|clock_s| *clock_s != 0);
+    let ahead_s = told.map(|clock_s| unix_now().saturating_sub(clock_s));
+    match ahead_s.min_by_key(|by_s| by_s.unsigned_abs()) {
+        Some(by_s) if by_s.unsigned_abs() > CLOCK_SKEW.as_secs() => {
+            let by = lasting(Duration::from_secs(by_s.unsigned_abs()));
+            let way = if by_s > 0 { "ahead of" } else { "behind" };
+            Err(
+                Failure::new(format!("the clock of this host is {by} {way} those of the controllers"))
+                    .hint("nothing was changed; correct the clock, and repeat this"),
+            )
+        }
+        _ => Ok(()),
+    }
 }

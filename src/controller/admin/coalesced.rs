@@ -13,7 +13,7 @@ const TURN_WITHIN: Duration = Duration::from_millis(50);
 #[derive(Debug, Default)]
 pub(crate) struct Coalesced<T> {
     arrived: AtomicU64,
-    /// The last response, after the number of requests that had arrived when it was begun.
+    /// How many requests had arrived when the last response was begun, and that response.
     last: Mutex<(u64, T)>,
 }
 

@@ -3,22 +3,43 @@
 use std::ffi::OsStr;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use futures::future::join_all;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::checks::{Check, Method, request_of};
 use crate::transport::tasks::blocking;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::excerpt;
-use pilothouse_ops::command::run_contained;
+use pilothouse_net::{CachedName, Resolver, probe};
+use pilothouse_ops::command::{CommandError, run_contained};
 use pilothouse_ops::http::client;
 use pilothouse_tls::check_tls::CheckConnector;
 
 /// Time after which the certificates of a check are read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+/// It leaves room for one lost SYN. A look-up gets as long.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Characters at the end of a command's output that a reason has room for.
 const OUTPUT_CHARS_MAX: usize = 120;
 /// A word of a command or the name of a variable with one of these announces a secret.
 const SECRET_MARKS: [&str; 6] = ["pass", "pwd", "token", "secret", "auth", "bearer"];
+
+/// Why a check has failed.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Failed {
+    /// Without secrets.
+    pub reason: String,
+    /// The application works, and is only not the primary.
+    pub(super) is_standby: bool,
+}
+
+impl From<String> for Failed {
+    fn from(reason: String) -> Self {
+        let is_standby = false;
+        Self { reason, is_standby }
+    }
+}
 
 /// Runs one check again and again.
 #[derive(Debug)]
@@ -61,9 +82,26 @@ impl Attempts {
     /// Checks an address.
     ///
     /// # Errors
-    /// Why it fails, without secrets.
-    pub async fn run(&mut self, address: &Address) -> Result<(), String> {
-        let (connector, within) = (self.prepare().await?, self.check.timeout);
+    /// Why it fails.
+    pub async fn run(&mut self, address: &Address) -> Result<(), Failed> {
+        let Some(reason) = self.ask(address).await? else {
+            return Ok(());
+        };
+        if !self.check.primary {
+            return Err(reason.into());
+        }
+        // Patroni and a command respond to a dead server as they do to a replica.
+        if !accepts_connections(address).await {
+            return Err(format!("it accepts no connections; {reason}").into());
+        }
+        let is_standby = true;
+        Err(Failed { reason, is_standby })
+    }
+
+    /// Returns the status or exit code that fails the check, if any. An error is the lack of a response.
+    async fn ask(&mut self, address: &Address) -> Result<Option<String>, String> {
+        let connector = self.prepare().await?;
+        let within = self.check.timeout;
         match &self.check.method {
             Method::Http { url, .. } => get(&connector, url, address, within).await,
             Method::Command(line) => {
@@ -72,19 +110,40 @@ impl Attempts {
                 let values = [self.service.as_str(), &at.authority(), host, &at.port().to_string()].map(str::to_owned);
                 let names = ["SERVICE_NAME", "SERVICE_ADDRESS", "SERVICE_HOST", "SERVICE_PORT"];
                 let variables: Vec<_> = names.into_iter().zip(values.iter().map(OsStr::new)).collect();
-                let ended = run_contained(line, within, &variables).await;
-                ended.map_err(|(error, output)| format!("{error}{}", end_of(&output, line)))
+                let Err((error, output)) = run_contained(line, within, &variables).await else {
+                    return Ok(None);
+                };
+                let reason = format!("{error}{}", end_of(&output, line));
+                match error {
+                    CommandError::Failed(_) => Ok(Some(reason)),
+                    _ => Err(reason),
+                }
             }
         }
     }
 }
 
-/// Whether the reason of a failure is a status or an exit code, rather than a timeout or a failed connection.
-pub(super) fn is_response(reason: &str) -> bool {
-    reason.starts_with("status ") || reason.starts_with("the command ended with")
+/// The application does not see this probe.
+pub(crate) async fn accepts_connections(address: &Address) -> bool {
+    let at = address.endpoint();
+    let name = CachedName::new(Resolver::system(), at.name_to_resolve());
+    let ips = match at.address() {
+        Some(ip) => vec![ip],
+        None => {
+            let _ = timeout(PROBE_TIMEOUT, name.addresses()).await;
+            name.known()
+        }
+    };
+    let probes = ips.into_iter().map(|ip| probe((ip, at.port()).into(), PROBE_TIMEOUT));
+    join_all(probes).await.iter().any(Result::is_ok)
 }
 
-async fn get(connector: &CheckConnector, url: &str, address: &Address, within: Duration) -> Result<(), String> {
+async fn get(
+    connector: &CheckConnector,
+    url: &str,
+    address: &Address,
+    within: Duration,
+) -> Result<Option<String>, String> {
     let (server, host, path) = request_of(url, address).ok_or("the url is malformed with this address")?;
     let deadline = Instant::now() + within;
     let request = async { client::status(connector.connect(&server, 2 * within).await?, &host, &path).await };
@@ -94,11 +153,7 @@ async fn get(connector: &CheckConnector, url: &str, address: &Address, within: D
     };
     // An error page may repeat the path, so the body is not part of the reason.
     let _ = timeout_at(deadline, body).await;
-    if status.is_success() {
-        Ok(())
-    } else {
-        Err(format!("status {status}"))
-    }
+    Ok((!status.is_success()).then(|| format!("status {status}")))
 }
 
 /// The end of a command's output on one line, without what looks like a secret of the command or its environment.

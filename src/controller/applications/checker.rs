@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::attempt::Attempts;
+use super::attempt::{Attempts, Failed};
 use crate::config::checks::{Check, Method};
 use crate::list_publisher::ListPublisher;
 use pilothouse_domain::controller_list::Catalog;
@@ -43,7 +43,7 @@ struct Judged {
     tallies: BTreeMap<ServiceName, Tally>,
     verdicts: BTreeMap<Key, Dated>,
     /// Why the last failed check of an address failed.
-    reasons: BTreeMap<Key, String>,
+    reasons: BTreeMap<Key, Failed>,
 }
 
 #[derive(Debug)]
@@ -62,12 +62,13 @@ impl Checker {
         let (checks, judged) = (self.checks.borrow(), self.judged.borrow());
         let verdict = |(key, dated): (&Key, &Dated)| {
             let passing = dated.verdict == Verdict::Passing;
-            let reason = judged.reasons.get(key).filter(|_| with_reasons && !passing);
+            let failed = judged.reasons.get(key).filter(|_| with_reasons && !passing);
             wire::Verdict {
                 address: key.1.to_string(),
                 passing,
                 age_ms: millis(dated.changed.elapsed()),
-                reason: reason.cloned().unwrap_or_default(),
+                reason: failed.map(|one| one.reason.clone()).unwrap_or_default(),
+                standby: failed.is_some_and(|one| one.is_standby),
             }
         };
         let service = |(name, check): (&ServiceName, &Check)| ServiceVerdicts {
@@ -156,17 +157,19 @@ impl Checker {
 
 /// Each method returns whether routers have to be told.
 impl Judged {
-    fn record(&mut self, key: &Key, result: Result<(), String>) -> bool {
+    fn record(&mut self, key: &Key, result: Result<(), Failed>) -> bool {
         let (service, address) = key;
         let tally = self.tallies.entry(service.clone()).or_default();
         let changes = tally.record(address, Verdict::of(result.is_ok()));
-        if let Err(reason) = result {
-            self.reasons.insert(key.clone(), excerpt(&reason, REASON_CHARS_MAX));
+        if let Err(mut failed) = result {
+            failed.reason = excerpt(&failed.reason, REASON_CHARS_MAX);
+            self.reasons.insert(key.clone(), failed);
         }
         let (changed, has_changed) = (Instant::now(), !changes.is_empty());
         for (address, verdict) in changes {
             let key = (service.clone(), address);
-            let reason = self.reasons.get(&key).filter(|_| verdict == Verdict::Failing);
+            let failed = self.reasons.get(&key).filter(|_| verdict == Verdict::Failing);
+            let reason = failed.map(|one| &one.reason);
             tracing::info!(%service, address = %key.1, ?verdict, reason, "a check has a new verdict");
             self.verdicts.insert(key, Dated { verdict, changed });
         }

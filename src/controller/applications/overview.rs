@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::attempt::is_response;
 use super::checker::REASON_CHARS_MAX;
 use super::usage::join;
 use pilothouse_domain::ids::{ControllerId, RouterId};
@@ -166,7 +165,7 @@ impl Service {
             Listed {
                 evidence: Evidence {
                     verdict: latest.map(|one| Verdict::of(one.passing)),
-                    silent: latest.is_some_and(|one| !one.passing && !is_response(&one.reason)),
+                    silent: latest.is_some_and(|one| !one.passing && !one.standby),
                     drained: members.is_subset(services.drained()),
                     up: sum(|one| one.up),
                     down: sum(|one| one.down),

@@ -75,9 +75,9 @@ pub(crate) enum Location {
 }
 
 /// Where an operator's request is served.
-pub(crate) enum Place {
-    Here,
-    There(ControllerId, Box<AdminClient>),
+pub(crate) enum ServedBy {
+    Itself,
+    Leader(ControllerId, Box<AdminClient>),
 }
 
 /// The client of the last leader. It keeps its connection.
@@ -221,21 +221,21 @@ impl Leader {
     }
 
     /// Where a read is served.
-    pub(crate) fn place(&self, hops: u32) -> Result<Place, AdminError> {
+    pub(crate) fn place(&self, hops: u32) -> Result<ServedBy, AdminError> {
         if self.node.me().cluster.is_none() || self.serving.is_removed() {
             return Err(AdminError::NotMember);
         }
         match self.locate() {
-            Location::Here => Ok(Place::Here),
+            Location::Here => Ok(ServedBy::Itself),
             Location::Unknown => Err(AdminError::NoLeader),
             Location::At(_) if hops >= HOPS_MAX => Err(AdminError::TooManyHops { hops }),
-            Location::At(leader) => Ok(Place::There(leader, Box::new(self.client_of(leader, hops)?))),
+            Location::At(leader) => Ok(ServedBy::Leader(leader, Box::new(self.client_of(leader, hops)?))),
         }
     }
 
     /// Where a change is served, which the leader records with its operator. During an election, this waits for the
     /// outcome until the deadline.
-    pub(crate) async fn place_of(&self, origin: &Origin, deadline: Instant) -> Result<Place, AdminError> {
+    pub(crate) async fn server_of(&self, origin: &Origin, deadline: Instant) -> Result<ServedBy, AdminError> {
         if let Err(AdminError::NotMember) = self.place(origin.hops) {
             return Err(AdminError::NotMember);
         }
@@ -250,15 +250,15 @@ impl Leader {
         // If there is still no leader after that, `place` returns the error.
         let _ = timeout_at(deadline, self.node.await_status(has_leader)).await;
         match self.place(origin.hops)? {
-            Place::There(leader, _) => Ok(Place::There(leader, Box::new(self.client_for(leader, origin)?))),
-            Place::Here => Ok(Place::Here),
+            ServedBy::Leader(leader, _) => Ok(ServedBy::Leader(leader, Box::new(self.client_for(leader, origin)?))),
+            ServedBy::Itself => Ok(ServedBy::Itself),
         }
     }
 
     /// Where a request for one certain controller is served; 0 means this one.
-    pub(crate) fn place_at(&self, controller: u64, origin: &Origin) -> Result<Place, AdminError> {
+    pub(crate) fn place_at(&self, controller: u64, origin: &Origin) -> Result<ServedBy, AdminError> {
         let Some(id) = ControllerId::new(controller).filter(|id| Some(*id) != self.node.me().id) else {
-            return Ok(Place::Here);
+            return Ok(ServedBy::Itself);
         };
         if origin.hops > 0 {
             let reason = "its admin address leads to another controller".to_owned();
@@ -273,7 +273,7 @@ impl Leader {
             ..self.clone()
         }
         .client_for(id, origin);
-        Ok(Place::There(
+        Ok(ServedBy::Leader(
             id,
             Box::new(client.map_err(|_| Refusal::NotAMember { id })?),
         ))

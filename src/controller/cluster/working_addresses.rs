@@ -1,19 +1,14 @@
 //! Guards drains and removals: each service must keep an address that is as good as those that it loses.
 
-use std::time::Duration;
-
 use futures::future::join_all;
 
 use super::all_sessions::Sessions;
 use super::peers::count_request;
+use crate::applications::attempt::accepts_connections;
 use crate::applications::overview::{Listed, Overview, Service};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::working::{Probed, Shortfall};
-use pilothouse_net::{CachedName, Resolver, probe};
 use pilothouse_rpc::errors::AdminError;
-
-/// It leaves room for one lost SYN. A look-up gets as long.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// `successor` is the member that replaces `leaving`: its addresses must be as good too.
 pub(crate) async fn check(
@@ -62,18 +57,8 @@ pub(crate) async fn check(
 }
 
 async fn probed(listed: &Listed) -> Probed {
-    let at = listed.address.endpoint();
-    let name = CachedName::new(Resolver::system(), at.name_to_resolve());
-    let ips = match at.address() {
-        Some(ip) => vec![ip],
-        None => {
-            let _ = tokio::time::timeout(PROBE_TIMEOUT, name.addresses()).await;
-            name.known()
-        }
-    };
-    let probes = ips.into_iter().map(|ip| probe((ip, at.port()).into(), PROBE_TIMEOUT));
     Probed {
         evidence: listed.evidence,
-        connects: join_all(probes).await.iter().any(Result::is_ok),
+        connects: accepts_connections(&listed.address).await,
     }
 }

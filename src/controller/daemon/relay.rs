@@ -15,7 +15,7 @@ use crate::admin::trust_resets;
 use crate::admin::upgrade::Upgrade;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::dialing;
-use crate::cluster::endorsing::Endorsing;
+use crate::cluster::endorsing::ListSigner;
 use crate::cluster::peers::{RELAY_MESSAGE_BYTES_MAX, Relayed};
 use crate::cluster::serving::Serving;
 use crate::events::cluster_events::ClusterEvents;
@@ -48,7 +48,7 @@ pub(crate) struct RelayService {
     pub(crate) enroller: Enroller,
     pub(crate) sessions: Sessions,
     pub(crate) events: ClusterEvents,
-    pub(crate) endorsing: Arc<Endorsing>,
+    pub(crate) endorsing: Arc<ListSigner>,
     pub(crate) upgrade: Arc<Upgrade>,
 }
 

@@ -4,7 +4,7 @@
 //! Node ── Serving ── Leader ─┬─ Registrar, Enroller          routers register and get certificates
 //!  │         │               ├─ MembershipChanges, Upgrade   operators change the cluster
 //!  │         │               └─ Snapshots
-//!  │      Endorsing ── ListPublisher ── Sessions             routers follow the list
+//!  │      ListSigner ── ListPublisher ── Sessions             routers follow the list
 //!  └─ ClusterStatus, Fleet, ClusterEvents, Inspector, Audit  operators see the cluster
 //! ```
 
@@ -26,7 +26,7 @@ use crate::applications::Applications;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::crowding;
-use crate::cluster::endorsing::Endorsing;
+use crate::cluster::endorsing::ListSigner;
 use crate::cluster::leader::Leader;
 use crate::cluster::serving::Serving;
 use crate::cluster::{following, removal};
@@ -94,7 +94,7 @@ pub(crate) struct Controller {
     pub(crate) audit: Audit,
     pub(super) sessions: Sessions,
     registrar: Registrar,
-    endorsing: Arc<Endorsing>,
+    endorsing: Arc<ListSigner>,
     pub(crate) enroller: Enroller,
     upgrade: Arc<Upgrade>,
     rate_limits: Arc<RateLimits>,
@@ -115,7 +115,7 @@ impl Controller {
         let audit = Audit::new(node.clone(), feed.clone(), tasks.clone(), audit_files);
         let (rate_limits, turns) = (Arc::new(RateLimits::default()), Turns::default());
         let endorsed = (security.store().cloned(), SideFile::endorsed(&config.data_dir));
-        let endorsing = Endorsing::new(serving.clone(), publisher.clone(), events.clone(), endorsed);
+        let endorsing = ListSigner::new(serving.clone(), publisher.clone(), events.clone(), endorsed);
         let sessions = Sessions {
             serving: serving.clone(),
             publisher: publisher.clone(),

@@ -1,12 +1,7 @@
-//! Metrics that are read from Raft and from the sessions when they are scraped. Their names are stable.
+//! Metrics that are read from Raft and from the sessions when they are scraped.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::fmt;
-
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::DescriptorEncoder;
-use prometheus_client::metrics::MetricType;
-use prometheus_client::registry::Registry;
 
 use super::findings::usage;
 use crate::applications::overview::Listed;
@@ -17,249 +12,148 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::services::working::{AddressState, ServiceState};
 use pilothouse_domain::state::LogPosition;
+use pilothouse_ops::table::{Declared, Metric, Reading, Registry, Scraped, register_scraped};
+use pilothouse_ops::{declared, scraped};
+use pilothouse_raft::Node;
+
+const PROPOSAL: Declared =
+    declared!(Histogram "pilothouse_raft_proposal_seconds", "Time until a proposal is applied or has failed");
+const APPLY: Declared = declared!(Histogram "pilothouse_raft_apply_seconds", "Time to apply one log entry");
+const SYNC: Declared = declared!(Histogram "pilothouse_log_sync_seconds", "Time of one fsync of the log");
+
+const GAUGES: &[Scraped<Source>] = scraped! {
+    Gauge "pilothouse_raft_leader", "Id of the known leader, or 0" => |own| own.known_leader().map_or(0, ControllerId::get);
+    Gauge "pilothouse_raft_has_leader", "1 while a leader is known" => |own| u64::from(own.known_leader().is_some());
+    Gauge "pilothouse_raft_leads", "1 while this controller leads" => |own| u64::from(own.node().status().leads());
+    Gauge "pilothouse_raft_term", "Raft term" => |own| own.node().status().term;
+    Gauge "pilothouse_raft_last_log_index", "Index of the last log entry" => |own| own.node().status().last_log.unwrap_or(0);
+    Gauge "pilothouse_raft_committed_index", "Highest known committed index" => |own| index(own.node().status().committed);
+    Gauge "pilothouse_raft_applied_index", "Last applied index" => |own| index(own.node().status().applied);
+    Gauge "pilothouse_raft_purged_index", "Index of the last purged log entry" => |own| index(own.node().status().purged);
+    Gauge "pilothouse_snapshots_without_room",
+        "Snapshots of the log that were skipped since the start because the disk was too full"
+        => |own| own.node().skipped_snapshots();
+    Gauge "pilothouse_failure_tolerance", "Voters that may fail before writes stop; only on the leader" => |own| own.tolerance();
+    Gauge "pilothouse_snapshot_age_seconds", "Age of the newest snapshot"
+        => |own| own.node().snapshot_age().map(|age| age.as_secs_f64());
+    Gauge "pilothouse_log_live_bytes", "Size of the log entries that are not purged" => |own| own.node().log_bytes() as f64;
+    Gauge "pilothouse_log_disk_bytes", "Size of the files of the log" => |own| own.node().log_file_bytes() as f64;
+    Gauge "pilothouse_list_committed_index", "Index of the committed list, whether it is published or not"
+        => |own| own.sessions.serving.committed().map(|version| version.index as f64);
+    Gauge "pilothouse_list_convergence_seconds", "Time from the commit of the newest list to its last acknowledgement here"
+        => |own| own.convergence_s();
+    Gauge[member] "pilothouse_raft_lag_entries", "Log entries that a member lacks; only on the leader" => |own| own.lags();
+    Gauge[protocol] "pilothouse_sessions_by_protocol", "Live sessions by negotiated protocol" => |own| own.by_protocol();
+    Gauge[state] "pilothouse_sessions_by_list", "Live sessions by their router's list, compared with the committed one"
+        => |own| own.by_list();
+    Gauge[limit] "pilothouse_limit_used", "Use of a named limit"
+        => |own| Reading::series(usage(&own.sessions).into_iter().map(|(what, used, ..)| ([what], used)));
+    Gauge[limit] "pilothouse_limit_max", "A named limit"
+        => |own| Reading::series(usage(&own.sessions).into_iter().map(|(what, _, most, _)| ([what], most)));
+    Gauge[service] "pilothouse_service_down", "1 if no address of the service works; only on the leader"
+        => |own| own.services_down();
+    Gauge[service, address] "pilothouse_service_address_working",
+        "1 if the address of a service is known to work; only on the leader"
+        => |own| own.by_address(|one| (one.state == AddressState::Working).into());
+    Gauge[service, address] "pilothouse_service_address_failing",
+        "1 if the address is in service, and fails its check or is unreachable; only on the leader"
+        => |own| own.by_address(|one| (one.state.is_faulty() && !one.evidence.drained).into());
+    Gauge[service, address] "pilothouse_service_address_routers_down",
+        "Routers that cannot connect to the address; only on the leader"
+        => |own| own.by_address(|one| one.evidence.down);
+    Gauge[service, address] "pilothouse_service_address_connections", "Forwarded connections to the address; only on the leader"
+        => |own| own.by_address(|one| one.evidence.connections);
+};
 
 pub(crate) fn register(registry: &mut Registry, leader: Leader, sessions: Sessions) {
-    let (node, registry) = (leader.node(), registry.sub_registry_with_prefix("pilothouse"));
-    node.proposal_latency().register(
-        registry,
-        "raft_proposal",
-        "Time until a proposal is applied or has failed",
-    );
-    node.apply_latency()
-        .register(registry, "raft_apply", "Time to apply one log entry");
-    node.sync_latency()
-        .register(registry, "log_sync", "Time of one fsync of the log");
-    registry.register_collector(Box::new(Gauges { leader, sessions }));
+    let node = leader.node();
+    Metric::register(&node.proposal_latency().clone(), registry, &PROPOSAL);
+    Metric::register(&node.apply_latency().clone(), registry, &APPLY);
+    Metric::register(&node.sync_latency().clone(), registry, &SYNC);
+    register_scraped(registry, Source { leader, sessions }, GAUGES);
 }
 
-struct Gauges {
+pub(crate) fn declared_metrics() -> impl Iterator<Item = Declared> {
+    [PROPOSAL, APPLY, SYNC]
+        .into_iter()
+        .chain(GAUGES.iter().map(|(declared, _)| *declared))
+}
+
+fn index(at: Option<LogPosition>) -> u64 {
+    at.map_or(0, |at| at.index)
+}
+
+struct Source {
     leader: Leader,
     sessions: Sessions,
 }
 
-impl fmt::Debug for Gauges {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Gauges").finish_non_exhaustive()
-    }
-}
-
-impl Collector for Gauges {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        for (name, help, value) in self.raft() {
-            encoder
-                .encode_descriptor(name, help, None, MetricType::Gauge)?
-                .encode_gauge(&value)?;
-        }
-        for (name, help, value) in self.single() {
-            let Some(value) = value else { continue };
-            encoder
-                .encode_descriptor(name, help, None, MetricType::Gauge)?
-                .encode_gauge(&value)?;
-        }
-        for (name, help, label, values) in self.labelled().into_iter().filter(|(.., values)| !values.is_empty()) {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for (text, value) in values {
-                family.encode_family(&[(label, text)])?.encode_gauge(&value)?;
-            }
-        }
-        self.services(&mut encoder)
-    }
-}
-
-/// Name, help, the name of the label, and the values by label.
-type Family = (&'static str, &'static str, &'static str, BTreeMap<String, u64>);
-
-/// Name, help, and how the value is read.
-type AddressGauge = (&'static str, &'static str, fn(&Listed) -> u64);
-
-const BY_ADDRESS: [AddressGauge; 4] = [
-    (
-        "service_address_working",
-        "1 if the address of a service is known to work; only on the leader",
-        |one| (one.state == AddressState::Working).into(),
-    ),
-    (
-        "service_address_failing",
-        "1 if the address is in service, and fails its check or is unreachable; only on the leader",
-        |one| (one.state.is_faulty() && !one.evidence.drained).into(),
-    ),
-    (
-        "service_address_routers_down",
-        "Routers that cannot connect to the address; only on the leader",
-        |one| one.evidence.down,
-    ),
-    (
-        "service_address_connections",
-        "Forwarded connections to the address; only on the leader",
-        |one| one.evidence.connections,
-    ),
-];
-
-impl Gauges {
-    fn services(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let overview = self.sessions.applications.overview.lock();
-        if overview.services.is_empty() {
-            return Ok(());
-        }
-        let mut family = encoder.encode_descriptor(
-            "service_down",
-            "1 if no address of the service works; only on the leader",
-            None,
-            MetricType::Gauge,
-        )?;
-        for service in &overview.services {
-            let is_down = u64::from(service.state == ServiceState::Down);
-            family
-                .encode_family(&[("service", service.name.as_str())])?
-                .encode_gauge(&is_down)?;
-        }
-        for (name, help, value) in BY_ADDRESS {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for service in &overview.services {
-                for one in &service.addresses {
-                    let labels = [
-                        ("service", service.name.to_string()),
-                        ("address", one.address.to_string()),
-                    ];
-                    family.encode_family(&labels)?.encode_gauge(&value(one))?;
-                }
-            }
-        }
-        Ok(())
+impl Source {
+    fn node(&self) -> &Node {
+        self.leader.node()
     }
 
-    fn raft(&self) -> [(&'static str, &'static str, u64); 9] {
-        let (node, leader) = (self.leader.node(), self.sessions.serving.leader().leader);
-        let (raft, index) = (node.status(), |at: Option<LogPosition>| at.map_or(0, |at| at.index));
-        [
-            (
-                "raft_leader",
-                "Id of the known leader, or 0",
-                leader.map_or(0, ControllerId::get),
-            ),
-            ("raft_has_leader", "1 while a leader is known", leader.is_some().into()),
-            ("raft_leads", "1 while this controller leads", raft.leads().into()),
-            ("raft_term", "Raft term", raft.term),
-            (
-                "raft_last_log_index",
-                "Index of the last log entry",
-                raft.last_log.unwrap_or(0),
-            ),
-            (
-                "raft_committed_index",
-                "Highest known committed index",
-                index(raft.committed),
-            ),
-            ("raft_applied_index", "Last applied index", index(raft.applied)),
-            (
-                "raft_purged_index",
-                "Index of the last purged log entry",
-                index(raft.purged),
-            ),
-            (
-                "snapshots_without_room",
-                "Snapshots of the log that were skipped since the start because the disk was too full",
-                node.skipped_snapshots(),
-            ),
-        ]
+    fn known_leader(&self) -> Option<ControllerId> {
+        self.sessions.serving.leader().leader
     }
 
-    /// A value that is unknown is absent.
-    fn single(&self) -> [(&'static str, &'static str, Option<f64>); 6] {
-        let node = self.leader.node();
-        let leads = node.status().leads();
-        let spare = leads.then(|| tolerance(&node.read(membership), &self.leader.present()).into());
-        let converged = self
-            .sessions
-            .publisher
-            .history()
-            .first()
-            .and_then(|list| list.converged_ms);
-        let committed = self.sessions.serving.committed().map(|version| version.index as f64);
-        [
-            (
-                "failure_tolerance",
-                "Voters that may fail before writes stop; only on the leader",
-                spare,
-            ),
-            (
-                "snapshot_age_seconds",
-                "Age of the newest snapshot",
-                node.snapshot_age().map(|age| age.as_secs_f64()),
-            ),
-            (
-                "log_live_bytes",
-                "Size of the log entries that are not purged",
-                Some(node.log_bytes() as f64),
-            ),
-            (
-                "log_disk_bytes",
-                "Size of the files of the log",
-                Some(node.log_file_bytes() as f64),
-            ),
-            (
-                "list_committed_index",
-                "Index of the committed list, whether it is published or not",
-                committed,
-            ),
-            (
-                "list_convergence_seconds",
-                "Time from the commit of the newest list to its last acknowledgement here",
-                converged.map(|ms| ms as f64 / 1e3),
-            ),
-        ]
+    fn tolerance(&self) -> Option<f64> {
+        let leads = self.node().status().leads();
+        leads.then(|| tolerance(&self.node().read(membership), &self.leader.present()).into())
     }
 
-    fn labelled(&self) -> [Family; 5] {
-        let raft = self.leader.node().status();
-        let lags = raft
-            .members
-            .keys()
-            .filter_map(|id| Some((id.to_string(), raft.lag_entries(*id)?)))
-            .collect();
-        let mut protocols: BTreeMap<_, _> = ProtocolRange::SUPPORTED
+    fn convergence_s(&self) -> Option<f64> {
+        Some(self.sessions.publisher.history().first()?.converged_ms? as f64 / 1e3)
+    }
+
+    fn lags(&self) -> Reading {
+        let raft = self.node().status();
+        Reading::series(
+            raft.members
+                .keys()
+                .filter_map(|id| Some(([id], raft.lag_entries(*id)?))),
+        )
+    }
+
+    fn by_protocol(&self) -> Reading {
+        let mut counts: BTreeMap<_, _> = ProtocolRange::SUPPORTED
             .versions()
-            .map(|version| (version.get().to_string(), 0))
+            .map(|one| ([one.get()], 0))
             .collect();
-        let mut states = BTreeMap::from(["behind", "current", "ahead"].map(|state| (state.to_owned(), 0)));
+        for session in self.sessions.publisher.sessions() {
+            *counts.entry([session.protocol.get()]).or_default() += 1;
+        }
+        Reading::series(counts)
+    }
+
+    fn by_list(&self) -> Reading {
         let committed = self.sessions.serving.committed();
+        let mut counts = BTreeMap::from([(["behind"], 0), (["current"], 0), (["ahead"], 0)]);
         for session in self.sessions.publisher.sessions() {
             let held = session.held().map(|held| held.version);
-            let state = if held == committed {
-                "current"
-            } else if held < committed {
-                "behind"
-            } else {
-                "ahead"
+            let state = match held.partial_cmp(&committed) {
+                Some(Ordering::Equal) => "current",
+                Some(Ordering::Less) => "behind",
+                _ => "ahead",
             };
-            *states.entry(state.to_owned()).or_default() += 1;
-            *protocols.entry(session.protocol.get().to_string()).or_default() += 1;
+            *counts.entry([state]).or_default() += 1;
         }
-        let limits = usage(&self.sessions).into_iter();
-        let (used, most) = limits
-            .map(|(what, used, limit, _)| ((what.to_owned(), used), (what.to_owned(), limit)))
-            .unzip();
-        [
-            (
-                "raft_lag_entries",
-                "Log entries that a member lacks; only on the leader",
-                "member",
-                lags,
-            ),
-            (
-                "sessions_by_protocol",
-                "Live sessions by negotiated protocol",
-                "protocol",
-                protocols,
-            ),
-            (
-                "sessions_by_list",
-                "Live sessions by their router's list, compared with the committed one",
-                "state",
-                states,
-            ),
-            ("limit_used", "Use of a named limit", "limit", used),
-            ("limit_max", "A named limit", "limit", most),
-        ]
+        Reading::series(counts)
+    }
+
+    fn services_down(&self) -> Reading {
+        let overview = self.sessions.applications.overview.lock();
+        let services = overview.services.iter();
+        Reading::series(services.map(|one| ([&one.name], u64::from(one.state == ServiceState::Down))))
+    }
+
+    fn by_address(&self, value: fn(&Listed) -> u64) -> Reading {
+        let mut series = Vec::new();
+        for service in &self.sessions.applications.overview.lock().services {
+            for one in &service.addresses {
+                series.push(([service.name.to_string(), one.address.to_string()], value(one)));
+            }
+        }
+        Reading::series(series)
     }
 }

@@ -138,7 +138,10 @@ impl Inspector {
             Ok(dialed) => dialed.map(drop).map_err(|why| why.to_string()),
             Err(_) => Err("no response in time".to_owned()),
         };
-        probe(format!("{port} port of controller {id} at {at}"), outcome)
+        Probe {
+            controller: id.get(),
+            ..probe(format!("{port} port of controller {id} at {at}"), outcome)
+        }
     }
 
     pub(crate) async fn diagnose(&self, router: &RouterId) -> Result<Diagnosis, AdminError> {
@@ -159,6 +162,7 @@ fn probe(name: String, outcome: Result<(), String>) -> Probe {
     Probe {
         name,
         failure: outcome.err().unwrap_or_default(),
+        controller: 0,
     }
 }
 

@@ -306,7 +306,7 @@ pub enum Event {
     )]
     RoutersLost { routers: usize, examples: String },
 
-    // Those below, up to `LeaderUnsteady`, have values that every check measures again: see `Kind::is_measured`.
+    // Those below, up to `LeaderUnsteady`, have values that every check measures again: see `Nature::Measured`.
     /// Syncs of this controller's log are so slow that elections are at risk.
     #[error("the disk takes {sync_ms} ms for a sync; the election times allow {allowed_ms} ms")]
     #[strum(message = "move data_dir to a faster disk, or set raft.profile = \"far\" on every controller")]

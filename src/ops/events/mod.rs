@@ -30,10 +30,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use strum::VariantArray as _;
 use tokio::sync::watch;
@@ -50,9 +46,12 @@ pub use record::{AUDIT, CLUSTER, EventRecord, NAME_CHARS_MAX, TEXT_CHARS_MAX};
 use crate::KeyedLogThrottle;
 use ring::EventRing;
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct EventLabels {
-    kind: &'static str,
+crate::metrics! {
+    #[doc(hidden)]
+    pub struct EventMetrics {
+        counted: Counter[kind] = "pilothouse_events_total", "Events by kind";
+        lasting: Gauge[kind] = "pilothouse_events_lasting", "Conditions that last now, by kind";
+    }
 }
 
 /// Receives the events of a process. Clones share one ring.
@@ -62,8 +61,7 @@ pub struct Events {
     instance: u64,
     ring: Arc<Mutex<EventRing>>,
     newest: Arc<watch::Sender<u64>>,
-    counted: Family<EventLabels, Counter>,
-    lasting: Family<EventLabels, Gauge>,
+    metrics: EventMetrics,
     log_throttle: Arc<KeyedLogThrottle>,
 }
 
@@ -73,8 +71,7 @@ impl Default for Events {
             instance: rand::random(),
             ring: Arc::default(),
             newest: Arc::new(watch::Sender::new(0)),
-            counted: Family::default(),
-            lasting: Family::default(),
+            metrics: EventMetrics::default(),
             log_throttle: Arc::default(),
         }
     }
@@ -84,31 +81,26 @@ impl Events {
     /// Creates a ring and registers `pilothouse_events_total{kind}` and `pilothouse_events_lasting{kind}`.
     #[must_use]
     pub fn new(registry: &mut Registry) -> Self {
-        let events = Self::default();
+        let metrics = EventMetrics::new(registry);
         // Exports every kind as 0 first, because a rate needs a value from before the first event.
-        for kind in Kind::VARIANTS.iter().map(|kind| EventLabels { kind: kind.as_str() }) {
-            drop(events.counted.get_or_create(&kind));
-            drop(events.lasting.get_or_create(&kind));
+        for kind in Kind::VARIANTS {
+            metrics.counted.of([kind.as_str()]);
+            metrics.lasting.of([kind.as_str()]);
         }
-        registry.register("pilothouse_events", "Events by kind", events.counted.clone());
-        registry.register(
-            "pilothouse_events_lasting",
-            "Conditions that last now, by kind",
-            events.lasting.clone(),
-        );
-        events
+        Self {
+            metrics,
+            ..Self::default()
+        }
     }
 
     /// Logs, counts and keeps an event. If it repeats an active condition without news, it is only counted.
     pub fn raise(&self, event: Event) {
         let kind = event.kind();
-        self.counted.get_or_create(&EventLabels { kind: kind.as_str() }).inc();
+        self.metrics.counted.of([kind.as_str()]).inc();
         let number = {
             let mut ring = self.ring.lock();
             let number = ring.raise(event.clone(), since_1970());
-            self.lasting
-                .get_or_create(&EventLabels { kind: kind.as_str() })
-                .set(ring.count_active(kind));
+            self.metrics.lasting.of([kind.as_str()]).set(ring.count_active(kind));
             number
         };
         let Some(number) = number else {
@@ -123,9 +115,7 @@ impl Events {
         let over = {
             let mut ring = self.ring.lock();
             let over = ring.resolve(kind, subject, since_1970());
-            self.lasting
-                .get_or_create(&EventLabels { kind: kind.as_str() })
-                .set(ring.count_active(kind));
+            self.metrics.lasting.of([kind.as_str()]).set(ring.count_active(kind));
             over
         };
         if let Some(over) = over {

@@ -152,7 +152,9 @@ impl Event {
                 "add them to [services] of a controller, or end them with `pilothouse cluster services retire NAME`"
             }
             Self::AlertsUndelivered { .. } => "check alerts.url, and the way there: alerts use no HTTP proxy",
-            Self::RouterTwice { .. } => "a disk was cloned: delete the router's files on one host, and enroll it again",
+            Self::RouterTwice { .. } => {
+                "a disk was cloned: delete the router's files on one host and enroll it again; restart the other"
+            }
             Self::ClockWrong { .. } => "set the clock, and turn on NTP: other programs on this host may depend on it",
             Self::RouterCertificatesEnd { .. } => {
                 "`pilothouse routers show ID` says why: start them in time, or enroll them again; delete those that are \

@@ -2,3 +2,5 @@
 
 pub(crate) mod latency;
 pub mod process;
+#[doc(hidden)]
+pub mod table;

@@ -1,83 +1,58 @@
 //! Metrics about the process itself: its build, and its use of CPU, memory and file descriptors.
 
-use std::fmt;
 use std::fs;
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
+use tokio::runtime::{Handle, RuntimeMetrics};
 
+use super::table::{Declared, Scraped, register_scraped};
 use crate::events::since_1970;
 use crate::host::descriptors;
+use crate::{declared, scraped};
+
+const BUILD: Declared = declared!(Info[version] "pilothouse_build_info", "Version of this build");
+
+/// The source is the start of the process.
+const PROCESS: &[Scraped<f64>] = scraped! {
+    Counter "process_cpu_seconds_total", "User and system time spent in seconds" => |_| cpu_s();
+    Gauge "pilothouse_runtime_tasks", "Async tasks that have not ended" => |_| of_runtime(RuntimeMetrics::num_alive_tasks);
+    Gauge "pilothouse_runtime_queued_tasks", "Async tasks in the queue that all threads share"
+        => |_| of_runtime(RuntimeMetrics::global_queue_depth);
+    Gauge "process_start_time_seconds", "Start time of the process since 1970 in seconds" => |started_s| *started_s;
+    Gauge "process_resident_memory_bytes", "Resident memory in bytes" => |_| resident_bytes();
+    Gauge "process_open_fds", "Open file descriptors" => |_| descriptors::open().unwrap_or(0) as f64;
+    Gauge "process_max_fds", "Most open file descriptors" => |_| descriptors::limit() as f64;
+};
 
 /// Registers `pilothouse_build_info` and the standard `process_…` metrics.
 pub fn register(registry: &mut Registry) {
-    let build = Info::new(vec![("version", env!("CARGO_PKG_VERSION"))]);
-    registry.register("pilothouse_build", "Version of this build", build);
-    registry.register_collector(Box::new(Process {
-        started_s: since_1970().as_secs_f64(),
-    }));
+    let build = Info::new(vec![(BUILD.labels[0], env!("CARGO_PKG_VERSION"))]);
+    registry.register(BUILD.stem(), BUILD.help, build);
+    register_scraped(registry, since_1970().as_secs_f64(), PROCESS);
 }
 
-#[derive(Debug)]
-struct Process {
-    started_s: f64,
+#[doc(hidden)]
+pub fn declared_metrics() -> Vec<Declared> {
+    PROCESS.iter().map(|(declared, _)| *declared).chain([BUILD]).collect()
 }
 
-impl Collector for Process {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let used = getrusage(UsageWho::RUSAGE_SELF).map_or(0, |usage| {
-            usage.user_time().num_microseconds() + usage.system_time().num_microseconds()
-        });
-        let cpu = ConstCounter::new(used as f64 / 1e6);
-        let (name, help) = ("process_cpu_seconds", "User and system time spent in seconds");
-        cpu.encode(encoder.encode_descriptor(name, help, None, cpu.metric_type())?)?;
-        let resident_kib = fs::read_to_string("/proc/self/status")
-            .ok()
-            .and_then(|status| resident_kib(&status));
-        let open = crate::host::descriptors::open().unwrap_or(0);
-        let runtime = tokio::runtime::Handle::try_current().map(|runtime| runtime.metrics());
-        let (tasks, queued) = runtime.map_or((0, 0), |runtime| {
-            (runtime.num_alive_tasks(), runtime.global_queue_depth())
-        });
-        for (name, help, value) in [
-            (
-                "pilothouse_runtime_tasks",
-                "Async tasks that have not ended",
-                tasks as f64,
-            ),
-            (
-                "pilothouse_runtime_queued_tasks",
-                "Async tasks in the queue that all threads share",
-                queued as f64,
-            ),
-            (
-                "process_start_time_seconds",
-                "Start time of the process since 1970 in seconds",
-                self.started_s,
-            ),
-            (
-                "process_resident_memory_bytes",
-                "Resident memory in bytes",
-                resident_kib.unwrap_or(0) as f64 * 1_024.0,
-            ),
-            ("process_open_fds", "Open file descriptors", open as f64),
-            (
-                "process_max_fds",
-                "Most open file descriptors",
-                descriptors::limit() as f64,
-            ),
-        ] {
-            let gauge = ConstGauge::new(value);
-            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
-        }
-        Ok(())
-    }
+fn cpu_s() -> f64 {
+    let used_us = getrusage(UsageWho::RUSAGE_SELF).map_or(0, |usage| {
+        usage.user_time().num_microseconds() + usage.system_time().num_microseconds()
+    });
+    used_us as f64 / 1e6
+}
+
+fn of_runtime(count: fn(&RuntimeMetrics) -> usize) -> f64 {
+    Handle::try_current().map_or(0, |runtime| count(&runtime.metrics())) as f64
+}
+
+fn resident_bytes() -> f64 {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    resident_kib(&status).unwrap_or(0) as f64 * 1_024.0
 }
 
 fn resident_kib(status: &str) -> Option<u64> {

@@ -10,7 +10,7 @@
 //! | `progress` | which list each output has applied, for the status and for the cluster |
 
 mod files;
-mod forward;
+pub(crate) mod forward;
 mod progress;
 #[cfg(feature = "templates")]
 mod template;
@@ -34,7 +34,7 @@ use self::progress::{Progress, Reporter};
 pub use self::template::{TemplateError, render, resolve_and_render};
 pub use self::view::{AddressView, ControllerView, ListView};
 use super::config::RouterConfig;
-use super::side_tasks::SideTasks;
+use crate::agent::side_tasks::SideTasks;
 use crate::reporting::telemetry::Telemetry;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::ids::Zone;

@@ -15,6 +15,7 @@ use crate::files::credentials::{certificates, private_key};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_net::{Resolver, connect};
 
+#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CheckTls {
     /// The issuers of the servers; `None` accepts any certificate.
@@ -24,6 +25,7 @@ pub struct CheckTls {
 }
 
 /// Connects over TLS; the default uses plain text.
+#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct CheckConnector(Option<Arc<ClientConfig>>);
 

@@ -2,10 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
 use crate::connections::security::Security;
@@ -14,41 +10,21 @@ use crate::files::store::Reload;
 use crate::validity::{Expiry, Validity};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct CertificateLabel {
-    certificate: &'static str,
-}
-
-/// The start and the end of each certificate file.
-#[derive(Debug, Clone, Default)]
-pub struct CertificateMetrics {
-    not_after: Family<CertificateLabel, Gauge>,
-    not_before: Family<CertificateLabel, Gauge>,
+pilothouse_ops::metrics! {
+    /// The start and the end of each certificate file. They have no values until [`follow`] runs.
+    pub struct CertificateMetrics {
+        not_after: Gauge[certificate] = "pilothouse_certificate_not_after_timestamp_seconds",
+            "When a certificate file stops being of use";
+        not_before: Gauge[certificate] = "pilothouse_certificate_not_before_timestamp_seconds",
+            "When the certificate that ends then became valid";
+    }
 }
 
 impl CertificateMetrics {
-    /// Registers the metric. It has no values until [`follow`] runs.
-    #[must_use]
-    pub fn new(registry: &mut Registry) -> Self {
-        let metrics = Self::default();
-        registry.register(
-            "pilothouse_certificate_not_after_timestamp_seconds",
-            "When a certificate file stops being of use",
-            metrics.not_after.clone(),
-        );
-        registry.register(
-            "pilothouse_certificate_not_before_timestamp_seconds",
-            "When the certificate that ends then became valid",
-            metrics.not_before.clone(),
-        );
-        metrics
-    }
-
     fn set(&self, validities: &[(&'static str, Validity)]) {
         for (certificate, validity) in validities {
-            let label = CertificateLabel { certificate };
-            self.not_after.get_or_create(&label).set(validity.not_after);
-            self.not_before.get_or_create(&label).set(validity.not_before);
+            self.not_after.of([certificate]).set(validity.not_after);
+            self.not_before.of([certificate]).set(validity.not_before);
         }
     }
 }

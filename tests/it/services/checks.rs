@@ -161,6 +161,15 @@ async fn a_router_follows_the_primary_and_remembers_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_accepts_no_connections_is_no_standby() {
+    let (at, faults) = (free_port(), Faults::of(&[1, 3]));
+    let _applications = [1, 2].map(|number| application(number, at));
+    let fleet = faults.cluster(at, ", primary = true").await;
+    shows(&fleet, "state", ["standby", "working", "failing"].into()).await;
+    finds(&fleet, "it accepts no connections").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_without_a_check_is_down_when_no_router_connects() {
     let at = free_port();
     let mut fleet = serving(1, at).await;

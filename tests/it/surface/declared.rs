@@ -1,7 +1,5 @@
 //! The surface that needs no cluster: commands, flags, variables, configuration keys and events.
 
-use std::path::Path;
-
 use clap::CommandFactory as _;
 use pilothouse::cli::arguments::Arguments;
 use pilothouse::ops::events::Kind;
@@ -71,26 +69,12 @@ fn events_stay() {
     surface.keeps("events");
 }
 
-/// The names that the Rust files below a path register as metrics or as their prefixes.
-fn registered(path: &Path) -> Vec<String> {
-    if let Ok(entries) = std::fs::read_dir(path) {
-        return entries.flat_map(|entry| registered(&entry.unwrap().path())).collect();
-    }
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    let calls = [".register(", "_with_prefix("]
-        .into_iter()
-        .flat_map(|call| text.split(call).skip(1));
-    let names = calls.filter_map(|call| Some(call.trim_start().strip_prefix('"')?.split_once('"')?.0));
-    names.map(str::to_owned).collect()
-}
-
 /// A metric with labels is absent from `/metrics` until it has counted something, so a healthy cluster hides some.
 #[test]
 fn metrics_of_rare_faults_stay() {
     let mut surface = Surface::default();
-    surface.add(
-        "registered",
-        registered(concat!(env!("CARGO_MANIFEST_DIR"), "/src").as_ref()),
-    );
+    for metric in super::reference::metrics().iter().flat_map(|(_, all)| all) {
+        surface.add(metric.name, [metric.kind.as_str()].iter().chain(metric.labels));
+    }
     surface.keeps("metrics");
 }

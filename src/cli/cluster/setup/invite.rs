@@ -17,7 +17,7 @@ use super::host::{self, Port};
 use crate::routers::token::unwritten;
 use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate, make_private, refuse_existing};
 use crate::shell::flags::Output;
-use crate::shell::lifetimes::{ISSUER_DAYS, issuer_lifetime};
+use crate::shell::lifetimes::{ISSUER_DAYS, check_clock, issuer_lifetime};
 use crate::shell::new_config::absolute;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
@@ -153,7 +153,9 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
     let asking = request(&asked.reach, async |mut client| {
         client.inspect(InspectRequest::default()).await
     });
-    authority.check_not_outdated(asking.await?.anchors)?;
+    let controller = asking.await?;
+    check_clock([controller.clock_s])?;
+    authority.check_not_outdated(controller.anchors)?;
     let opener: [u8; 32] = rand::random();
     let creation = CreateTokenRequest {
         role: RoleKind::Controller.to_string(),

@@ -186,7 +186,7 @@ async fn try_checks(config: &ControllerConfig, findings: &mut Findings) {
             ),
             (_, Some((_, addresses))) => match attempts.run(&addresses[0]).await {
                 Ok(()) => (Grade::Ok, format!("{} passes", addresses[0])),
-                Err(why) => (Grade::Warn, format!("{} fails: {why}", addresses[0])),
+                Err(why) => (Grade::Warn, format!("{} fails: {}", addresses[0], why.reason)),
             },
         };
         findings.push(grade, &what, &finding, "");

@@ -3,6 +3,7 @@
 pub(crate) mod enroll;
 pub(crate) mod prepare;
 pub mod render;
+mod templates;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -16,7 +17,6 @@ use super::arguments::{RouterCommand, RouterFlags};
 use super::change::listening::{Reloadable, Sources};
 use super::health::router_failures;
 use super::{change, process};
-use crate::cluster::services;
 use crate::routers::render::endorsement;
 use crate::shell::config_layers::RawConfig;
 use crate::shell::configured::{Daemon, configured};
@@ -102,7 +102,7 @@ pub(crate) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitS
         RouterCommand::Render { source, flags } => {
             let config = configured_router(&flags)?;
             return wait_for(async {
-                services::render(source, &config, console)
+                templates::render(source, &config, console)
                     .await
                     .map(|()| ExitStatus::Done)
             });

@@ -6,8 +6,8 @@ use crate::cluster::render_daemon::InspectionResult;
 use crate::shell::output::checks::{Findings, Grade};
 use crate::shell::output::text::listed;
 
-const HINT: &str = "`pilothouse pki rotate` mends that, or completes a replacement with --issuer; if you know of none, find \
-                    out who has changed the ca-*.pem files";
+const HINT: &str =
+    "run `pilothouse pki rotate`; unless an issuer is being replaced, find out who has changed the ca-*.pem files";
 
 /// `own` are the operator's anchors, which are those of controllers alone. Members without TLS report none.
 pub(super) fn compare(members: &[InspectionResult], own: &[String], findings: &mut Findings) {

@@ -13,7 +13,7 @@ use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::text::counted;
-use pilothouse_ops::events::Kind;
+use pilothouse_ops::events::{Kind, Subject};
 use pilothouse_proto::admin::{MemberStatus, RouterGroup, RouterSummary, StatusResponse, UpgradeResponse};
 use pilothouse_proto::router::ReportedEvent;
 use pilothouse_tls::{Expiry, Validity};
@@ -32,7 +32,8 @@ pub(super) fn controllers(
     // A member that is down is one finding, whatever else follows from it.
     let down: Vec<_> = status.members.iter().filter(|member| is_down(member)).collect();
     builds(upgrade, &down, &mut findings);
-    hosts(members, &down, operator, now_s, &mut findings);
+    certificate_ends(members, operator, now_s, &mut findings);
+    addresses(status, members, &mut findings);
     let working = status.services.iter().filter(|service| service.state == "working");
     let working: Vec<_> = working.map(|service| &service.name).collect();
     if !working.is_empty() {
@@ -41,7 +42,9 @@ pub(super) fn controllers(
     for member in &status.members {
         let is_known = |one: &ReportedEvent| {
             one.code == Kind::MemberDown.as_str()
-                && down.iter().any(|down| one.subject == format!("controller {}", down.id))
+                && down
+                    .iter()
+                    .any(|down| one.subject == Subject::Controller(down.id.to_string()).to_string())
         };
         for one in member
             .conditions
@@ -166,13 +169,7 @@ fn builds(upgrade: &UpgradeResponse, down: &[&MemberStatus], findings: &mut Find
     );
 }
 
-fn hosts(
-    members: &[InspectionResult],
-    down: &[&MemberStatus],
-    operator: Option<Validity>,
-    now_s: i64,
-    findings: &mut Findings,
-) {
+fn certificate_ends(members: &[InspectionResult], operator: Option<Validity>, now_s: i64, findings: &mut Findings) {
     let responded = || members.iter().flat_map(|(_, own)| own);
     let certificates = responded().flat_map(|own| {
         own.certificates
@@ -197,19 +194,21 @@ fn hosts(
             "renew it: `pilothouse pki rotate`",
         );
     }
-    let is_up = |whom: &String| down.iter().all(|one| *whom != format!("controller-{}", one.id));
-    let silent = members
+}
+
+/// `inspected` is in the order of the members.
+fn addresses(status: &StatusResponse, inspected: &[InspectionResult], findings: &mut Findings) {
+    let up = status
+        .members
         .iter()
-        .filter(|(whom, _)| is_up(whom))
-        .filter_map(|(_, own)| own.clone().err());
-    let addresses = down
-        .iter()
-        .flat_map(|one| one.peer.iter().chain(&one.router).chain(&one.admin));
-    let is_of_down = |name: &str| addresses.clone().any(|at| name.split(' ').any(|word| word == at));
-    let blocked = responded().flat_map(|own| {
+        .zip(inspected)
+        .filter(|(member, _)| !is_down(member));
+    let silent = up.filter_map(|(_, (_, own))| own.clone().err());
+    let is_of_down = |id| status.members.iter().any(|one| one.id == id && is_down(one));
+    let blocked = inspected.iter().flat_map(|(_, own)| own).flat_map(|own| {
         own.addresses
             .iter()
-            .filter(|at| !at.failure.is_empty() && !is_of_down(&at.name))
+            .filter(|at| !at.failure.is_empty() && !is_of_down(at.controller))
             .map(|at| format!("{} does not reach the {}: {}", own.name, at.name, at.failure))
     });
     let hint = "check the process, the firewall and `pilothouse cluster members`";
@@ -364,6 +363,7 @@ mod tests {
             addresses: vec![Probe {
                 name: "peer port of controller 2".into(),
                 failure: "<refused>".into(),
+                controller: 2,
             }],
             ..Inspection::default()
         };

@@ -31,8 +31,10 @@ impl Rotation<'_> {
         let has_only_more = is_alone && wanted.iter().all(|name| first.files.trusted.contains(name));
         // After a change by hand, an old copy of the authority would lead the whole cluster back.
         if agreeing.is_empty() && !has_only_more {
-            self.console
-                .note("warning: no controller has the anchors of this authority; if it is an old copy, use the newest");
+            self.console.note(
+                "warning: no controller has the anchors of this authority. If it is an old copy, use the newest. If the \
+                 controllers' ca-*.pem files were edited, `--issuer routers` also gives them those of the authority again",
+            );
             return Ok(());
         }
         for host in differing {
@@ -49,15 +51,17 @@ impl Rotation<'_> {
                     ..Default::default()
                 };
                 host.install(request).await?;
-                self.note_new_statement();
             }
+        }
+        if !self.asked.dry_run {
+            self.ask_for_a_backup();
         }
         Ok(())
     }
 
-    pub(super) fn note_new_statement(&self) {
+    pub(super) fn ask_for_a_backup(&self) {
         self.console.note(&format!(
-            "back up {} again: older copies of it no longer work, and neither do invitations from before",
+            "back up {} again: older copies of it no longer work",
             self.asked.dir.display()
         ));
     }

@@ -77,7 +77,7 @@ impl Rotation<'_> {
         if kind == RoleKind::Admin {
             self.authority.mark_operators_known()?;
         }
-        self.note_new_statement();
+        self.ask_for_a_backup();
         Ok(())
     }
 
@@ -210,7 +210,7 @@ impl Rotation<'_> {
             listed(&others)
         ))
         .hint(
-            "once it is replaced, renew each with `pilothouse pki renew --in`, hand the files over, and repeat this \
+            "renew each with `pilothouse pki renew --in DIR/tls`, hand the files over, and repeat this \
              command; to continue anyway, add --accept-risk lock-out-admins",
         ))
     }

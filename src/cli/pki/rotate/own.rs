@@ -7,14 +7,13 @@ use tonic::Code;
 
 use super::Rotation;
 use super::host::explained;
+use crate::shell::lifetimes::check_clock;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::text::lasting;
 use crate::shell::reach::within;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_proto::admin::{InspectRequest, Inspection};
 use pilothouse_rpc::client::{AdminClient, ClientError};
-use pilothouse_tls::authority::{CLOCK_SKEW, read_key};
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::authority::read_key;
 use pilothouse_tls::{CredentialStore, Security};
 
 const RESPONDS_WITHIN: Duration = Duration::from_secs(5);
@@ -23,23 +22,7 @@ impl Rotation<'_> {
     /// Fails if controllers tell their time, and none of them agrees with this host.
     pub(super) async fn check_clock(&self, own: &CredentialStore) -> Result<(), Failure> {
         let answers = self.ask_each(&Security::Tls(own.ignoring_the_clock(0))).await;
-        let clocks = answers
-            .into_iter()
-            .flatten()
-            .map(|one| one.clock_s)
-            .filter(|clock_s| *clock_s != 0);
-        let ahead_s = clocks.map(|clock_s| unix_now().saturating_sub(clock_s));
-        match ahead_s.min_by_key(|by_s| by_s.unsigned_abs()) {
-            Some(by_s) if by_s.unsigned_abs() > CLOCK_SKEW.as_secs() => {
-                let by = lasting(Duration::from_secs(by_s.unsigned_abs()));
-                let way = if by_s > 0 { "ahead of" } else { "behind" };
-                Err(
-                    Failure::new(format!("the clock of this host is {by} {way} those of the controllers"))
-                        .hint("nothing was changed; correct the clock, and repeat this"),
-                )
-            }
-            _ => Ok(()),
-        }
+        check_clock(answers.into_iter().flatten().map(|one| one.clock_s))
     }
 
     /// Returns the credentials with a new certificate, if a controller accepts it, and all that accept the old one.

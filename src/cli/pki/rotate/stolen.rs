@@ -46,7 +46,7 @@ pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
         }
         RoleKind::Router => {
             "Create a token with --id for each router, and run `pilothouse router enroll --again --token-file FILE`\n   \
-             on its host, or issue new files for it. No router moves by itself: the thief's would too."
+             on its host, with --data-dir if that is not the usual one. No router moves by itself: the thief's would too."
         }
         RoleKind::Admin => {
             "Run `pilothouse pki operator NAME --out DIR` for each other operator. Read `pilothouse events --audit`,\n   \

@@ -1,6 +1,7 @@
 //! Changes of membership, on the leader: reads the state of the cluster, plans the change, runs its steps, and reports
 //! progress. `domain::membership` decides what is allowed; Raft executes the steps.
 
+mod catching_up;
 pub(crate) mod invited;
 mod new_addresses;
 mod newcomer;
@@ -19,8 +20,9 @@ use tokio::time::Instant;
 pub(crate) use self::progress::pass_on;
 pub(crate) use self::turns::{Turn, Turns};
 
+use self::catching_up::added_but;
 use self::progress::{ProgressReporter, Report, describe, failed};
-use crate::cluster::endorsing::Endorsing;
+use crate::cluster::endorsing::ListSigner;
 use crate::cluster::leader::{LEADER_WITHIN, LIVE_WITHIN, Leader, Origin, forwarded};
 use crate::events::audit::{Action, Audit, outcome};
 
@@ -29,7 +31,7 @@ use crate::cluster::maintenance::{check_reach, left_behind, membership, toleranc
 use crate::cluster::peers;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::membership_change::{CAUGHT_UP_LAG_ENTRIES_MAX, Current, Plan, Refusal, Request, Step, plan};
+use pilothouse_domain::membership_change::{Current, Plan, Request, Step, plan};
 use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_proto::admin;
 use pilothouse_raft::{ChangeError, Node};
@@ -37,25 +39,19 @@ use pilothouse_rpc::convert::change::RequestedChange;
 use pilothouse_rpc::errors::AdminError;
 use pilothouse_rpc::list_codec;
 
-/// Longest wait for a learner that makes no progress, if the operator asked to wait until it has caught up.
-pub(crate) const CATCH_UP_WITHIN: Duration = Duration::from_secs(60);
 /// Longest wait for a restart at new addresses, if the operator asked to wait. No other change runs meanwhile.
 const MOVED_WITHIN: Duration = Duration::from_secs(300);
 /// Longest wait for the signatures of the current list before a member leaves.
 const ENDORSED_WITHIN: Duration = Duration::from_secs(10);
 /// Longest wait for the response of a changed voter, before the failure tolerance is reported without it.
 const COUNTS_WITHIN: Duration = Duration::from_secs(1);
-/// How often progress is checked while waiting.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// How often the operator is informed that the wait continues.
-const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 /// Changes the membership. Clones share everything.
 #[derive(Clone)]
 pub(crate) struct MembershipChanges {
     pub(crate) leader: Leader,
     pub(crate) sessions: Sessions,
-    pub(crate) endorsing: Arc<Endorsing>,
+    pub(crate) endorsing: Arc<ListSigner>,
     pub(crate) audit: Audit,
     pub(crate) turns: Turns,
     pub(crate) tasks: Tasks,
@@ -397,70 +393,6 @@ impl MembershipChange<'_> {
 
     fn responds(&self, id: ControllerId) -> bool {
         self.node().status().live(LIVE_WITHIN).any(|live| live == id)
-    }
-
-    /// Waits until the member responds to the leader and lags by no more than a promotion allows.
-    async fn await_caught_up(&self, id: ControllerId) -> Result<(), AdminError> {
-        let mut deadline = Instant::now() + CATCH_UP_WITHIN;
-        let mut reached = (None, None);
-        let mut report_at = Instant::now();
-        loop {
-            let raft = self.node().status();
-            if !raft.leads() {
-                return Err(AdminError::NoLeader);
-            }
-            let lag = raft
-                .lag_entries(id)
-                .filter(|_| raft.live(LIVE_WITHIN).any(|live| live == id));
-            if lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG_ENTRIES_MAX) {
-                return Ok(());
-            }
-            let member = |state: &ClusterState| {
-                state
-                    .membership
-                    .as_ref()
-                    .is_some_and(|applied| applied.membership.member(id).is_some())
-            };
-            if !self.node().read(member) {
-                return Err(Refusal::NotAMember { id }.into());
-            }
-            let transfer = self.node().links().transfers().to(id);
-            let matched = raft
-                .members
-                .get(&id)
-                .and_then(|progress| progress.matched)
-                .map(|matched| matched.index);
-            let reaches = (matched, transfer.map(|transfer| transfer.received_bytes));
-            if reaches != reached {
-                (deadline, reached) = (Instant::now() + CATCH_UP_WITHIN, reaches);
-            }
-            if Instant::now() >= deadline {
-                return Err(Refusal::NotCaughtUp { id, lag_entries: lag }.into());
-            }
-            if Instant::now() >= report_at {
-                let lag = lag.map_or_else(
-                    || "has not responded yet".into(),
-                    |lag| format!("lags by {lag} entries"),
-                );
-                let state = transfer.map_or(lag, |transfer| transfer.to_string());
-                self.reporter
-                    .report(format!("waiting for controller {id} to catch up: it {state}"))
-                    .await;
-                report_at = Instant::now() + REPORT_EVERY;
-            }
-            tokio::time::sleep(CHECK_EVERY).await;
-        }
-    }
-}
-
-/// The error for a learner that was added but did not catch up; it stays a member.
-fn added_but(id: ControllerId, why: AdminError) -> AdminError {
-    match why {
-        AdminError::Refused(why @ Refusal::NotCaughtUp { .. }) => AdminError::StepFailed {
-            step: format!("controller {id} was added; waiting until it has caught up"),
-            reason: format!("no progress for {} s ({why})", CATCH_UP_WITHIN.as_secs()),
-        },
-        why => why,
     }
 }
 

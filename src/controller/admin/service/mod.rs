@@ -1,6 +1,7 @@
 //! The service for operators. Every controller accepts their requests: the leader serves them, and the others forward
 //! them to its admin port. Reads are answered from here if the leader does not respond.
 
+mod progress;
 mod requests;
 mod routing;
 
@@ -9,19 +10,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt as _, Stream, TryFutureExt as _};
-use tokio::sync::mpsc;
+use futures::{FutureExt as _, Stream};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
+use self::progress::messages;
 use self::requests::{checked, filtered_page, invalid, page, retirement, router_ids};
 use self::routing::{hops, origin};
 use super::backup::Snapshots;
 use super::cluster_status::ClusterStatus;
 use super::coalesced::Coalesced;
 use super::fleet::Fleet;
-use super::membership::{MembershipChanges, pass_on, services};
+use super::membership::{MembershipChanges, services};
 use super::trust_resets;
 use super::upgrade::Upgrade;
 use crate::cluster::all_sessions::Sessions;
@@ -60,8 +61,6 @@ const SHOW_WITHIN: Duration = Duration::from_secs(3);
 /// Longest wait for the leader's response about an upgrade, because every member may have to try it on a copy of its
 /// state.
 const UPGRADE_SHOW_WITHIN: Duration = Duration::from_secs(40);
-/// Progress messages that are buffered for a slow client.
-const PROGRESS_MAX: usize = 16;
 
 type Messages<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
@@ -81,12 +80,6 @@ pub(crate) struct AdminService {
     pub(crate) snapshots: Snapshots,
     pub(crate) audit: Audit,
     pub(crate) tasks: Tasks,
-}
-
-fn messages<M: Send + 'static>(messages: mpsc::Receiver<Result<M, AdminError>>) -> Response<Messages<M>> {
-    Response::new(Box::pin(
-        ReceiverStream::new(messages).map(|message| message.map_err(Status::from)),
-    ))
 }
 
 fn about_router(name: &'static str, verb: &str, router: &RouterId) -> Action {
@@ -120,25 +113,7 @@ impl Admin for AdminService {
     }
 
     async fn change(&self, request: Request<ChangeRequest>) -> Result<Response<Self::ChangeStream>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
-        let asked = change::from_wire(request.clone()).map_err(|why| invalid("the request", why))?;
-        let (report, progress) = mpsc::channel(PROGRESS_MAX);
-        let there = |leader, mut client: AdminClient| {
-            let (request, report) = (request.clone(), report.clone());
-            async move {
-                let stream = client.change(request).await?;
-                self.tasks.spawn("forwarded change", pass_on(leader, stream, report));
-                Ok(())
-            }
-            .boxed()
-        };
-        let here = || {
-            self.membership
-                .start(asked.clone(), request.clone(), origin.clone(), report.clone())
-                .boxed()
-        };
-        self.on_leader(&origin, there, here).await?;
-        Ok(messages(progress))
+        self.start_change(request).await
     }
 
     async fn events(&self, request: Request<EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
@@ -289,24 +264,7 @@ impl Admin for AdminService {
         &self,
         request: Request<FinalizeUpgradeRequest>,
     ) -> Result<Response<Self::FinalizeUpgradeStream>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
-        let (report, progress) = mpsc::channel(PROGRESS_MAX);
-        let there = |leader, mut client: AdminClient| {
-            let report = report.clone();
-            async move {
-                let stream = client.finalize_upgrade(request).await?;
-                self.tasks.spawn("forwarded upgrade", pass_on(leader, stream, report));
-                Ok(())
-            }
-            .boxed()
-        };
-        let here = || {
-            let finalize = self.upgrade.clone().finalize(request, origin.clone(), report.clone());
-            let confirmed = self.leader.confirm();
-            confirmed.map_ok(|()| _ = self.tasks.spawn("upgrade", finalize)).boxed()
-        };
-        self.on_leader(&origin, there, here).await?;
-        Ok(messages(progress))
+        self.start_finalizing(request).await
     }
 
     async fn find_routers(

@@ -10,7 +10,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Request, Response, Status};
 
 use super::{ADMIN_REQUEST_BYTES_MAX, AdminService, SHOW_WITHIN};
-use crate::cluster::leader::{LEADER_WITHIN, Location, Origin, Place, forwarded, found_no_leader};
+use crate::cluster::leader::{LEADER_WITHIN, Location, Origin, ServedBy, forwarded, found_no_leader};
 use crate::cluster::view::View;
 use crate::events::audit::Action;
 use crate::transport::guard::caller;
@@ -95,15 +95,15 @@ impl AdminService {
     ) -> Result<T, Status> {
         let deadline = Instant::now() + LEADER_WITHIN;
         loop {
-            let place = self.leader.place_of(origin, deadline).await?;
+            let place = self.leader.server_of(origin, deadline).await?;
             let term = self.leader.node().status().term;
             let mut is_unsent = false;
             let outcome = match place {
-                Place::There(id, client) => there(id, *client).await.map_err(|error| {
+                ServedBy::Leader(id, client) => there(id, *client).await.map_err(|error| {
                     is_unsent = matches!(error, ClientError::Unreachable { .. });
                     forwarded_newer(id, error)
                 }),
-                Place::Here => here().await,
+                ServedBy::Itself => here().await,
             };
             if !(is_unsent || outcome.as_ref().is_err_and(found_no_leader))
                 || self.leader.elected_after(term, deadline).await.is_none()
@@ -164,7 +164,7 @@ impl AdminService {
         there: impl FnOnce(AdminClient) -> There,
         here: impl Future<Output = Result<T, AdminError>>,
     ) -> Result<Response<T>, Status> {
-        let Place::There(id, client) = self.leader.place_at(controller, origin)? else {
+        let ServedBy::Leader(id, client) = self.leader.place_at(controller, origin)? else {
             return Ok(Response::new(here.await?));
         };
         let not_asked = |reason| AdminError::NotAsked {
@@ -222,7 +222,7 @@ impl AdminService {
         ask: impl FnOnce(AdminClient) -> F,
     ) -> Result<Option<T>, AdminError> {
         match self.leader.place(hops) {
-            Ok(Place::There(leader, client)) => match ask(client.within(within)).await {
+            Ok(ServedBy::Leader(leader, client)) => match ask(client.within(within)).await {
                 Ok(answer) => Ok(Some(answer)),
                 Err(error) => {
                     tracing::debug!(%leader, %error, "could not ask the leader; answering from here");
@@ -230,7 +230,7 @@ impl AdminService {
                 }
             },
             Err(AdminError::NotMember) => Err(AdminError::NotMember),
-            Ok(Place::Here) | Err(_) => Ok(None),
+            Ok(ServedBy::Itself) | Err(_) => Ok(None),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::Endorsing;
+use super::ListSigner;
 use super::keeping::to_wire;
 use crate::cluster::peers;
 use pilothouse_domain::controller_list::Digest;
@@ -33,7 +33,7 @@ const NOT_TAKEN: Backoff = Backoff {
 /// Most lists that lead to the newest one.
 const BRIDGE_MAX: usize = 2;
 
-impl Endorsing {
+impl ListSigner {
     /// Exchanges endorsements whenever there are new ones, and again until there are enough.
     pub(crate) async fn follow_exchange(self: Arc<Self>) {
         let Some(store) = self.store.clone() else { return };

@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::Endorsing;
+use super::ListSigner;
 use crate::transport::tasks::blocking;
 use pilothouse_domain::acceptance::Content;
 use pilothouse_domain::controller_list::ControllerList;
@@ -33,7 +33,7 @@ fn from_wire(wire: &EndorsedList) -> Option<(ControllerList, Vec<Endorsement>)> 
     Some((list, endorsements))
 }
 
-impl Endorsing {
+impl ListSigner {
     /// Publishes again what was published before the restart, as far as its endorsements are still valid.
     pub(super) async fn restore(&self) {
         let Some(store) = &self.store else { return };

@@ -36,7 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// How often the feature level, the certificates and the waiting time are checked.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-pub(crate) struct Endorsing {
+pub(crate) struct ListSigner {
     node: Node,
     serving: Serving,
     publisher: Arc<ListPublisher>,
@@ -52,7 +52,7 @@ pub(crate) struct Endorsing {
     saved: watch::Sender<Option<ListVersion>>,
 }
 
-impl Endorsing {
+impl ListSigner {
     /// `store` is the identity that signs; `None` without TLS.
     pub(crate) fn new(
         serving: Serving,
@@ -132,7 +132,7 @@ impl EndorserState {
     }
 }
 
-impl Endorsing {
+impl ListSigner {
     /// Publishes each applied list once it is endorsed. The latest one wins.
     pub(crate) async fn follow(self: Arc<Self>) {
         self.restore().await;

@@ -29,6 +29,7 @@ pub enum Health {
 
 impl Health {
     /// Whether the forwarder has found a fault.
+    #[doc(hidden)]
     #[must_use]
     pub const fn is_faulty(self) -> bool {
         matches!(self, Self::Mute | Self::Down)

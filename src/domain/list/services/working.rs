@@ -10,7 +10,7 @@ const UNREACHABLE_ONE_IN: u64 = 10;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Evidence {
     pub verdict: Option<Verdict>,
-    /// Its check got no response at all, so it is no replica that could take over.
+    /// Its check got no response, or its port accepts no connections, so it is no replica that could take over.
     pub silent: bool,
     pub drained: bool,
     pub up: u64,

@@ -1,24 +1,30 @@
 //! Prometheus metrics of the forwarders.
 
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
-
 use crate::config::Forward;
 use pilothouse_domain::services::Address;
+use pilothouse_ops::table::{Counter, Gauge, Registry};
 
-type Labels = Vec<(&'static str, String)>;
+pilothouse_ops::metrics! {
+    /// Those of all forwarders.
+    pub(crate) struct Families {
+        up: Gauge[service, listen, address] = "pilothouse_router_forward_up",
+            "1 if the forwarder has found no fault with the address";
+        open: Gauge[service, listen, address] = "pilothouse_router_forward_open", "Open connections to the address";
+        connections: Counter[service, listen, address] = "pilothouse_router_forward_connections_total",
+            "Connections forwarded to the address";
+        bytes: Counter[service, listen, address] = "pilothouse_router_forward_bytes_total",
+            "Bytes forwarded to and from the address";
+        refused: Counter[service, listen, reason] = "pilothouse_router_forward_refused_total",
+            "Connections that were not forwarded, by reason";
+    }
+}
 
-/// The families of all forwarders, with the labels of one. Clones share their values.
+/// The metrics of all forwarders, with the labels of one. Clones share their values.
 #[derive(Debug, Clone, Default)]
 pub(in crate::outputs) struct ForwardMetrics {
-    labels: Labels,
-    up: Family<Labels, Gauge>,
-    open: Family<Labels, Gauge>,
-    connections: Family<Labels, Counter>,
-    bytes: Family<Labels, Counter>,
-    refused: Family<Labels, Counter>,
+    all: Families,
+    service: String,
+    listen: String,
 }
 
 /// The metrics of one address.
@@ -31,65 +37,40 @@ pub(super) struct AddressMetrics {
 }
 
 impl ForwardMetrics {
-    /// Registers them as `pilothouse_router_forward_…`.
     pub(in crate::outputs) fn new(registry: &mut Registry) -> Self {
-        let (registry, new) = (
-            registry.sub_registry_with_prefix("pilothouse_router_forward"),
-            Self::default(),
-        );
-        registry.register(
-            "up",
-            "1 if the forwarder has found no fault with the address",
-            new.up.clone(),
-        );
-        registry.register("open", "Open connections to the address", new.open.clone());
-        registry.register(
-            "connections",
-            "Connections forwarded to the address",
-            new.connections.clone(),
-        );
-        registry.register("bytes", "Bytes forwarded to and from the address", new.bytes.clone());
-        registry.register(
-            "refused",
-            "Connections that were not forwarded, by reason",
-            new.refused.clone(),
-        );
-        new
+        Self {
+            all: Families::new(registry),
+            ..Self::default()
+        }
     }
 
     pub(super) fn of(&self, forward: &Forward) -> Self {
         Self {
-            labels: vec![
-                ("service", forward.service.to_string()),
-                ("listen", forward.listen.to_string()),
-            ],
-            ..self.clone()
+            all: self.all.clone(),
+            service: forward.service.to_string(),
+            listen: forward.listen.to_string(),
         }
     }
 
     pub(super) fn refused(&self, reason: &str) {
-        self.refused.get_or_create(&self.with("reason", &reason)).inc();
+        self.all.refused.of([&self.service, &self.listen, reason]).inc();
     }
 
     pub(super) fn add(&self, address: &Address) -> AddressMetrics {
-        let labels = self.with("address", address);
+        let labels: [&str; 3] = [&self.service, &self.listen, &address.to_string()];
         AddressMetrics {
-            up: self.up.get_or_create_owned(&labels),
-            open: self.open.get_or_create_owned(&labels),
-            connections: self.connections.get_or_create_owned(&labels),
-            bytes: self.bytes.get_or_create_owned(&labels),
+            up: self.all.up.of(labels),
+            open: self.all.open.of(labels),
+            connections: self.all.connections.of(labels),
+            bytes: self.all.bytes.of(labels),
         }
     }
 
     pub(super) fn remove(&self, address: &Address) {
-        let labels = self.with("address", address);
-        self.up.remove(&labels);
-        self.open.remove(&labels);
-        self.connections.remove(&labels);
-        self.bytes.remove(&labels);
-    }
-
-    fn with(&self, name: &'static str, value: &dyn ToString) -> Labels {
-        self.labels.iter().cloned().chain([(name, value.to_string())]).collect()
+        let labels: [&str; 3] = [&self.service, &self.listen, &address.to_string()];
+        self.all.up.remove(labels);
+        self.all.open.remove(labels);
+        self.all.connections.remove(labels);
+        self.all.bytes.remove(labels);
     }
 }

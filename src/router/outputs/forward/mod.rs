@@ -16,7 +16,7 @@
 mod connections;
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
 mod forwarders;
-mod metrics;
+pub(crate) mod metrics;
 mod port;
 mod refusals;
 mod relay;
@@ -48,8 +48,8 @@ use self::target::{ATTEMPTS, Link, Target};
 use self::targets::Targets;
 use super::Lists;
 use super::progress::Reporter;
+use crate::agent::side_tasks::SideTasks;
 use crate::config::Forward;
-use crate::side_tasks::SideTasks;
 use crate::verdicts::Verdicts;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
 use pilothouse_domain::ids::Zone;

@@ -38,7 +38,7 @@ pub(crate) async fn before_run(flags: &RouterFlags, console: Console) -> Result<
         config_out: Some(config.clone()),
         again: false,
         if_needed: true,
-        // The line that starts the router has these, so that removing one there has an effect.
+        // These flags are not saved, so that the next start can leave one out.
         purpose: RouterPurpose::default(),
         http: flags.http.clone(),
         set: Vec::new(),

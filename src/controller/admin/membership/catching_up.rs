@@ -1,0 +1,83 @@
+//! Waits until a learner has caught up, and reports its progress.
+
+use super::MembershipChange;
+use crate::cluster::leader::LIVE_WITHIN;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::{CAUGHT_UP_LAG_ENTRIES_MAX, Refusal};
+use pilothouse_domain::state::ClusterState;
+use pilothouse_rpc::errors::AdminError;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Longest wait for a learner that makes no progress, if the operator asked to wait until it has caught up.
+const CATCH_UP_WITHIN: Duration = Duration::from_secs(60);
+/// How often progress is checked while waiting.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// How often the operator is informed that the wait continues.
+const REPORT_EVERY: Duration = Duration::from_secs(2);
+
+impl MembershipChange<'_> {
+    /// Waits until the member responds to the leader and lags by no more than a promotion allows.
+    pub(super) async fn await_caught_up(&self, id: ControllerId) -> Result<(), AdminError> {
+        let mut deadline = Instant::now() + CATCH_UP_WITHIN;
+        let mut reached = (None, None);
+        let mut report_at = Instant::now();
+        loop {
+            let raft = self.node().status();
+            if !raft.leads() {
+                return Err(AdminError::NoLeader);
+            }
+            let lag = raft
+                .lag_entries(id)
+                .filter(|_| raft.live(LIVE_WITHIN).any(|live| live == id));
+            if lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG_ENTRIES_MAX) {
+                return Ok(());
+            }
+            let member = |state: &ClusterState| {
+                state
+                    .membership
+                    .as_ref()
+                    .is_some_and(|applied| applied.membership.member(id).is_some())
+            };
+            if !self.node().read(member) {
+                return Err(Refusal::NotAMember { id }.into());
+            }
+            let transfer = self.node().links().transfers().to(id);
+            let matched = raft
+                .members
+                .get(&id)
+                .and_then(|progress| progress.matched)
+                .map(|matched| matched.index);
+            let reaches = (matched, transfer.map(|transfer| transfer.received_bytes));
+            if reaches != reached {
+                (deadline, reached) = (Instant::now() + CATCH_UP_WITHIN, reaches);
+            }
+            if Instant::now() >= deadline {
+                return Err(Refusal::NotCaughtUp { id, lag_entries: lag }.into());
+            }
+            if Instant::now() >= report_at {
+                let lag = lag.map_or_else(
+                    || "has not responded yet".into(),
+                    |lag| format!("lags by {lag} entries"),
+                );
+                let state = transfer.map_or(lag, |transfer| transfer.to_string());
+                self.reporter
+                    .report(format!("waiting for controller {id} to catch up: it {state}"))
+                    .await;
+                report_at = Instant::now() + REPORT_EVERY;
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    }
+}
+
+/// The error for a learner that was added but did not catch up; it stays a member.
+pub(super) fn added_but(id: ControllerId, why: AdminError) -> AdminError {
+    match why {
+        AdminError::Refused(why @ Refusal::NotCaughtUp { .. }) => AdminError::StepFailed {
+            step: format!("controller {id} was added; waiting until it has caught up"),
+            reason: format!("no progress for {} s ({why})", CATCH_UP_WITHIN.as_secs()),
+        },
+        why => why,
+    }
+}

@@ -1,0 +1,127 @@
+//! What a router answers to offers and heartbeats, and the events that it reports.
+
+use super::offers::AnswerMatch;
+use super::{Answer, Session, SessionEnded};
+use crate::transport::server::StreamEnded;
+use pilothouse_domain::acceptance::{HeldVersion, RefusalKind};
+use pilothouse_domain::endorsement::Rank;
+use pilothouse_domain::text::excerpt;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::{Ack, EventReport, EventsTaken, Nack};
+use pilothouse_rpc::list_codec::{Encoded, Publication, digest_from_wire, list_version_from_wire};
+use pilothouse_rpc::session::TEXT_CHARS_MAX;
+use pilothouse_rpc::status::refusal;
+use tonic::Code;
+
+impl Session {
+    pub(super) fn acknowledged(&mut self, ack: &Ack) {
+        let cluster = self.cluster;
+        let digest = ack
+            .digest
+            .as_ref()
+            .and_then(|digest| digest_from_wire(digest).ok().flatten());
+        let said = ack.version.as_ref().and_then(list_version_from_wire);
+        // A router of protocol 1 does not state a version. It holds the list that it acknowledges.
+        let unversioned = !self.live.protocol.has_versioned_lists();
+        let version = match self.offers.answer(ack.nonce) {
+            AnswerMatch::Offer(offered) if unversioned => said.or(Some(offered)),
+            _ => said,
+        };
+
+        let is_news = |version: &_| self.live.held().is_none_or(|held| held.version < *version);
+        if let Some(version) = version.filter(is_news) {
+            self.service.publisher.acknowledged(version, self.live.opened);
+        }
+        self.live.hear(|facts| {
+            if let Some(version) = version {
+                facts.held = Some(HeldVersion {
+                    cluster,
+                    version,
+                    digest,
+                    rank: Rank::from_wire(ack.rank),
+                });
+            }
+            facts.last_refusal.clear();
+        });
+        self.answered(ack.nonce, Answer::Ack);
+    }
+
+    /// Handles a rejected list. Each rejection is an event, so only one is accepted for each offer.
+    pub(super) fn refused(&mut self, nack: &Nack) -> Result<(), SessionEnded> {
+        match self.offers.answer(nack.nonce) {
+            AnswerMatch::Offer(_) => {}
+            AnswerMatch::Late => {
+                self.live.hear(|_| {});
+                return Ok(());
+            }
+            AnswerMatch::Unexpected => {
+                let message = "the rejection belongs to no offer, or to one that was already answered";
+                let hint = "answer each offer once, with its nonce";
+                return Err(SessionEnded(Some(refusal(
+                    Code::InvalidArgument,
+                    "invalid",
+                    message,
+                    hint,
+                ))));
+            }
+        }
+        let (reason, message) = (
+            excerpt(&nack.reason, TEXT_CHARS_MAX),
+            excerpt(&nack.message, TEXT_CHARS_MAX),
+        );
+        self.live.hear(|facts| facts.last_refusal.clone_from(&reason));
+        // Only a list that is too old can be late, so the flag is ignored for other reasons.
+        let late = nack.late && reason.parse() == Ok(RefusalKind::Stale);
+        self.service
+            .publisher
+            .refused_by_router(&self.live.router, &reason, &message, late);
+        self.answered(nack.nonce, Answer::Nack);
+        Ok(())
+    }
+
+    /// Records events that the router reports. The router repeats events that are not accepted.
+    pub(super) async fn record_events(&mut self, report: EventReport) -> Result<(), StreamEnded> {
+        self.live.hear(|_| {});
+        let instance = report.instance;
+        match self.service.feed.take(&self.live.router, report) {
+            Some(number) => self.send(Kind::EventsTaken(EventsTaken { instance, number })).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn answered(&mut self, nonce: u64, answer: Answer) {
+        self.first_list = None;
+        if let Some(sent) = self.sent.as_mut().filter(|sent| sent.nonce == nonce) {
+            sent.answer = answer;
+        }
+    }
+
+    /// Whether the router's heartbeat shows that it did not get the newest list.
+    pub(super) fn missed(&self, newest: &Publication) -> bool {
+        let Some(sent) = &self.sent else { return true };
+        let encoded: &Encoded = newest.encoding(self.live.protocol);
+        let held = self.live.held();
+        // A router that cannot verify the signatures holds the list with a lower rank, however often it is sent.
+        let unverified = held.is_some_and(|held| held.version == newest.held().list.version());
+        let seldom = sent.answer == Answer::Nack || unverified;
+        if sent.at.elapsed()
+            < if seldom {
+                self.service.timeouts.offer_again
+            } else {
+                self.service.timeouts.heartbeat / 2
+            }
+        {
+            return false;
+        }
+        if !encoded.protocol.has_versioned_lists() {
+            // The held list of such a router cannot be compared, so only its answer counts.
+            return sent.answer != Answer::Ack || sent.digest != encoded.digest;
+        }
+        let list = &newest.held().list;
+        held.is_none_or(|held| {
+            let same = held.digest.and_then(|digest| digest.same_content(&encoded.digest));
+            let lower = held.rank.is_some_and(|rank| rank < newest.held().rank);
+            held.version != list.version() || same == Some(false) || lower
+        })
+    }
+}
