@@ -72,11 +72,13 @@ with tempfile.TemporaryDirectory() as folder:
             serves_its_router(day)
             run(day, f"routers ban old-{day} --yes")
         print(f"day {day}: the router holds the list, and commands work", flush=True)
-    with cluster(day):
+    with cluster(day), running(*on(day, "router run --token-file token --id edge-1")):
         run(day, "check", 0, "expires within 365 days")
         run(day, "pki rotate", 1, "the issuer of controllers ends at")
-        for roles in "controllers", "routers", "admins":
-            run(day, f"pki rotate --issuer {roles}")
+        run(day, "pki rotate --issuer controllers")
+        # It refuses until the router has reported that it renews.
+        until(day, "pki rotate --issuer routers", lambda _: True)
+        run(day, "pki rotate --issuer admins")
         run(day, "pki rotate", 0, "nothing is due")
     with cluster(day + STEP_DAYS):
         serves_its_router(day + STEP_DAYS)

@@ -5,6 +5,8 @@ use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 /// Worker threads of Raft. An entry passes its tasks one after the other, so a second worker would only be woken for each
 /// step: that cost a seventh of the writes. Whatever may wait for the disk has to use [`off_worker`] or a blocking thread.
 pub(crate) const RAFT_WORKERS: usize = 1;
+/// Further work waits for one of these threads. Without a limit, a quick series of short steps starts a thread for each.
+const BLOCKING_THREADS_MAX: usize = 24;
 
 /// Runs a step that takes long or waits for the disk, while another thread continues the other tasks of this worker.
 pub fn off_worker<T>(step: impl FnOnce() -> T) -> T {
@@ -26,6 +28,7 @@ impl Threads {
     pub fn start(name: &str, workers: usize) -> std::io::Result<Self> {
         let own = Builder::new_multi_thread()
             .worker_threads(workers)
+            .max_blocking_threads(BLOCKING_THREADS_MAX)
             .thread_name(name)
             .enable_all()
             .build()?;

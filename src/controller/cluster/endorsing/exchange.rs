@@ -145,13 +145,11 @@ impl ListSigner {
         }
     }
 
-    /// A controller that missed how the cluster shrank to one voter gets the lists in between from the others.
+    /// A controller that missed how the cluster shrank to one voter gets the lists in between from the others. It takes
+    /// them even before it has applied them: else it would sign as the voter that it once was, and serve that list to
+    /// routers that know better.
     fn take_bridge(&self, store: &CredentialStore, bridge: &[EndorsedList]) {
-        let lacks_rank = self
-            .publisher
-            .newest()
-            .is_none_or(|newest| newest.held().rank < Rank::Majority);
-        if (lacks_rank || !self.is_published()) && (1..=BRIDGE_MAX).contains(&bridge.len()) {
+        if (1..=BRIDGE_MAX).contains(&bridge.len()) {
             // A lying member can sign a list of its own alone.
             self.publish_endorsed(store, bridge, Rank::Majority);
         }
