@@ -9,7 +9,6 @@ import pathlib
 import re
 import select
 import subprocess
-import sys
 import time
 
 import hosts
