@@ -205,24 +205,18 @@ pub(super) fn failed<'a>(
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum LogError {
-    #[error("{what} is damaged ({reason}); do not start it again as it is: {REMEDY}")]
+    #[error("{}", self.damage_and_remedy())]
     Damaged {
         /// The value, such as "log entry 17".
         what: String,
         reason: String,
     },
-    #[error("log entry {expected} is missing (the next one is {found}); do not start it again as it is: {REMEDY}")]
+    #[error("{}", self.damage_and_remedy())]
     Gap { expected: u64, found: u64 },
     /// The log lost acknowledged entries: the engine drops a damaged part and everything after it.
-    #[error(
-        "the log reached entry {marked} and now ends at {last}: a part of it was damaged; do not start it again as it is: {REMEDY}"
-    )]
+    #[error("{}", self.damage_and_remedy())]
     Shortened { marked: u64, last: u64 },
-    #[error(
-        "the vote of {marked} was acknowledged, but the log now contains {}: a part of it was damaged, and a controller \
-         that forgot its vote could give it twice in one term; do not start it again as it is: {REMEDY}",
-        held.map_or_else(|| "no vote".to_owned(), |held| format!("the vote of {held}"))
-    )]
+    #[error("{}", self.damage_and_remedy())]
     VoteLost {
         marked: StoredVote,
         held: Option<StoredVote>,
@@ -254,6 +248,32 @@ pub enum LogError {
     },
     #[error("the log accepts no more writes: it was closed, or an earlier write failed")]
     Stopped,
+}
+
+impl LogError {
+    /// What is missing or damaged, without the remedy; `None` for other errors.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn damage(&self) -> Option<String> {
+        Some(match self {
+            Self::Damaged { what, reason } => format!("{what} is damaged ({reason})"),
+            Self::Gap { expected, found } => format!("log entry {expected} is missing (the next one is {found})"),
+            Self::Shortened { marked, last } => {
+                format!("the log reached entry {marked} and now ends at {last}: a part of it was damaged")
+            }
+            Self::VoteLost { marked, held } => format!(
+                "the vote of {marked} was acknowledged, but the log now contains {}: a part of it was damaged, and a \
+                 controller that forgot its vote could give it twice in one term",
+                held.map_or_else(|| "no vote".to_owned(), |held| format!("the vote of {held}"))
+            ),
+            _ => return None,
+        })
+    }
+
+    fn damage_and_remedy(&self) -> String {
+        let damage = self.damage().unwrap_or_default();
+        format!("{damage}; do not start it again as it is: {REMEDY}")
+    }
 }
 
 pub(super) fn engine(operation: &'static str) -> impl Fn(io::Error) -> LogError {

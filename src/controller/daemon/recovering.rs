@@ -114,7 +114,7 @@ fn read(directory: &Stopped, data_dir: &Path, accepted: Accepted) -> Result<Foun
             let salvaged = directory.salvage(|remains| salvaged_state(&remains).map(|state| (remains.marker, state)));
             let (marker, state) = salvaged??;
             state.identity.ok_or(NotRecoverable::NotFounded)?;
-            ((marker, state), Some(damage.to_string()))
+            ((marker, state), Some(damage.while_salvaging()))
         }
         Err(error) => return Err(error.into()),
     };

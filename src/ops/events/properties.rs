@@ -75,7 +75,7 @@ impl Event {
         }
     }
 
-    /// What the event is about: the controller or router among its facts, else this process.
+    /// What the event is about. For most kinds it is this process.
     #[must_use]
     pub fn subject(&self) -> Subject {
         match self {
@@ -94,14 +94,34 @@ impl Event {
             Self::EnrolmentRefused {
                 reason: UNKNOWN_TOKEN, ..
             } => Subject::Itself,
-            _ => {
-                let named = self.facts().into_iter().find_map(|(name, id)| match name {
-                    "controller" => Some(Subject::Controller(id)),
-                    "router" => Some(Subject::Router(id)),
-                    _ => None,
-                });
-                named.unwrap_or(Subject::Itself)
-            }
+            Self::RouterRefused { router, .. }
+            | Self::SessionSuperseded { router, .. }
+            | Self::RouterTwice { router, .. }
+            | Self::EnrolmentRefused { router, .. }
+            | Self::RouterRegistered { router, .. } => Subject::Router(router.clone()),
+            Self::LeaderChanged { leader: controller, .. }
+            | Self::ControllerReturned { controller, .. }
+            | Self::ControllerAdded { controller, .. }
+            | Self::ControllerPromoted { controller, .. }
+            | Self::ControllerDemoted { controller, .. }
+            | Self::ControllerRemoved { controller, .. }
+            | Self::ControllerReaddressed { controller, .. }
+            | Self::StateDiffers { controller, .. }
+            | Self::TimingDiffers { controller, .. }
+            | Self::DiskFull { controller, .. }
+            | Self::MemberWentBack { controller, .. }
+            | Self::MemberTwice { controller, .. }
+            | Self::LinkSlow { controller, .. }
+            | Self::ClockOff { controller, .. }
+            | Self::AddressDiffers { controller, .. }
+            | Self::AddressSilent { controller, .. }
+            | Self::MemberDown { controller, .. }
+            | Self::MemberBehind { controller, .. }
+            | Self::DiskLow { controller, .. }
+            | Self::EpochsDiffer { controller, .. }
+            | Self::LeaderUnsteady { controller, .. }
+            | Self::PromotionWaits { controller, .. } => Subject::Controller(controller.to_string()),
+            _ => Subject::Itself,
         }
     }
 

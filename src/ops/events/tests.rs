@@ -39,6 +39,19 @@ fn every_event_has_a_unique_kind_a_message_a_hint_and_few_facts() {
 }
 
 #[test]
+fn an_event_that_names_a_controller_or_a_router_is_about_it() {
+    for event in one_of_each() {
+        for (name, id) in event.facts() {
+            match name {
+                "controller" => assert_eq!(event.subject(), Subject::Controller(id), "{event:?}"),
+                "router" => assert_eq!(event.subject(), Subject::Router(id), "{event:?}"),
+                _ => {}
+            }
+        }
+    }
+}
+
+#[test]
 fn reference_has_every_kind() {
     use super::kinds::{Nature, Reporter, row};
     let mut page = "# Kinds of events\n\nWhat does an event mean, and when does a condition end? \

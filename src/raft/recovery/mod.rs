@@ -59,6 +59,17 @@ impl Error {
             Self::Snapshot(_) | Self::Write { .. } => false,
         }
     }
+
+    /// The message for an operator who already salvages the data, and needs no advice to do so.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn while_salvaging(&self) -> String {
+        let damage = match self {
+            Self::Log(error) | Self::Open(OpenError::Log { source: error, .. }) => error.damage(),
+            _ => None,
+        };
+        damage.unwrap_or_else(|| self.to_string())
+    }
 }
 
 /// The state in a data directory: the newest snapshot with every entry of the log applied, committed or not. Which of the last

@@ -78,7 +78,10 @@ async fn the_only_copy_is_salvaged_up_to_its_damage() {
     let recover = ["controller", "recover", "--yes", "--config", text(&config)];
     run(&recover, &[]).await.is(1, "--accept-loss");
     let accepting = [&recover[..], &["--accept-loss"]].concat();
-    run(&accepting, &[]).await.is(0, "even acknowledged ones");
+    // The damage is followed by its cost, not by the advice to salvage.
+    run(&accepting, &[])
+        .await
+        .is(0, ")\nall writes after the log index below are lost");
     let (_, state) = pilothouse::controller::recovering::survey(&data).unwrap();
     assert_eq!(state.banned, ["kept".parse().unwrap()].into());
 }

@@ -20,7 +20,8 @@ use pilothouse_tls::TlsConfig;
 
 pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Result<ExitStatus, Failure> {
     let mut accepted = Accepted::default();
-    (accepted.loss, accepted.answers) = (asked.accept_loss, asked.despite_answers);
+    accepted.loss = asked.accept_loss;
+    accepted.answers = asked.despite_answers;
     if !asked.survey.is_empty() {
         let mut found = Vec::new();
         for named in &asked.survey {
@@ -35,9 +36,8 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
     let config = configured::<ControllerFile>(asked.flags.file(), asked.flags.values())?;
     let plan = plan_recovery_with(&config, accepted).await.map_err(refused)?;
     if let Some(damage) = plan.damage() {
-        let what = damage.split("; do not start").next().unwrap_or(damage);
         console.note(&format!(
-            "{what}\nall writes after the log index below are lost, even acknowledged ones"
+            "{damage}\nall writes after the log index below are lost, even acknowledged ones"
         ));
     }
     let source = plan.damage().map_or("this data", |_| "the salvaged log");
