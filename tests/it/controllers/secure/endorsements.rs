@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use pilothouse::domain::endorsement::Rank;
+use pilothouse::domain::negotiation::ProtocolVersion;
 use pilothouse::domain::principal::RoleKind;
 use pilothouse::proto::admin::AddMember;
 use pilothouse::proto::admin::change_request::Change;
@@ -131,7 +132,7 @@ async fn lists_stay_signed_while_certificates_and_issuers_change() {
     let pki = cluster.pki.as_ref().unwrap();
     let signed_by = |controller: usize| -> BTreeSet<Vec<u8>> {
         let newest = cluster.controllers[controller].running().publisher().newest().unwrap();
-        let newest = newest.encoding(pilothouse::domain::negotiation::ProtocolVersion::STRUCTURED);
+        let newest = newest.encoding(ProtocolVersion::STRUCTURED);
         newest
             .endorsements
             .iter()
@@ -179,6 +180,23 @@ async fn controller_that_restarts_alone_serves_its_last_signed_list() {
     router.agent.stop().await;
 }
 
+async fn publishes_voters(cluster: &Cluster, controller: usize, voters: usize) {
+    let what = format!("controller {} publishes a list of {voters} voters", controller + 1);
+    eventually(&what, async || {
+        let newest = cluster.controllers[controller].running().publisher().newest()?;
+        (newest.held().list.voters().len() == voters).then_some(())
+    })
+    .await;
+}
+
+async fn adopts_a_sole_voter(router: &Agent) {
+    eventually("the router adopts the list of one voter", async || {
+        let held = router.lists().borrow().clone()?;
+        (held.list.voters().len() == 1).then_some(())
+    })
+    .await;
+}
+
 /// Shrinks a cluster of two to one voter, while a router is away. With `unsaved`, that voter keeps only
 /// the earlier list, and the other controller none.
 async fn router_follows_after_restarts(unsaved: bool) {
@@ -206,15 +224,7 @@ async fn router_follows_after_restarts(unsaved: bool) {
         cluster.serves(controller).await;
     }
     let back = Watched::start(&cluster, &data, "edge-1", &[0]).await;
-    eventually("it adopts the list of one voter", async || {
-        back.agent
-            .lists()
-            .borrow()
-            .as_ref()
-            .filter(|held| held.list.voters().len() == 1)
-            .map(drop)
-    })
-    .await;
+    adopts_a_sole_voter(&back.agent).await;
     back.agent.stop().await;
 }
 
@@ -226,6 +236,41 @@ async fn sole_voter_keeps_the_second_signature_over_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sole_voter_collects_a_second_signature_that_was_not_saved() {
     router_follows_after_restarts(true).await;
+}
+
+/// It must take the list of two voters while no leader sends it the log: else it would sign as the voter that it once was.
+#[tokio::test(flavor = "multi_thread")]
+async fn controller_that_missed_its_demotion_leads_routers_to_the_sole_voter() {
+    let mut cluster = Cluster::secure(3).await;
+    let data = TempDir::new().unwrap();
+    let saved = cluster.data_dir(2).join("ENDORSED");
+    eventually("it saves the list of three voters", async || {
+        let lists = std::fs::read(&saved).ok()?;
+        let newest = cluster.controllers[2].running().publisher().newest()?;
+        let bytes = &newest.encoding(ProtocolVersion::STRUCTURED).bytes;
+        let is_saved = lists.windows(bytes.len()).any(|part| part == bytes);
+        (is_saved && newest.held().list.voters().len() == 3).then_some(())
+    })
+    .await;
+    cluster.stop(2).await;
+    cluster.leader().await;
+    change(&cluster, 0, Change::Demote(3)).await;
+    let away = Watched::start(&cluster, &data, "edge-1", &[0]).await;
+    away.is_current(&cluster, 0).await;
+    away.agent.stop().await;
+    change(&cluster, 0, Change::Demote(2)).await;
+    publishes_voters(&cluster, 1, 1).await;
+    cluster.stop(0).await;
+
+    cluster.restart(2).await;
+    publishes_voters(&cluster, 2, 2).await;
+    cluster.restart(0).await;
+    publishes_voters(&cluster, 2, 1).await;
+    cluster.stop(0).await;
+    cluster.stop(1).await;
+    let back = Watched::start(&cluster, &data, "edge-1", &[2]).await;
+    adopts_a_sole_voter(&back.agent).await;
+    back.agent.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
