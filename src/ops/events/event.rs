@@ -14,6 +14,7 @@ use pilothouse_domain::text::counted;
 pub type Finding = Event;
 
 /// An event, or the start of a condition. `error` is its message, and `strum` what the operator should do.
+/// New kinds go to the end: programs may depend on the order of [`Kind`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::EnumDiscriminants, strum::EnumMessage)]
 #[strum_discriminants(
     name(Kind),
@@ -483,12 +484,6 @@ pub enum Event {
     #[error("controller {controller} lost the leadership within a minute, {times} times in a row")]
     #[strum(message = "look at its log for crashes, or lower its raft.priority; it waits twice as long each time")]
     LeaderUnsteady { controller: ControllerId, times: u32 },
-    #[error("the token is for the cluster {token}, but this router is enrolled in {own}, and stays there")]
-    #[strum(message = "to move it, stop it, delete its directory, and start it with that token; else remove the token")]
-    TokenOfOtherCluster { token: String, own: String },
-    #[error("the invited controller {controller} does not vote yet: {reason}")]
-    #[strum(message = "mend that, and it is promoted; `pilothouse cluster demote ID` keeps it a learner")]
-    PromotionWaits { controller: ControllerId, reason: String },
     /// The list does not follow the controllers' `[services]`.
     #[error("the configured services are not published: {message}")]
     ServicesHeldBack { message: String, hint: &'static str },
@@ -539,4 +534,10 @@ pub enum Event {
     #[error("a reload or an upgrade has failed: {message}")]
     #[strum(message = "the daemon goes on as before, but a restart may fail: mend the cause, and repeat the command")]
     ChangeFailed { message: String },
+    #[error("the token is for the cluster {token}, but this router is enrolled in {own}, and stays there")]
+    #[strum(message = "to move it, stop it, delete its directory, and start it with that token; else remove the token")]
+    TokenOfOtherCluster { token: String, own: String },
+    #[error("the invited controller {controller} does not vote yet: {reason}")]
+    #[strum(message = "mend that, and it is promoted; `pilothouse cluster demote ID` keeps it a learner")]
+    PromotionWaits { controller: ControllerId, reason: String },
 }
