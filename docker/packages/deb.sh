@@ -20,23 +20,9 @@ version=${DEB_VERSION:-$crate_version-1}
 # Create the assets that Cargo.toml lists but the repository does not contain.
 stage=target/deb
 rm -rf "$stage"
-mkdir -p "$stage/examples"
+docker/packages/examples.sh "$binary" "$stage/examples"
 docker/packages/share.sh "$binary" "$stage"
 install -m 755 --strip "$binary" "$stage/pilothouse"
-
-# replaced FILE PATTERN REPLACEMENT: replaces a whole line, which must exist.
-replaced() {
-    grep -q "^$2\$" "$1" || { echo "error: the example $1 has no line $2; update docker/packages/deb.sh" >&2; exit 1; }
-    sed -i "s|^$2\$|$3|" "$1"
-}
-for kind in controller router; do
-    example=$stage/examples/$kind.toml
-    "$binary" "$kind" example-config >"$example"
-    replaced "$example" 'data_dir = ".*"' "data_dir = \"/var/lib/pilothouse/$kind\""
-    replaced "$example" 'dir = "/etc/pilothouse/tls"' "dir = \"/etc/pilothouse/tls/$kind\""
-done
-replaced "$stage/examples/controller.toml" '#admin_socket = \(".*"\)' 'admin_socket = \1'
-replaced "$stage/examples/router.toml" '#json_file = ".*"' '#json_file = "/run/pilothouse-router/controllers.json"'
 
 {
     cat docker/packages/debian/copyright.head
