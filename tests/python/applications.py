@@ -316,7 +316,11 @@ def kubernetes(network):
         time.sleep(15)
         lines.append(f"\n  one {name}: {load.end()}")
         mend()
-        misses += [name for kind in ("new", "kept") if load.failed["Pilothouse", kind] > load.failed["HAProxy", kind] + RATE / 3]
+        # The phase of a check is worth a second. An API server asks its etcd once a second, waits two, and repeats its
+        # last answer meanwhile: so the check that comes second is told for that long that all is well.
+        luck_s = 3 if name == "loses etcd" else 1
+        allowed = {kind: load.failed["HAProxy", kind] + luck_s * RATE / 3 for kind in ("new", "kept")}
+        misses += [name for kind, most in allowed.items() if load.failed["Pilothouse", kind] > most]
     assert not misses, (misses, "".join(lines))
     return "failed requests" + "".join(lines)
 
