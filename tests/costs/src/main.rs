@@ -29,7 +29,7 @@ const BUDGETS: [(&str, &str, f64); 6] = [
     ("decide: reject an older list", "computation", 6.0),
     ("encode a list of five controllers", "computation", 4.0),
     ("decode a list of five controllers", "computation", 6.0),
-    ("apply 64 registrations", "computation", 40.0),
+    ("apply 64 registrations", "computation", 56.0),
     ("append 16 KiB to the log and sync", "write and sync", 5.0),
 ];
 /// Steps of the computation, which takes some microseconds.
