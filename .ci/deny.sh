@@ -10,7 +10,7 @@ if ! command -v cargo-deny >/dev/null; then
     if command -v micromamba >/dev/null; then
         micromamba create --quiet --yes --prefix "$tools" --channel conda-forge cargo-deny=0.19
     else
-        cargo install --locked --debug --root "$tools" cargo-deny@0.19
+        cargo install --locked --debug --root "$tools" 'cargo-deny@^0.19'
     fi
 fi
 [[ $1 != --fetch ]] || exec timeout 120 cargo-deny fetch --config .cargo/deny.toml db
