@@ -5,7 +5,8 @@
 #   built   compiles it in BUILD_IMAGE, any image with a Rust toolchain and a C linker; the default, pulls that image
 #   given   copies it from docker/bin, where docker/build.sh puts a static binary of this host; pulls nothing
 #
-# Docker 20.10 without BuildKit builds every stage above its target, so `given` comes before the stage that pulls.
+# Without BuildKit, Docker builds every stage above its target. So `given` comes before the stage that pulls, and must
+# succeed without docker/bin.
 ARG BUILD_IMAGE=rust:1.95-bookworm
 
 FROM scratch AS base
@@ -24,17 +25,23 @@ CMD ["--help"]
 HEALTHCHECK --interval=10s --timeout=6s --start-period=20s --retries=3 CMD ["/pilothouse", "health"]
 
 FROM base AS given
-# Mount points: a new volume gets its owner from them.
-COPY --chown=65532:65532 docker/bin/root/ /
-COPY docker/bin/pilothouse /pilothouse
+# A pattern may match nothing if another source exists. `root` has the mount points, which give a new volume its owner.
+COPY --chown=65532:65532 LICENSE docker/bi[n]/root /
+COPY LICENSE docker/bi[n]/pilothouse /
 
 FROM ${BUILD_IMAGE} AS build
 WORKDIR /source
-COPY . .
+# Only what cargo reads, so that other edits compile nothing.
+COPY docker/packages/binary.sh docker/packages/flags.sh docker/packages/
+COPY Cargo.toml Cargo.lock ./
+COPY tests/features tests/features
+COPY proto/*.proto proto/
+COPY src src
 RUN binary="$(docker/packages/binary.sh)" \
     && install -D --strip "$binary" /out/pilothouse \
     && mkdir -p /out/root/authority /out/root/backup /out/root/data /out/root/tls /out/root/run/pilothouse
 
 FROM base AS built
+COPY LICENSE /
 COPY --from=build --chown=65532:65532 /out/root/ /
 COPY --from=build /out/pilothouse /pilothouse

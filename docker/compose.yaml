@@ -4,9 +4,10 @@
 #   docker compose -f docker/compose.yaml exec controller-1 /pilothouse cluster status
 #   curl --insecure https://127.0.0.1:7000/livez   # router-1 forwards to the HTTP port of any controller that is up
 #
-# PILOTHOUSE_IMAGE   name of the image                                 [pilothouse:dev]
-# PILOTHOUSE_TARGET  build target, built or given: docker/Dockerfile   [built]
-# PILOTHOUSE_PORT    port of that forwarder on this host               [7000]
+# PILOTHOUSE_IMAGE      name of the image                                 [pilothouse:dev]
+# PILOTHOUSE_TARGET     build target, built or given: docker/Dockerfile   [built]
+# PILOTHOUSE_PORT       port of that forwarder on this host               [7000]
+# PILOTHOUSE_GRPC_PORT  controller-1's router port on this host           [7002]
 #
 # `pki` writes all certificates to one volume, which every container can read. That is acceptable on one host. On
 # several hosts, give each process only its own directory, and keep the volume `authority` on a host that runs none of
@@ -14,10 +15,8 @@
 
 x-service: &service
   image: ${PILOTHOUSE_IMAGE:-pilothouse:dev}
-  build:
-    context: ..
-    dockerfile: docker/Dockerfile
-    target: ${PILOTHOUSE_TARGET:-built}
+  # `pki` builds or pulls the image for all services: parallel builds of one tag collide.
+  pull_policy: never
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -66,6 +65,11 @@ services:
   # Runs at every start and creates only missing certificates.
   pki:
     <<: *service
+    pull_policy: if_not_present
+    build: &build
+      context: ..
+      dockerfile: docker/Dockerfile
+      target: ${PILOTHOUSE_TARGET:-built}
     command: [pki, cluster, --dir, /authority, --out, /tls, --trust-domain, containers.pilothouse]
     network_mode: none
     restart: "no"
@@ -84,6 +88,7 @@ services:
       PILOTHOUSE_ADVERTISE__ADMIN: '["https://controller-1.cluster:7003"]'
       PILOTHOUSE_TLS__DIR: /tls/controller-1
       PILOTHOUSE_SERVICES__WEB: '["controller-1:7004"]'
+    ports: ["127.0.0.1:${PILOTHOUSE_GRPC_PORT-7002}:7002"]
     volumes: ["controller-1:/data", "tls:/tls:ro"]
     tmpfs: ["/run/pilothouse:uid=65532,gid=65532,mode=0700"]
     networks: {cluster: {aliases: [controller-1.cluster]}, edge: {}}
@@ -152,6 +157,8 @@ services:
   upgrade:
     <<: *service
     image: ${PILOTHOUSE_NEWER_IMAGE:-pilothouse:newer}
+    pull_policy: if_not_present
+    build: *build
     profiles: [upgrade]
     command: [cluster, upgrade, finalize, --wait, --tls-dir, /tls/admin]
     environment:

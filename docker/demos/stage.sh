@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # Shared by the demos: a temporary Compose project, messages and waiting. Source this file; do not run it.
 #
-# PILOTHOUSE_IMAGE names the image. Without it, the demo builds one and removes it at the end.
+# PILOTHOUSE_IMAGE names the image. Without it, the demo uses pilothouse:dev, and builds it if it is missing.
+# macOS has bash 3.2 and BSD tools, so the demos avoid associative arrays and GNU flags.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -11,8 +12,6 @@ PROJECT=pilothouse-demo-$NAME-$$
 # Longest wait for one condition, in seconds: enough for an election, a start and a health check on a busy machine.
 WAIT_S=90
 BEGAN=$SECONDS
-# Images to remove at the end.
-BUILT=
 SCRATCH=$(mktemp -d)
 
 if docker compose version >/dev/null 2>&1; then
@@ -29,7 +28,7 @@ COMPOSE+=(--file docker/compose.yaml --project-name "$PROJECT")
 with() { COMPOSE+=(--file "docker/demos/$1"); }
 [[ $NAME == three-node ]] || with no-service.yaml
 # Any free port, so that demos can run beside each other.
-export PILOTHOUSE_PORT=
+export PILOTHOUSE_PORT='' PILOTHOUSE_GRPC_PORT=''
 
 compose() { "${COMPOSE[@]}" "$@"; }
 
@@ -42,12 +41,20 @@ fail() {
     exit 1
 }
 
+# quietly COMMAND...: hides the command's output. If the command fails, ends the demo with that output.
+quietly() {
+    local output
+    output=$("$@" 2>&1 </dev/null) || fail "$*"$'\n'"$output"
+}
+
+has_image() { docker image inspect "$1" >/dev/null 2>&1; }
+
 # until_so WHAT COMMAND...: retries the command until it succeeds, up to WAIT_S.
 until_so() {
     local what=$1 end=$((SECONDS + WAIT_S))
     shift
-    until "$@" >/dev/null 2>&1; do
-        ((SECONDS < end)) || fail "not within $WAIT_S s: $what"
+    until "$@" >/dev/null 2>"$SCRATCH/why"; do
+        ((SECONDS < end)) || fail "not within $WAIT_S s: $what"$'\n'"$(cat "$SCRATCH/why")"
         sleep 0.5
     done
 }
@@ -59,33 +66,27 @@ container() {
         --filter label=com.docker.compose.oneoff=False
 }
 
-# in_container ID ARGUMENTS...: runs the binary in this container.
-in_container() { docker exec "$1" /pilothouse "${@:2}" </dev/null; }
+# in_container SERVICE ARGUMENTS...: runs the binary in the service's container.
+in_container() { docker exec "$(container "$1")" /pilothouse "${@:2}" </dev/null; }
 
-# Container ids by service, set by `start`.
-declare -A ID
 # Number of the running controller that commands are sent to.
 asked=1
 
 # start SERVICES...: starts services without their dependencies.
-start() {
-    compose up -d --no-build --no-deps "$@" >/dev/null 2>&1 || fail "compose up $*"
-    local service
-    for service in "$@"; do ID[$service]=$(container "$service"); done
-}
+start() { quietly compose up -d --no-build --no-deps "$@"; }
 
 # certificates COUNT: creates missing certificates for COUNT controllers and for the other services of compose.yaml.
 certificates() {
-    compose run --rm --no-deps pki pki cluster --dir /authority --out /tls --trust-domain containers.pilothouse \
-        --controllers "$1" >/dev/null 2>&1 || fail "compose run pki"
+    quietly compose run --rm --no-deps -T pki pki cluster --dir /authority --out /tls --trust-domain containers.pilothouse \
+        --controllers "$1"
 }
 
 # certificate ROLE ID DIRECTORY: issues one certificate into this directory of the shared volume.
 certificate() {
-    compose run --rm --no-deps pki pki issue --dir /authority "$1" "$2" --out "/tls/$3" >/dev/null 2>&1 || fail "pki issue $1 $2"
+    quietly compose run --rm --no-deps -T pki pki issue --dir /authority "$1" "$2" --out "/tls/$3"
 }
 
-status() { in_container "${ID[controller-$asked]}" cluster status; }
+status() { in_container "controller-$asked" cluster status; }
 field() { status | sed -n "s/^$1  *//p"; }
 list() { field 'list version'; }
 leader() { field leader | sed -n 's/^\([0-9][0-9]*\).*/\1/p'; }
@@ -97,28 +98,28 @@ up() { [[ -n $(leader) && $(status | awk '$3 == "voter" && $5 == "up" { n++ } EN
 current() {
     local list
     list=$(list)
-    [[ $(in_container "${ID[controller-$asked]}" routers list | awk -v list="$list" '/^router-/ && $4 "" == list ""' | wc -l) == "$1" ]]
+    [[ $(in_container "controller-$asked" routers list | awk -v list="$list" '/^router-/ && $4 "" == list ""' | wc -l) -eq "$1" ]]
 }
 # ready SERVICE: succeeds if the service reports that it is ready.
-ready() { in_container "${ID[$1]}" health; }
+ready() { in_container "$1" health; }
 # healthy SERVICE: succeeds if Docker reports the container as healthy.
-healthy() { [[ $(docker inspect --format '{{.State.Health.Status}}' "${ID[$1]}") == healthy ]]; }
+healthy() { [[ $(docker inspect --format '{{.State.Health.Status}}' "$(container "$1")") == healthy ]]; }
 # cluster ARGUMENTS...: runs `pilothouse cluster` and prints the first line of its output.
 cluster() {
     local output
-    output=$(in_container "${ID[controller-$asked]}" cluster "$@" 2>"$SCRATCH/why") || fail "cluster $*: $(cat "$SCRATCH/why")"
+    output=$(in_container "controller-$asked" cluster "$@" 2>"$SCRATCH/why") || fail "cluster $*: $(cat "$SCRATCH/why")"
     say "    $(head -n 1 <<<"$output")"
 }
 # joins NUMBER: starts this controller and adds it, first as a learner, then as a voter.
 joins() {
     start "controller-$1"
     until_so "controller-$1 is added" \
-        in_container "${ID[controller-$asked]}" cluster add --peer "https://controller-$1.cluster:7001" --wait
+        in_container "controller-$asked" cluster add --peer "https://controller-$1.cluster:7001" --wait
     cluster promote "$1" --wait
 }
-running() { [[ $(docker inspect --format '{{.State.Running}}' "${ID[$1]}") == true ]]; }
+running() { [[ $(docker inspect --format '{{.State.Running}}' "$(container "$1")") == true ]]; }
 # gone SERVICE: deletes its container and keeps its volume.
-gone() { docker rm --force "${ID[$1]}" >/dev/null; unset "ID[$1]"; }
+gone() { docker rm --force "$(container "$1")" >/dev/null; }
 # lost SERVICES...: deletes their containers and volumes.
 lost() {
     local service
@@ -128,11 +129,11 @@ lost() {
     done
 }
 # held ROUTER: prints the version of the list on its disk.
-held() { in_container "${ID[$1]}" router list | sed -n 's/^list  *//p'; }
+held() { in_container "$1" router list | sed -n 's/^list  *//p'; }
 # write CONTROLLER [SECONDS]: sends this controller a request that succeeds only once it is committed. Prints its error.
 write() {
     local output
-    output=$(in_container "${ID[$1]}" token create --role router --id demo --ttl 1m --timeout "${2:-20}" 2>&1 >/dev/null) \
+    output=$(in_container "$1" token create --role router --id demo --ttl 1m --timeout "${2:-20}" 2>&1 >/dev/null) \
         || { echo "$output" >&2; return 1; }
 }
 
@@ -146,9 +147,8 @@ cleanup() {
     # This file ends the background loops, which start containers that Compose does not know.
     touch "$SCRATCH/end"
     wait
-    docker ps -aq --filter "label=pilothouse.demo=$PROJECT" | xargs --no-run-if-empty docker rm --force >/dev/null 2>&1 || true
+    docker ps -aq --filter "label=pilothouse.demo=$PROJECT" | xargs docker rm --force >/dev/null 2>&1 || true
     compose --profile hostile down --volumes --remove-orphans --timeout 10 >/dev/null 2>&1 || true
-    for image in $BUILT; do docker image rm "$image" >/dev/null 2>&1 || true; done
     rm -rf "$SCRATCH"
     local left
     left=$(docker ps -aq --filter "label=com.docker.compose.project=$PROJECT"
@@ -166,9 +166,12 @@ trap cleanup EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-if [[ -z ${PILOTHOUSE_IMAGE:-} ]]; then
-    BUILT=pilothouse:dev-$$
-    PILOTHOUSE_IMAGE=$BUILT
-    say "building an image: $(docker/build.sh "$BUILT")"
+if [[ -n ${PILOTHOUSE_IMAGE:-} ]]; then
+    has_image "$PILOTHOUSE_IMAGE" || quietly docker pull "$PILOTHOUSE_IMAGE"
+elif has_image pilothouse:dev; then
+    say "using the existing image pilothouse:dev"
+else
+    say "compiling the image pilothouse:dev, which takes minutes; later demos reuse it"
+    compose build pki || fail "cannot build pilothouse:dev"
 fi
-export PILOTHOUSE_IMAGE PILOTHOUSE_TARGET=given
+export PILOTHOUSE_IMAGE=${PILOTHOUSE_IMAGE:-pilothouse:dev}
