@@ -13,6 +13,7 @@ from cryptography.x509.verification import Criticality, ExtensionPolicy, PolicyB
 CONTEXT = b"pilothouse controller list endorsement 1\0"
 ENDORSEMENT_BYTES_MAX = 8 * 1024
 INTERMEDIATES_MAX = 4
+ENDORSEMENTS_MAX = 64
 
 UNSIGNED, SINGLE, MAJORITY = 1, 2, 3
 SIGNERS_MIN = 2
@@ -38,6 +39,10 @@ class Verifier:
         """The ids of the controllers with valid endorsements of these bytes, and the errors of the others."""
         signers, rejected = set(), {}
         for endorsement in endorsements:
+            if len(signers) + len(rejected) == ENDORSEMENTS_MAX:
+                break
+            if endorsement.controller_id in signers or endorsement.controller_id in rejected:
+                continue
             try:
                 self.verify(signed, endorsement, now)
                 signers.add(endorsement.controller_id)

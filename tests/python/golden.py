@@ -7,14 +7,15 @@ Usage: golden.py. Run with a Python that has the packages of requirements.txt. S
 import hashlib
 import json
 import pathlib
+import tempfile
 from datetime import datetime, timezone
 
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import load_pem_x509_certificate
 
 from endorsements import MAJORITY, SINGLE, UNSIGNED, Rejected, Verifier, rank
-from lists import Refused, judge
-from router import generated
+from lists import Refused, Sender, after_heartbeat, judge
+from router import COPIES, generated, load, save
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 GOLDEN = ROOT / "tests" / "data" / "endorsements"
@@ -83,7 +84,7 @@ def check_offers(messages, listed):
         encoded = changed.SerializeToString(deterministic=True)
         stated = messages.Digest(scheme=1, value=digest or hashlib.sha256(encoded).digest())
         update = messages.ListUpdate(protocol=2, list=encoded, digest=stated)
-        return outcome(judge, messages, update, signers, held, of=Refused)
+        return outcome(judge, messages, 2, update, signers, held, Sender(1, changed.cluster_id, ""), True, of=Refused)
 
     held, enough = None, {1, 2, 3}
     first = offer({1})
@@ -105,6 +106,46 @@ def check_offers(messages, listed):
         assert refused == expected, f"{refused} instead of {expected}"
 
 
+def check_senders(messages):
+    """An unsigned list retires a controller only after a second controller has confirmed the list."""
+    cluster = bytes(15) + b"\1"
+    senders = {number: Sender(number, cluster, f"http://127.0.0.1:{number}") for number in (1, 2, 3)}
+
+    def offer(held, sender, version, members, retired=(), member_responds=False):
+        listed = messages.ControllerList(domain_tag="pilothouse.list.2", cluster_id=cluster, retired_ids=retired)
+        listed.version.epoch, listed.version.index = version
+        listed.voter_sets.add(ids=members)
+        for member in members:
+            endpoints = [senders[member].address]
+            listed.controllers.add(id=member, name=str(member), role="ROLE_VOTER", incarnation=cluster, endpoints=endpoints)
+        update = messages.ListUpdate(protocol=2, list=listed.SerializeToString())
+        return outcome(judge, messages, 2, update, set(), held, senders[sender], member_responds, of=Refused)
+
+    first = offer(None, 1, (1, 1), [1, 2])
+    assert offer(first, 2, (1, 2), [3], retired=[2]) == "retires_offerer"
+    unconfirmed = offer(first, 2, (1, 2), [2, 3], retired=[1])
+    assert unconfirmed.reserve == [senders[1].address]
+    assert after_heartbeat(unconfirmed, senders[2]) == unconfirmed, "its own sender"
+    assert after_heartbeat(unconfirmed, Sender(3, cluster, senders[2].address)) == unconfirmed, "at another address"
+    assert offer(unconfirmed, 1, (1, 3), [1], member_responds=True) == "outsider"
+    assert offer(unconfirmed, 1, (1, 3), [1]).version == (1, 3)
+    confirmed = after_heartbeat(unconfirmed, senders[3])
+    assert offer(confirmed, 1, (1, 3), [1]) == "retired"
+    assert offer(confirmed, 1, (2, 1), [1], member_responds=True) == "retired"
+    assert offer(confirmed, 1, (2, 1), [1]).retired_senders == set(), "a restored cluster"
+    check_copies(confirmed)
+
+
+def check_copies(held):
+    """The list survives the loss of either file."""
+    with tempfile.TemporaryDirectory() as folder:
+        directory = pathlib.Path(folder)
+        for name in COPIES:
+            save(directory, held)
+            (directory / name).write_bytes(b"")
+            assert load(directory) == held, name
+
+
 def main():
     messages, _ = generated(ROOT / "proto" / "router.proto")
     lines = (GOLDEN / "list.hex").read_text().splitlines()
@@ -112,6 +153,7 @@ def main():
     check_endorsements(messages, listed)
     check_ranks()
     check_offers(messages, listed)
+    check_senders(messages)
     print("golden endorsements, ranks and offers have the expected results")
 
 
