@@ -22,7 +22,7 @@ fn listen(number: u8, port: u16, backlog: u32) -> TcpListener {
 }
 
 /// An application that sends its number, echoes all bytes, and says `bye` after the client's half-close.
-pub(super) fn application(number: u8, port: u16) -> AbortOnDropHandle<()> {
+pub(crate) fn application(number: u8, port: u16) -> AbortOnDropHandle<()> {
     serve(number, listen(number, port, 128))
 }
 
@@ -41,13 +41,13 @@ fn serve(number: u8, listener: TcpListener) -> AbortOnDropHandle<()> {
 }
 
 /// Connects through the forwarder, and returns which application answers.
-pub(super) async fn connect(port: u16) -> io::Result<(u8, TcpStream)> {
+pub(crate) async fn connect(port: u16) -> io::Result<(u8, TcpStream)> {
     let mut stream = connect_to(([127, 0, 0, 1], port).into()).await?;
     Ok((timeout(SOON, stream.read_u8()).await??, stream))
 }
 
 /// The applications that answer six connections, none of which may fail.
-pub(super) async fn answering(port: u16) -> Vec<u8> {
+pub(crate) async fn answering(port: u16) -> Vec<u8> {
     let mut numbers = BTreeSet::new();
     for _ in 0..6 {
         numbers.insert(connect(port).await.unwrap().0);
@@ -55,7 +55,7 @@ pub(super) async fn answering(port: u16) -> Vec<u8> {
     numbers.into_iter().collect()
 }
 
-pub(super) async fn until_answering(port: u16, numbers: &[u8]) {
+pub(crate) async fn until_answering(port: u16, numbers: &[u8]) {
     eventually("the applications that answer", SOON, || async {
         let seen = answering(port).await;
         expect(seen == numbers, || format!("{seen:?}"))
@@ -63,7 +63,7 @@ pub(super) async fn until_answering(port: u16, numbers: &[u8]) {
     .await;
 }
 
-pub(super) async fn connected_to(number: u8, port: u16) -> TcpStream {
+pub(crate) async fn connected_to(number: u8, port: u16) -> TcpStream {
     eventually("a connection to the application", SOON, || async {
         let (answered, stream) = connect(port).await.unwrap();
         expect(answered == number, || answered.to_string()).map(|()| stream)
@@ -71,17 +71,17 @@ pub(super) async fn connected_to(number: u8, port: u16) -> TcpStream {
     .await
 }
 
-pub(super) async fn echoes(stream: &mut TcpStream) -> bool {
+pub(crate) async fn echoes(stream: &mut TcpStream) -> bool {
     stream.write_u8(7).await.is_ok() && stream.read_u8().await.is_ok()
 }
 
-pub(super) async fn is_reset(stream: &mut TcpStream) -> bool {
+pub(crate) async fn is_reset(stream: &mut TcpStream) -> bool {
     let read = timeout(SOON, stream.read(&mut [0])).await.unwrap();
     read.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset)
 }
 
 /// Starts a router with a forwarder, and returns its port.
-pub(super) async fn forward(fleet: &mut Fleet, zone: &str, keys: &str) -> u16 {
+pub(crate) async fn forward(fleet: &mut Fleet, zone: &str, keys: &str) -> u16 {
     let port = free_port();
     fleet.router_with(
         "edge",

@@ -1,7 +1,8 @@
 //! Services from the controllers' configurations to the data plane, with real processes.
 
+mod changes;
 mod checks;
-mod forwarder;
+pub(crate) mod forwarder;
 mod list;
 mod replacement;
 mod templates;
@@ -23,7 +24,7 @@ async fn serving(controllers: usize, port: u16) -> Fleet {
 }
 
 /// Waits until the service has this many addresses.
-async fn published(fleet: &Fleet, addresses: usize) {
+pub(crate) async fn published(fleet: &Fleet, addresses: usize) {
     eventually("the addresses of the service", SOON, || async {
         let shown = cli(fleet, "cluster services -o json").await;
         let count = serde_json::from_str::<Value>(&shown.out)
@@ -34,18 +35,18 @@ async fn published(fleet: &Fleet, addresses: usize) {
     .await;
 }
 
-async fn cli(fleet: &Fleet, line: &str) -> Answer {
+pub(crate) async fn cli(fleet: &Fleet, line: &str) -> Answer {
     fleet.cli(&line.split(' ').collect::<Vec<_>>()).await
 }
 
 /// Runs a command with the configuration of the first router.
-async fn on_router(fleet: &Fleet, line: &str) -> Answer {
+pub(crate) async fn on_router(fleet: &Fleet, line: &str) -> Answer {
     let config = fleet.routers[0].1.config.to_str().unwrap();
     run(&line.split(' ').chain(["--config", config]).collect::<Vec<_>>(), &[]).await
 }
 
 /// Waits until a response of the first router's API meets a condition.
-async fn router_shows(fleet: &Fleet, path: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+pub(crate) async fn router_shows(fleet: &Fleet, path: &str, wanted: impl Fn(&Value) -> bool) -> Value {
     eventually(path, SOON, || async {
         let shown = http::get_json(fleet.routers[0].0, &format!("/api/v1/{path}")).await?;
         expect(wanted(&shown), || shown.to_string()).map(|()| shown)

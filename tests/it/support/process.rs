@@ -141,6 +141,22 @@ impl Drop for Process {
     }
 }
 
+/// The process that took over at a `router upgrade`. It is no child of the test, and is killed with this value.
+pub(crate) struct Successor(Pid);
+
+impl Successor {
+    /// `upgraded` is the JSON of that command.
+    pub(crate) fn of(upgraded: &serde_json::Value) -> Self {
+        Self(Pid::from_raw(upgraded["pid"].as_i64().unwrap().try_into().unwrap()))
+    }
+}
+
+impl Drop for Successor {
+    fn drop(&mut self) {
+        let _ = kill(self.0, Signal::SIGKILL);
+    }
+}
+
 fn read(log: &Path) -> String {
     String::from_utf8_lossy(&std::fs::read(log).unwrap_or_default()).into_owned()
 }

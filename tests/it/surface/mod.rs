@@ -7,6 +7,7 @@ mod declared;
 mod reference;
 mod running;
 mod rust;
+mod services;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -51,7 +51,7 @@ const PLAIN: &str = "
     token create --role router --id edge-3
     events";
 
-fn add_answer(surface: &mut Surface, line: &str, answer: &Answer) {
+pub(super) fn add_answer(surface: &mut Surface, line: &str, answer: &Answer) {
     let subject = line.trim_start_matches("* ");
     if subject == line {
         surface.add(subject, [format!("exit={}", answer.code)]);
@@ -61,7 +61,7 @@ fn add_answer(surface: &mut Surface, line: &str, answer: &Answer) {
 }
 
 /// Adds the status and the JSON keys of each route, and the metrics with their types and labels.
-async fn add_routes(surface: &mut Surface, daemon: &str, port: u16, paths: &str) {
+pub(super) async fn add_routes(surface: &mut Surface, daemon: &str, port: u16, paths: &str) {
     for path in paths.split_whitespace() {
         let (subject, (status, body)) = (format!("{daemon} GET {path}"), http::get(port, path).await.unwrap());
         surface.add(&subject, [format!("status={status}")]);
