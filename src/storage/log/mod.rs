@@ -108,6 +108,13 @@ pub trait Log: fmt::Debug + Send + Sync {
     /// second after syncs, when their callers already have their answer.
     fn mark(&self) {}
 
+    /// Moves synced writes to their final place, if they have waited long enough. Called with [`Log::mark`]. Returns
+    /// whether some still wait, so that it has to be called again.
+    #[doc(hidden)]
+    fn checkpoint(&self) -> bool {
+        false
+    }
+
     /// Makes all previous writes durable.
     ///
     /// # Errors

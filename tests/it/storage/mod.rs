@@ -4,5 +4,6 @@
 mod crashes;
 mod directories;
 mod full_disk;
+mod sled;
 mod syscalls;
 mod writer;

@@ -101,7 +101,7 @@ struct Syncer {
 struct Health {
     on_fatal: OnFatal,
     stopped: AtomicBool,
-    /// Whether the log was synced since its last [`Log::mark`].
+    /// Whether the log was synced since its last [`Log::mark`], or waits for a [`Log::checkpoint`].
     unmarked: AtomicBool,
     watch: SyncWatch,
 }
@@ -292,6 +292,9 @@ impl Syncer {
 
     fn mark(&self) {
         if !self.health.has_stopped() && self.health.unmarked.swap(false, Ordering::AcqRel) {
+            if self.log.checkpoint() {
+                self.health.unmarked.store(true, Ordering::Release);
+            }
             self.log.mark();
         }
     }

@@ -49,6 +49,8 @@ pub(crate) struct Journal {
     switched: bool,
     /// Number in the mark file.
     marked: Option<u64>,
+    /// Seconds since the first group that is not on its way to the store; `None` without such a group.
+    pub(super) unstored_s: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -145,6 +147,7 @@ impl Journal {
             last,
             switched: false,
             marked,
+            unstored_s: None,
         };
         Ok((journal, groups.into_values().collect()))
     }
@@ -202,6 +205,12 @@ impl Journal {
 
     /// Writes a group and syncs it. After an error the content of the disk is unknown.
     pub(crate) fn write(&mut self, writes: &[Write]) -> Result<(), LogError> {
+        // The first group of a file goes to the store with those before it.
+        self.unstored_s = (!self.switched).then(|| self.unstored_s.unwrap_or(0));
+        self.switched = false;
+        if writes.is_empty() {
+            return Ok(());
+        }
         let file = &mut self.files[self.active];
         let group = journal_group::encode(self.key, self.last + 1, writes, file.used);
         // Writes may have been added since space was reserved.
@@ -214,7 +223,6 @@ impl Journal {
         file.file.sync_data().map_err(engine("sync the journal"))?;
         file.used += group.len() as u64;
         self.last += 1;
-        self.switched = false;
         Ok(())
     }
 

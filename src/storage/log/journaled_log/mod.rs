@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! append, save, truncate, purge ──> memtable ──(sync)──> journal: one write, one fdatasync, then acknowledged
-//!                                      └──(a journal file is full)──> store, on its own thread
+//!                                      └──(after seconds, or a full journal file)──> store, on its own thread
 //! ```
 //!
 //! Writes only change memory, so they never wait for the disk, even while a sync hangs. A sync waits for the store only
 //! when both journal files are full. The store records the last journal group that it has completely
 //! ([`MetaKey::JournalStart`]); after a crash the later groups are replayed.
 
+mod checkpoint;
 pub(crate) mod journal;
 pub(crate) mod journal_group;
 pub(crate) mod memtable;
@@ -185,10 +186,27 @@ impl JournaledLog {
             (memory.log.take_pending(), memory.log.freeze())
         };
         // The store must never be ahead of the journal: after a crash, a replay would not fit.
-        if !writes.is_empty() {
-            journal.write(&writes)?;
-        }
+        journal.write(&writes)?;
         self.shared.write_to_store(&last_table, journal.last())
+    }
+
+    /// Writes the pending writes to the journal. After a switch of its files, the store gets the memtable.
+    fn write_group(&self, journal: &mut Journal) -> Result<(), LogError> {
+        let (writes, frozen) = {
+            let mut memory = self.shared.lock();
+            let writes = memory.log.take_pending();
+            let frozen = journal.has_switched().then(|| memory.log.freeze());
+            if frozen.is_some() {
+                memory.store = StoreState::Busy;
+            }
+            (writes, frozen)
+        };
+        self.sync_delay.wait();
+        journal.write(&writes).map_err(|error| self.shared.fail(error))?;
+        // Only now: the frozen memtable includes this group, and the store must never be ahead of the journal.
+        frozen
+            .map_or(Ok(()), |table| self.flush(table, journal.last()))
+            .map_err(|error| self.shared.fail(error))
     }
 
     /// Writes a memtable to the store, which then has all groups up to `group`.
@@ -398,21 +416,15 @@ impl Log for JournaledLog {
             DISK_RESERVE_BYTES + unstored_bytes
         };
         journal.reserve(pending.bytes, kept_free)?;
-        let (writes, frozen) = {
-            let mut memory = self.shared.lock();
-            let writes = memory.log.take_pending();
-            let frozen = journal.has_switched().then(|| memory.log.freeze());
-            if frozen.is_some() {
-                memory.store = StoreState::Busy;
-            }
-            (writes, frozen)
-        };
-        self.sync_delay.wait();
-        journal.write(&writes).map_err(|error| self.shared.fail(error))?;
-        // Only now: the frozen memtable includes this group, and the store must never be ahead of the journal.
-        frozen
-            .map_or(Ok(()), |table| self.flush(table, journal.last()))
-            .map_err(|error| self.shared.fail(error))
+        self.write_group(&mut journal)
+    }
+
+    fn checkpoint(&self) -> bool {
+        self.checkpoint_if_due().unwrap_or_else(|error| {
+            // The next write reports it.
+            self.shared.fail(error);
+            false
+        })
     }
 
     fn mark(&self) {

@@ -211,6 +211,14 @@ impl Trial {
         self.synced = self.current.clone();
     }
 
+    fn checkpoint(&mut self) {
+        if self.log.checkpoint() {
+            while self.log.checkpoint() {}
+            self.synced = self.current.clone();
+            assert_eq!(Content::of(&self.store.inner.after_crash()), self.synced);
+        }
+    }
+
     /// Reopens the log after a power cut that left `store` and these files.
     fn restart(&mut self, store: MemoryLog, left: &[(PathBuf, Vec<u8>)]) -> Content {
         for (path, content) in left {
@@ -278,7 +286,8 @@ fn a_power_cut_loses_no_synced_write_and_tears_none() {
         for _ in 0..120 {
             match trial.random.random_range(0..20) {
                 0..12 => trial.write(),
-                12..17 => trial.sync(),
+                12..15 => trial.sync(),
+                15..17 => trial.checkpoint(),
                 17 => trial.cut_between_syncs(),
                 18 => trial.cut_during_a_sync(),
                 _ => trial.cut_while_storing(),
@@ -308,6 +317,22 @@ fn soon<T: Send + 'static>(what: &str, task: impl FnOnce() -> T + Send + 'static
     result
         .recv_timeout(SOON)
         .unwrap_or_else(|_| panic!("it did not end: {what}"))
+}
+
+#[test]
+fn a_quiet_log_reaches_the_store_and_then_rests() {
+    let trial = Trial::new(0);
+    trial.log.append(&[record(0, 1)]).unwrap();
+    trial.log.sync().unwrap();
+    for _ in 1..checkpoint::CHECKPOINT_AFTER_S {
+        assert!(trial.log.checkpoint());
+        assert_eq!(trial.store.last_index(), None);
+    }
+    assert!(!trial.log.checkpoint());
+    assert_eq!(trial.store.inner.after_crash().last_index(), Some(0));
+    let writes_left = trial.store.writes_left.load(Ordering::Relaxed);
+    assert!(!trial.log.checkpoint());
+    assert_eq!(trial.store.writes_left.load(Ordering::Relaxed), writes_left);
 }
 
 #[test]

@@ -1,0 +1,31 @@
+//! Moves the writes of a quiet log to the store, long before they would fill a journal file.
+
+use super::JournaledLog;
+use crate::error::LogError;
+use crate::files::free_space::SNAPSHOT_LEAVES_BYTES;
+
+/// How long a write stays only in the journal. A busy log fills a file sooner, so it does no additional work.
+pub(super) const CHECKPOINT_AFTER_S: u32 = 4;
+
+impl JournaledLog {
+    /// Counts one second. Returns whether writes still wait for the store.
+    pub(super) fn checkpoint_if_due(&self) -> Result<bool, LogError> {
+        // On a full disk, the space that the journal already has must stay in use.
+        let free_bytes = self.shared.free_space.free_bytes(&self.shared.directory);
+        let has_room = free_bytes.is_ok_and(|free| free >= SNAPSHOT_LEAVES_BYTES);
+        let mut journal = self.journal.lock();
+        let Some(waited_s) = &mut journal.unstored_s else {
+            return Ok(false);
+        };
+        *waited_s = waited_s.saturating_add(1);
+        if *waited_s < CHECKPOINT_AFTER_S || !has_room || !self.shared.wait_for_store(true)? {
+            return Ok(true);
+        }
+        // A sync may have switched and then found the disk full. The other file has writes that the store lacks.
+        if !journal.has_switched() {
+            journal.switch_file()?;
+        }
+        self.write_group(&mut journal)?;
+        Ok(false)
+    }
+}
