@@ -269,7 +269,7 @@ pub enum Event {
         message: String,
     },
     /// An output of a router does not show the list in use.
-    #[error("output.{output} does not show the list in use: {message}")]
+    #[error("output.{output} {}: {message}", if *.output == "forward" { "does not work" } else { "does not show the list in use" })]
     #[strum(
         message = "programs that read this output use an older list: fix the error; if the output is a command, run it \
                        by hand; the router retries"
@@ -540,4 +540,8 @@ pub enum Event {
     #[error("the invited controller {controller} does not vote yet: {reason}")]
     #[strum(message = "mend that, and it is promoted; `pilothouse cluster demote ID` keeps it a learner")]
     PromotionWaits { controller: ControllerId, reason: String },
+    /// A running router found a saved file unusable, and wrote it again from memory.
+    #[error("repaired {path}: {message}")]
+    #[strum(message = "nothing is lost; find out what changes the router's data directory, and check the disk")]
+    FileRepaired { path: String, message: String },
 }

@@ -63,6 +63,8 @@ kinds! {
         "The router refused a list that a controller offered. It is an error for two lists with the same version. \
          It is info if the list was merely late.";
     FileSetAside: Router, Once, Warning, "The router could not use a saved file and renamed it.";
+    FileRepaired: Router, Once, Warning,
+        "A saved file was emptied, deleted or damaged under the running router, which wrote it again within 10 s.";
     ControllerReturned: Router, Once, Error,
         "A removed controller offered a list of a later epoch, and the router adopted it.";
     Recovered: Router, Once, Info,

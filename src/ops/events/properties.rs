@@ -85,7 +85,7 @@ impl Event {
                 Subject::Service(service.clone())
             }
             Self::AddressFailing { service, address, .. } => Subject::Service(format!("{service} at {address}")),
-            Self::FileSetAside { path, .. } => Subject::File(path.clone()),
+            Self::FileSetAside { path, .. } | Self::FileRepaired { path, .. } => Subject::File(path.clone()),
             Self::CertificateExpires { certificate, .. } => Subject::Certificate((*certificate).to_owned()),
             Self::NotListening { at, .. }
             | Self::ClientsRefused { at, .. }
@@ -171,6 +171,9 @@ impl Event {
             Self::ServicesKept { .. } => {
                 "add them to [services] of a controller, or end them with `pilothouse cluster services retire NAME`"
             }
+            Self::OutputStale { output: "forward", .. } => {
+                "its clients are not served: free the port, or correct `listen` or `service`; the router retries"
+            }
             Self::AlertsUndelivered { .. } => "check alerts.url, and the way there: alerts use no HTTP proxy",
             Self::RouterTwice { .. } => {
                 "a disk was cloned: delete the router's files on one host and enroll it again; restart the other"
@@ -205,7 +208,7 @@ impl Event {
             self;
             OfferRefused { from, at, reason, late },
             RouterRefused { router, reason, late },
-            FileSetAside { path, kept_as },
+            FileSetAside { path, kept_as }, FileRepaired { path },
             ControllerReturned { controller, version },
             Recovered { before, version },
             TrustReset { before, version, from },

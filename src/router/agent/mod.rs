@@ -115,6 +115,8 @@ pub struct Agent {
     pub(super) verdicts: Arc<crate::verdicts::Verdicts>,
     status: watch::Receiver<AgentStatus>,
     liveness: Liveness,
+    #[cfg(feature = "http")]
+    pub(super) keeper: watch::Receiver<Option<LivenessProbe>>,
     registry: Arc<Registry>,
     pub(super) side_tasks: SideTasks,
     pub(super) forwarders: Forwarders,
@@ -198,6 +200,8 @@ impl Agent {
             verdicts: runtime.telemetry.verdicts.clone(),
             status,
             liveness,
+            #[cfg(feature = "http")]
+            keeper: runtime.probe.subscribe(),
             registry: Arc::new(registry),
             _stop: side_tasks.stop.clone().drop_guard(),
             side_tasks,

@@ -145,10 +145,14 @@ impl Running {
     }
 
     /// The next agent starts from the disk, and would cut the connections to addresses that an older list lacks.
-    fn check_saved(&self) -> Result<(), String> {
+    async fn check_saved(&self) -> Result<(), String> {
+        let keeper = self.agent.keeper.borrow().clone();
+        if let Some(keeper) = keeper {
+            keeper.repair_files().await;
+        }
         let held = self.agent.lists().borrow().as_ref().map(|held| held.list.version());
         let saved = list_store::newest(&self.config.data_dir).map(|saved| saved.held.list.version());
-        let reason = "the list in use is not saved: repair the data directory, and try again";
+        let reason = "the list in use is not saved: give the data directory free space and write access, and try again";
         (held.is_none() || saved >= held).then_some(()).ok_or(reason.to_owned())
     }
 
@@ -164,7 +168,7 @@ impl Running {
                 successor: None,
             };
             return Ok((self, Ok(changed)));
-        } else if let Err(reason) = self.check_saved() {
+        } else if let Err(reason) = self.check_saved().await {
             return Ok((self, Err(reason)));
         }
         // The next agent has events of its own.
@@ -180,7 +184,7 @@ impl Running {
     }
 
     async fn upgrade(self, command: std::process::Command) -> Result<Result<Successor, (Self, String)>, AgentError> {
-        let mut successor = match self.check_saved().and_then(|()| Successor::spawn(command)) {
+        let mut successor = match self.check_saved().await.and_then(|()| Successor::spawn(command)) {
             Ok(successor) => successor,
             Err(reason) => return Ok(Err((self, reason))),
         };

@@ -63,6 +63,8 @@ pub(super) enum Request {
     },
     Registered(RegistrationId),
     Answer(oneshot::Sender<()>),
+    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
+    Repair(oneshot::Sender<()>),
 }
 
 /// Sends requests to the keeper. Clones share its queue. The keeper ends when all handles are dropped.
@@ -113,13 +115,20 @@ pub struct LivenessProbe(mpsc::WeakSender<Request>);
 impl LivenessProbe {
     /// Returns whether the keeper responds. Waits while it is busy.
     pub async fn responds(&self) -> bool {
+        self.ask(Request::Answer).await
+    }
+
+    /// Waits until the keeper has checked its files, and saved them again if necessary.
+    #[cfg(feature = "http")]
+    pub(crate) async fn repair_files(&self) {
+        self.ask(Request::Repair).await;
+    }
+
+    async fn ask(&self, request: fn(oneshot::Sender<()>) -> Request) -> bool {
         let (reply, answer) = oneshot::channel();
         // The upgraded sender is dropped before waiting, because the keeper ends when its last sender is dropped.
         let asked = match self.0.upgrade() {
-            Some(requests) => requests
-                .send_timeout(Request::Answer(reply), QUEUE_WAIT_MAX)
-                .await
-                .is_ok(),
+            Some(requests) => requests.send_timeout(request(reply), QUEUE_WAIT_MAX).await.is_ok(),
             None => false,
         };
         asked && answer.await.is_ok()

@@ -45,7 +45,7 @@ use pilothouse_rpc::list_codec;
 
 /// Capacity of the keeper's queue. Sessions wait while it is full.
 pub const QUEUE_MAX: usize = 64;
-/// Interval at which the keeper checks whether members of the held list still respond.
+/// Interval at which the keeper checks its files, and whether members of the held list still respond.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Channels on which the keeper publishes its state. They survive a restart of the keeper.
@@ -141,17 +141,20 @@ impl Keeper {
 
     /// Runs until all handles are dropped.
     pub async fn run(mut self) {
-        let mut check = tokio::time::interval(CHECK_INTERVAL);
+        let mut check = tokio::time::interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
         check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let save_again = self.unsaved.as_ref().map(|unsaved| unsaved.next);
             tokio::select! {
                 request = self.requests.recv() => match request {
                     Some(request) => self.handle(request).await,
-                    None => return,
+                    None => return self.repair().await,
                 },
                 Some(()) = OptionFuture::from(save_again.map(sleep_until)) => self.save().await,
-                _ = check.tick() => self.check_members(),
+                _ = check.tick() => {
+                    self.check_members();
+                    self.repair().await;
+                }
             }
         }
     }
@@ -184,6 +187,10 @@ impl Keeper {
             Request::Registered(registered) => self.save_registration(registered).await,
             // The caller may have given up waiting.
             Request::Answer(reply) => _ = reply.send(()),
+            Request::Repair(reply) => {
+                self.repair().await;
+                let _ = reply.send(());
+            }
             Request::Unreadable { from, detail } => _ = self.refuse(&from, &Refusal::Undecodable { detail }),
         }
     }

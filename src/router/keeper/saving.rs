@@ -70,6 +70,21 @@ impl Keeper {
             .saved(self.unsaved.as_ref().is_none_or(|unsaved| !unsaved.lags));
     }
 
+    /// Saves the list again if its file was emptied, deleted or replaced: memory may have the only good copy.
+    pub(super) async fn repair(&mut self) {
+        let Some(held) = self.state.held.list.clone().filter(|_| self.unsaved.is_none()) else {
+            return;
+        };
+        let Ok(Some((path, message))) = self.on_disk(move |store| Ok(store.find_damage(&held))).await else {
+            return;
+        };
+        self.save().await;
+        if self.unsaved.is_none() {
+            let path = path.display().to_string();
+            self.telemetry.events.raise(Event::FileRepaired { path, message });
+        }
+    }
+
     /// Retries to lock a directory that was opened read-only. Its content is then loaded as at a restart: the newer
     /// list wins.
     async fn lock_directory(&mut self) -> Result<(), SaveError> {

@@ -203,6 +203,27 @@ impl ListStore {
         &self.dir
     }
 
+    /// A file that was saved with this list, but is unusable now, and why.
+    pub(crate) fn find_damage(&self, held: &HeldList) -> Option<(PathBuf, String)> {
+        let is_held = |saved: &Generation| saved.held.digest == held.digest;
+        // After a start from the previous list, that file has the list in use.
+        let list = self
+            .damage(CURRENT, is_held)
+            .filter(|_| self.damage(PREVIOUS, is_held).is_some());
+        list.or_else(|| self.damage(FLOOR, |_: &Trust| true))
+    }
+
+    fn damage<R: Record>(&self, file: &str, is_expected: impl Fn(&R) -> bool) -> Option<(PathBuf, String)> {
+        let path = self.dir.join(file);
+        let reason = match read_record(&*self.disk, &path) {
+            Ok(Some(record)) if is_expected(&record) => return None,
+            Ok(Some(_)) => "it was replaced".to_owned(),
+            Ok(None) => "it was missing".to_owned(),
+            Err(defect) => defect.to_string(),
+        };
+        Some((path, reason))
+    }
+
     fn load(&self) -> SavedState {
         let mut set_aside = Vec::new();
         let trust = self.read::<Trust>(FLOOR, &mut set_aside, |_| Ok(()));

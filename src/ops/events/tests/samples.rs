@@ -284,6 +284,10 @@ fn service_events() -> Vec<Event> {
         Event::ChangeFailed {
             message: "router.toml:3: unknown key".into(),
         },
+        Event::FileRepaired {
+            path: "list.current".into(),
+            message: "it was missing".into(),
+        },
         Event::ChecksDiffer { services: "api".into() },
         Event::ServicesChanged {
             version: ListVersion::at(Epoch::FIRST, 7),

@@ -188,3 +188,23 @@ async fn rejects_an_older_list_after_a_restart_without_the_saved_list() {
         "{answer:?}"
     );
 }
+
+#[tokio::test]
+async fn repairs_and_reports_an_emptied_or_deleted_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut kept = kept(dir.path(), Arc::new(HostDisk));
+    offered(&mut kept, update(&list_of(CLUSTER, 5, &[1, 2, 3]))).await;
+    for file in ["list.current", "floor"].map(|name| dir.path().join(name)) {
+        let saved = std::fs::read(&file).unwrap();
+        std::fs::write(&file, "").unwrap();
+        kept.keeper.repair().await;
+        assert_eq!(std::fs::read(&file).unwrap(), saved);
+        std::fs::remove_file(&file).unwrap();
+        kept.keeper.repair().await;
+        assert_eq!(std::fs::read(&file).unwrap(), saved);
+    }
+    kept.keeper.repair().await;
+    let events = kept.telemetry.events.kept();
+    let repairs = events.iter().filter(|kept| kept.event.kind() == Kind::FileRepaired);
+    assert_eq!(repairs.count(), 4);
+}
