@@ -3,7 +3,7 @@
 //! Existing files stay unchanged, so that a folder keeps its identities. Without TLS, it creates nothing.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::Context as _;
@@ -59,14 +59,19 @@ pub(crate) fn of_unit(layout: &Layout, unit: Unit) -> anyhow::Result<()> {
 
 /// Credentials of a router that is not a child process.
 pub(crate) fn of_router(layout: &Layout, id: &str) -> anyhow::Result<Security> {
-    let dir = layout
-        .authority()
-        .join("issued")
-        .join(format!("{}-{id}", RoleKind::Router));
+    let dir = folder_of_router(layout, id);
     if layout.secure {
         issue(layout, RoleKind::Router, id, &dir)?;
     }
     security(layout, RoleKind::Router, &dir)
+}
+
+/// Where [`of_router`] keeps them.
+pub(crate) fn folder_of_router(layout: &Layout, id: &str) -> PathBuf {
+    layout
+        .authority()
+        .join("issued")
+        .join(format!("{}-{id}", RoleKind::Router))
 }
 
 /// Credentials of a child controller, for an imposter that uses its certificate.

@@ -203,6 +203,7 @@ async fn run_mode(demo: &mut RunningDemo, mode: &Mode) -> anyhow::Result<()> {
         Mode::Tour => timeout(PLAY_DEADLINE, tour::play(demo)).await,
         Mode::Scenario(scenario) => timeout(PLAY_DEADLINE, scenario.play(demo)).await,
         Mode::Interactive => {
+            credentials::of_router(&demo.layout, summary::MANUAL_ROUTER)?;
             demo.print(&format!("\n{}", summary::suggestions(&demo.layout, &demo.program)))?;
             return narrate_events(demo).await;
         }

@@ -2,12 +2,15 @@
 
 use std::path::Path;
 
-use super::RESTART_DELAY;
 use super::layout::{Layout, Unit};
 use super::view::Offers;
+use super::{RESTART_DELAY, credentials};
 use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::Table;
-use pilothouse_tls::config;
+use pilothouse_tls::config::file_names::{CA_CONTROLLERS, CERTIFICATE, KEY};
+
+/// The id under which the user registers with grpcurl.
+pub(super) const MANUAL_ROUTER: &str = "by-hand";
 
 /// Formats a table of all listen addresses.
 pub(crate) fn listeners(layout: &Layout) -> String {
@@ -43,7 +46,7 @@ pub(crate) fn listeners(layout: &Layout) -> String {
 pub(crate) fn suggestions(layout: &Layout, program: &str) -> String {
     let client = shown(&layout.client_config_path());
     let http = layout.endpoint(layout.ports(1).http);
-    let trust = shown(&layout.admin_tls().join(config::file_names::CA_CONTROLLERS));
+    let trust = shown(&layout.admin_tls().join(CA_CONTROLLERS));
     let trust = if layout.secure {
         format!("--cacert {trust} ")
     } else {
@@ -66,12 +69,7 @@ pub(crate) fn suggestions(layout: &Layout, program: &str) -> String {
         ),
     ];
     lines.push(("check everything", format!("{program} check --config {client}")));
-    let needs = if layout.secure {
-        " (needs a certificate in the browser, or `demo --insecure`)"
-    } else {
-        ""
-    };
-    lines.push(("open the dashboard", format!("{http}/{needs}")));
+    lines.push(("open the dashboard", format!("{program} dashboard --config {client}")));
     if layout.routers > 0 {
         let status = format!("curl http://127.0.0.1:{}/api/v1/status", layout.router_http(1));
         lines.insert(2, ("show the status of a router", status));
@@ -88,7 +86,42 @@ pub(crate) fn suggestions(layout: &Layout, program: &str) -> String {
         .map(|(what, how)| format!("  {what:width$}  {how}\n"))
         .collect();
     let again = RESTART_DELAY.as_secs();
-    format!("Try, in another terminal:\n{lines}\nEnded processes restart after {again} s. Ctrl-C stops everything.\n\n")
+    let grpc = grpc_by_hand(layout);
+    format!(
+        "Try, in another terminal:\n{lines}\n{grpc}\nEnded processes restart after {again} s. Ctrl-C stops everything.\n\n"
+    )
+}
+
+/// The text format shows the addresses in a list, which JSON would hide in Base64.
+fn grpc_by_hand(layout: &Layout) -> String {
+    let mut text =
+        "Register a router over gRPC, and watch its list in protocol 1 and in protocol 2 (Ctrl-C ends a watch):\n"
+            .to_owned();
+    let tls = if layout.secure {
+        text += &format!(
+            "  cd {}\n",
+            shown(&credentials::folder_of_router(layout, MANUAL_ROUTER))
+        );
+        format!("-cacert {CA_CONTROLLERS} -cert {CERTIFICATE} -key {KEY}")
+    } else {
+        "-plaintext".to_owned()
+    };
+    let service = format!(
+        "127.0.0.1:{} pilothouse.router.v1.RouterControl",
+        layout.ports(1).router
+    );
+    for (method, fields) in [
+        (
+            "Register",
+            r#"software_version: "1.0" boot_id: "0123456789abcdef" sequence: 1"#,
+        ),
+        ("Watch", "protocol_min: 1 protocol_max: 1"),
+        ("Watch", "protocol_min: 1 protocol_max: 2"),
+    ] {
+        text +=
+            &format!("  grpcurl {tls} -format text -d 'router_id: \"{MANUAL_ROUTER}\" {fields}' {service}/{method}\n");
+    }
+    text
 }
 
 /// Summarizes the results of all offered lists.

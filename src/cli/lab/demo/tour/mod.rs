@@ -2,6 +2,7 @@
 //! observed state whether it succeeded.
 
 pub(crate) mod checks;
+mod negotiation;
 mod steps;
 
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
 
 use super::checks::{RefusalObservations, Restart};
-use super::{REPLACEMENTS, Tour, checks};
+use super::{REPLACEMENTS, Tour, checks, negotiation};
 use crate::lab::demo::imposter::{Claim, Imposter};
 use crate::lab::demo::layout::{Entry, RouterChoice, Unit};
 use crate::lab::demo::prober::Prober;
@@ -28,6 +28,9 @@ type Step = for<'a> fn(&'a mut Tour<'_>) -> LocalBoxFuture<'a, anyhow::Result<St
 pub(super) const STEPS: &[(&str, Step)] = &[
     ("a cluster forms", |tour| Box::pin(form(tour))),
     ("routers register and hold the list", |tour| Box::pin(register(tour))),
+    ("an old router negotiates the protocol version", |tour| {
+        Box::pin(until(async || negotiation::compare(&tour.demo.layout).await))
+    }),
     (
         "a server accepts connections, but is not ready; requests avoid it",
         |tour| Box::pin(avoid_unready(tour)),
