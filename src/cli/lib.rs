@@ -39,6 +39,7 @@ pub use self::shell::process::{logging, panics, parent, signals};
 use std::ffi::OsString;
 
 use clap::FromArgMatches as _;
+use clap::error::{ContextKind, ContextValue};
 
 use self::shell::output::console::{Console, Tone};
 use self::shell::output::exit::ExitStatus;
@@ -50,7 +51,12 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
     let matches = without_empty_variables(help::groups::program(console.style())).try_get_matches_from(arguments);
     let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
-        Err(error) => {
+        Err(mut error) => {
+            // For `router status`, clap would suggest `trust`.
+            if error.get(ContextKind::InvalidSubcommand) == Some(&ContextValue::String("status".to_owned())) {
+                let suggestion = ContextValue::String("pilothouse status".to_owned());
+                error.insert(ContextKind::SuggestedSubcommand, suggestion);
+            }
             // clap prints help and version to stdout and usage errors to stderr.
             return match error.print() {
                 _ if error.use_stderr() => ExitStatus::Usage,

@@ -69,6 +69,10 @@
 //! | [`transfer`], [`window`] | How far is a snapshot transfer, and how many bytes may be in flight? |
 #![warn(missing_docs)]
 
+// All crates with system calls depend on this one, so the build ends before their errors.
+#[cfg(not(target_os = "linux"))]
+compile_error!("Pilothouse runs only on Linux; on this system, use `docker compose -f docker/compose.yaml up --build`");
+
 mod change;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;

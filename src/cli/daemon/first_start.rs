@@ -20,7 +20,7 @@ const NOTED_EVERY: Duration = Duration::from_secs(60);
 
 /// Creates a directory, and keeps other starts out of it for as long as the result lives.
 pub(crate) fn lock(directory: &Path) -> Result<File, Failure> {
-    make_private(directory)?;
+    make_private(directory).map_err(|failure| failure.hint("choose a writable directory, for example with --home"))?;
     let opened = File::open(directory)?;
     match pilothouse_ops::files::lock(&opened) {
         Ok(()) => Ok(opened),

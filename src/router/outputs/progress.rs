@@ -151,6 +151,7 @@ impl Reporter {
 
     fn record(&self, outcome: Result<Arc<ControllerList>, String>, idle: Option<Arc<ControllerList>>) {
         let mut outputs = self.progress.outputs.lock();
+        let other_fails = (0..outputs.len()).any(|other| other != self.place && outputs[other].status.error.is_some());
         let Tracked {
             status,
             applied,
@@ -162,6 +163,15 @@ impl Reporter {
             Ok(list) => (status.applied, status.error, *applied) = (Some(list.version().to_string()), None, Some(list)),
             Err(error) => {
                 self.progress.telemetry.metrics.output_failed(status.output);
+                // The condition names only one output.
+                if other_fails && status.error.as_ref() != Some(&error) {
+                    tracing::warn!(
+                        output = status.output,
+                        at = status.target,
+                        error,
+                        "another output does not work"
+                    );
+                }
                 status.error = Some(error);
             }
         }

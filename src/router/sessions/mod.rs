@@ -271,8 +271,17 @@ fn log_failure(context: &Context, endpoint: &pilothouse_domain::endpoint::Endpoi
 /// Logs that no controller responds, with the latest error of each address. At most once a minute for all sessions.
 fn log_no_controller(context: &Context, attempt: u32) {
     let alone = context.registry.reached().next().is_none();
-    if alone && let Some(count) = context.log_throttle.allow("no_controller") {
-        let status = context.telemetry.status().borrow().clone();
+    let status = context.telemetry.status().borrow().clone();
+    // Another session may be making its first attempt, at the only address that works.
+    let all_failed = !status.failures.is_empty()
+        && status
+            .sessions
+            .iter()
+            .all(|session| status.failures.contains_key(&session.endpoint.to_string()));
+    if alone
+        && all_failed
+        && let Some(count) = context.log_throttle.allow("no_controller")
+    {
         let keeps = if status.held.is_some() {
             "the held list stays in use"
         } else {

@@ -1,9 +1,9 @@
-//! Finds out whether a controller rejects the client's certificate. In TLS 1.3 it says so only after the handshake, and
-//! the HTTP/2 library reports that as any broken connection.
+//! Finds out whether a controller rejects the client's certificate, or its plain text. The HTTP/2 library reports
+//! both as any broken connection.
 
 use std::time::Duration;
 
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Code;
 
 use super::{AdminClient, ClientError, Target};
@@ -12,13 +12,22 @@ use super::{AdminClient, ClientError, Target};
 const REJECTED_WITHIN: Duration = Duration::from_millis(700);
 const REJECTED: &str = "it has expired, was made with a wrong clock, or its issuer was replaced: check the clock, then run \
                         `pilothouse pki rotate` on the host of the authority, or get a new one from there";
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The first byte of a TLS server's response to plain text.
+const TLS_ALERT: u8 = 21;
 
 impl AdminClient {
-    /// The same error, unless the certificate is its cause.
+    /// The same error, unless TLS is its cause.
     pub(super) async fn explained(&self, error: ClientError) -> ClientError {
         let targets = match &error {
-            _ if self.hops != 0 || self.security.store().is_none() => return error,
+            _ if self.hops != 0 => return error,
             ClientError::Broken { at, .. } => vec![at],
+            ClientError::Refused {
+                at,
+                reason,
+                code: Code::Unknown | Code::Internal,
+                ..
+            } if reason.is_empty() => vec![at],
             ClientError::Unreachable { tried } if self.targets.len() > 1 => tried.iter().map(|(at, _)| at).collect(),
             _ => return error,
         };
@@ -31,7 +40,19 @@ impl AdminClient {
 
     async fn rejection(&self, at: &Target) -> Option<ClientError> {
         let Target::Endpoint(endpoint) = at else { return None };
-        let why = self.security.dial(endpoint).await.ok()?.stream.read_u8().await.err()?;
+        let mut stream = self.security.dial(endpoint).await.ok()?.stream;
+        if self.security.store().is_none() {
+            stream.write_all(HTTP2_PREFACE).await.ok()?;
+            return (stream.read_u8().await.ok()? == TLS_ALERT).then(|| ClientError::Refused {
+                at: at.clone(),
+                reason: "tls_required".into(),
+                message: format!("{at} requires TLS"),
+                hint: Some("use https:// and --tls-dir instead of --insecure".into()),
+                code: Code::Unauthenticated,
+            });
+        }
+        // In TLS 1.3, the rejection of a certificate follows the handshake.
+        let why = stream.read_u8().await.err()?;
         (why.kind() == std::io::ErrorKind::InvalidData).then(|| ClientError::Refused {
             at: at.clone(),
             reason: "certificate_rejected".into(),

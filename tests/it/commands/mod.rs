@@ -3,6 +3,7 @@
 pub(crate) mod cli;
 pub(crate) mod cluster_lifecycle;
 pub(crate) mod diagnosis;
+mod first_messages;
 pub(crate) mod guide;
 pub(crate) mod health;
 pub(crate) mod narrow_terminal;

@@ -54,12 +54,17 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
     let of_host = |peer| asked.out.join(host::name(peer) + ".invitation");
     let files: Vec<_> = asked.hosts.iter().map(of_host).collect();
     let remedy = match own[2].exists() {
-        true => "it belongs to a cluster: for another one, choose another directory with --home",
+        true => &format!(
+            "it belongs to a cluster: for another one, choose another directory with --home; to start over before \
+             any controller has run, delete {} and the invitations",
+            home.display()
+        ),
         false => &format!("if it is of a cluster that runs, {REBUILD}; else move ca and tls away, or use --home"),
     };
     refuse_existing(&own, remedy)?;
     refuse_existing(&files, "move it away, or choose another directory with --out")?;
-    [&home, &asked.out].into_iter().try_for_each(|dir| make_private(dir))?;
+    make_private(&home).map_err(|failure| failure.hint("choose a writable directory with --home"))?;
+    make_private(&asked.out).map_err(|failure| failure.hint("choose a writable directory with --out"))?;
     let lock = File::open(&home)?;
     lock.try_lock()
         .map_err(|_| Failure::new("another `cluster init` is running"))?;

@@ -143,7 +143,8 @@ impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         match error {
             ClientError::NoTarget => Self::new("no controller is given").hint(
-                "give its admin port with --endpoint https://HOST:PORT or PILOTHOUSE_ENDPOINT, or a file with --config",
+                "give its admin port with --endpoint https://HOST:PORT or PILOTHOUSE_ENDPOINT, or a file with --config; \
+                 if you have no cluster yet, try `pilothouse demo`, or create one with `pilothouse cluster init`",
             ),
             ClientError::Unreachable { tried } => {
                 let tried: Vec<_> = tried.iter().map(|(target, why)| format!("{target} ({why})")).collect();

@@ -70,3 +70,12 @@ async fn founder_refuses_the_certificate_of_another_controller() {
     unit.says("give it the certificate").await;
     assert!(!folder.path().join("controller-1").exists());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_in_plain_text_learns_that_the_port_requires_tls() {
+    let cluster = crate::controllers::cluster::Cluster::secure(1).await;
+    let plain = format!("http://{}", cluster.controllers[0].admin);
+    crate::support::fleet::cli(&["cluster", "status"], &plain)
+        .await
+        .is(1, "requires TLS");
+}
