@@ -132,7 +132,7 @@ pub async fn run(settings: &RunSettings, mut report_progress: impl FnMut(Progres
     let mut report = identify_router(&mut harness, first)?;
     let began = Instant::now();
     let good = harness.offer_good_list().await;
-    let accepts = good.is_ok();
+    let mut accepts = good.is_ok();
     report
         .findings
         .push(finding(GOOD_LIST, GOOD_LIST_EXPECTED, began, good));
@@ -155,7 +155,14 @@ pub async fn run(settings: &RunSettings, mut report_progress: impl FnMut(Progres
                     .for_each(|finding| report_progress(Progress::Finished(finding)));
                 continue;
             }
-            (true, None) => play_with_good_list(&mut harness, *case).await,
+            (true, None) => match prepare(&mut harness, *case).await {
+                Ok(()) => harness.play(*case).await,
+                Err(failure) => {
+                    // An earlier case has stranded the router, and each later one would wait in vain.
+                    accepts = matches!(failure, CaseFailure::Skipped(_));
+                    Err(failure)
+                }
+            },
         };
         report.findings.push(finding(case.name(), case.expected(), began, seen));
         report
@@ -201,16 +208,15 @@ fn identify_router(harness: &mut Harness, first: u64) -> Result<Report, RunError
     })
 }
 
-/// Runs a case after the router has accepted a good list, so that no case depends on the one before.
-async fn play_with_good_list(harness: &mut Harness, case: Case) -> Result<String, CaseFailure> {
+/// Lets the router accept a good list, so that no case depends on the one before.
+async fn prepare(harness: &mut Harness, case: Case) -> Result<(), CaseFailure> {
     harness.behaviour = harness::Behaviour::Proper;
     harness.answers.clear();
     if case.is_about_signatures() || case == Case::DistantEpoch && harness.settings.identities.is_some() {
         harness.add_cosigner()?;
     }
     harness.wait_for_session().await?;
-    harness.offer_good_list().await?;
-    harness.play(case).await
+    harness.offer_good_list().await.map(drop)
 }
 
 fn not_applicable(case: Case, why: &str) -> CaseReport {
