@@ -21,3 +21,4 @@ timeout --kill-after=5 60 "$environment/bin/python" tests/python/check.py "$1"
 timeout --kill-after=5 180 "$environment/bin/python" tests/python/conformance.py "$1"
 # grpcio would log each handshake that is meant to fail as "Corruption detected".
 GRPC_VERBOSITY=NONE timeout --kill-after=5 180 "$environment/bin/python" tests/python/grpc_clients.py "$1"
+timeout --kill-after=5 120 "$environment/bin/python" tests/python/grpc_by_hand.py "$1"

@@ -1,15 +1,14 @@
-//! Integration tests: real processes and in-process clusters, one binary.
+//! Quick integration tests: real processes and in-process clusters. They need no other program than a shell.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on must stop")]
 
 mod agents;
 mod commands;
 mod controllers;
-mod faults;
 mod frozen;
-mod lab;
 mod raft;
 mod services;
 mod setup;
 mod storage;
+#[allow(dead_code, reason = "shared with the slow tests")]
 mod support;
 mod surface;

@@ -25,10 +25,6 @@ use pilothouse_ops::config::Problems;
 
 const CONTROLLER: &str = "spiffe://example.org/controller/1";
 const ROUTER: &str = "spiffe://example.org/router/edge-7";
-/// Marks the process that runs a test again in its own network namespace.
-const IN_A_NAMESPACE: &str = "PILOTHOUSE_TEST_IN_A_NAMESPACE";
-/// An address of this host outside the loopback network.
-const NOT_LOOPBACK: &str = "198.51.100.1";
 
 #[test]
 fn rejects_a_certificate_with_trailing_bytes() {
@@ -236,59 +232,6 @@ fn address_scheme_must_match_the_tls_settings() {
         let mut problems = Problems::default();
         config.check("key", &address.parse().unwrap(), &mut problems);
         assert_eq!(problems.is_empty(), fits, "{address}");
-    }
-}
-
-/// Runs itself again in a network namespace that has an address outside the loopback network. If the system forbids
-/// namespaces, the test prints that and passes, unless `REQUIRE_NAMESPACES` is set, as CI does.
-#[tokio::test]
-async fn plain_text_off_loopback_needs_its_setting_on_both_sides() {
-    if std::env::var_os(IN_A_NAMESPACE).is_some() {
-        return plain_text_off_loopback().await;
-    }
-    let network = format!("ip link set lo up && ip address add {NOT_LOOPBACK}/32 dev lo && exec \"$@\"");
-    let under = |command: &mut std::process::Command| {
-        command.args(["--user", "--map-root-user", "--net", "sh", "-c", &network, "sh"]);
-    };
-    let mut tried = std::process::Command::new("unshare");
-    under(&mut tried);
-    if !tried.arg("true").output().is_ok_and(|tried| tried.status.success()) {
-        assert!(
-            std::env::var_os("REQUIRE_NAMESPACES").is_none(),
-            "namespaces are required here"
-        );
-        println!("no network can be made here: nothing was proved");
-        return;
-    }
-    let mut again = std::process::Command::new("unshare");
-    under(&mut again);
-    again.arg(std::env::current_exe().unwrap()).env(IN_A_NAMESPACE, "1");
-    let name = "tests::limits::plain_text_off_loopback_needs_its_setting_on_both_sides";
-    let ended = again.args(["--exact", name]).output().unwrap();
-    let said = String::from_utf8_lossy(&ended.stdout);
-    assert!(ended.status.success() && said.contains("1 passed"), "{said}");
-}
-
-async fn plain_text_off_loopback() {
-    let listener = TcpListener::bind((NOT_LOOPBACK, 0)).await.unwrap();
-    let to: Endpoint = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
-    let here = Security::default();
-    let anywhere = Security::Plain { off_loopback: true };
-    let (refused, taken) = tokio::join!(here.dial(&to), listener.accept());
-    assert!(
-        refused
-            .unwrap_err()
-            .to_string()
-            .contains("plain text to another host is refused")
-    );
-    drop(taken);
-    for (server, let_in) in [(&here, false), (&anywhere, true)] {
-        let (dialed, taken) = tokio::join!(anywhere.dial(&to), listener.accept());
-        assert!(dialed.is_ok());
-        assert_eq!(
-            server.accept(ListenerKind::Router, taken.unwrap().0).await.is_ok(),
-            let_in
-        );
     }
 }
 

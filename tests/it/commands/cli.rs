@@ -4,31 +4,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::support::fleet::Answer;
+use crate::support::cli::{passes_but_for_disk_speed, pilothouse, with_environment};
 use crate::support::process::{PROGRAM, command};
-
-/// Runs the built binary.
-pub(crate) fn pilothouse(arguments: &[&str]) -> Answer {
-    with_environment(arguments, &[])
-}
-
-fn with_environment(arguments: &[&str], environment: &[(&str, &str)]) -> Answer {
-    let mut command = command(PROGRAM.as_ref());
-    command
-        .args(arguments)
-        .envs(environment.iter().copied())
-        .output()
-        .unwrap()
-        .into()
-}
-
-/// Expects that the checks of a host pass, except that the disk of a busy machine may really be too slow.
-#[track_caller]
-pub(crate) fn passes_but_for_disk_speed(answer: &Answer) {
-    let failed: Vec<_> = answer.out.lines().filter(|line| line.starts_with("fail")).collect();
-    assert!(failed.iter().all(|line| line.contains("disk speed")), "{answer:?}");
-    assert_eq!(answer.code, i32::from(!failed.is_empty()), "{answer:?}");
-}
 
 fn written(folder: &Path, name: &str, text: &str) -> String {
     let path = folder.join(name);

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use super::cli::pilothouse;
+use crate::support::cli::pilothouse;
 use crate::support::fleet::Fleet;
 use crate::support::ports::free_port;
 

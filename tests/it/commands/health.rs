@@ -101,7 +101,7 @@ async fn router_without_a_list_is_unhealthy_with_a_reason() {
         expect(right && answer.err.contains(&format!("{dead}: ")), || answer.err)
     })
     .await;
-    let checked = super::cli::pilothouse(&["router", "check", "--config", &config]);
+    let checked = crate::support::cli::pilothouse(&["router", "check", "--config", &config]);
     assert!(checked.out.contains(&format!("{dead}, last attempt: ")), "{checked:?}");
     let alive = health(&["--config", &config, "--alive"]).await;
     assert_eq!(

@@ -9,7 +9,7 @@ use pilothouse::tls::authority::{describe, leaf_issued_by, make_request, merge_b
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::cli::pilothouse;
+use crate::support::cli::pilothouse;
 use crate::support::fleet::Answer;
 
 /// A new authority.

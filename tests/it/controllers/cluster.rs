@@ -21,6 +21,7 @@ use pilothouse::tls::{ControllerTlsFile, Security, TlsFile};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
+pub(super) use super::waiting::eventually;
 use crate::support::clocks::Clocks;
 use crate::support::fleet::{Answer, run};
 use crate::support::network::Network;
@@ -31,22 +32,6 @@ use crate::support::{SOON, STEADY};
 /// Longest wait for anything that a test expects.
 pub(super) const PATIENCE: Duration = SOON;
 
-/// Waits until the condition returns a value.
-pub(super) async fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
-    let mut ticks = tokio::time::interval(Duration::from_millis(20));
-    let wait = async {
-        loop {
-            ticks.tick().await;
-            if let Some(value) = condition().await {
-                return value;
-            }
-        }
-    };
-    tokio::time::timeout(PATIENCE, wait)
-        .await
-        .unwrap_or_else(|_| panic!("did not happen: {what}"))
-}
-
 /// One controller and where it listens.
 pub(super) struct Controller {
     pub(super) peer: SocketAddr,
@@ -54,7 +39,7 @@ pub(super) struct Controller {
     pub(super) admin: SocketAddr,
     pub(super) http: SocketAddr,
     config: ControllerConfig,
-    running: Option<RunningController>,
+    pub(super) running: Option<RunningController>,
 }
 
 impl Controller {
@@ -134,6 +119,7 @@ impl Cluster {
     }
 
     async fn speaking(size: usize, parts: ControllerParts, pki: Option<Pki>, upgrade: UpgradeFile) -> Self {
+        crate::support::turns::take();
         let network = Network::default();
         let directory = TempDir::new().unwrap();
         let clocks = Clocks::default();

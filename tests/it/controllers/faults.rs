@@ -1,5 +1,6 @@
 //! Controllers that are cut off, stopped and restarted.
 
+use std::backtrace::Backtrace;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -135,7 +136,8 @@ async fn panic_in_a_session_ends_the_controller() {
     let random: Arc<dyn Fn() -> u32 + Send + Sync> = Arc::new({
         let planted = planted.clone();
         move || {
-            if planted.load(Ordering::Relaxed) {
+            // Other tasks draw numbers too.
+            if planted.load(Ordering::Relaxed) && Backtrace::force_capture().to_string().contains("routers::session") {
                 panic!("planted")
             } else {
                 7

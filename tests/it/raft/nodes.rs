@@ -114,6 +114,7 @@ impl Nodes {
 
     /// No nodes yet.
     pub(super) fn empty() -> Self {
+        crate::support::turns::take();
         let (network, directory) = (Network::default(), TempDir::new().unwrap());
         Self {
             controllers: Vec::new(),

@@ -17,7 +17,7 @@ use prost::Message as _;
 use tonic::Code;
 
 use super::nodes::{Nodes, folder_bytes, registrations};
-use crate::faults::copies::copy;
+use crate::support::storage::copy;
 use crate::support::{SOON, eventually, expect};
 
 /// Chunks of the whole state. The snapshot can be older, and the last entries come from the log.

@@ -4,7 +4,6 @@ mod dashboard;
 mod first_start;
 mod homes;
 mod invitations;
-mod readme;
 mod routers;
 mod trust;
 
@@ -15,23 +14,15 @@ use std::path::PathBuf;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::fleet::Answer;
+use crate::support::fleet::{Answer, steady_variables as steady};
 use crate::support::ports::free_port;
 use crate::support::process::{PROGRAM, Process, command};
-use crate::support::{SOON, STEADY, eventually, expect};
+use crate::support::{SOON, eventually, expect};
 
 /// An operator's directory, and hosts on loopback addresses that no other test has.
 struct Site {
     folder: TempDir,
     network: [u8; 2],
-}
-
-fn steady() -> [(&'static str, String); 3] {
-    [
-        ("PILOTHOUSE_RAFT__HEARTBEAT_MS", STEADY.heartbeat_ms.to_string()),
-        ("PILOTHOUSE_RAFT__ELECTION_MIN_MS", STEADY.election_min_ms.to_string()),
-        ("PILOTHOUSE_RAFT__ELECTION_MAX_MS", STEADY.election_max_ms.to_string()),
-    ]
 }
 
 impl Site {
@@ -41,6 +32,7 @@ impl Site {
     }
 
     async fn prepared_with(founders: u8, flags: &str) -> Self {
+        crate::support::turns::take();
         let (folder, network) = (TempDir::new().unwrap(), free_port().to_be_bytes());
         let site = Self { folder, network };
         let hosts: Vec<_> = (1..=founders).map(|n| site.host(n)).collect();

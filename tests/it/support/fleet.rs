@@ -67,6 +67,15 @@ pub(crate) fn steady() -> String {
     format!("[raft]\nheartbeat_ms = {heartbeat}\nelection_min_ms = {min}\nelection_max_ms = {max}\n")
 }
 
+/// The same as environment variables.
+pub(crate) fn steady_variables() -> [(&'static str, String); 3] {
+    [
+        ("PILOTHOUSE_RAFT__HEARTBEAT_MS", STEADY.heartbeat_ms.to_string()),
+        ("PILOTHOUSE_RAFT__ELECTION_MIN_MS", STEADY.election_min_ms.to_string()),
+        ("PILOTHOUSE_RAFT__ELECTION_MAX_MS", STEADY.election_max_ms.to_string()),
+    ]
+}
+
 /// A process with its configuration, running or not.
 #[derive(Debug)]
 pub(crate) struct Unit {
@@ -232,6 +241,7 @@ impl Fleet {
 
     /// The same, with any build and these tables in the configurations. Without `[raft]`, it has the default timeouts.
     pub(crate) async fn found_by(program: &Path, tables: &str, count: usize) -> Self {
+        super::turns::take();
         let (controllers, routers, folder) = (Vec::new(), Vec::new(), TempDir::new().unwrap());
         let mut fleet = Self {
             controllers,

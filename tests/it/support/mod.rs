@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use pilothouse::domain::timing::Timing;
 use pilothouse::raft::{Node, ProposeError};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, sleep};
 
+pub(crate) mod cli;
 pub(crate) mod clocks;
 pub(crate) mod fleet;
 pub(crate) mod http;
@@ -16,9 +17,12 @@ pub(crate) mod pki;
 pub(crate) mod ports;
 pub(crate) mod probe;
 pub(crate) mod process;
+pub(crate) mod storage;
+pub(crate) mod turns;
 
-/// Interval between two checks of a condition.
+/// First pause between two checks of a condition. It doubles, because a check may start the binary.
 pub(crate) const POLL: Duration = Duration::from_millis(20);
+pub(crate) const POLL_MAX: Duration = Duration::from_millis(500);
 /// Longest wait for anything that takes a moment: an election, a join, a restart on a loaded machine.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 /// The timeouts of test clusters: no stall of a busy machine ends this lease, or causes an election.
@@ -35,15 +39,14 @@ where
     F: Future<Output = Result<T, E>>,
 {
     let began = Instant::now();
-    let mut ticks = interval(POLL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut pause = POLL;
     loop {
-        ticks.tick().await;
         match condition().await {
             Ok(value) => return value,
             Err(why) if began.elapsed() >= within => panic!("not within {within:?}: {what}; last seen: {why}"),
-            Err(_) => {}
+            Err(_) => sleep(pause).await,
         }
+        pause = POLL_MAX.min(2 * pause);
     }
 }
 

@@ -126,7 +126,7 @@ async fn answers_about_tokens_and_certificates_stay() {
     let enrolled = fleet::run(&Vec::from_iter(enroll.split(' ')), &[]).await;
     add_answer(&mut surface, "router enroll", &enrolled);
     let admin = cluster.pki.as_ref().unwrap().directory("admin/alice");
-    let shown = crate::commands::cli::pilothouse(&["pki", "show", admin.to_str().unwrap(), "-o", "json"]);
+    let shown = crate::support::cli::pilothouse(&["pki", "show", admin.to_str().unwrap(), "-o", "json"]);
     add_answer(&mut surface, "pki show DIR", &shown);
     surface.keeps("secure");
 }

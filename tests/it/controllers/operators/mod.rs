@@ -6,6 +6,5 @@ pub(crate) mod backups;
 mod endpoints;
 pub(crate) mod maintenance;
 pub(crate) mod monitoring;
-mod reach;
 pub(crate) mod upgrades;
 pub(crate) mod webhooks;

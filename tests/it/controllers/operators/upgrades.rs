@@ -54,19 +54,25 @@ async fn with_different_state(parts: ControllerParts) -> (Cluster, usize, usize)
         .await
         .unwrap();
     announced(&cluster, leader).await;
-    let state = eventually("it has applied the registration", async || {
+    let copy = eventually("it has applied the registration", async || {
         let state = cluster.controllers[wrong].running().node().read(ClusterState::clone);
         state.routers.contains("edge-1").then_some(state)
     })
     .await;
     cluster.stop(wrong).await;
-    let (mut other, mut record) = (state.clone(), state.routers.get("edge-1").unwrap());
-    record.history.updated_ms += 1;
-    other.routers.insert(&record.registration(), &record.history);
     let directory = eventually("the directory is free", async || {
         Directory::open(cluster.data_dir(wrong)).ok()
     })
     .await;
+    // The stop may have saved a newer snapshot, and the start uses only the newest.
+    let saved = directory
+        .snapshots()
+        .newest()
+        .map(|file| snapshot::read(&file).unwrap());
+    let mut other = saved.filter(|saved| saved.applied > copy.applied).unwrap_or(copy);
+    let mut record = other.routers.get("edge-1").unwrap();
+    record.history.updated_ms += 1;
+    other.routers.insert(&record.registration(), &record.history);
     snapshot::write(&directory.snapshots(), &other).unwrap();
     drop(directory);
     cluster.restart(wrong).await;

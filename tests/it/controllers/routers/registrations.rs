@@ -230,7 +230,9 @@ async fn rate_limits_a_router_that_registers_too_often() {
     let (controller, other) = (&cluster.controllers[0], &cluster.controllers[1]);
     register(controller.router, registration("edge-1", 1, 1)).await.unwrap();
     let refused = eventually("it is limited", async || {
-        register(controller.router, registration("edge-1", 1, 1)).await.err()
+        // In bursts, because the pauses of this wait would keep it below the rate.
+        let burst = (0..10).map(|_| register(controller.router, registration("edge-1", 1, 1)));
+        futures::future::try_join_all(burst).await.err()
     })
     .await;
     assert_eq!(

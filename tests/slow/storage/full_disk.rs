@@ -1,7 +1,6 @@
 //! A real, small file system that fills up: acknowledged entries stay, and the log recovers when there is room.
 //!
-//! It is mounted in a namespace of its own. Where that is not allowed, this test passes without a check, unless
-//! `REQUIRE_NAMESPACES` is set, as in CI.
+//! It is mounted in a namespace of its own.
 
 use std::fs;
 use std::path::Path;
@@ -32,22 +31,10 @@ fn controller_continues_without_room_for_a_snapshot() {
     on_a_small_disk("without snapshots");
 }
 
-/// Runs a role in a small file system, where that is allowed.
+/// Runs a role in a small file system.
 fn on_a_small_disk(role: &str) {
     let folder = tempfile::tempdir().unwrap();
     let namespace = ["unshare", "--user", "--map-root-user", "--mount"];
-    let allowed = std::process::Command::new(namespace[0])
-        .args(&namespace[1..])
-        .arg("true")
-        .output();
-    if !allowed.is_ok_and(|tried| tried.status.success()) {
-        assert!(
-            std::env::var_os("REQUIRE_NAMESPACES").is_none(),
-            "namespaces are required here"
-        );
-        say("skipped, because no file system can be mounted");
-        return;
-    }
     let under = [&namespace[..], &["sh", "-c", MOUNT, "sh"]].concat();
     let ended = command(&under, role, folder.path()).output().unwrap();
     let said = String::from_utf8_lossy(&ended.stderr);

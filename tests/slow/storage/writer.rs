@@ -4,27 +4,16 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use bytes::Bytes;
 use pilothouse::proto::store::Vote;
-use pilothouse::storage::log::Record;
 use pilothouse::storage::{Directory, DirectoryOptions, MetaKey, OnFatal};
 use prost::Message as _;
 
-/// The role of the process; without it the tests below do nothing.
+pub(super) use crate::support::storage::entry;
+use crate::support::storage::vote;
+
+/// The role of the process.
 const ROLE: &str = "STORING_ROLE";
 const DIRECTORY: &str = "STORING_DIRECTORY";
-
-/// The entry at an index: its content depends only on the index, and is between 1 and 4,000 bytes long.
-pub(super) fn entry(index: u64) -> Record {
-    let length = usize::try_from(1 + index.wrapping_mul(7919) % 4_000).unwrap();
-    let bytes: Vec<u8> = (0..length)
-        .map(|place| u8::try_from((index + place as u64) % 251).unwrap())
-        .collect();
-    Record {
-        index,
-        bytes: Bytes::from(bytes),
-    }
-}
 
 /// Starts this test binary with a role, optionally under another program.
 pub(super) fn command(under: &[&str], role: &str, directory: &Path) -> Command {
@@ -56,10 +45,14 @@ pub(super) fn start(role: &str, directory: &Path) -> Child {
     command(&[], role, directory).spawn().unwrap()
 }
 
-/// Does nothing unless this process was started with a role.
+/// Without a role, it tests that this binary can be started with one.
 #[test]
 fn in_its_role() {
-    let Ok(role) = std::env::var(ROLE) else { return };
+    let Ok(role) = std::env::var(ROLE) else {
+        let folder = tempfile::tempdir().unwrap();
+        assert!(command(&[], "a few", folder.path()).output().unwrap().status.success());
+        return assert_eq!(Directory::open(folder.path()).unwrap().log().last_index(), Some(19));
+    };
     let directory = PathBuf::from(std::env::var_os(DIRECTORY).expect("set together with the role"));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -72,16 +65,6 @@ fn in_its_role() {
         "without snapshots" => runtime.block_on(super::full_disk::go_on_without_snapshots(&directory)),
         other => panic!("no role {other}"),
     }
-}
-
-/// The vote of a term, in the encoding of Raft.
-pub(super) fn vote(term: u64) -> Vec<u8> {
-    Vote {
-        term,
-        voted_for: 1,
-        committed: false,
-    }
-    .encode_to_vec()
 }
 
 /// The term of a saved vote.

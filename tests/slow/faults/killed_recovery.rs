@@ -86,10 +86,6 @@ fn killing(calls: &[&str], at: usize) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_recovery_leaves_either_the_old_or_the_new_data() {
-    if Command::new("strace").arg("-V").output().is_err() {
-        assert!(std::env::var_os("REQUIRE_STRACE").is_none(), "strace is required here");
-        return println!("skipped, because strace cannot be run: install it, as CI requires");
-    }
     let mut fleet = Fleet::found(3).await;
     for (_, unit) in &mut fleet.controllers {
         unit.kill().await;

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::commands::cli::pilothouse;
+use crate::support::cli::pilothouse;
 use crate::support::process::{PROGRAM, command};
+use crate::support::{POLL, POLL_MAX};
 
 /// From the first process to routers that hold the list, on a machine that is also busy with other work.
 const BEGIN_DEADLINE: Duration = Duration::from_secs(120);
@@ -29,6 +30,7 @@ struct Demo {
 
 impl Demo {
     fn start(arguments: &[&str], temporary: &Path) -> Self {
+        crate::support::turns::take();
         let (reader, writer) = std::io::pipe().unwrap();
         let process = command(PROGRAM.as_ref())
             .arg("demo")
@@ -95,12 +97,14 @@ impl Drop for Demo {
 
 fn wait_for<T>(what: &str, deadline: Duration, mut look: impl FnMut() -> Option<T>) -> T {
     let end = Instant::now() + deadline;
+    let mut pause = POLL;
     loop {
         if let Some(seen) = look() {
             return seen;
         }
         assert!(Instant::now() < end, "{what}: not within {deadline:?}");
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep(pause);
+        pause = POLL_MAX.min(2 * pause);
     }
 }
 

@@ -1,7 +1,5 @@
 //! System calls recorded by strace: a successful fdatasync precedes the acknowledgement of each append and each vote,
 //! and nothing else waits for the disk.
-//!
-//! Where strace is not installed, this test passes without a check, unless `REQUIRE_STRACE` is set, as in CI.
 
 use super::writer::command;
 
@@ -12,19 +10,10 @@ fn no_append_and_no_vote_is_acknowledged_before_its_fdatasync() {
     let trace_to = trace.display().to_string();
     let calls = "trace=write,fdatasync,fsync,?rename,?renameat,?renameat2";
     let under = ["strace", "-f", "-e", calls, "-o", &trace_to];
-    let ended = command(&under, "a few", &folder.path().join("data")).output();
-    match ended {
-        Ok(ended) if ended.status.success() => {}
-        Ok(ended) => panic!("{}", String::from_utf8_lossy(&ended.stderr)),
-        Err(absent) => {
-            assert!(
-                std::env::var_os("REQUIRE_STRACE").is_none(),
-                "strace is required here: {absent}"
-            );
-            println!("skipped, because strace cannot be run: {absent}; install it, as CI requires");
-            return;
-        }
-    }
+    let ended = command(&under, "a few", &folder.path().join("data"))
+        .output()
+        .expect("strace");
+    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
     let (mut begun, mut synced, mut acknowledged, mut all) = (None, 0, 0, 0);
     for line in std::fs::read_to_string(&trace).unwrap().lines() {
         if line.contains("fdatasync") && line.trim_end().ends_with("= 0") {
@@ -63,9 +52,7 @@ fn the_name_of_a_new_directory_is_synced() {
     strace
         .args(["pki", "init", "--trust-domain", "test.example", "--dir"])
         .arg(folder.path().join("new"));
-    let Ok(ended) = strace.output() else {
-        return assert!(std::env::var_os("REQUIRE_STRACE").is_none(), "strace is required here");
-    };
+    let ended = strace.output().expect("strace");
     let calls = String::from_utf8_lossy(&ended.stderr);
     assert!(calls.contains(&format!("<{}>", folder.path().display())), "{calls}");
 }

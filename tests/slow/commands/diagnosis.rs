@@ -71,7 +71,7 @@ async fn a_host_shows_its_daemon_in_ten_lines_and_checks_itself() {
                 <= 10
         );
         let answer = run(&["check", "--pre", "--config", config], &[]).await;
-        super::cli::passes_but_for_disk_speed(&answer);
+        crate::support::cli::passes_but_for_disk_speed(&answer);
         assert!(answer.out.contains(checked), "{answer:?}");
     }
     let router = ["status", "--config", fleet.routers[0].1.config.to_str().unwrap()];

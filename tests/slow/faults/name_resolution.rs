@@ -1,15 +1,16 @@
 //! Name resolution on an isolated host: each test controls its hosts file, nameservers and network.
 //!
-//! The host is a set of namespaces. Where these are not allowed, the tests pass without a check, unless
-//! `REQUIRE_NAMESPACES` is set, as in CI.
+//! The host is a set of namespaces.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sys::signal::Signal;
+use pilothouse::domain::endpoint::Endpoint;
+use pilothouse::tls::{ListenerKind, Security};
 use tempfile::TempDir;
-use tokio::net::UdpSocket;
+use tokio::net::{TcpListener, UdpSocket};
 
 use crate::support::fleet::{Fleet, Ports, Unit, cli, founder};
 use crate::support::ports::free_port;
@@ -21,6 +22,7 @@ const FOLDER: &str = "NAMES_FOLDER";
 /// Packets to 2001:db8::dead vanish without an answer.
 const SET_UP: &str = r#"set -e
 ip link set lo up
+ip address add 198.51.100.1/32 dev lo
 ip link add dead0 type veth peer name dead1
 ip link set dead0 up
 ip link set dead1 up
@@ -33,7 +35,6 @@ exec "$@""#;
 const NAMESERVER: &str = "127.0.0.53";
 
 /// Runs a test of this file on an isolated host.
-#[allow(clippy::print_stdout, reason = "it says that the test was skipped")]
 fn on_its_own_host(test: &str, body: impl AsyncFnOnce(&Path)) {
     if let Some(folder) = std::env::var_os(FOLDER) {
         let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -58,15 +59,6 @@ fn on_its_own_host(test: &str, body: impl AsyncFnOnce(&Path)) {
             .args(command);
         unshare.env(FOLDER, folder.path()).output()
     };
-    let allowed = on_host(&["true"]);
-    if !allowed.as_ref().is_ok_and(|tried| tried.status.success()) {
-        assert!(
-            std::env::var_os("REQUIRE_NAMESPACES").is_none(),
-            "namespaces are required here: {allowed:?}"
-        );
-        println!("skipped, because namespaces are not allowed here: {allowed:?}");
-        return;
-    }
     let this = std::env::current_exe().unwrap();
     let ended = on_host(&[
         this.to_str().unwrap(),
@@ -211,4 +203,30 @@ fn binary_does_not_resolve_names_through_libc() {
     );
     let resolving: Vec<_> = symbols.lines().filter(|line| line.contains("getaddrinfo")).collect();
     assert!(resolving.is_empty(), "use pilothouse::net: {resolving:?}");
+}
+
+#[test]
+fn plain_text_off_loopback_needs_its_setting_on_both_sides() {
+    on_its_own_host("plain_text_off_loopback_needs_its_setting_on_both_sides", async |_| {
+        let listener = TcpListener::bind(("198.51.100.1", 0)).await.unwrap();
+        let to: Endpoint = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        let here = Security::default();
+        let anywhere = Security::Plain { off_loopback: true };
+        let (refused, taken) = tokio::join!(here.dial(&to), listener.accept());
+        assert!(
+            refused
+                .unwrap_err()
+                .to_string()
+                .contains("plain text to another host is refused")
+        );
+        drop(taken);
+        for (server, let_in) in [(&here, false), (&anywhere, true)] {
+            let (dialed, taken) = tokio::join!(anywhere.dial(&to), listener.accept());
+            assert!(dialed.is_ok());
+            assert_eq!(
+                server.accept(ListenerKind::Router, taken.unwrap().0).await.is_ok(),
+                let_in
+            );
+        }
+    });
 }

@@ -76,7 +76,7 @@ async fn check_recognizes_ports_and_data_of_its_running_controller() {
     let fleet = Fleet::found(1).await;
     let config = fleet.controllers[0].1.config.display().to_string();
     let answer = cli(&["controller", "check", "--config", &config], "").await;
-    crate::commands::cli::passes_but_for_disk_speed(&answer);
+    crate::support::cli::passes_but_for_disk_speed(&answer);
     assert_eq!(answer.out.matches("in use by the running").count(), 5, "{}", answer.out);
 }
 

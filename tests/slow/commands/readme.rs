@@ -1,7 +1,4 @@
 //! The README's lines as printed, on hosts that are network namespaces.
-//!
-//! Where those are not allowed, or `ip` or `perl` is missing, this test passes without a check, unless
-//! `REQUIRE_NAMESPACES` is set, as in CI.
 
 use crate::support::process::{PROGRAM, command};
 
@@ -17,24 +14,13 @@ const NAMESPACES: [&str; 7] = [
 
 #[tokio::test]
 async fn lines_of_the_readme_put_an_application_behind_a_router() {
-    let (folder, unshare) = (tempfile::tempdir().unwrap(), || command("unshare".as_ref()));
-    let tried = unshare()
-        .args(NAMESPACES)
-        .args(["sh", "-c", "ip link add type veth && perl -MIO::Socket -e 1"])
-        .output();
-    if !tried.as_ref().is_ok_and(|tried| tried.status.success()) {
-        assert!(
-            std::env::var_os("REQUIRE_NAMESPACES").is_none(),
-            "required here: {tried:?}"
-        );
-        return println!("skipped, because this machine cannot make hosts: {tried:?}");
-    }
+    let folder = tempfile::tempdir().unwrap();
     let (_, section) = include_str!("../../../README.md")
         .split_once("## Your own cluster")
         .unwrap();
     let section = section.split_once("\n## ").unwrap().0;
     std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
-    let mut hosts = tokio::process::Command::from(unshare());
+    let mut hosts = tokio::process::Command::from(command("unshare".as_ref()));
     hosts.args(NAMESPACES).args([
         "timeout",
         "180",
@@ -44,7 +30,7 @@ async fn lines_of_the_readme_put_an_application_behind_a_router() {
         "readme.sh",
     ]);
     hosts.args(section.lines().filter(|line| line.starts_with("pilothouse ")));
-    let timing = super::steady().map(|(name, value)| format!("{name}={value}"));
+    let timing = crate::support::fleet::steady_variables().map(|(name, value)| format!("{name}={value}"));
     let ended = hosts
         .env("TIMING", timing.join(" "))
         .current_dir(&folder)

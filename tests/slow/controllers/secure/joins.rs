@@ -9,7 +9,7 @@ use pilothouse::rpc::client::ClientError;
 use tempfile::TempDir;
 
 use super::super::cluster::{Cluster, eventually};
-use crate::commands::cli::pilothouse;
+use crate::support::cli::pilothouse;
 use crate::support::fleet::{Answer, steady};
 use crate::support::pki::TRUST_DOMAIN;
 use crate::support::ports::free_port;

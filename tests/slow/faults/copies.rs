@@ -2,28 +2,16 @@
 //! entries that the original acknowledged, so it does not count, and the operator is alerted.
 
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::support::fleet::Fleet;
+use crate::support::storage::copy;
 use crate::support::{SOON, STEADY, eventually, expect};
 
 /// How long writes are observed beside a copy: the longest time until it stands for election.
 const WATCHED: Duration = Duration::from_millis(2 * STEADY.election_max_ms);
-
-pub(crate) fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(|entry| entry.unwrap()) {
-        let to = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy(&entry.path(), &to);
-        } else {
-            fs::copy(entry.path(), to).unwrap();
-        }
-    }
-}
 
 /// Waits until the cluster reports this event about a controller.
 async fn reported(fleet: &Fleet, code: &str, controller: usize) {

@@ -15,8 +15,8 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use super::super::cluster::{Cluster, eventually};
-use crate::commands::cli::pilothouse;
-use crate::controllers::operators::audit::entries;
+use crate::controllers::audit_trail::entries;
+use crate::support::cli::pilothouse;
 use crate::support::fleet::{Answer, run};
 use crate::support::process::Process;
 

@@ -5,8 +5,28 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use pilothouse::storage::{Directory, DirectoryOptions, IoMode};
+
 use crate::support::fleet::{Fleet, run};
 use crate::support::process::PROGRAM;
+
+/// Writes all entries again, so that only the journal has the bans, whether or not a checkpoint came before the kill.
+fn move_to_the_journal(data: &Path) {
+    let directory = Directory::open_with(
+        data,
+        DirectoryOptions {
+            io_mode: IoMode::Inline,
+            ..DirectoryOptions::default()
+        },
+    )
+    .unwrap();
+    let records = directory.log().range(1, u64::MAX, usize::MAX).unwrap();
+    directory.log().truncate_after(Some(0)).unwrap();
+    for record in records {
+        directory.log().append(&[record]).unwrap();
+        directory.log().sync().unwrap();
+    }
+}
 
 fn text(path: &Path) -> &str {
     path.to_str().unwrap()
@@ -67,6 +87,7 @@ async fn the_only_copy_is_salvaged_up_to_its_damage() {
     }
     fleet.controllers[0].1.kill().await;
     let (config, data) = (fleet.controllers[0].1.config.clone(), fleet.data("controller-1"));
+    move_to_the_journal(&data);
     let journal = data.join("log/journal-0");
     let at = fs::read(&journal)
         .unwrap()

@@ -24,7 +24,7 @@ use tonic::{Code, Status};
 use super::super::cluster::{Cluster, eventually};
 use super::channel;
 use super::rotation::open;
-use crate::controllers::operators::audit::entries;
+use crate::controllers::audit_trail::entries;
 use crate::support::pki::{Pki, principal};
 
 const MINUTE: Duration = Duration::from_secs(60);

@@ -1,0 +1,7 @@
+//! Long sequences of commands, and those that the README and the guide print.
+
+mod cluster_lifecycle;
+mod diagnosis;
+mod guide;
+mod narrow_terminal;
+mod readme;

@@ -1,0 +1,13 @@
+//! Integration tests that take long, or need other programs or namespaces. They fail without those. The gate runs them:
+//! `cargo test --test slow`.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on must stop")]
+
+mod commands;
+mod controllers;
+mod faults;
+mod lab;
+mod storage;
+
+#[allow(dead_code, reason = "shared with the quick tests")]
+#[path = "../it/support/mod.rs"]
+mod support;
