@@ -25,3 +25,17 @@ jobs:
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
       # The tests of the forwarder need root for their network namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+
+  # The README's Docker commands. They pull the build image, which .ci/docker.sh avoids.
+  compose:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: docker compose -f docker/compose.yaml up --build --detach
+      - run: curl --insecure --fail --max-time 10 --retry 30 --retry-delay 2 --retry-all-errors https://127.0.0.1:7000/livez
+      - run: docker compose -f docker/compose.yaml down --volumes
+      - run: docker/demos/three-node
+      - run: docker build -f docker/Dockerfile -t pilothouse .

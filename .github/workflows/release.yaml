@@ -32,6 +32,8 @@ jobs:
           docker/packages/deb.sh "$BINARY" target/packages
           (cd target/packages && sha256sum -- *.tar.gz *.deb >SHA256SUMS)
           docker/build.sh "$IMAGE"
+      - name: Test the image
+        run: PILOTHOUSE_IMAGE=$IMAGE docker/demos/three-node
       - name: Publish them
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
