@@ -24,6 +24,8 @@ fn lies(primary: bool) -> Kind {
         name: SERVICE.to_owned(),
         primary,
         verdicts: verdicts.map(verdict).into(),
+        primary_address: FOREIGN_ADDRESS.to_owned(),
+        primary_term: 1,
     }];
     Kind::Verdicts(Verdicts { services })
 }

@@ -31,7 +31,7 @@ mod transport;
 
 pub use self::admin::upgrade;
 #[doc(hidden)]
-pub use self::applications::attempt::Attempts;
+pub use self::applications::checks::attempt::Attempts;
 pub use self::daemon::{recovering, stopping};
 pub use self::health::findings;
 pub use self::routers::{enrolment, service as router_service};

@@ -31,7 +31,8 @@ pages! {
     setup: "setup", "setup.md", "What `cluster init`, invitations and tokens create";
     by_hand: "by-hand", "by-hand.md", "A cluster from certificates and files of your own";
     agent: "agent", "agent.md", "Services, the forwarder, templates and the JSON file";
-    recipes: "recipes", "recipes.md", "A Kubernetes API, PostgreSQL, nginx and HAProxy";
+    health_checks: "checks", "health-checks.md", "Health checks, graceful shutdown, and failover of a primary";
+    recipes: "recipes", "recipes.md", "A Kubernetes API, PostgreSQL, Redis, Galera, Vault, nginx and HAProxy";
     troubleshooting: "troubleshooting", "troubleshooting.md", "From a symptom to its cause";
     changes: "changes", "changes.md", "Reload a daemon, and upgrade an agent without cutting a connection";
     operations: "operations", "operations.md", "Daily commands and snapshots";

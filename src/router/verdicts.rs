@@ -12,11 +12,11 @@ use tokio::time::Instant;
 
 use crate::list_store::Modes;
 use pilothouse_domain::services::steering::Mode;
-use pilothouse_domain::services::verdicts::{ServiceView, Verdict, View, merged};
+use pilothouse_domain::services::verdicts::{ServiceView, View, merged};
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::router::{self as wire, Forwarding};
-use pilothouse_rpc::convert::verdicts::from_wire;
+use pilothouse_rpc::convert::verdicts::{from_wire, to_wire};
 
 /// Longest use of the verdicts of an earlier agent.
 const INHERITED_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,6 +32,8 @@ pub(crate) struct Verdicts {
     is_frozen: AtomicBool,
     /// `None` without any view.
     pub(crate) merged: watch::Sender<Option<View>>,
+    /// Changes with `merged`, whose type is not public.
+    pub(crate) changes: watch::Sender<()>,
     pub(crate) modes: watch::Sender<Modes>,
     /// `None` without outputs. Receivers are notified only if the number of copies changes; the rest can wait for a
     /// heartbeat.
@@ -54,6 +56,7 @@ impl Verdicts {
             inherited: Mutex::default(),
             is_frozen: AtomicBool::new(false),
             merged: watch::Sender::default(),
+            changes: watch::Sender::default(),
             modes: watch::Sender::default(),
             report: watch::Sender::default(),
         })
@@ -76,6 +79,7 @@ impl Verdicts {
         inherited.take_if(|_| merged.is_some());
         if !self.is_frozen.load(Relaxed) {
             self.merged.send_replace(merged.or_else(|| inherited.clone()));
+            self.changes.send_replace(());
         }
         self.report
             .send_if_modified(|report| report.is_some() && views.len() != copies);
@@ -88,18 +92,10 @@ impl Verdicts {
     }
 
     pub(crate) fn to_wire(&self) -> Option<wire::Verdicts> {
-        let verdict = |(address, (verdict, _)): (&Address, &(Verdict, i64))| wire::Verdict {
-            address: address.to_string(),
-            passing: *verdict == Verdict::Passing,
-            ..wire::Verdict::default()
-        };
-        let service = |(name, view): (&ServiceName, &ServiceView)| wire::ServiceVerdicts {
-            name: name.to_string(),
-            primary: view.primary,
-            verdicts: view.verdicts.iter().map(verdict).collect(),
-        };
-        let services = self.merged.borrow().as_ref()?.iter().map(service).collect();
-        Some(wire::Verdicts { services })
+        Some(to_wire(
+            self.merged.borrow().as_ref()?,
+            millis(self.began.elapsed()).cast_signed(),
+        ))
     }
 
     pub(crate) fn inherit(self: &Arc<Self>, verdicts: Option<wire::Verdicts>) {

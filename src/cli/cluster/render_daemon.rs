@@ -106,6 +106,11 @@ fn output(own: &Value) -> Vec<(&'static str, String)> {
     let text = |value: &Value| value.as_str().unwrap_or("none").replace(is_unprintable, " ");
     let name = format!("{} {}", text(&own["output"]), text(&own["target"]));
     let failing = if own["error"].is_null() { "" } else { ", failing" };
+    let has_primary = own["addresses"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .any(|listed| listed["primary"] == true);
     let address = |one: &Value| {
         let zone = one["zone"]
             .as_str()
@@ -115,6 +120,13 @@ fn output(own: &Value) -> Vec<(&'static str, String)> {
         let connections = counted(&one["connections"], "connection");
         let verdict = one["verdict"]
             .as_str()
+            .map(|verdict| {
+                if has_primary && one["primary"] != true {
+                    "not the primary"
+                } else {
+                    verdict
+                }
+            })
             .map(|verdict| format!(", {verdict}"))
             .unwrap_or_default();
         let primary = if one["primary"] == true { ", primary" } else { "" };

@@ -18,6 +18,7 @@ use crate::shell::output::view::View;
 use crate::shell::reach::request;
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::text::is_unprintable;
+use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{AddressStatus, MemberStatus, RetireServiceRequest, StatusResponse};
 
 pub(crate) async fn dispatch(asked: ClusterServices, console: Console) -> Result<ExitStatus, Failure> {
@@ -100,13 +101,14 @@ fn table(cluster: &StatusResponse, style: Style) -> String {
                 match seen.verdict.as_str() {
                     "" => or_hyphen(is_checked.then_some("unknown")),
                     _ if seen.state == "standby" => format!("standby for {since}"),
+                    verdict if seen.primary => format!("{verdict} for {since}, primary"),
                     verdict => format!("{verdict} for {since}"),
                 },
                 or_hyphen((seen.routers > 0).then(|| format!("{} of {}", seen.routers_down, seen.routers))),
                 or_hyphen((seen.routers > 0).then_some(seen.connections)),
             ];
             table.row(tone, cells);
-            if seen.state == "failing" {
+            if !seen.reason.is_empty() {
                 reasons += &format!("{service} {address}: {}\n", seen.reason.replace(is_unprintable, " "));
             }
         }
@@ -126,6 +128,7 @@ fn object(member: &MemberStatus, address: &str, seen: Option<&AddressStatus>) ->
         "verdict": judged.map(|seen| &seen.verdict),
         "verdict_age_ms": judged.map(|seen| seen.verdict_age_ms),
         "reason": judged.and_then(|seen| known(&seen.reason)),
+        "primary": seen.is_some_and(|seen| seen.primary),
         "routers": seen.map(|seen| seen.routers),
         "routers_down": seen.map(|seen| seen.routers_down),
         "connections": seen.map(|seen| seen.connections),
@@ -149,13 +152,24 @@ async fn show(reach: &Reach, console: Console) -> Result<(), Failure> {
         Output::Table if retired.is_empty() => table,
         Output::Table => format!("{table}\nretired: {}\n", listed(retired)),
     })?;
-    let mut conditions = cluster.members.iter().flat_map(|member| &member.conditions);
-    match conditions.find(|one| one.code == pilothouse_ops::events::Kind::ServicesHeldBack.as_str()) {
-        Some(held_back) => console.note(&format!("{}\nhint: {}", held_back.message, held_back.hint)),
-        None if services.is_empty() => console.note(
+    let shown = [
+        Kind::ServicesHeldBack,
+        Kind::CheckDisagrees,
+        Kind::CheckIneffective,
+        Kind::ChecksDiffer,
+    ]
+    .map(Kind::as_str);
+    let conditions = cluster.members.iter().flat_map(|member| &member.conditions);
+    let warnings: Vec<_> = conditions
+        .filter(|condition| shown.contains(&condition.code.as_str()))
+        .collect();
+    for warning in &warnings {
+        console.note(&format!("warning: {}\nhint: {}", warning.message, warning.hint));
+    }
+    if services.is_empty() && warnings.is_empty() {
+        console.note(
             "no controller has [services] yet; those of a new one take a few seconds: see `pilothouse help agent`",
-        ),
-        None => {}
+        );
     }
     staleness::check(&view)
 }

@@ -337,13 +337,7 @@ impl RouterFlags {
 }
 
 fn check((name, text): &(String, String)) -> FlagValue {
-    let is_table = text.starts_with('{') && text.contains('=');
-    let table = if is_table {
-        text.as_str().into()
-    } else {
-        serde_json::json!({ "url": text })
-    };
-    FlagValue::new(&format!("checks.{name}"), "--check", table)
+    FlagValue::new(&format!("checks.{name}"), "--check", text.as_str())
 }
 
 fn text(key: &str, flag: &str, value: Option<&str>) -> Option<FlagValue> {

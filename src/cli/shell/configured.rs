@@ -36,9 +36,10 @@ pub(crate) fn validated<T: Daemon>(loaded: MergedConfig<T>) -> Result<T::Config,
 fn refused(problems: &[Problem], origins: &Origins) -> Failure {
     let mut message = String::from("the configuration is invalid");
     for Problem { key, reason, remedy } in problems {
-        let place = match origins.of(key) {
-            Origin::Default => String::new(),
-            written => format!(" ({written})"),
+        let place = match (origins.of(key), origins.overriding(key)) {
+            (Origin::Default, _) => String::new(),
+            (written @ Origin::File(..), Some(upper)) => format!(" ({written}, merged with the {upper})"),
+            (written, _) => format!(" ({written})"),
         };
         message.push_str(&format!("\n  {key}{place}: {reason}\n    {remedy}"));
     }

@@ -1,15 +1,15 @@
 //! What this controller knows about the applications behind the list. None of it enters the log.
 //!
 //! ```text
-//! list ── checker ── verdicts ──> sessions ──> routers ── reports ──> sessions ── usage
+//! list ── checks ─── verdicts ──> sessions ──> routers ── reports ──> sessions ── usage
 //!            └──────────────── overview, of all controllers ─────────────────────────┘
 //! ```
 
-pub(crate) mod attempt;
-pub(crate) mod checker;
+pub(crate) mod checks;
 pub(crate) mod overview;
 mod usage;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use self::checker::Checker;
+use self::checks::Checker;
 use self::overview::Overview;
 use self::usage::Usage;
 use crate::config::ControllerConfig;
@@ -28,6 +28,7 @@ use pilothouse_proto::relay;
 use pilothouse_proto::router::Forwarding;
 use pilothouse_rpc::convert::verdicts::bounded;
 use pilothouse_rpc::session::LiveSession;
+use pilothouse_storage::SideFile;
 
 /// For how long the sums are used although a report has changed, for each session.
 const SUMS_LAST_PER_SESSION: Duration = Duration::from_micros(100);
@@ -35,11 +36,11 @@ const SUMS_LAST_PER_SESSION: Duration = Duration::from_micros(100);
 pub(crate) struct Applications {
     pub(crate) checker: Arc<Checker>,
     /// As configured; the leader copies them into the list.
-    pub(crate) services: Mutex<ServiceAddresses>,
+    services: Mutex<ServiceAddresses>,
     /// As of the leader's last look; empty on other controllers.
     pub(crate) overview: Mutex<Overview>,
     publisher: Arc<ListPublisher>,
-    /// With their list and time.
+    /// The sums of the routers' reports, with the list that they are for and the time of their count.
     sums: Mutex<(relay::Applications, Option<ListVersion>, Instant)>,
     has_new_reports: AtomicBool,
 }
@@ -47,7 +48,7 @@ pub(crate) struct Applications {
 impl Applications {
     pub(crate) fn new(config: &ControllerConfig, publisher: Arc<ListPublisher>) -> Arc<Self> {
         let applications = Self {
-            checker: Arc::default(),
+            checker: Arc::new(Checker::new(SideFile::primaries(&config.data_dir))),
             services: Mutex::default(),
             overview: Mutex::default(),
             publisher,
@@ -65,6 +66,10 @@ impl Applications {
         self.checker.checks.send_if_modified(replace);
     }
 
+    pub(crate) fn services(&self) -> ServiceAddresses {
+        self.services.lock().clone()
+    }
+
     pub(crate) fn report(&self, session: &LiveSession, report: Forwarding) {
         let report = Arc::new(bounded(report));
         session.hear(|facts| facts.forwarding = Some(report));
@@ -79,11 +84,31 @@ impl Applications {
     }
 
     pub(crate) fn to_wire(&self) -> relay::Applications {
-        relay::Applications {
-            verdicts: Some(self.checker.verdicts(true)),
-            checks: self.checker.hashes(),
-            ..self.sums()
+        let mut applications = self.sums();
+        applications.ineffective = self.ineffective_checks();
+        self.checker.describe(&mut applications);
+        applications
+    }
+
+    /// Why the checks of these services do not do what their author meant.
+    pub(crate) fn ineffective_checks(&self) -> BTreeMap<String, String> {
+        let mut found = BTreeMap::new();
+        let Some(newest) = self.publisher.newest() else {
+            return found;
+        };
+        let listed = newest.held().list.services();
+        let providers = listed.providers();
+        for (name, check) in self.checker.checks.borrow().iter() {
+            let is_own = self.services.lock().iter().any(|(own, _)| own == name);
+            let exists = is_own || providers.contains_key(name) || listed.retired().contains(name);
+            let flaw = if exists {
+                check.flaw()
+            } else {
+                Some("there is no service with this name")
+            };
+            found.extend(flaw.map(|flaw| (name.to_string(), flaw.to_owned())));
         }
+        found
     }
 
     /// A fleet at rest costs nothing.

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::checker::REASON_CHARS_MAX;
+use super::checks::REASON_CHARS_MAX;
 use super::usage::join;
+use crate::config::checks::CHECKS_MAX;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::working::{AddressState, Evidence, ServiceState, states};
@@ -12,6 +13,7 @@ use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::admin::{AddressStatus, RouterGroup, ServiceStatus};
 use pilothouse_proto::relay::{AddressUse, Applications, SessionsResponse};
+use pilothouse_proto::router::ServiceVerdicts;
 use pilothouse_rpc::convert::verdicts;
 
 /// The response of each member; `None` for one that did not respond.
@@ -26,6 +28,10 @@ pub(crate) struct Overview {
     pub(crate) unreporting: Option<RouterGroup>,
     /// The services whose checks differ between controllers.
     pub(crate) differing: BTreeSet<ServiceName>,
+    /// The controllers whose results differ from the decisions, and how.
+    pub(crate) dissenting: BTreeMap<ControllerId, String>,
+    /// The checks that have no effect, and why.
+    pub(crate) ineffective: BTreeMap<ServiceName, String>,
 }
 
 #[derive(Debug)]
@@ -44,6 +50,7 @@ pub(crate) struct Listed {
     pub(crate) members: BTreeSet<ControllerId>,
     pub(crate) state: AddressState,
     pub(crate) evidence: Evidence,
+    is_primary: bool,
     routers: u64,
     verdict_age_ms: u64,
     reason: String,
@@ -96,7 +103,45 @@ impl Overview {
         };
         let checked = known.iter().flat_map(|one| one.checks.keys());
         overview.differing = checked.filter(differs).filter_map(|name| name.parse().ok()).collect();
+        overview.add_faults_of_checks(answers);
+        overview.add_states();
         overview
+    }
+
+    fn add_faults_of_checks(&mut self, answers: &Answers) {
+        for (id, answer) in answers {
+            let Some(own) = answer.as_ref().and_then(|answer| answer.applications.as_ref()) else {
+                continue;
+            };
+            if !own.dissent.is_empty() {
+                self.dissenting.insert(*id, excerpt(&own.dissent, 2 * REASON_CHARS_MAX));
+            }
+            for (name, reason) in own.ineffective.iter().take(CHECKS_MAX) {
+                self.ineffective
+                    .extend(name.parse().map(|name| (name, excerpt(reason, REASON_CHARS_MAX))));
+            }
+        }
+    }
+
+    fn add_states(&mut self) {
+        let candidates = self
+            .services
+            .iter()
+            .filter(|service| service.primary)
+            .flat_map(|service| &service.addresses);
+        let passing = candidates.filter(|listed| listed.evidence.verdict == Some(Verdict::Passing));
+        let primaries: BTreeSet<_> = passing.map(|listed| listed.address.clone()).collect();
+        for service in &mut self.services {
+            for listed in &mut service.addresses {
+                listed.evidence.is_primary_elsewhere = primaries.contains(&listed.address);
+            }
+            let evidence: Vec<_> = service.addresses.iter().map(|listed| listed.evidence).collect();
+            let (state, each) = states(&evidence, service.primary);
+            service.state = state;
+            for (listed, state) in service.addresses.iter_mut().zip(each) {
+                listed.state = state;
+            }
+        }
     }
 
     pub(crate) fn to_wire(&self) -> Vec<ServiceStatus> {
@@ -134,8 +179,8 @@ fn largest<'a>(groups: impl Iterator<Item = &'a Option<RouterGroup>>) -> Option<
 
 impl Service {
     fn of(name: ServiceName, members: &BTreeSet<ControllerId>, services: &Services, known: &[&Applications]) -> Self {
-        let views = known.iter().flat_map(|one| &one.verdicts).flat_map(|all| &all.services);
-        let views: Vec<_> = views.filter(|view| view.name == name.as_str()).collect();
+        let views = views_of(name.as_str(), known);
+        let named = views.iter().max_by_key(|view| view.primary_term);
         let mut listing = BTreeMap::<Address, BTreeSet<_>>::new();
         for member in members {
             let own = services.of(*member);
@@ -166,12 +211,14 @@ impl Service {
                 evidence: Evidence {
                     verdict: latest.map(|one| Verdict::of(one.passing)),
                     silent: latest.is_some_and(|one| !one.passing && !one.standby),
+                    is_primary_elsewhere: false,
                     drained: members.is_subset(services.drained()),
                     up: sum(|one| one.up),
                     down: sum(|one| one.down),
                     dependent: sum(|one| one.dependent),
                     connections: sum(|one| one.connections),
                 },
+                is_primary: named.is_some_and(|view| view.primary_address == text),
                 routers: sum(|one| one.routers),
                 verdict_age_ms: agreeing.map(|one| one.age_ms).max().unwrap_or(0),
                 reason: latest
@@ -184,20 +231,30 @@ impl Service {
         };
         let mut addresses: Vec<_> = listing.into_iter().map(listed).collect();
         addresses.sort_by_key(|one| one.members.first().copied());
-        let primary = views.iter().any(|view| view.primary);
-        let (state, each) = states(&Vec::from_iter(addresses.iter().map(|one| one.evidence)), primary);
-        addresses
-            .iter_mut()
-            .zip(each)
-            .for_each(|(one, state)| one.state = state);
         Self {
             name,
             checked: !views.is_empty(),
-            primary,
-            state,
+            primary: views.iter().any(|view| view.primary),
+            state: ServiceState::Unknown,
             addresses,
         }
     }
+}
+
+/// The verdicts on a service. Those that rest on a majority hide those of controllers that are cut off, or of 0.7.
+fn views_of<'a>(name: &str, known: &[&'a Applications]) -> Vec<&'a ServiceVerdicts> {
+    let mut sources: Vec<_> = known
+        .iter()
+        .filter(|own| own.decided.iter().any(|decided| decided == name))
+        .collect();
+    if sources.is_empty() {
+        sources.extend(known);
+    }
+    let views = sources
+        .into_iter()
+        .flat_map(|own| &own.verdicts)
+        .flat_map(|all| &all.services);
+    views.filter(|view| view.name == name).collect()
 }
 
 /// Rounds a sum of shares. It is not 0 if any report has a part in it, even if a copy of that report is missing.
@@ -223,6 +280,7 @@ impl Listed {
             verdict: verdicts::name(self.evidence.verdict),
             verdict_age_ms: self.verdict_age_ms,
             reason: self.reason.clone(),
+            primary: self.is_primary,
             routers: self.routers,
             routers_up: self.evidence.up,
             routers_down: self.evidence.down,

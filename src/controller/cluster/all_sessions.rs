@@ -67,7 +67,7 @@ impl Sessions {
             return SessionsResponse {
                 conditions: self.serving.conditions(),
                 notes: self.certificates.notes.next(),
-                services: services::to_wire(&self.applications.services.lock()),
+                services: services::to_wire(&self.applications.services()),
                 applications: Some(self.applications.to_wire()),
                 ..own
             };

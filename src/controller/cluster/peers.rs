@@ -78,6 +78,7 @@ relayed! {
     endorse(relay::EndorseRequest) -> relay::EndorseResponse;
     reset_trust(relay::RelayResetTrust) -> relay::RelayResetTrustResponse;
     dial(relay::DialRequest) -> relay::DialResponse;
+    exchange_checks(relay::CheckReport) -> relay::CheckReport;
     removed(RemovedRequest) -> relay::RemovedResponse;
 }
 

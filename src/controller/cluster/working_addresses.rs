@@ -4,7 +4,7 @@ use futures::future::join_all;
 
 use super::all_sessions::Sessions;
 use super::peers::count_request;
-use crate::applications::attempt::accepts_connections;
+use crate::applications::checks::attempt::Dialer;
 use crate::applications::overview::{Listed, Overview, Service};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::working::{Probed, Shortfall};
@@ -59,6 +59,6 @@ pub(crate) async fn check(
 async fn probed(listed: &Listed) -> Probed {
     Probed {
         evidence: listed.evidence,
-        connects: accepts_connections(&listed.address).await,
+        connects: Dialer::default().connects(&listed.address).await,
     }
 }

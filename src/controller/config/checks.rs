@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use http::Uri;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
+use pilothouse_domain::services::checks::Policy;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::config::Problems;
 use pilothouse_tls::check_tls::CheckTls;
 
-const CHECKS_MAX: usize = 64;
+pub(crate) const CHECKS_MAX: usize = 64;
 const INTERVAL_S: RangeInclusive<u64> = 1..=3_600;
 const TIMEOUT_S: RangeInclusive<u64> = 1..=60;
 const EXAMPLE: &str = "write it as in api = { url = \"http://{address}/readyz\" }";
@@ -45,6 +47,12 @@ pub struct CheckFile {
     pub interval_s: Option<u64>,
     /// Seconds after which a check fails; at most 60. Default: 1.
     pub timeout_s: Option<u64>,
+    /// Like `url`, and asked only while that fails. A bad status here resets the open connections without their grace.
+    pub liveness_url: Option<String>,
+    /// The name in the server's certificate, for SNI and the `Host` header. Default: the host of the URL.
+    pub server_name: Option<String>,
+    /// What happens to the open connections of a failing address: `drain` (default) or `reset`.
+    pub on_failure: Option<String>,
 }
 
 /// A validated [`CheckFile`].
@@ -54,6 +62,69 @@ pub struct Check {
     pub(crate) primary: bool,
     pub(crate) interval: Duration,
     pub(crate) timeout: Duration,
+    pub(crate) liveness_url: Option<String>,
+    pub(crate) server_name: Option<String>,
+    resets: bool,
+}
+
+impl Check {
+    pub(crate) const fn policy(&self) -> Policy {
+        Policy {
+            primary: self.primary,
+            resets: self.resets,
+            interval_ms: self.interval.as_millis() as u32,
+            timeout_ms: self.timeout.as_millis() as u32,
+        }
+    }
+
+    /// Equal for equal checks, also in 0.7. Files may have other paths on other hosts, so they do not count.
+    pub(crate) fn hash(&self) -> u64 {
+        let Self {
+            method,
+            primary,
+            interval,
+            timeout,
+            liveness_url,
+            server_name,
+            resets,
+        } = self;
+        let (Method::Http { url: text, .. } | Method::Command(text)) = method;
+        let mut all = format!("{primary} {} {} {text}", interval.as_secs(), timeout.as_secs());
+        for optional in [
+            liveness_url.as_deref(),
+            server_name.as_deref(),
+            resets.then_some("reset"),
+        ]
+        .into_iter()
+        .flatten()
+        {
+            all += &format!(" {optional}");
+        }
+        u64::from_be_bytes(Sha256::digest(all).as_chunks().0[0])
+    }
+
+    /// Why a valid check probably does not do what its author meant.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn flaw(&self) -> Option<&'static str> {
+        match &self.method {
+            Method::Http { url, .. } => {
+                let keys = ["primary", "ca", "insecure", "interval_s", "timeout_s"];
+                let has_key = keys.iter().any(|key| url.contains(&format!(",{key}=")));
+                has_key.then_some("a key is part of its url: write a table, as in { url = \"…\", primary = true }")
+            }
+            Method::Command(line) => {
+                // A script may read the variables itself.
+                let is_script = line.split_whitespace().take(2).any(|word| word.starts_with(['/', '.']));
+                let names_a_host = ["localhost", "127.0.0.1", "{host}", "{address}"]
+                    .iter()
+                    .any(|host| line.contains(host));
+                let ignores_address = !line.contains("SERVICE_") && (names_a_host || !is_script);
+                ignores_address
+                    .then_some("its command is the same for all addresses: use $SERVICE_HOST and $SERVICE_PORT")
+            }
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -110,6 +181,9 @@ pub(super) fn resolve(written: BTreeMap<String, CheckFile>, problems: &mut Probl
             primary: file.primary,
             interval: seconds("interval_s", file.interval_s, INTERVAL_S),
             timeout: seconds("timeout_s", file.timeout_s, TIMEOUT_S),
+            liveness_url: file.liveness_url.as_ref().map(|url| url.trim().to_owned()),
+            server_name: file.server_name.clone(),
+            resets: file.on_failure.as_deref() == Some("reset"),
             method: method(file)
                 .map_err(|(reason, remedy)| problems.add(&key, reason, remedy))
                 .ok()?,
@@ -125,6 +199,19 @@ fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
         "has TLS settings, but no https:// url",
         "remove ca, cert, key and insecure",
     );
+    if !matches!(file.on_failure.as_deref(), None | Some("drain" | "reset")) {
+        return Err(("has an unknown on_failure", "choose \"drain\" or \"reset\""));
+    } else if file.url.is_none() && (file.liveness_url.is_some() || file.server_name.is_some()) {
+        return Err((
+            "has liveness_url or server_name, but no url",
+            "remove them, or use a url",
+        ));
+    } else if file
+        .server_name
+        .is_some_and(|name| format!("{name}:1").parse::<Address>().is_err())
+    {
+        return Err(("has a malformed server_name", "give a host name without a port"));
+    }
     let has_tls = file.ca.is_some() || file.cert.is_some() || file.key.is_some() || file.insecure;
     let url = match (file.url, file.command.filter(|line| !line.trim().is_empty())) {
         (Some(url), None) => url.trim().to_owned(),
@@ -132,18 +219,19 @@ fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
         (None, Some(line)) => return Ok(Method::Command(line)),
         _ => return Err(("needs either url or command", EXAMPLE)),
     };
-    if !url.contains("{address}") && !url.contains("{host}") {
-        return Err((
-            "has a url without {address} or {host}, which is the same for all addresses",
-            EXAMPLE,
-        ));
+    let mut scheme = scheme_of(&url)?;
+    if let Some(url) = &file.liveness_url {
+        let other = scheme_of(url.trim()).map_err(|_| {
+            (
+                "has a malformed liveness_url",
+                "write it like url, with {address} or {host}",
+            )
+        })?;
+        if other == Scheme::Tls {
+            scheme = other;
+        }
     }
-    let sample = "sample:1".parse().expect("it is an address");
-    let (server, ..) = request_of(&url, &sample).ok_or((
-        "has a malformed url",
-        "use http:// or https://, no user or password, and no placeholder but {address}, {host} and {port}",
-    ))?;
-    let tls = match (server.scheme(), file.cert, file.key) {
+    let tls = match (scheme, file.cert, file.key) {
         (Scheme::Plain, ..) if has_tls => return Err(NEEDLESS),
         (Scheme::Plain, ..) => None,
         _ if file.ca.is_some() == file.insecure => {
@@ -159,6 +247,21 @@ fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
         }),
     };
     Ok(Method::Http { url, tls })
+}
+
+fn scheme_of(url: &str) -> Result<Scheme, (&'static str, &'static str)> {
+    if !url.contains("{address}") && !url.contains("{host}") {
+        return Err((
+            "has a url without {address} or {host}, which is the same for all addresses",
+            EXAMPLE,
+        ));
+    }
+    let sample = "sample:1".parse().expect("it is an address");
+    let (server, ..) = request_of(url, &sample).ok_or((
+        "has a malformed url",
+        "use http:// or https://, no user or password, and no placeholder but {address}, {host} and {port}",
+    ))?;
+    Ok(server.scheme())
 }
 
 #[cfg(test)]
@@ -200,6 +303,19 @@ mod tests {
                 "one of cert and key",
             ),
             (json!({ "url": "http://{address}", "ca": "a" }), "no https"),
+            (json!({ "command": "secret", "on_failure": "cut" }), "on_failure"),
+            (
+                json!({ "command": "secret", "liveness_url": "http://{host}" }),
+                "but no url",
+            ),
+            (
+                json!({ "url": "http://{host}", "liveness_url": "/secret" }),
+                "liveness_url",
+            ),
+            (
+                json!({ "url": "http://{host}", "server_name": "a\r\nb" }),
+                "server_name",
+            ),
             (json!({ "command": "secret", "timeout_s": 0 }), "checks.api.timeout_s"),
         ] {
             let mut problems = Problems::default();

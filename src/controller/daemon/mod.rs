@@ -157,9 +157,16 @@ impl RunningController {
                     Change::Reload(config) => config,
                     Change::Upgrade(_) => Err("a controller is upgraded by a restart".to_owned()),
                 };
-                let outcome = config
-                    .map(|config| applications.configure(&config))
-                    .map(|()| Changed::default());
+                let outcome = config.map(|config| {
+                    applications.configure(&config);
+                    let ineffective = applications.ineffective_checks().into_iter();
+                    Changed {
+                        warnings: ineffective
+                            .map(|(name, reason)| format!("checks.{name}: {reason}"))
+                            .collect(),
+                        successor: None,
+                    }
+                });
                 change::report(&outcome, &events);
                 let _ = reply.send(outcome);
             }

@@ -27,10 +27,10 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::Role;
 use pilothouse_proto::relay::relay_server::{Relay, RelayServer};
 use pilothouse_proto::relay::{
-    CheckpointsRequest, CheckpointsResponse, DialRequest, DialResponse, EndorseRequest, EndorseResponse, EventsRequest,
-    EventsResponse, MembershipRequest, MembershipResponse, RedeemTokenResponse, RelayRedeemToken, RelayRegister,
-    RelayRegisterMany, RelayRegisterManyResponse, RelayResetTrust, RelayResetTrustResponse, RemovedRequest,
-    RemovedResponse, SessionsRequest, SessionsResponse, TryLevelRequest, TryLevelResponse,
+    CheckReport, CheckpointsRequest, CheckpointsResponse, DialRequest, DialResponse, EndorseRequest, EndorseResponse,
+    EventsRequest, EventsResponse, MembershipRequest, MembershipResponse, RedeemTokenResponse, RelayRedeemToken,
+    RelayRegister, RelayRegisterMany, RelayRegisterManyResponse, RelayResetTrust, RelayResetTrustResponse,
+    RemovedRequest, RemovedResponse, SessionsRequest, SessionsResponse, TryLevelRequest, TryLevelResponse,
 };
 use pilothouse_proto::router::RegisterResponse;
 use pilothouse_raft::{Node, off_worker};
@@ -216,6 +216,11 @@ impl Relay for RelayService {
             return Err(Status::permission_denied("this controller follows another leader"));
         }
         Ok(Response::new(dialing::answer(self.node(), &request).await?))
+    }
+
+    async fn exchange_checks(&self, request: Request<CheckReport>) -> Result<Response<CheckReport>, Status> {
+        let (by, report) = self.admit(request)?;
+        Ok(Response::new(self.sessions.applications.checker.exchange(by, &report)?))
     }
 
     async fn removed(&self, request: Request<RemovedRequest>) -> Result<Response<RemovedResponse>, Status> {

@@ -23,6 +23,7 @@ use crate::admin::service::AdminService;
 use crate::admin::upgrade::Upgrade;
 use crate::admin::upgrade::watching::{Soak, SoakIntervals};
 use crate::applications::Applications;
+use crate::applications::checks::deciding;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::crowding;
@@ -243,11 +244,15 @@ impl Controller {
     }
 
     fn start_checks(&self) {
-        let (checker, node) = (&self.sessions.applications.checker, self.node.clone());
-        self.tasks.follow(
-            "checks",
-            checker.clone().follow(self.publisher.clone(), move || node.random()),
+        let checker = &self.sessions.applications.checker;
+        self.tasks.follow("primaries", checker.clone().save_primaries());
+        let deciding = deciding::follow(
+            checker.clone(),
+            self.publisher.clone(),
+            self.node.clone(),
+            self.events.clone(),
         );
+        self.tasks.follow("checks", deciding);
         self.tasks
             .follow("verdicts", checker.clone().announce(self.publisher.clone()));
     }

@@ -52,6 +52,15 @@ fn findings(overview: &Overview) -> Vec<Event> {
         let services = Vec::from_iter(overview.differing.iter().map(ToString::to_string)).join(", ");
         found.push(Event::ChecksDiffer { services });
     }
+    for (controller, reason) in overview.dissenting.clone() {
+        found.push(Event::CheckDisagrees { controller, reason });
+    }
+    for (service, reason) in overview.ineffective.clone() {
+        found.push(Event::CheckIneffective {
+            service: service.to_string(),
+            reason,
+        });
+    }
     let has_primary = overview.services.iter().any(|service| service.primary);
     if let Some(group) = overview.outdated.as_ref().filter(|_| has_primary) {
         let (routers, examples) = (group.count, group.examples.join(", "));

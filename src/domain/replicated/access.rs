@@ -165,6 +165,7 @@ pub const TABLE: &[(&str, Access)] = &[
     ("/pilothouse.relay.v1.Relay/Membership", Access::Controller),
     ("/pilothouse.relay.v1.Relay/ResetTrust", Access::Member),
     ("/pilothouse.relay.v1.Relay/Dial", Access::Member),
+    ("/pilothouse.relay.v1.Relay/ExchangeChecks", Access::Member),
     ("/pilothouse.relay.v1.Relay/RegisterMany", Access::Member),
     ("/pilothouse.admin.v1.Admin/Status", Access::Viewer),
     ("/pilothouse.admin.v1.Admin/Change", Access::Admin),

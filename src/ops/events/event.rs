@@ -520,13 +520,16 @@ pub enum Event {
         reason: String,
     },
     #[error("the service {service} has several primaries: {addresses}")]
-    #[strum(message = "routers may write to different ones: demote all but one, or check for the role, not for health")]
+    #[strum(
+        message = "routers use the one that `pilothouse cluster services` marks: demote the others, or use a check that only \
+                       the elected server passes: `pilothouse help recipes`"
+    )]
     SeveralPrimaries { service: String, addresses: String },
     #[error("routers that cannot follow a primary: {routers}, among them {examples}")]
     #[strum(message = "upgrade them: their forwarders send connections to replicas too")]
     PrimaryIgnored { routers: u64, examples: String },
     #[error("the controllers differ in their checks of {services}")]
-    #[strum(message = "give all controllers the same [checks]: a router follows only those with which it has sessions")]
+    #[strum(message = "give all controllers the same [checks]: a majority of their results decides")]
     ChecksDiffer { services: String },
     #[error("list {version} changes the services: {changes}")]
     #[strum(message = "no action needed")]
@@ -544,4 +547,18 @@ pub enum Event {
     #[error("repaired {path}: {message}")]
     #[strum(message = "nothing is lost; find out what changes the router's data directory, and check the disk")]
     FileRepaired { path: String, message: String },
+    #[error("the service {service} has a new primary: {address}, after {before}")]
+    #[strum(message = "no action needed after a planned switchover; otherwise look at the former primary")]
+    PrimaryChanged {
+        service: String,
+        address: String,
+        before: String,
+        term: u64,
+    },
+    #[error("controller {controller} has a problem with a health check: {reason}")]
+    #[strum(message = "its result alone moves no client; fix its check, its files and programs, or its network")]
+    CheckDisagrees { controller: ControllerId, reason: String },
+    #[error("the health check of {service} does not work as meant: {reason}")]
+    #[strum(message = "correct it in [checks] or --check of each controller")]
+    CheckIneffective { service: String, reason: String },
 }

@@ -81,9 +81,10 @@ impl Event {
         match self {
             Self::OfferRefused { from, .. } => from.clone(),
             Self::LimitNear { what, .. } => Subject::Limit(what),
-            Self::ServiceDown { service, .. } | Self::SeveralPrimaries { service, .. } => {
-                Subject::Service(service.clone())
-            }
+            Self::ServiceDown { service, .. }
+            | Self::SeveralPrimaries { service, .. }
+            | Self::PrimaryChanged { service, .. }
+            | Self::CheckIneffective { service, .. } => Subject::Service(service.clone()),
             Self::AddressFailing { service, address, .. } => Subject::Service(format!("{service} at {address}")),
             Self::FileSetAside { path, .. } | Self::FileRepaired { path, .. } => Subject::File(path.clone()),
             Self::CertificateExpires { certificate, .. } => Subject::Certificate((*certificate).to_owned()),
@@ -120,6 +121,7 @@ impl Event {
             | Self::DiskLow { controller, .. }
             | Self::EpochsDiffer { controller, .. }
             | Self::LeaderUnsteady { controller, .. }
+            | Self::CheckDisagrees { controller, .. }
             | Self::PromotionWaits { controller, .. } => Subject::Controller(controller.to_string()),
             _ => Subject::Itself,
         }
@@ -129,7 +131,7 @@ impl Event {
     /// number on all controllers.
     pub(super) const fn occasion(&self) -> Option<u64> {
         match self {
-            Self::LeaderChanged { term, .. } => Some(*term),
+            Self::LeaderChanged { term, .. } | Self::PrimaryChanged { term, .. } => Some(*term),
             Self::ControllerAdded { index, .. }
             | Self::ControllerPromoted { index, .. }
             | Self::ControllerDemoted { index, .. }
@@ -254,6 +256,7 @@ impl Event {
             ServicesKept { services },
             ClientsRefused { at, reason },
             ServiceDown { service }, AddressFailing { service, address }, SeveralPrimaries { service, addresses },
+            PrimaryChanged { service, address, before }, CheckDisagrees { controller }, CheckIneffective { service },
             PrimaryIgnored { routers, examples },
             ChecksDiffer { services }, ServicesChanged { version },
             RouterCertificatesEnd { routers, examples },

@@ -71,10 +71,18 @@ impl EventRing {
             return Some(self.keep(Phase::Occurred, event, at).number);
         }
         let name = (event.kind(), event.subject());
-        let before = self.lasting.get(&name);
-        if before.is_some_and(|before| event.repeats(&before.event)) {
+        if let Some(before) = self
+            .lasting
+            .get_mut(&name)
+            .filter(|before| event.repeats(&before.event))
+        {
+            // It is no new event, but operators must see the current reason.
+            if matches!(name.0, Kind::ServiceDown | Kind::AddressFailing | Kind::CheckDisagrees) {
+                before.event = event;
+            }
             return None;
         }
+        let before = self.lasting.get(&name);
         // A changed message does not change the time at which the condition started.
         let began = before.map_or(at, |before| before.at);
         let room = before.is_some() || self.lasting.len() < ACTIVE_CONDITIONS_MAX;

@@ -7,6 +7,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
+use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
@@ -129,14 +130,15 @@ async fn run_with(
         command.env_remove(name);
     }
     // Its own process group, so that a signal to the daemon does not interrupt it.
-    let mut child = command
+    command
         .stdin(Stdio::null())
         .stdout(stdout)
         .stderr(stderr)
         .process_group(0)
-        .kill_on_drop(true)
-        .spawn()?;
-    let mut group = Group(child.id());
+        .kill_on_drop(true);
+    // It blocks until the program is loaded.
+    let starting = tokio::task::spawn_blocking(move || command.spawn().map(|child| (Group(child.id()), child)));
+    let (mut group, mut child) = starting.await.map_err(std::io::Error::from)??;
     match tokio::time::timeout(within, child.wait()).await {
         Ok(ended) => {
             group.0.take_if(|_| leftovers == Leftovers::Stay);
@@ -147,7 +149,8 @@ async fn run_with(
         }
         Err(_) => {
             drop(group);
-            child.kill().await?;
+            // The group may have reaped it.
+            let _ = child.kill().await;
             Err(CommandError::TooSlow(within))
         }
     }
@@ -161,6 +164,11 @@ impl Drop for Group {
         if let Some(leader) = self.0.take().and_then(|leader| i32::try_from(leader).ok()) {
             // The group may already have ended.
             let _ = killpg(Pid::from_raw(leader), Signal::SIGKILL);
+            // The orphans of a pipeline pass to process 1, and stay zombies until it waits for them.
+            if std::process::id() == 1 {
+                let _ =
+                    std::thread::Builder::new().spawn(move || while waitpid(Pid::from_raw(-leader), None).is_ok() {});
+            }
         }
     }
 }

@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use tokio::task::JoinSet;
 
 use super::ByteStream;
+use super::request_first::RequestFirst;
 
 /// Largest body that [`get`] accepts, in bytes. A status with 64 controllers is much smaller.
 const GET_BYTES_MAX: usize = 1024 * 1024;
@@ -35,7 +36,7 @@ impl Answer {
 
 /// Sends a request, which must have a `Host` header.
 pub(crate) async fn send(stream: impl ByteStream, request: Request<Full<Bytes>>) -> hyper::Result<Answer> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(RequestFirst::new(stream))).await?;
     let mut driving = JoinSet::new();
     driving.spawn(async move { drop(connection.await) });
     let (head, body) = sender.send_request(request).await?.into_parts();
@@ -68,11 +69,11 @@ pub async fn get(stream: impl ByteStream, host: &str, path: &str) -> io::Result<
 /// # Errors
 /// If the connection breaks, or the response is not HTTP.
 #[doc(hidden)]
-pub async fn status(
-    stream: impl ByteStream,
+pub async fn status<S: ByteStream>(
+    stream: S,
     host: &str,
     path: &str,
-) -> io::Result<(StatusCode, impl Future<Output = io::Result<Bytes>>)> {
+) -> io::Result<(StatusCode, impl Future<Output = io::Result<Bytes>> + use<S>)> {
     let request = Request::get(path)
         .header(HOST, host)
         .header(
@@ -136,5 +137,13 @@ mod tests {
                 "{wrong:?}"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn accepts_a_response_that_precedes_the_request() {
+        let (ours, mut theirs) = tokio::io::duplex(1024);
+        theirs.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        theirs.shutdown().await.unwrap();
+        assert_eq!(status(ours, "b", "/a").await.unwrap().0, 200);
     }
 }

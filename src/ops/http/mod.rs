@@ -2,6 +2,8 @@
 
 #[cfg(feature = "alerts")]
 pub mod client;
+#[cfg(feature = "alerts")]
+mod request_first;
 #[cfg(feature = "http")]
 mod server;
 

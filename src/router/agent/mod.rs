@@ -111,7 +111,6 @@ impl fmt::Debug for AgentParts {
 pub struct Agent {
     lists: watch::Receiver<Option<HeldList>>,
     pub(super) zone: Option<Zone>,
-    #[cfg(feature = "http")]
     pub(super) verdicts: Arc<crate::verdicts::Verdicts>,
     status: watch::Receiver<AgentStatus>,
     liveness: Liveness,
@@ -196,7 +195,6 @@ impl Agent {
         Ok(Self {
             lists,
             zone: runtime.config.zone.clone(),
-            #[cfg(feature = "http")]
             verdicts: runtime.telemetry.verdicts.clone(),
             status,
             liveness,
@@ -220,12 +218,22 @@ impl Agent {
         self.lists.clone()
     }
 
-    /// The list in use with its services, as the JSON file shows it; `None` before the first list. [`Self::lists`] tells
-    /// when it changes.
+    /// The list in use with its services and the verdicts of their health checks; `None` before the first list.
+    /// [`Self::lists`] and [`Self::verdict_changes`] signal when it changes.
     #[must_use]
     pub fn view(&self) -> Option<ListView> {
         let held = self.lists.borrow().clone()?;
-        Some(ListView::in_zone(&held, self.zone.as_ref()))
+        let mut list = ListView::in_zone(&held, self.zone.as_ref());
+        if let Some(verdicts) = &*self.verdicts.merged.borrow() {
+            list.add_verdicts(verdicts);
+        }
+        Some(list)
+    }
+
+    /// Signals that the verdicts in [`Self::view`] may have changed.
+    #[must_use]
+    pub fn verdict_changes(&self) -> watch::Receiver<()> {
+        self.verdicts.changes.subscribe()
     }
 
     /// Subscribes to the status: list, sessions, counters and failures. Borrow it as briefly as [`Self::lists`].

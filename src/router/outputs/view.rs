@@ -62,9 +62,12 @@ pub struct AddressView {
     pub port: u16,
     /// Whether this router has better addresses: in its own zone, or not drained. At least one address is no backup.
     pub backup: bool,
-    /// What the controllers' checks say. Only the HTTP API has it: a file would be reloaded at every change.
+    /// What the controllers' checks say. Files lack it, because they would be reloaded at every change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
+    /// Whether the controllers have named it as the primary, also while it fails. Files lack it too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub primary: bool,
 }
 
 impl AddressView {
@@ -79,6 +82,7 @@ impl AddressView {
                 port: at.port(),
                 backup: Some(backend.rank(zone)) != best,
                 verdict: None,
+                primary: false,
             }
         };
         backends.iter().map(view).collect()
@@ -98,11 +102,15 @@ impl ListView {
         Self::new(&held.list, held.digest.to_string(), zone)
     }
 
-    #[cfg(feature = "http")]
     pub(crate) fn add_verdicts(&mut self, view: &pilothouse_domain::services::verdicts::View) {
         for (name, addresses) in &mut self.services {
+            let Some(service) = view.get(name) else { continue };
             for one in addresses {
-                one.verdict = view.get(name).and_then(|service| service.verdict(&one.backend.address));
+                one.verdict = service.verdict(&one.backend.address);
+                one.primary = service
+                    .named
+                    .as_ref()
+                    .is_some_and(|named| named.address == one.backend.address);
             }
         }
     }

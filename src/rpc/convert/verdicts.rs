@@ -1,7 +1,7 @@
 //! Converts the verdicts of checks, and bounds what routers report about their forwarders.
 
 use pilothouse_domain::services::forwarding::Health;
-use pilothouse_domain::services::verdicts::{ServiceView, Verdict, View};
+use pilothouse_domain::services::verdicts::{CheckStatus, Primary, ServiceView, Verdict, View};
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::router::{self as wire, ForwardedAddress, Forwarding};
 
@@ -15,15 +15,76 @@ const CONNECTIONS_MAX: u64 = 1_000_000;
 /// The view in a message that arrived at `now_ms`. Leaves out what is malformed.
 #[must_use]
 pub fn from_wire(verdicts: &wire::Verdicts, now_ms: i64) -> View {
-    let dated = |one: &wire::Verdict| {
-        let changed_ms = now_ms.saturating_sub_unsigned(one.age_ms);
-        Some((one.address.parse().ok()?, (Verdict::of(one.passing), changed_ms)))
-    };
-    let service = |one: &wire::ServiceVerdicts| {
-        let (primary, verdicts) = (one.primary, one.verdicts.iter().filter_map(dated).collect());
-        Some((one.name.parse().ok()?, ServiceView { primary, verdicts }))
-    };
-    verdicts.services.iter().filter_map(service).collect()
+    let mut view = View::new();
+    for service in &verdicts.services {
+        let Ok(name) = service.name.parse() else { continue };
+        let own = view.entry(name).or_default();
+        own.primary = service.primary;
+        own.named = service.primary_address.parse().ok().map(|address| Primary {
+            term: service.primary_term,
+            address,
+        });
+        for verdict in &service.verdicts {
+            if let Ok(address) = verdict.address.parse() {
+                own.verdicts.insert(
+                    address,
+                    (status(verdict), now_ms.saturating_sub_unsigned(verdict.age_ms)),
+                );
+            }
+        }
+    }
+    view
+}
+
+const fn status(verdict: &wire::Verdict) -> CheckStatus {
+    match *verdict {
+        wire::Verdict { passing: true, .. } => CheckStatus::Passing,
+        wire::Verdict { reset: true, .. } => CheckStatus::Reset,
+        wire::Verdict { not_live: true, .. } => CheckStatus::NotLive,
+        wire::Verdict { silent_ms: 0, .. } => CheckStatus::Failing,
+        wire::Verdict { silent_ms, .. } => CheckStatus::Dead { silent_ms },
+    }
+}
+
+/// The message for a view at `now_ms`.
+#[must_use]
+pub fn to_wire(view: &View, now_ms: i64) -> wire::Verdicts {
+    let services = view
+        .iter()
+        .map(|(name, service)| service_to_wire(name, service, now_ms));
+    wire::Verdicts {
+        services: services.collect(),
+    }
+}
+
+fn service_to_wire(name: &ServiceName, service: &ServiceView, now_ms: i64) -> wire::ServiceVerdicts {
+    let verdicts = service
+        .verdicts
+        .iter()
+        .map(|(address, (status, changed_ms))| wire::Verdict {
+            address: address.to_string(),
+            passing: *status == CheckStatus::Passing,
+            age_ms: now_ms.abs_diff(*changed_ms),
+            silent_ms: if let CheckStatus::Dead { silent_ms } = status {
+                *silent_ms
+            } else {
+                0
+            },
+            not_live: *status == CheckStatus::NotLive,
+            reset: *status == CheckStatus::Reset,
+            ..wire::Verdict::default()
+        });
+    wire::ServiceVerdicts {
+        name: name.to_string(),
+        primary: service.primary,
+        verdicts: verdicts.collect(),
+        primary_address: service
+            .named
+            .as_ref()
+            .map(|named| named.address.to_string())
+            .unwrap_or_default(),
+        primary_term: service.named.as_ref().map_or(0, |named| named.term),
+    }
 }
 
 /// The stable name of a verdict; empty for none.

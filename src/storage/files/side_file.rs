@@ -65,6 +65,17 @@ impl SideFile {
         }
     }
 
+    /// `PRIMARIES`: the primary of each service that has one, so that a restart of all controllers moves none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn primaries(directory: &Path) -> Self {
+        Self {
+            path: directory.join("PRIMARIES"),
+            title: "pilothouse primaries\n",
+            bytes_max: MIB,
+        }
+    }
+
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -1,19 +1,23 @@
 //! Connections to the applications that a controller checks. They never see the controller's own certificate.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use rustls::ClientConfig;
 use rustls::client::Resumption;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys, SignatureScheme,
+};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsConnector, TlsStream};
 
+use crate::connections::provider::ring;
 use crate::connections::security::Stream;
-use crate::connections::verify::{ServerTrust, ServerVerifier};
-use crate::connections::webhook_tls::{plain, public_roots, server_name, verified};
+use crate::connections::webhook_tls::{self, public_roots};
 use crate::files::credentials::{certificates, private_key};
-use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_net::{Resolver, connect};
 
 #[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,25 +39,17 @@ impl CheckTls {
     /// # Errors
     /// The file that is unusable, and why.
     pub fn load(&self) -> io::Result<CheckConnector> {
-        let provider = crate::connections::provider::ring();
-        let algorithms = provider.signature_verification_algorithms;
-        let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&rustls::version::TLS13]);
+        // A check cannot choose its server, so it also speaks TLS 1.2.
+        let builder = ClientConfig::builder_with_provider(ring()).with_safe_default_protocol_versions();
         let builder = builder.map_err(io::Error::other)?;
         let builder = match &self.ca {
             Some(ca) => builder.with_root_certificates(public_roots(ca).map_err(io::Error::other)?),
-            None => {
-                let trust = ServerTrust::AnyCertificate;
-                builder
-                    .dangerous()
-                    .with_custom_certificate_verifier(Arc::new(ServerVerifier { trust, algorithms }))
-            }
+            None => builder
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(Unverified)),
         };
         let mut config = match &self.identity {
-            Some((certificate, key)) => {
-                let chain = certificates(certificate).map_err(io::Error::other)?;
-                let config = builder.with_client_auth_cert(chain, private_key(key).map_err(io::Error::other)?);
-                config.map_err(|why| io::Error::other(format!("{} and its key: {why}", certificate.display())))?
-            }
+            Some((certificate, key)) => builder.with_client_cert_resolver(Arc::new(identity(certificate, key)?)),
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
@@ -62,16 +58,95 @@ impl CheckTls {
     }
 }
 
+/// Only the server has to understand the certificate, which may be of version 1.
+fn identity(certificate: &Path, key: &Path) -> io::Result<SingleCertAndKey> {
+    let signer = ring()
+        .key_provider
+        .load_private_key(private_key(key).map_err(io::Error::other)?);
+    let signer = signer.map_err(|why| io::Error::other(format!("{}: {why}", key.display())))?;
+    let identity = CertifiedKey::new(certificates(certificate).map_err(io::Error::other)?, signer);
+    if identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into()) {
+        return Err(io::Error::other(format!(
+            "{} is not the key of {}",
+            key.display(),
+            certificate.display()
+        )));
+    }
+    Ok(identity.into())
+}
+
 impl CheckConnector {
-    /// `within` is the timeout of each IP address.
+    /// `host` is the name or the IP address that the certificate must have.
     ///
     /// # Errors
-    /// The stage that failed, and why.
-    pub async fn connect(&self, to: &Endpoint, within: Duration) -> io::Result<Stream> {
-        let handshake = match &self.0 {
-            Some(config) => verified(config.clone(), server_name(to)?),
-            None => plain(),
+    /// Why the handshake failed.
+    pub async fn handshake(&self, stream: TcpStream, host: &str) -> io::Result<Stream> {
+        let Some(config) = self.0.clone() else {
+            return Ok(Stream::Plain(stream));
         };
-        Ok(connect(Resolver::system(), to, within, handshake).await?)
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)?;
+        match TlsConnector::from(config).connect(name, stream).await {
+            Ok(stream) => Ok(Stream::Tls(Box::new(TlsStream::from(stream)))),
+            Err(error) => Err(io::Error::other(format!("TLS: {}", describe(&error)))),
+        }
+    }
+}
+
+fn describe(error: &io::Error) -> String {
+    use AlertDescription::{HandshakeFailure, ProtocolVersion};
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        Some(Error::AlertReceived(HandshakeFailure | ProtocolVersion) | Error::PeerIncompatible(_)) => format!(
+            "{error}: the server needs TLS 1.2 or 1.3, and may want a client certificate; a P-521 key needs TLS 1.3 and insecure"
+        ),
+        Some(Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => {
+            format!("set server_name: {error}")
+        }
+        Some(Error::InvalidCertificate(CertificateError::Other(other)))
+            if matches!(other.0.downcast_ref(), Some(webpki::Error::UnsupportedCertVersion)) =>
+        {
+            "the server's certificate is of version 1: issue one with a subjectAltName, or use insecure".to_owned()
+        }
+        _ => webhook_tls::describe(error),
+    }
+}
+
+/// For `insecure`. It does not even parse the certificate: a signature by an unverified key proves nothing.
+#[derive(Debug)]
+struct Unverified;
+
+impl ServerCertVerifier for Unverified {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        let mut schemes = ring().signature_verification_algorithms.supported_schemes();
+        schemes.extend([SignatureScheme::ECDSA_NISTP521_SHA512, SignatureScheme::ED448]);
+        schemes
     }
 }

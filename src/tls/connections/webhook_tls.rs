@@ -43,16 +43,16 @@ pub async fn dial(to: &Endpoint, ca: Option<PathBuf>) -> io::Result<Stream> {
     Ok(pilothouse_net::connect(Resolver::system(), to, ADDRESS_TIMEOUT, handshake).await?)
 }
 
-pub(crate) fn server_name(to: &Endpoint) -> io::Result<ServerName<'static>> {
+fn server_name(to: &Endpoint) -> io::Result<ServerName<'static>> {
     let host = to.host().trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(host.to_owned()).map_err(io::Error::other)
 }
 
-pub(crate) fn plain() -> Handshake<Stream> {
+fn plain() -> Handshake<Stream> {
     Arc::new(|stream| Box::pin(async move { Ok(Stream::Plain(stream)) }))
 }
 
-pub(crate) fn verified(config: Arc<ClientConfig>, name: ServerName<'static>) -> Handshake<Stream> {
+fn verified(config: Arc<ClientConfig>, name: ServerName<'static>) -> Handshake<Stream> {
     Arc::new(move |stream| {
         let (connector, name) = (TlsConnector::from(Arc::clone(&config)), name.clone());
         Box::pin(async move {
@@ -66,7 +66,7 @@ pub(crate) fn verified(config: Arc<ClientConfig>, name: ServerName<'static>) -> 
 }
 
 /// Names the cause if the server, or a load balancer before it, only speaks an older TLS. Its own answer does not.
-fn describe(error: &io::Error) -> String {
+pub(crate) fn describe(error: &io::Error) -> String {
     use AlertDescription::{HandshakeFailure, ProtocolVersion};
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(Error::AlertReceived(HandshakeFailure | ProtocolVersion) | Error::PeerIncompatible(_)) => {

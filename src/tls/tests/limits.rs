@@ -15,10 +15,7 @@ use super::authority::{Trust, issue, wanted};
 use crate::authority::{Issuer, UnexpectedCertificate, ValidityPeriod, check_issued, make_request};
 use crate::certificate::{InvalidLeaf, read_leaf};
 use crate::files::credentials::{ANCHORS_MAX, FILE_BYTES_MAX};
-use crate::{
-    BootstrapClient, BootstrapError, CredentialFiles, Credentials, ListenerKind, Security, TlsConfig, TlsFile,
-};
-use pilothouse_domain::endpoint::Endpoint;
+use crate::{BootstrapClient, BootstrapError, CredentialFiles, Credentials, ListenerKind, TlsConfig, TlsFile};
 use pilothouse_domain::principal::{Principal, RoleKind};
 use pilothouse_net::connect_to;
 use pilothouse_ops::config::Problems;

@@ -5,7 +5,6 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::support::cli::{passes_but_for_disk_speed, pilothouse, with_environment};
-use crate::support::process::{PROGRAM, command};
 
 fn written(folder: &Path, name: &str, text: &str) -> String {
     let path = folder.join(name);

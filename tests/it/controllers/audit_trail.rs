@@ -1,18 +1,7 @@
 //! Reads the audit trail of an in-process cluster.
 
-use crate::controllers::cluster::{Cluster, eventually};
-use crate::support::fleet::Fleet;
-use nix::sys::signal::Signal;
-use pilothouse::controller::listeners::AdminSocket;
-use pilothouse::domain::ids::RouterId;
-use pilothouse::proto::admin::change_request::Change;
-use pilothouse::proto::admin::{CreateTokenRequest, EventsResponse};
-use pilothouse::proto::store::KeptEvents;
+use pilothouse::proto::admin::EventsResponse;
 use pilothouse::rpc::client::AdminClient;
-use pilothouse::storage::SideFile;
-use pilothouse::tls::Security;
-use prost::Message as _;
-use std::path::Path;
 
 /// The audit entries of a controller: source, subject, action, operator, asked controller and outcome of each.
 pub(crate) async fn entries(mut client: AdminClient) -> Vec<[String; 6]> {

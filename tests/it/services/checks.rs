@@ -65,7 +65,7 @@ pub(super) async fn shows(fleet: &Fleet, field: &str, wanted: Value) {
 }
 
 /// Waits until `check` has exactly one finding with these words.
-async fn finds(fleet: &Fleet, words: &str) {
+pub(super) async fn finds(fleet: &Fleet, words: &str) {
     eventually(words, SOON, || async {
         let found = cli(fleet, "check").await;
         expect(found.out.matches(words).count() == 1, || format!("{found:?}"))
@@ -86,7 +86,7 @@ pub(super) async fn router_has(fleet: &Fleet, count: usize, verdict: &str) {
 async fn a_failing_address_is_avoided_and_shown_until_all_fail() {
     let (at, faults) = (free_port(), Faults::of(&[]));
     let _applications = [1, 2, 3].map(|number| application(number, at));
-    let mut fleet = faults.cluster(at, "").await;
+    let mut fleet = faults.cluster(at, ", on_failure = 'reset'").await;
     let port = forward(&mut fleet, "", "").await;
     router_has(&fleet, 3, "passing").await;
     let (mut first, mut second) = (connected_to(1, port).await, connected_to(2, port).await);
@@ -145,6 +145,10 @@ async fn a_router_follows_the_primary_and_remembers_it() {
     faults.set(&[1, 2]);
     assert!(is_reset(&mut writer).await);
     assert_eq!(answering(port).await, [3]);
+    fleet.routers[0].1.says("not_primary").await;
+    cli(&fleet, "events")
+        .await
+        .is(0, &format!("new primary: 127.0.0.3:{at}"));
 
     eventually("the saved primary", SOON, || async {
         let saved = fs::read(fleet.data("edge").join("primaries")).unwrap_or_default();

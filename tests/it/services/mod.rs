@@ -1,9 +1,11 @@
 //! Services from the controllers' configurations to the data plane, with real processes.
 
 mod changes;
+mod check_settings;
 mod checks;
 pub(crate) mod forwarder;
 mod list;
+mod majority;
 mod replacement;
 mod templates;
 

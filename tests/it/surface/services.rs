@@ -22,6 +22,7 @@ fn keys_of_checks_services_and_outputs_stay() {
         "checks": { "api": {
             "url": "https://{address}", "command": "true", "ca": "ca.pem", "cert": "cert.pem", "key": "key.pem",
             "insecure": true, "primary": true, "interval_s": 2, "timeout_s": 3,
+            "liveness_url": "https://{address}/livez", "server_name": "api.example", "on_failure": "reset",
         } },
     });
     let router = json!({ "output": {

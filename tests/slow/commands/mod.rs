@@ -3,5 +3,6 @@
 mod cluster_lifecycle;
 mod diagnosis;
 mod guide;
+mod health_checks;
 mod narrow_terminal;
 mod readme;

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::socket::{self, Reply};
 use super::{RELOAD, UPGRADE, supervisor};
-use crate::shell::config_layers::FlagValue;
+use crate::shell::config_layers::{FlagValue, hidden_keys};
 use crate::shell::configured::{Daemon, layered, validated};
 use crate::shell::output::failure::Failure;
 use pilothouse_ops::change::{Change, Changed, Changes, Outcome};
@@ -54,6 +54,13 @@ impl Sources {
         let loaded = layered::<T>(self.file.clone(), self.flags.clone())?;
         let written = serde_json::to_value(&loaded.written).map_err(Failure::of)?;
         Ok((written, validated(loaded)?))
+    }
+
+    fn hidden_keys<T: Reloadable>(&self) -> Vec<String> {
+        let effective = layered::<T>(self.file.clone(), self.flags.clone());
+        effective
+            .map(|effective| hidden_keys(self.file.clone(), &effective))
+            .unwrap_or_default()
     }
 }
 
@@ -155,7 +162,10 @@ impl<T: Reloadable> Listening<T> {
             }
         };
         let level = T::log_level(&config).to_owned();
-        let changed = self.pass(Change::Reload(Ok(config))).await?;
+        let mut changed = self.pass(Change::Reload(Ok(config))).await?;
+        changed
+            .warnings
+            .extend(tokio::task::block_in_place(|| self.sources.hidden_keys::<T>()));
         let before = log_filter::replace(&level)?;
         needs_restart.extend(
             differences("", &self.first, &written)

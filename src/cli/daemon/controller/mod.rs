@@ -30,6 +30,7 @@ use pilothouse_controller::config::{
 use pilothouse_controller::listeners::Listeners;
 use pilothouse_controller::{Attempts, ControllerParts, RunningController};
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
+use pilothouse_domain::services::checks::Outcome;
 use pilothouse_domain::timing::Profile;
 use pilothouse_ops::ReadySignal;
 use pilothouse_ops::config::{AlertsFile, InvalidConfig, LogFile};
@@ -176,7 +177,11 @@ pub(crate) async fn check(config: ControllerConfig) -> Result<Findings, Failure>
 /// Runs each check with an address of this host. Its application may start later, so a failure is only a warning.
 async fn try_checks(config: &ControllerConfig, findings: &mut Findings) {
     for (name, check) in &config.checks {
-        let (what, mut attempts) = (format!("checks.{name}"), Attempts::new(name.clone(), check.clone()));
+        let what = format!("checks.{name}");
+        let attempts = Attempts::new(name.clone(), check.clone());
+        if let Some(flaw) = check.flaw() {
+            findings.push(Grade::Warn, &what, flaw, "");
+        }
         let own = config.services.iter().find(|(service, _)| *service == name);
         let (grade, finding) = match (attempts.prepare().await, own) {
             (Err(why), _) => (Grade::Fail, why),
@@ -185,8 +190,8 @@ async fn try_checks(config: &ControllerConfig, findings: &mut Findings) {
                 "was not run, because this controller has no such service".to_owned(),
             ),
             (_, Some((_, addresses))) => match attempts.run(&addresses[0]).await {
-                Ok(()) => (Grade::Ok, format!("{} passes", addresses[0])),
-                Err(why) => (Grade::Warn, format!("{} fails: {}", addresses[0], why.reason)),
+                result if result.outcome == Outcome::Passed => (Grade::Ok, format!("{} passes", addresses[0])),
+                result => (Grade::Warn, format!("{} fails: {}", addresses[0], result.reason)),
             },
         };
         findings.push(grade, &what, &finding, "");

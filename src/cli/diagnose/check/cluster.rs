@@ -54,7 +54,7 @@ pub(super) fn controllers(
             findings.push(
                 grade(one.severity == "error", true),
                 &one.code,
-                &format!("{}: {}", member.name, one.message),
+                &format!("{} (reported by {})", one.message, member.name),
                 &one.hint,
             );
         }

@@ -61,8 +61,23 @@ fn quoted(rest: &mut &str) -> Option<String> {
 
 fn word<'t>(rest: &mut &'t str, ends: &[char]) -> Option<&'t str> {
     let word;
-    (word, *rest) = rest.split_at(rest.find(ends).unwrap_or(rest.len()));
+    (word, *rest) = rest.split_at(length(rest, ends));
     Some(word.trim()).filter(|word| !word.is_empty())
+}
+
+/// The braces of a check's placeholders do not end a word.
+fn length(text: &str, ends: &[char]) -> usize {
+    let mut end = 0;
+    loop {
+        end += text[end..].find(ends).unwrap_or(text.len() - end);
+        match ["{address}", "{host}", "{port}"]
+            .iter()
+            .find(|placeholder| text[end..].starts_with(*placeholder))
+        {
+            Some(placeholder) => end += placeholder.len(),
+            None => return end,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ mod keyed;
 mod lenient;
 mod nearest;
 mod origins;
+mod short_forms;
 mod tidy;
 pub mod value;
 
@@ -109,6 +110,7 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
             path: path.clone(),
             why: why.to_string(),
         })?;
+        short_forms::expand(&mut values);
         tidy::paths(&mut values, path);
         overlay(&mut merged, values);
     }
@@ -128,9 +130,10 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
                 continue;
             }
             // `a.b` becomes `{a: {b: value}}`.
-            let values = key
+            let mut values = key
                 .rsplitn(KEY_PARTS_MAX, '.')
                 .fold(value.clone(), |inner, part| json!({ part: inner }));
+            short_forms::expand(&mut values);
             origins.add(&values, origin);
             overlay(&mut merged, values);
         }
@@ -145,6 +148,31 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
             None => return Err(error::explain(&key, value, &why.to_string(), &origins, &known)),
         }
     }
+}
+
+/// Describes each value of the file that has no effect, because a flag or a variable replaces it.
+pub(crate) fn hidden_keys<T: RawConfig>(file: Option<PathBuf>, effective: &MergedConfig<T>) -> Vec<String> {
+    let alone = load::<T>(&Layers {
+        file,
+        ..Layers::default()
+    });
+    let defaults = flatten("", &json!(T::defaults()));
+    let mut hidden = Vec::new();
+    for Setting { key, value, origin } in alone.into_iter().flat_map(|alone| alone.settings) {
+        // The key of a short form has no line of its own, and no default.
+        let is_written = origin != Origin::Default || defaults.iter().all(|(known, _)| *known != key);
+        let Some(used) = effective.settings.iter().find(|used| is_written && used.key == key) else {
+            continue;
+        };
+        let is_kept = match value.as_array().zip(used.value.as_array()) {
+            Some((written, used)) => written.iter().all(|element| used.contains(element)),
+            None => value == used.value,
+        };
+        if let Some(by) = effective.origins.overriding(&key).filter(|_| !is_kept) {
+            hidden.push(format!("{key} of the file is hidden by the {by}"));
+        }
+    }
+    hidden
 }
 
 /// A variable or a flag.

@@ -13,7 +13,12 @@ pub(super) fn nearest<'a>(written: &str, known: impl IntoIterator<Item = &'a str
     let likeness = |key: &str| {
         let last = |key: &str| key.rsplit('.').next().unwrap_or_default().to_lowercase();
         let whole = strsim::damerau_levenshtein(&written.to_lowercase(), key) as f64;
-        let whole = 1.0 - whole / written.len().max(key.len()).max(1) as f64;
+        // The long name of a common table must not make all of its keys similar.
+        let table = written
+            .rfind('.')
+            .filter(|dot| key.starts_with(&written[..=*dot]))
+            .unwrap_or(0);
+        let whole = 1.0 - whole / (written.len().max(key.len()) - table).max(1) as f64;
         // Subtract a little, to prefer a key in the table that was written.
         let part = strsim::jaro_winkler(&last(written), &last(key)) - 0.05;
         whole.max(part)

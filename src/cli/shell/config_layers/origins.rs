@@ -62,6 +62,12 @@ impl Origins {
         found.map_or(Origin::Default, |(_, origin)| origin.clone())
     }
 
+    /// The flag or variable that sets this key, or a part of it.
+    pub(crate) fn overriding(&self, key: &str) -> Option<&Origin> {
+        let (_, origin) = self.0.iter().rfind(|(set, _)| contains(key, set))?;
+        matches!(origin, Origin::Flag(_) | Origin::Environment(_)).then_some(origin)
+    }
+
     /// Finds the source of `key`, which may contain an index, as in `members[2].name`. If the key itself has none, this
     /// is the source of its table, or of a key in it.
     #[must_use]

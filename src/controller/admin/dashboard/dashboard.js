@@ -108,7 +108,7 @@ function figures({ members, services }, problems) {
     figure("controllers up", 1, up < members.length ? "fail" : "ok", `${up} of ${members.length}`),
     figure("routers applied", of("current"), fleet?.unreachable.length ? "warn" : "ok"),
     figure("behind", of("behind"), "warn"),
-    figure("failing", Math.max(of("refusing"), failing().reduce((most, group) => Math.max(most, group.count), 0)), "fail"),
+    figure("routers failing", Math.max(of("refusing"), failing().reduce((most, group) => Math.max(most, group.count), 0)), "fail"),
     figure("disconnected", of("disconnected"), "warn"),
     figure(problems.length === 1 ? "problem" : "problems", problems.length, "fail"),
   ];
@@ -126,7 +126,7 @@ function problemsOf({ members }) {
   const fallbacks = fleet?.by_source.filter(({ name }) => !["newest", "unknown"].includes(name)) ?? [];
   return [
     ...silent.map(({ name }) => ["error", `${name} does not respond`, "start it, or repair the network to it"]),
-    ...reported.filter((one) => one.severity !== "info").map((one) => [one.severity, `${one.by}: ${one.message}`, one.hint]),
+    ...reported.filter((one) => one.severity !== "info").map((one) => [one.severity, `${one.message} (reported by ${one.by})`, one.hint]),
     ...(fleet?.by_refusal ?? []).map((group) => ["error", some(group, `refusing the list (${group.name})`), "pilothouse events --router ID"]),
     ...fallbacks.map((group) => ["warning", some(group, `on a fallback (${group.name})`), "pilothouse routers show ID --live"]),
     ...groups("by_condition").map((group) => [failing().includes(group) ? "error" : "warning", some(group, `with ${group.name}`), "pilothouse routers show ID"]),
@@ -171,11 +171,11 @@ function address(one, service) {
   const percent = Math.round((100 * one.connections) / (total || 1));
   const bar = h("span", TONES[one.state] ?? "quiet");
   bar.style.width = `${percent}%`;
-  const since = one.verdict && `${one.verdict} for ${ago(one.verdict_age_ms).replace(" ago", "")}`;
+  const since = one.verdict && `${one.state === "standby" ? "standby" : one.verdict} for ${ago(one.verdict_age_ms).replace(" ago", "")}`;
   const notes = [one.reason, since, one.routers_down && `down for ${one.routers_down} of ${count(one.routers, "router")}`];
   return h("li", "",
     h("span", "", one.address),
-    h("span", "", tag(service.primary && one.state === "working" ? "primary" : one.state, TONES[one.state]), one.drained && tag("drained")),
+    h("span", "", tag(one.primary && one.state === "working" ? "primary" : one.state, TONES[one.state]), one.drained && tag("drained")),
     h("div", "bar", one.connections && bar),
     h("span", "", count(one.connections, "connection"), total && ` · ${percent} %`),
     h("span", "quiet", notes.filter(Boolean).join(" · ")));

@@ -280,6 +280,8 @@ impl Session {
     }
 
     async fn send_list(&mut self, list: &Publication) -> Result<(), StreamEnded> {
+        // A router must know that a service has a primary before it gets the addresses.
+        self.send_verdicts().await?;
         self.send_list_as(list, false).await
     }
 

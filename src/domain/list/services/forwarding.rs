@@ -97,6 +97,12 @@ impl Observations {
         self.has_answered = true;
     }
 
+    /// Ends [`Health::Mute`], because a health check has got a response.
+    #[doc(hidden)]
+    pub const fn stop_waiting(&mut self) {
+        self.awaited_checks = 0;
+    }
+
     /// The verdict on the address.
     #[must_use]
     pub const fn health(&self) -> Health {

@@ -9,13 +9,16 @@
 //!
 //! | module | the question that it answers |
 //! |---|---|
-//! | `verdicts` | What do the controllers' checks say about an address? |
+//! | `checks` | What does a majority of the controllers' health checks say about an address? |
+//! | `verdicts` | Which of its sessions does a router follow? |
 //! | `forwarding` | What has a router observed of it? |
 //! | `steering` | Which address does a new connection try first, and which connections end? |
 //! | `silence` | When is a connection lost? |
 //! | `working` | Does a service work, and can it do without a member? |
 
 mod address;
+#[doc(hidden)]
+pub mod checks;
 pub mod forwarding;
 #[doc(hidden)]
 pub mod silence;

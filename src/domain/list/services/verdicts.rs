@@ -1,4 +1,4 @@
-//! The verdicts of the controllers' checks: how results become one, and which counts if controllers disagree.
+//! The verdicts of the controllers' health checks as a router gets them, and which count if its sessions differ.
 
 use std::collections::BTreeMap;
 
@@ -23,50 +23,35 @@ impl Verdict {
     }
 }
 
-/// The results of the checks of one service. Two equal results in a row set the verdict on an address.
-///
-/// A change waits for one more result while another address is about to change in the same way. So a fault of all
-/// addresses, and its end, reach routers as one change, and they end no connection in between.
-#[derive(Debug, Clone, Default)]
-pub struct Tally(BTreeMap<Address, Results>);
-
-#[derive(Debug, Clone, Copy)]
-struct Results {
-    last: Verdict,
-    /// How often it came in a row.
-    run: u8,
-    verdict: Option<Verdict>,
+/// A verdict, with what a failure means for open connections. `steering::Failure` has those rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CheckStatus {
+    Passing,
+    /// It may still finish its work.
+    Failing,
+    /// It has not responded to any check for this long.
+    Dead {
+        silent_ms: u32,
+    },
+    /// Its liveness check fails too.
+    NotLive,
+    /// It fails, and its check has `on_failure = "reset"`.
+    Reset,
 }
 
-impl Tally {
-    /// Returns the verdicts that the result changes.
-    pub fn record(&mut self, address: &Address, result: Verdict) -> Vec<(Address, Verdict)> {
-        let before = self.0.get(address);
-        let results = Results {
-            last: result,
-            run: before
-                .filter(|one| one.last == result)
-                .map_or(1, |one| one.run.saturating_add(1)),
-            verdict: before.and_then(|one| one.verdict),
-        };
-        self.0.insert(address.clone(), results);
-        let is_new = |one: &Results| one.verdict != Some(one.last);
-        let begun = self.0.values().filter(|one| is_new(one) && one.run == 1);
-        let begun: Vec<_> = begun.map(|one| one.last).collect();
-        let mut changes = Vec::new();
-        for (address, one) in self.0.iter_mut().filter(|(_, one)| is_new(one)) {
-            if one.run > 2 || one.run == 2 && !begun.contains(&one.last) {
-                one.verdict = Some(one.last);
-                changes.push((address.clone(), one.last));
-            }
-        }
-        changes
+impl CheckStatus {
+    #[must_use]
+    pub const fn verdict(self) -> Verdict {
+        Verdict::of(matches!(self, Self::Passing))
     }
+}
 
-    /// Forgets the addresses that are not checked any more.
-    pub fn retain(&mut self, is_checked: impl Fn(&Address) -> bool) {
-        self.0.retain(|address, _| is_checked(address));
-    }
+/// The primary that controllers have named. The greatest value wins, so all come to the same.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Primary {
+    /// Rises with each change. It is not Raft's term.
+    pub term: u64,
+    pub address: Address,
 }
 
 /// The verdicts on one service.
@@ -74,14 +59,21 @@ impl Tally {
 pub struct ServiceView {
     /// Whether only one address at a time may get connections.
     pub primary: bool,
-    /// Each with the time of its change, in milliseconds on the receiver's clock.
-    pub verdicts: BTreeMap<Address, (Verdict, i64)>,
+    /// That address, also while it fails. Controllers of 0.7 name none.
+    pub named: Option<Primary>,
+    /// Each with the time of its change, in milliseconds on the holder's clock.
+    pub verdicts: BTreeMap<Address, (CheckStatus, i64)>,
 }
 
 impl ServiceView {
     #[must_use]
+    pub fn status(&self, address: &Address) -> Option<CheckStatus> {
+        self.verdicts.get(address).map(|(status, _)| *status)
+    }
+
+    #[must_use]
     pub fn verdict(&self, address: &Address) -> Option<Verdict> {
-        self.verdicts.get(address).map(|(verdict, _)| *verdict)
+        self.status(address).map(CheckStatus::verdict)
     }
 }
 
@@ -97,6 +89,7 @@ pub fn merged<'a>(views: impl Iterator<Item = &'a View>) -> Option<View> {
         for (name, service) in view {
             let known = merged.entry(name.clone()).or_default();
             known.primary |= service.primary;
+            known.named = known.named.take().max(service.named.clone());
             for (address, dated) in &service.verdicts {
                 let latest = known.verdicts.entry(address.clone()).or_insert(*dated);
                 *latest = std::cmp::max_by_key(*dated, *latest, |(_, changed_ms)| *changed_ms);
@@ -108,39 +101,22 @@ pub fn merged<'a>(views: impl Iterator<Item = &'a View>) -> Option<View> {
 
 #[cfg(test)]
 mod tests {
-    use super::Verdict::{Failing, Passing};
+    use super::CheckStatus::{Failing, Passing};
     use super::*;
-
-    /// A letter is the result of an address: a capital one passes. Returns the changes after each.
-    fn changes(results: &str) -> String {
-        let mut tally = Tally::default();
-        let after = |letter: char| {
-            let address = format!("{}:1", letter.to_ascii_lowercase()).parse().unwrap();
-            let changes = tally.record(&address, Verdict::of(letter.is_uppercase()));
-            changes.len().to_string()
-        };
-        results.chars().map(after).collect()
-    }
-
-    #[test]
-    fn two_equal_results_in_a_row_change_the_verdict() {
-        assert_eq!(changes("AaAAAaAAaa"), "0001000001");
-        assert_eq!(changes("AAbbaBaB"), "01010011", "a primary and its successor");
-    }
-
-    #[test]
-    fn addresses_that_change_together_are_one_change() {
-        assert_eq!(changes("ABCABCabcabc"), "000003000003");
-        assert_eq!(changes("ABABabaB"), "00020001", "the other recovers");
-        assert_eq!(changes("ABABabaa"), "00020001", "the other hangs");
-    }
 
     #[test]
     fn the_last_change_wins_and_any_view_sets_the_primary() {
         let (name, address): (ServiceName, Address) = ("db".parse().unwrap(), "h:1".parse().unwrap());
         let view = |primary, dated| {
             let verdicts = [(address.clone(), dated)].into();
-            View::from([(name.clone(), ServiceView { primary, verdicts })])
+            View::from([(
+                name.clone(),
+                ServiceView {
+                    primary,
+                    named: None,
+                    verdicts,
+                },
+            )])
         };
         let views = [view(true, (Passing, -5)), View::new(), view(false, (Failing, 7))];
         assert_eq!(merged(views.iter()), Some(view(true, (Failing, 7))));

@@ -12,6 +12,8 @@ pub struct Evidence {
     pub verdict: Option<Verdict>,
     /// Its check got no response, or its port accepts no connections, so it is no replica that could take over.
     pub silent: bool,
+    /// It is the primary of another service, so a port for replicas rightly refuses it.
+    pub is_primary_elsewhere: bool,
     pub drained: bool,
     pub up: u64,
     pub down: u64,
@@ -27,7 +29,7 @@ pub enum AddressState {
     Failing,
     /// Routers cannot connect to it.
     Unreachable,
-    /// It fails, as it should, because another address is the primary.
+    /// It fails, as it should, because of its role.
     Standby,
     Unknown,
 }
@@ -59,9 +61,11 @@ impl Evidence {
 /// The state of a service, and that of each of its addresses.
 #[must_use]
 pub fn states(addresses: &[Evidence], primary: bool) -> (ServiceState, Vec<AddressState>) {
-    let has_primary = primary && addresses.iter().any(Evidence::passes);
+    let any_passes = addresses.iter().any(Evidence::passes);
     let state = |one: &Evidence| match one.verdict {
-        Some(Verdict::Failing) if has_primary && !one.silent => AddressState::Standby,
+        Some(Verdict::Failing) if any_passes && !one.silent && (primary || one.is_primary_elsewhere) => {
+            AddressState::Standby
+        }
         Some(Verdict::Failing) => AddressState::Failing,
         _ if one.down > 0 && one.down * UNREACHABLE_ONE_IN >= one.up + one.down => AddressState::Unreachable,
         _ if one.passes() || one.up > 0 => AddressState::Working,

@@ -288,6 +288,20 @@ fn service_events() -> Vec<Event> {
             path: "list.current".into(),
             message: "it was missing".into(),
         },
+        Event::PrimaryChanged {
+            service: "db".into(),
+            address: "b:1".into(),
+            before: "a:1".into(),
+            term: 2,
+        },
+        Event::CheckDisagrees {
+            controller: ControllerId::new(3).unwrap(),
+            reason: "it cannot run it".into(),
+        },
+        Event::CheckIneffective {
+            service: "apii".into(),
+            reason: "there is no such service".into(),
+        },
         Event::ChecksDiffer { services: "api".into() },
         Event::ServicesChanged {
             version: ListVersion::at(Epoch::FIRST, 7),

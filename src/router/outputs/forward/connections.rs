@@ -17,6 +17,7 @@ use super::sockets;
 use super::target::Target;
 use pilothouse_domain::retry;
 use pilothouse_domain::services::silence::{Keepalive, Path, Stall};
+use pilothouse_domain::services::steering::ResetReason;
 
 /// A connection that has to end is reset after this long without bytes, if the server sent the last ones: then probably
 /// no request is in flight.
@@ -45,7 +46,7 @@ struct Connection {
     has_keepalive: bool,
     is_closing: bool,
     stall: Stall,
-    /// An inherited connection stays even without one.
+    /// A connection from an earlier forwarder is kept even if the connection limit is reached.
     _place: Option<Place>,
 }
 
@@ -56,6 +57,14 @@ impl Drop for Task {
     fn drop(&mut self) {
         self.0.wake_by_ref();
     }
+}
+
+/// Resets a connection if it is still open and meets the condition. Returns whether it did.
+fn reset_if(slot: &Slot, reason: ResetReason, condition: impl FnOnce(&mut Connection) -> bool) -> bool {
+    let taken = slot.lock().take_if(condition);
+    taken
+        .inspect(|connection| connection.relay.link.target.metrics.resets.count(reason))
+        .is_some()
 }
 
 impl Connections {
@@ -102,38 +111,46 @@ impl Connections {
     /// Resets those whose server has sent the last bytes at least `idle` ago.
     pub(super) fn reset_idle(&self, idle: Duration) {
         for slot in self.slots() {
-            slot.lock()
-                .take_if(|one| one.relay.is_answered() && one.relay.moved_at.elapsed() >= idle);
+            reset_if(&slot, ResetReason::Shutdown, |one| {
+                one.relay.is_answered() && one.relay.moved_at.elapsed() >= idle
+            });
         }
     }
 
-    /// The connections to these targets that `choose` accepts.
-    fn to(&self, targets: &[Arc<Target>], choose: impl Fn(&mut Connection) -> bool) -> Vec<Slot> {
-        if targets.iter().all(|target| target.metrics.open.get() == 0) {
-            return Vec::new();
-        }
-        let is_chosen =
-            |one: &mut Connection| targets.iter().any(|to| Arc::ptr_eq(to, &one.relay.link.target)) && choose(one);
+    /// The connections to a target that `choose` accepts.
+    fn to(&self, target: &Arc<Target>, choose: impl Fn(&mut Connection) -> bool) -> Vec<Slot> {
         let mut slots = self.slots();
-        slots.retain(|slot| slot.lock().as_mut().is_some_and(is_chosen));
+        slots.retain(|slot| {
+            slot.lock()
+                .as_mut()
+                .is_some_and(|connection| Arc::ptr_eq(target, &connection.relay.link.target) && choose(connection))
+        });
         slots
     }
 
-    pub(super) fn reset(&self, targets: &[Arc<Target>]) {
-        self.to(targets, |_| true).iter().for_each(|slot| *slot.lock() = None);
+    pub(super) fn reset(&self, target: &Arc<Target>, reason: ResetReason) {
+        for slot in self.to(target, |_| true) {
+            reset_if(&slot, reason, |_| true);
+        }
     }
 
-    /// Resets the connections to these targets, each at its next pause, or after `patience`.
-    pub(super) fn close(&self, targets: &[Arc<Target>], patience: Duration, random: &dyn Fn() -> u32) {
-        let slots = self.to(targets, |one| !std::mem::replace(&mut one.is_closing, true));
-        Self::close_these(slots, patience, random);
+    /// Resets the connections to a target, each at its next pause, or after `patience`.
+    pub(super) fn close(
+        &self,
+        target: &Arc<Target>,
+        reason: ResetReason,
+        patience: Duration,
+        random: &dyn Fn() -> u32,
+    ) {
+        let slots = self.to(target, |one| !std::mem::replace(&mut one.is_closing, true));
+        Self::close_these(slots, reason, patience, random);
     }
 
     pub(super) fn close_all(&self, patience: Duration, random: &dyn Fn() -> u32) {
-        Self::close_these(self.slots(), patience, random);
+        Self::close_these(self.slots(), ResetReason::Removed, patience, random);
     }
 
-    fn close_these(slots: Vec<Slot>, patience: Duration, random: &dyn Fn() -> u32) {
+    fn close_these(slots: Vec<Slot>, reason: ResetReason, patience: Duration, random: &dyn Fn() -> u32) {
         let begin = |slot| (slot, Instant::now() + retry::spread(CLOSING_INTERVAL, random()));
         let mut closing: Vec<(Slot, Instant)> = slots.into_iter().map(begin).collect();
         if closing.is_empty() {
@@ -145,9 +162,10 @@ impl Connections {
                 let now = Instant::now();
                 closing.retain(|(slot, from)| {
                     let is_quiet = |relay: &Relay| relay.is_answered() && now >= relay.moved_at + QUIET_INTERVAL;
-                    let mut held = slot.lock();
-                    held.take_if(|one| now >= *from + patience || now >= *from && is_quiet(&one.relay));
-                    held.is_some()
+                    reset_if(slot, reason, |one| {
+                        now >= *from + patience || now >= *from && is_quiet(&one.relay)
+                    });
+                    slot.lock().is_some()
                 });
             }
         });
@@ -166,7 +184,8 @@ impl Connections {
             found.sort_by_key(|(since, _)| std::cmp::Reverse(*since));
             (Instant::now(), found.into_iter().map(|(_, slot)| slot).collect())
         });
-        std::iter::from_fn(|| slots.pop()).any(|slot| slot.lock().take_if(|one| silent_since(one).is_some()).is_some())
+        std::iter::from_fn(|| slots.pop())
+            .any(|slot| reset_if(&slot, ResetReason::Evicted, |one| silent_since(one).is_some()))
     }
 
     /// Resets the connections whose bytes have been ignored for `lost_after`. Returns the servers that ignore some.
@@ -174,7 +193,7 @@ impl Connections {
         let (keepalive, mut stalled) = (Keepalive::within(lost_after), BTreeSet::new());
         for slot in self.slots() {
             tokio::task::consume_budget().await;
-            slot.lock().take_if(|connection| {
+            reset_if(&slot, ResetReason::Lost, |connection| {
                 // Most connections end before they need it.
                 if !connection.has_keepalive {
                     connection.has_keepalive = sockets::keep_alive(&connection.relay.server, keepalive).is_ok();
@@ -195,7 +214,7 @@ impl Connections {
     /// Applies what probes have found out about a server to its stalled connections.
     pub(super) fn judge(&self, server: SocketAddr, path: Path) {
         for slot in self.slots() {
-            slot.lock().take_if(|Connection { relay, stall, .. }| {
+            reset_if(&slot, ResetReason::Lost, |Connection { relay, stall, .. }| {
                 let silence = (relay.link.peer == server).then(|| sockets::stalled_for(&relay.server));
                 if let Some(silence) = silence.flatten() {
                     let has_source = relay.server.local_addr().is_ok_and(|at| sockets::is_own(at.ip()));

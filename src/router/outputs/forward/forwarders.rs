@@ -22,6 +22,7 @@ use crate::outputs::progress::{Progress, Reporter};
 use crate::verdicts::Verdicts;
 use pilothouse_domain::controller_list::Backend;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::services::steering::ResetReason;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::descriptors;
 use pilothouse_proto::router::ForwardedAddress;
@@ -192,6 +193,7 @@ async fn report_removed(forwarders: Vec<Arc<Forwarder>>, progress: Progress) {
     loop {
         let mut open = Vec::new();
         for forwarder in &forwarders {
+            forwarder.targets.lock().log_resets();
             let used = forwarder
                 .targets
                 .lock()
@@ -234,7 +236,10 @@ impl Forwarder {
         self.close_port().await;
         self.halt(Duration::ZERO).await;
         self.unserved.lock().clear();
-        self.connections.take_all();
+        for relay in self.connections.take_all() {
+            relay.link.target.metrics.resets.count(ResetReason::Shutdown);
+        }
+        self.targets.lock().log_resets();
     }
 
     async fn park(&self, grace: Duration, all: &mut Vec<(Socket, Vec<OwnedFd>)>) {

@@ -1,7 +1,11 @@
 //! Prometheus metrics of the forwarders.
 
+use strum::VariantArray as _;
+
+use super::resets::Resets;
 use crate::config::Forward;
 use pilothouse_domain::services::Address;
+use pilothouse_domain::services::steering::ResetReason;
 use pilothouse_ops::table::{Counter, Gauge, Registry};
 
 pilothouse_ops::metrics! {
@@ -14,6 +18,8 @@ pilothouse_ops::metrics! {
             "Connections forwarded to the address";
         bytes: Counter[service, listen, address] = "pilothouse_router_forward_bytes_total",
             "Bytes forwarded to and from the address";
+        resets: Counter[service, listen, address, reason] = "pilothouse_router_forward_resets_total",
+            "Open connections that the forwarder has reset, by reason";
         refused: Counter[service, listen, reason] = "pilothouse_router_forward_refused_total",
             "Connections that were not forwarded, by reason";
     }
@@ -34,6 +40,7 @@ pub(super) struct AddressMetrics {
     pub(super) open: Gauge,
     pub(super) connections: Counter,
     pub(super) bytes: Counter,
+    pub(super) resets: Resets,
 }
 
 impl ForwardMetrics {
@@ -58,11 +65,23 @@ impl ForwardMetrics {
 
     pub(super) fn add(&self, address: &Address) -> AddressMetrics {
         let labels: [&str; 3] = [&self.service, &self.listen, &address.to_string()];
+        let counters = ResetReason::VARIANTS.iter().map(|reason| {
+            (
+                *reason,
+                self.all.resets.of([labels[0], labels[1], labels[2], reason.into()]),
+            )
+        });
         AddressMetrics {
             up: self.all.up.of(labels),
             open: self.all.open.of(labels),
             connections: self.all.connections.of(labels),
             bytes: self.all.bytes.of(labels),
+            resets: Resets {
+                service: self.service.clone(),
+                address: address.to_string(),
+                counters: counters.collect(),
+                unlogged: Default::default(),
+            },
         }
     }
 
@@ -72,5 +91,13 @@ impl ForwardMetrics {
         self.all.open.remove(labels);
         self.all.connections.remove(labels);
         self.all.bytes.remove(labels);
+    }
+
+    pub(super) fn remove_resets(&self, address: &Address) {
+        for reason in ResetReason::VARIANTS {
+            self.all
+                .resets
+                .remove([&self.service, &self.listen, &address.to_string(), reason.into()]);
+        }
     }
 }

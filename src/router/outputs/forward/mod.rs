@@ -11,7 +11,7 @@
 //! | `connections` | all that ends a connection early |
 //! | `trace` | tells a lost host from a lost link |
 //! | `sockets` | options and probes |
-//! | `refusals`, `metrics` | what the operator sees |
+//! | `refusals`, `resets`, `metrics` | what the operator sees |
 
 mod connections;
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
@@ -20,6 +20,7 @@ pub(crate) mod metrics;
 mod port;
 mod refusals;
 mod relay;
+mod resets;
 mod sockets;
 mod target;
 mod targets;
@@ -55,7 +56,7 @@ use pilothouse_domain::controller_list::{Catalog, ControllerList};
 use pilothouse_domain::ids::Zone;
 use pilothouse_domain::retry;
 use pilothouse_domain::services::silence::{Keepalive, Path};
-use pilothouse_domain::services::steering::{Closing, SUCCESSOR_TIMEOUT};
+use pilothouse_domain::services::steering::{Mode, ResetReason, SUCCESSOR_TIMEOUT};
 use pilothouse_net::stagger;
 use pilothouse_ops::descriptors;
 
@@ -93,6 +94,8 @@ struct Forwarder {
     verdicts: Arc<Verdicts>,
     /// Until when new clients wait for a primary; `None` while there is one, or none is needed.
     vacancy: watch::Sender<Option<Instant>>,
+    /// Clients that are still dialing start again when it changes.
+    mode: watch::Sender<Mode>,
     tasks: SideTasks,
 }
 
@@ -111,6 +114,7 @@ impl Forwarder {
             unserved: Mutex::default(),
             refusals: Refusals::new(config.listen, metrics, tasks.events.clone()),
             verdicts: shared.verdicts.clone(),
+            mode: watch::Sender::default(),
             vacancy: watch::Sender::default(),
             tasks: SideTasks {
                 stop: tasks.stop.child_token(),
@@ -185,24 +189,30 @@ impl Forwarder {
             *until = is_vacant.then(|| before.unwrap_or(Instant::now() + SUCCESSOR_TIMEOUT));
             *until != before
         });
-        let over = self.targets.lock().settle();
-        self.connections.close(&over, PAUSE_TIMEOUT, &*self.tasks.random);
-        let (closing, all) = self.targets.lock().closing();
-        let those = |places: &[usize]| places.iter().map(|place| all[*place].clone()).collect::<Vec<_>>();
-        match closing {
-            Closing::Nothing => {}
-            Closing::AtOnce(others) => self.connections.reset(&those(&others)),
-            Closing::IfConnects { failing, passing } => {
-                tokio::spawn(self.clone().leave_failing(those(&failing), those(&passing)));
+        let mode = self.targets.lock().mode.clone();
+        self.mode
+            .send_if_modified(|before| std::mem::replace(before, mode) != *before);
+        self.targets.lock().settle();
+        let ending = self.targets.lock().ending();
+        for (target, reason) in ending {
+            match reason {
+                // A write must not reach it.
+                ResetReason::NotPrimary => self.connections.reset(&target, reason),
+                ResetReason::Drained | ResetReason::Removed => {
+                    self.connections
+                        .close(&target, reason, PAUSE_TIMEOUT, &*self.tasks.random)
+                }
+                _ => drop(tokio::spawn(self.clone().leave_failing(target, reason))),
             }
         }
     }
 
-    async fn leave_failing(self: Arc<Self>, mut failing: Vec<Arc<Target>>, passing: Vec<Arc<Target>>) {
-        failing.retain(|target| target.metrics.open.get() > 0);
-        if !failing.is_empty() && trace::any(passing.into_iter().map(Target::probe)).await {
+    /// A verdict ends connections only if their clients have another address to go to (P14).
+    async fn leave_failing(self: Arc<Self>, failing: Arc<Target>, reason: ResetReason) {
+        let passing = self.targets.lock().passing();
+        if trace::any(passing.into_iter().map(Target::probe)).await {
             self.connections
-                .close(&failing, FAILING_PAUSE_TIMEOUT, &*self.tasks.random);
+                .close(&failing, reason, FAILING_PAUSE_TIMEOUT, &*self.tasks.random);
         }
     }
 
@@ -247,6 +257,7 @@ impl Forwarder {
                 tokio::spawn(target.probe());
             }
         }
+        self.targets.lock().log_resets();
         self.refusals.check();
     }
 
@@ -312,11 +323,11 @@ impl Forwarder {
             Some(None) => return,
             None => return self.unserved.lock().push(client),
         };
-        let target = [link.target.clone()];
+        let target = link.target.clone();
         let relaying = self.connections.add(Relay::new(client, server, link), Some(place));
         // The router may have ended the others while this one connected.
-        if self.targets.lock().is_bypassed(&target[0]) {
-            self.connections.reset(&target);
+        if self.targets.lock().is_bypassed(&target) {
+            self.connections.reset(&target, ResetReason::NotPrimary);
         }
         drop((target, connecting));
         relaying.await;
@@ -341,15 +352,23 @@ impl Forwarder {
 
     /// A primary refuses connections seconds before its check fails, so a client waits for a successor from then on.
     async fn connect(&self) -> Result<(TcpStream, Link), Refusal> {
+        if *self.mode.borrow() == Mode::Balanced {
+            return self.connect_to_first().await;
+        }
         let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
-        let awaits_primary = || Instant::now() < deadline && self.targets.lock().has_passing_primary();
+        let mut mode = self.mode.subscribe();
         loop {
-            match self.connect_to_first().await {
-                Err(Refusal::Unreachable) if awaits_primary() => {
-                    sleep(ATTEMPTS.interval + retry::spread(ATTEMPTS.interval, (self.tasks.random)())).await;
-                }
-                outcome => return outcome,
+            let outcome = tokio::select! {
+                biased;
+                _ = mode.changed(), if Instant::now() < deadline => continue,
+                outcome = Box::pin(self.connect_to_first()) => outcome,
+            };
+            let is_vacant = self.vacancy.borrow().is_some_and(|until| Instant::now() < until);
+            let awaits_primary = Instant::now() < deadline && (is_vacant || self.targets.lock().has_passing_primary());
+            if !awaits_primary || !matches!(outcome, Err(Refusal::Unreachable)) {
+                return outcome;
             }
+            sleep(ATTEMPTS.interval + retry::spread(ATTEMPTS.interval, (self.tasks.random)())).await;
         }
     }
 

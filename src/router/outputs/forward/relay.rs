@@ -108,15 +108,15 @@ impl Relay {
     }
 
     fn count(&mut self, [sent, received]: [u64; 2]) {
+        if self.moved() != [sent, received] {
+            self.awaits_server = self.up.read_bytes > sent;
+            self.moved_at = Instant::now();
+        }
         if self.up.read_bytes > sent {
             self.link.sent(self.up.read_bytes - sent, [sent, received] == [0, 0]);
         }
         if self.down.read_bytes > received {
-            self.link.received(self.down.read_bytes - received);
-        }
-        if self.moved() != [sent, received] {
-            self.awaits_server = self.up.read_bytes > sent;
-            self.moved_at = Instant::now();
+            self.link.received(self.down.read_bytes - received, self.moved_at);
         }
     }
 

@@ -4,18 +4,20 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::stream;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 use super::metrics::AddressMetrics;
 use super::refusals::Refusal;
 use super::{port, sockets};
 use pilothouse_domain::services::Address;
 use pilothouse_domain::services::forwarding::{Attempt, Health, Observations};
+use pilothouse_domain::timing::millis;
 use pilothouse_net::stagger::{self, Schedule};
 use pilothouse_net::{CachedName, Resolver};
 use pilothouse_ops::descriptors;
@@ -39,6 +41,10 @@ pub(super) struct Target {
     pub(super) observations: Mutex<Observations>,
     /// What connections have noticed since the last check.
     signs: AtomicU8,
+    created: Instant,
+    /// When it last sent bytes to any connection, since `created`.
+    received_ms: AtomicU64,
+    open: AtomicU64,
     pub(super) metrics: AddressMetrics,
 }
 
@@ -59,12 +65,35 @@ impl Target {
             listen,
             observations: Mutex::default(),
             signs: AtomicU8::new(0),
+            created: Instant::now(),
+            received_ms: AtomicU64::new(0),
+            open: AtomicU64::new(0),
             metrics,
         })
     }
 
     pub(super) fn health(&self) -> Health {
         self.observations.lock().health()
+    }
+
+    pub(super) fn connections(&self) -> u64 {
+        self.open.load(Relaxed)
+    }
+
+    /// The time since it last sent bytes to any connection.
+    pub(super) fn silence(&self) -> Duration {
+        self.created
+            .elapsed()
+            .saturating_sub(Duration::from_millis(self.received_ms.load(Relaxed)))
+    }
+
+    /// Its health check passes again, so what the forwarder saw during the fault is out of date.
+    pub(super) fn recovered(self: &Arc<Self>) {
+        self.signs.fetch_and(!AWAITED, Relaxed);
+        self.observations.lock().stop_waiting();
+        if self.health() == Health::Down {
+            tokio::spawn(self.clone().probe());
+        }
     }
 
     /// Where it was last known to lead.
@@ -170,13 +199,15 @@ impl Target {
     fn link(self: Arc<Self>, peer: SocketAddr) -> Link {
         self.metrics.connections.inc();
         self.metrics.open.inc();
+        self.open.fetch_add(1, Relaxed);
         Link { target: self, peer }
     }
 }
 
 impl Link {
     /// Notes bytes from the server.
-    pub(super) fn received(&self, bytes: u64) {
+    pub(super) fn received(&self, bytes: u64, at: Instant) {
+        self.target.received_ms.store(millis(at - self.target.created), Relaxed);
         self.target.metrics.bytes.inc_by(bytes);
         self.target.signs.store(RECEIVED, Relaxed);
     }
@@ -193,5 +224,6 @@ impl Link {
 impl Drop for Link {
     fn drop(&mut self) {
         self.target.metrics.open.dec();
+        self.target.open.fetch_sub(1, Relaxed);
     }
 }

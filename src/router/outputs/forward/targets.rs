@@ -1,5 +1,6 @@
 //! The addresses of a forwarder, as the list and the verdicts order and withdraw them.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +14,13 @@ use crate::reporting::status::AddressStatus;
 use crate::verdicts::Verdicts;
 use pilothouse_domain::controller_list::{Backend, ControllerList};
 use pilothouse_domain::ids::Zone;
-use pilothouse_domain::services::ServiceName;
-use pilothouse_domain::services::forwarding::{Health, Standing};
-use pilothouse_domain::services::steering::{Candidate, Closing, Mode};
-use pilothouse_domain::services::verdicts::Verdict;
+use pilothouse_domain::services::forwarding::Standing;
+use pilothouse_domain::services::steering::{Candidate, Failure, Mode, ResetReason};
+use pilothouse_domain::services::verdicts::{CheckStatus, Verdict};
+use pilothouse_domain::services::{Address, ServiceName};
+
+/// Former addresses whose counters of resets stay. A removal resets connections, and a scrape must still see that.
+const FORMER_COUNTERS_MAX: usize = 16;
 
 /// The listed addresses, and former ones that still have connections.
 pub(super) struct Targets {
@@ -27,20 +31,29 @@ pub(super) struct Targets {
     metrics: ForwardMetrics,
     /// It starts at random, because each router of a fleet may open only one connection.
     turn: usize,
-    mode: Mode,
+    pub(super) mode: Mode,
+    began: Instant,
+    former: VecDeque<Address>,
 }
 
 struct Entry {
     target: Arc<Target>,
     backend: Backend,
     standing: Standing,
-    verdict: Option<Verdict>,
+    status: Option<CheckStatus>,
+    failure: Failure,
     /// When it last was in service.
     since: Instant,
 }
 
+impl Entry {
+    fn verdict(&self) -> Option<Verdict> {
+        self.status.map(CheckStatus::verdict)
+    }
+}
+
 impl Targets {
-    pub(super) const fn new(config: &Forward, zone: Option<Zone>, metrics: ForwardMetrics, turn: usize) -> Self {
+    pub(super) fn new(config: &Forward, zone: Option<Zone>, metrics: ForwardMetrics, turn: usize) -> Self {
         Self {
             entries: Vec::new(),
             listen: config.listen,
@@ -49,6 +62,8 @@ impl Targets {
             metrics,
             turn,
             mode: Mode::Balanced,
+            began: Instant::now(),
+            former: VecDeque::new(),
         }
     }
 
@@ -84,11 +99,13 @@ impl Targets {
             .position(|entry| entry.backend.address == backend.address);
         let place = known.unwrap_or(self.entries.len());
         if known.is_none() {
+            self.former.retain(|former| *former != backend.address);
             self.entries.push(Entry {
                 target: Target::new(&backend.address, self.listen, self.metrics.add(&backend.address)),
                 backend: backend.clone(),
                 standing: Standing::Serving,
-                verdict: None,
+                status: None,
+                failure: Failure::default(),
                 since: Instant::now(),
             });
         }
@@ -110,7 +127,7 @@ impl Targets {
         let candidates = listed.map(|entry| Candidate {
             backend: &entry.backend,
             health: entry.target.health(),
-            verdict: entry.verdict,
+            verdict: entry.verdict(),
         });
         candidates.collect()
     }
@@ -130,13 +147,14 @@ impl Targets {
         }
         self.mode = mode;
         for entry in &mut self.entries {
-            let before = std::mem::replace(&mut entry.verdict, view.verdict(&entry.backend.address));
-            if entry.verdict != before
-                && entry.verdict == Some(Verdict::Passing)
-                && entry.target.health() == Health::Down
-            {
-                tokio::spawn(entry.target.clone().probe());
+            let before = std::mem::replace(&mut entry.status, view.status(&entry.backend.address));
+            if entry.status != before && entry.status == Some(CheckStatus::Passing) {
+                entry.target.recovered();
             }
+        }
+        let any_passes = !self.passing().is_empty();
+        for entry in &mut self.entries {
+            entry.failure.follow(entry.status, any_passes, self.began.elapsed());
         }
         self.mode.awaits_successor(&self.candidates())
     }
@@ -153,15 +171,47 @@ impl Targets {
             .collect()
     }
 
-    /// What the verdicts say about the connections, and the targets that its places refer to.
-    pub(super) fn closing(&self) -> (Closing, Vec<Arc<Target>>) {
-        let all = self.entries.iter().map(|entry| entry.target.clone());
-        let mut closing = self.mode.closing(&self.candidates());
-        if let Closing::AtOnce(places) = &mut closing {
-            // A former primary may have left the list.
-            places.extend(self.listed().len()..self.entries.len());
+    pub(super) fn passing(&self) -> Vec<Arc<Target>> {
+        let passing = self
+            .entries
+            .iter()
+            .filter(|entry| entry.standing.is_listed() && entry.status == Some(CheckStatus::Passing));
+        passing.map(|entry| entry.target.clone()).collect()
+    }
+
+    /// The targets whose open connections have to end now.
+    pub(super) fn ending(&self) -> Vec<(Arc<Target>, ResetReason)> {
+        let used = self.entries.iter().filter(|entry| entry.target.connections() > 0);
+        used.filter_map(|entry| Some((entry.target.clone(), self.reset_reason(entry)?)))
+            .collect()
+    }
+
+    fn reset_reason(&self, entry: &Entry) -> Option<ResetReason> {
+        let has_alternative = self.entries.iter().any(|other| {
+            other.standing == Standing::Serving
+                && !other.target.health().is_faulty()
+                && other.verdict() != Some(Verdict::Failing)
+        });
+        if self.is_primary(entry) {
+            None
+        } else if self.has_passing_primary() {
+            Some(ResetReason::NotPrimary)
+        } else if !entry
+            .standing
+            .ends_connections(entry.since.elapsed(), self.grace, has_alternative)
+        {
+            entry
+                .failure
+                .reset_reason(entry.status?, entry.target.silence(), self.grace, self.began.elapsed())
+        } else if entry.standing == Standing::Drained {
+            Some(ResetReason::Drained)
+        } else {
+            Some(ResetReason::Removed)
         }
-        (closing, all.collect())
+    }
+
+    pub(super) fn log_resets(&self) {
+        self.entries.iter().for_each(|entry| entry.target.metrics.resets.log());
     }
 
     /// Whether another address is the primary.
@@ -170,7 +220,7 @@ impl Targets {
     }
 
     pub(super) fn has_passing_primary(&self) -> bool {
-        let passes = |entry: &Entry| self.is_primary(entry) && entry.verdict == Some(Verdict::Passing);
+        let passes = |entry: &Entry| self.is_primary(entry) && entry.verdict() == Some(Verdict::Passing);
         self.entries.iter().any(passes)
     }
 
@@ -183,29 +233,27 @@ impl Targets {
         listed.map(|entry| entry.target.clone()).collect()
     }
 
-    /// Forgets former addresses without connections, and returns those whose connections have to end.
-    pub(super) fn settle(&mut self) -> Vec<Arc<Target>> {
+    /// Forgets former addresses without connections.
+    pub(super) fn settle(&mut self) {
         self.entries.retain(|entry| {
             // Attempts in progress and connections hold the other references.
             let stays = entry.standing.is_listed() || Arc::strong_count(&entry.target) > 1;
             if !stays {
                 self.metrics.remove(&entry.backend.address);
+                self.former.push_back(entry.backend.address.clone());
             }
             stays
         });
+        for oldest in self
+            .former
+            .drain(..self.former.len().saturating_sub(FORMER_COUNTERS_MAX))
+        {
+            self.metrics.remove_resets(&oldest);
+        }
         let observations = || self.entries.iter().map(|entry| &entry.target.observations);
         if observations().any(|seen| seen.lock().has_answered()) {
             observations().for_each(|seen| seen.lock().expect_answers());
         }
-        let works = |entry: &Entry| !entry.target.health().is_faulty() && entry.verdict != Some(Verdict::Failing);
-        let serves = |entry: &Entry| entry.standing == Standing::Serving && works(entry);
-        let has_alternative = self.entries.iter().any(serves);
-        let is_over = |entry: &&Entry| {
-            let since = entry.since.elapsed();
-            entry.standing.ends_connections(since, self.grace, has_alternative) && !self.is_primary(entry)
-        };
-        let over = self.entries.iter().filter(is_over);
-        over.map(|entry| entry.target.clone()).collect()
     }
 
     /// It also sets the gauges.
@@ -219,8 +267,8 @@ impl Targets {
                 zone: entry.backend.zone.clone(),
                 standing: entry.standing,
                 health,
-                connections: entry.target.metrics.open.get().unsigned_abs(),
-                verdict: entry.verdict,
+                connections: entry.target.connections(),
+                verdict: entry.verdict(),
                 primary: self.is_primary(entry),
             }
         };

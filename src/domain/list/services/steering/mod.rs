@@ -1,7 +1,10 @@
 //! How a forwarder uses verdicts. They order the addresses of the list, and never add or remove one (P14).
 
+mod failure;
+
 use std::time::Duration;
 
+pub use self::failure::{Failure, ResetReason};
 use super::Address;
 use super::forwarding::{Health, in_turn};
 use super::verdicts::{ServiceView, Verdict};
@@ -20,10 +23,6 @@ pub struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    fn passes(&self) -> bool {
-        self.verdict == Some(Verdict::Passing)
-    }
-
     fn fails(&self) -> bool {
         self.verdict == Some(Verdict::Failing)
     }
@@ -51,19 +50,6 @@ pub enum Mode {
     Primary(Option<Address>),
 }
 
-/// What happens to the connections of the addresses that a router should not use.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Closing {
-    Nothing,
-    /// A write must not reach them.
-    AtOnce(Vec<usize>),
-    /// The connections to `failing` end once one of `passing` has accepted a probe.
-    IfConnects {
-        failing: Vec<usize>,
-        passing: Vec<usize>,
-    },
-}
-
 impl Mode {
     /// Follows the list and the verdicts. `view` is `None` while no controller has sent any.
     #[must_use]
@@ -76,8 +62,12 @@ impl Mode {
             return Self::Balanced;
         }
         let passes = |address: &&Address| view.and_then(|view| view.verdict(address)) == Some(Verdict::Passing);
-        let passing = held.filter(passes).or_else(|| listed.iter().copied().find(passes));
-        Self::Primary(passing.or(held).cloned())
+        let named = view
+            .and_then(|view| Some(&view.named.as_ref()?.address))
+            .filter(|named| listed.contains(named));
+        // Only controllers of 0.7 let another address than the named one pass.
+        let passing = named.into_iter().chain(held).chain(listed.iter().copied()).find(passes);
+        Self::Primary(passing.or(named).or(held).cloned())
     }
 
     fn place(&self, candidates: &[Candidate<'_>]) -> Option<usize> {
@@ -109,20 +99,6 @@ impl Mode {
     #[must_use]
     pub fn awaits_successor(&self, candidates: &[Candidate<'_>]) -> bool {
         *self != Self::Balanced && self.place(candidates).is_none_or(|place| candidates[place].fails())
-    }
-
-    #[must_use]
-    pub fn closing(&self, candidates: &[Candidate<'_>]) -> Closing {
-        let those = |is: &dyn Fn(usize) -> bool| (0..candidates.len()).filter(|place| is(*place)).collect::<Vec<_>>();
-        let (failing, passing) = (
-            those(&|place| candidates[place].fails()),
-            those(&|place| candidates[place].passes()),
-        );
-        match self.place(candidates) {
-            Some(primary) if passing.contains(&primary) => Closing::AtOnce(those(&|place| place != primary)),
-            None if !failing.is_empty() && !passing.is_empty() => Closing::IfConnects { failing, passing },
-            _ => Closing::Nothing,
-        }
     }
 }
 

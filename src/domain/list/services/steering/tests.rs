@@ -3,6 +3,7 @@
 use super::Verdict::{Failing, Passing};
 use super::*;
 use crate::fixtures::id;
+use crate::services::verdicts::{CheckStatus, Primary};
 
 const HEALTHS: [Health; 4] = [Health::Up, Health::Unknown, Health::Mute, Health::Down];
 const VERDICTS: [Option<Verdict>; 3] = [None, Some(Passing), Some(Failing)];
@@ -17,9 +18,25 @@ fn backend(place: usize, drained: bool) -> Backend {
 }
 
 fn view(primary: bool, verdicts: &[Option<Verdict>]) -> ServiceView {
-    let dated = |(place, verdict): (usize, &Option<Verdict>)| Some((address(place), ((*verdict)?, 0)));
+    let dated = |(place, verdict): (usize, &Option<Verdict>)| {
+        Some((
+            address(place),
+            (
+                if (*verdict)? == Passing {
+                    CheckStatus::Passing
+                } else {
+                    CheckStatus::Failing
+                },
+                0,
+            ),
+        ))
+    };
     let verdicts = verdicts.iter().enumerate().filter_map(dated).collect();
-    ServiceView { primary, verdicts }
+    ServiceView {
+        primary,
+        named: None,
+        verdicts,
+    }
 }
 
 /// Calls `check` with three candidates in each combination of health, verdict and maintenance.
@@ -48,14 +65,6 @@ fn no_verdict_takes_a_service_away() {
             assert_eq!(order, Mode::Balanced.order(&unchecked, None, 1));
         }
         assert!(!Mode::Balanced.awaits_successor(all));
-        match Mode::Balanced.closing(all) {
-            Closing::Nothing => assert!(!all.iter().any(Candidate::passes) || !all.iter().any(Candidate::fails)),
-            Closing::IfConnects { failing, passing } => {
-                assert!(!passing.is_empty() && passing.iter().all(|place| all[*place].passes()));
-                assert!(!failing.is_empty() && failing.iter().all(|place| all[*place].fails()));
-            }
-            Closing::AtOnce(_) => panic!("{all:?}"),
-        }
     });
 }
 
@@ -67,17 +76,13 @@ fn no_verdict_takes_a_primary_away_without_a_successor() {
             view(true, &all.map(|one| one.verdict)),
         );
         let mode = Mode::Primary(Some(address(1))).next(&listed, Some(&view));
-        let successor = all.iter().position(Candidate::passes).filter(|_| !all[1].passes());
+        let successor = all
+            .iter()
+            .position(|one| one.verdict == Some(Passing))
+            .filter(|_| all[1].verdict != Some(Passing));
         let primary = successor.unwrap_or(1);
         assert_eq!(mode.order(all, None, 1), [(primary, 0)]);
         assert_eq!(mode.awaits_successor(all), successor.is_none() && all[1].fails());
-        let others = (0..3).filter(|place| *place != primary).collect();
-        let closing = if all[primary].passes() {
-            Closing::AtOnce(others)
-        } else {
-            Closing::Nothing
-        };
-        assert_eq!(mode.closing(all), closing);
         assert_eq!(mode.next(&listed, None), mode, "all controllers are down");
         assert_eq!(Mode::Primary(None).order(all, None, 1).len(), 3);
     });
@@ -128,4 +133,51 @@ fn a_drained_or_failing_address_waits_for_better_ones_that_are_not_down() {
         order(&[failing, (Health::Down, Some(Passing), false)]),
         [(1, 0), (0, 0)]
     );
+}
+
+#[test]
+fn a_new_router_knows_the_named_primary_while_it_fails() {
+    let mut view = view(true, &[Some(Failing); 2]);
+    view.named = Some(Primary {
+        term: 1,
+        address: address(1),
+    });
+    assert_eq!(
+        Mode::Balanced.next(&[&address(0), &address(1)], Some(&view)),
+        Mode::Primary(Some(address(1)))
+    );
+    assert_eq!(
+        Mode::Balanced.next(&[&address(0)], Some(&view)),
+        Mode::Primary(None),
+        "it is not listed"
+    );
+}
+
+#[test]
+fn a_failing_server_keeps_its_connections_for_the_grace() {
+    const DEAD: CheckStatus = CheckStatus::Dead { silent_ms: 3_000 };
+    let grace = Duration::from_secs(30);
+    for (status, silence_s, none_passes_s, expected) in [
+        (CheckStatus::Passing, 9, 0..0, None),
+        (CheckStatus::Failing, 9, 0..0, Some((30, ResetReason::Failing))),
+        (CheckStatus::Reset, 0, 0..0, Some((0, ResetReason::Failing))),
+        (DEAD, 3, 0..0, Some((0, ResetReason::Dead))),
+        (DEAD, 2, 0..0, Some((30, ResetReason::Failing))),
+        (CheckStatus::NotLive, 0, 0..0, Some((3, ResetReason::NotLive))),
+        (CheckStatus::NotLive, 0, 2..8, Some((38, ResetReason::Failing))),
+        (DEAD, 9, 0..8, Some((38, ResetReason::Failing))),
+        (DEAD, 9, 0..99, None),
+        (CheckStatus::Reset, 9, 0..99, None),
+    ] {
+        let mut failure = Failure::default();
+        let first_reset = (0..99).find_map(|second| {
+            let now = Duration::from_secs(second);
+            failure.follow(Some(status), !none_passes_s.contains(&second), now);
+            Some((
+                second,
+                failure.reset_reason(status, Duration::from_secs(silence_s), grace, now)?,
+            ))
+        });
+        assert_eq!(first_reset, expected, "{status:?}, {silence_s}, {none_passes_s:?}");
+    }
 }

@@ -1,0 +1,43 @@
+//! Lets files, variables and flags use the same short forms: a URL for a check, a text for addresses, a bare port.
+
+use serde_json::{Value, json};
+
+/// Rewrites them in one layer. A text that looks like a table or a list is left to the other readings of its flag.
+pub(super) fn expand(layer: &mut Value) {
+    for check in table(layer, "checks") {
+        if let Some(url) = check
+            .as_str()
+            .filter(|text| !(text.starts_with('{') && text.contains('=')))
+        {
+            *check = json!({ "url": url });
+        }
+    }
+    for service in table(layer, "services") {
+        let texts: Option<Vec<&str>> = match &*service {
+            Value::String(text) if !text.trim_end().ends_with(']') => Some(vec![text]),
+            Value::Array(list) => list.iter().map(Value::as_str).collect(),
+            _ => None,
+        };
+        if let Some(texts) = texts {
+            *service = texts.into_iter().flat_map(|text| text.split(',')).collect();
+        }
+    }
+    let forwarders = layer.pointer_mut("/output/forward").and_then(Value::as_array_mut);
+    for listen in forwarders
+        .into_iter()
+        .flatten()
+        .filter_map(|forwarder| forwarder.get_mut("listen"))
+    {
+        if listen.is_number() {
+            *listen = listen.to_string().into();
+        }
+    }
+}
+
+fn table<'a>(layer: &'a mut Value, name: &str) -> impl Iterator<Item = &'a mut Value> {
+    layer
+        .get_mut(name)
+        .and_then(Value::as_object_mut)
+        .into_iter()
+        .flat_map(|table| table.values_mut())
+}

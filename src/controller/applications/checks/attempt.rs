@@ -1,0 +1,205 @@
+//! Runs a check once: an HTTP request or a command.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::{REASON_CHARS_MAX, command};
+use crate::config::checks::{Check, Method, request_of};
+use crate::transport::tasks::blocking;
+use pilothouse_domain::endpoint::{Endpoint, Scheme};
+use pilothouse_domain::services::checks::{CheckResult, Outcome, TIMEOUTS_UNTIL_DEAD};
+use pilothouse_domain::services::{Address, ServiceName};
+use pilothouse_domain::text::excerpt;
+use pilothouse_net::stagger::{self, Schedule};
+use pilothouse_net::{CachedName, Resolver, connect_to, probe};
+use pilothouse_ops::descriptors;
+use pilothouse_ops::http::client;
+use pilothouse_tls::check_tls::CheckConnector;
+
+/// Time after which the certificates of a check are read again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+/// It leaves room for one lost SYN. A look-up gets as long.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How the IP addresses of a name are tried, as by a forwarder.
+const ADDRESSES: Schedule = Schedule {
+    interval: Duration::from_millis(250),
+    concurrent_max: 4,
+};
+
+/// How an attempt has ended.
+pub(super) enum Response {
+    Result(CheckResult),
+    /// Nothing came back, for this reason.
+    Silence(String),
+}
+
+impl Response {
+    pub(super) fn of(outcome: Outcome, reason: impl AsRef<str>) -> Self {
+        Self::Result(CheckResult::new(outcome, excerpt(reason.as_ref(), REASON_CHARS_MAX)))
+    }
+
+    pub(super) fn is(&self, outcome: Outcome) -> bool {
+        matches!(self, Self::Result(result) if result.outcome == outcome)
+    }
+}
+
+/// Runs one check again and again.
+#[derive(Debug)]
+pub struct Attempts {
+    pub(super) service: ServiceName,
+    pub(super) check: Check,
+    connector: Mutex<Option<(Instant, CheckConnector)>>,
+    dialer: Dialer,
+}
+
+impl Attempts {
+    #[must_use]
+    pub fn new(service: ServiceName, check: Check) -> Self {
+        Self {
+            service,
+            check,
+            connector: Mutex::default(),
+            dialer: Dialer::default(),
+        }
+    }
+
+    /// Loads what the check needs on this host.
+    ///
+    /// # Errors
+    /// What is missing, for the operator.
+    pub async fn prepare(&self) -> Result<CheckConnector, String> {
+        let tls = match &self.check.method {
+            Method::Http { tls: Some(tls), .. } => tls.clone(),
+            Method::Command(_) if !std::path::Path::new("/bin/sh").exists() => {
+                return Err("a command needs /bin/sh, which this host lacks: use a url".to_owned());
+            }
+            _ => return Ok(CheckConnector::default()),
+        };
+        if let Some((_, connector)) = self
+            .connector
+            .lock()
+            .clone()
+            .filter(|(at, _)| at.elapsed() < RELOAD_INTERVAL)
+        {
+            return Ok(connector);
+        }
+        let connector = blocking(move || tls.load()).await.map_err(|error| error.to_string())?;
+        *self.connector.lock() = Some((Instant::now(), connector.clone()));
+        Ok(connector)
+    }
+
+    /// Checks an address once, for an operator.
+    pub async fn run(&self, address: &Address) -> CheckResult {
+        match self.ask(address, self.check.timeout).await {
+            Response::Result(result) => result,
+            Response::Silence(reason) => CheckResult::new(Outcome::Unreachable, reason),
+        }
+    }
+
+    /// How long a request listens for a response, although the check has failed at its timeout.
+    pub(super) fn patience(&self) -> Duration {
+        self.check.timeout * TIMEOUTS_UNTIL_DEAD
+    }
+
+    /// A request ends after `within`, and a command at the timeout of the check.
+    pub(super) async fn ask(&self, address: &Address, within: Duration) -> Response {
+        let response = match &self.check.method {
+            Method::Http { url, .. } => self.get(url, address, within).await,
+            Method::Command(line) => command::run(line, &self.service, address, self.check.timeout).await,
+        };
+        // Patroni and a command respond to a dead server as they do to a replica.
+        let if_closed = match self.check.method {
+            Method::Command(_) => Outcome::Unreachable,
+            Method::Http { .. } if self.check.primary => Outcome::Stopped,
+            Method::Http { .. } => return response,
+        };
+        match &response {
+            Response::Result(CheckResult {
+                outcome: Outcome::Rejected,
+                reason,
+            }) if !self.dialer.connects(address).await => {
+                Response::of(if_closed, format!("it accepts no connections; {reason}"))
+            }
+            _ => response,
+        }
+    }
+
+    pub(super) async fn get(&self, url: &str, address: &Address, within: Duration) -> Response {
+        let connector = match self.prepare().await {
+            Ok(connector) => connector,
+            Err(reason) => return Response::of(Outcome::CannotRun, reason),
+        };
+        let error = match timeout(within, self.status(connector, url, address)).await {
+            Ok(Ok(status)) if status.is_success() => return Response::of(Outcome::Passed, ""),
+            // An error page may repeat the path, so the body is not part of the reason.
+            Ok(Ok(status)) => return Response::of(Outcome::Rejected, format!("status {status}")),
+            Ok(Err(error)) => error,
+            Err(_) => return Response::Silence(format!("no response within {} s", within.as_secs())),
+        };
+        match error.kind() {
+            ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable | ErrorKind::TimedOut => {
+                Response::Silence(error.to_string())
+            }
+            _ if descriptors::is_exhausted(&error) => Response::of(Outcome::CannotRun, error.to_string()),
+            _ => Response::of(Outcome::Unreachable, error.to_string()),
+        }
+    }
+
+    async fn status(&self, connector: CheckConnector, url: &str, address: &Address) -> io::Result<http::StatusCode> {
+        let request = request_of(url, address);
+        let (server, host, path) = request.ok_or_else(|| io::Error::other("the url is malformed with this address"))?;
+        let connector = if server.scheme() == Scheme::Tls {
+            connector
+        } else {
+            CheckConnector::default()
+        };
+        let name = self.check.server_name.as_deref();
+        let stream = self.dialer.first(&server, connect_to).await?;
+        let stream = connector.handshake(stream, name.unwrap_or(server.host())).await?;
+        let (status, body) = client::status(stream, name.unwrap_or(&host), &path).await?;
+        tokio::spawn(timeout(self.check.timeout, body));
+        Ok(status)
+    }
+}
+
+/// Resolves names as a forwarder does, so that a check tests what routers dial.
+#[derive(Debug, Default)]
+pub(crate) struct Dialer(Mutex<BTreeMap<String, Arc<CachedName>>>);
+
+impl Dialer {
+    /// Whether the address accepts connections. The application does not see this probe.
+    pub(crate) async fn connects(&self, address: &Address) -> bool {
+        let probing = self.first(address.endpoint(), |at| probe(at, PROBE_TIMEOUT));
+        matches!(timeout(2 * PROBE_TIMEOUT, probing).await, Ok(Ok(())))
+    }
+
+    async fn first<T, F>(&self, to: &Endpoint, attempt: impl Fn(SocketAddr) -> F) -> io::Result<T>
+    where
+        F: Future<Output = io::Result<T>>,
+    {
+        let ips = match to.address() {
+            Some(ip) => vec![ip],
+            None => self.name(to).addresses().await.map_err(io::Error::other)?,
+        };
+        let attempts: Vec<_> = ips.into_iter().map(|ip| attempt((ip, to.port()).into())).collect();
+        match stagger::first(stream::iter(attempts), ADDRESSES).await {
+            Ok((first, _)) => Ok(first),
+            Err(mut errors) => Err(errors.pop().unwrap_or_else(|| ErrorKind::NotFound.into())),
+        }
+    }
+
+    fn name(&self, to: &Endpoint) -> Arc<CachedName> {
+        let mut names = self.0.lock();
+        let entry = names.entry(to.name_to_resolve());
+        entry
+            .or_insert_with_key(|name| Arc::new(CachedName::new(Resolver::system(), name.clone())))
+            .clone()
+    }
+}

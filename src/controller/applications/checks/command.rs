@@ -1,0 +1,107 @@
+//! Runs the command of a check.
+
+use std::ffi::OsStr;
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::attempt::Response;
+use pilothouse_domain::services::checks::Outcome;
+use pilothouse_domain::services::{Address, ServiceName};
+use pilothouse_domain::text::excerpt;
+use pilothouse_ops::command::{CommandError, run_contained};
+
+/// Most commands that are starting at once, so that they starve neither Raft nor each other.
+const STARTING_MAX: usize = 4;
+/// After this time a command probably waits for its server, and makes room for the next.
+const STARTING_TIMEOUT: Duration = Duration::from_millis(250);
+/// The shell's exit codes for a program that it cannot execute, or cannot find.
+const CANNOT_RUN: [i32; 2] = [126, 127];
+/// Characters at the end of a command's output that a reason has room for.
+const OUTPUT_CHARS_MAX: usize = 120;
+/// A word of a command or the name of a variable with one of these announces a secret.
+const SECRET_MARKS: [&str; 6] = ["pass", "pwd", "token", "secret", "auth", "bearer"];
+
+/// It belongs to the process, as the CPU does.
+static STARTING: Semaphore = Semaphore::const_new(STARTING_MAX);
+
+/// The wait for a turn does not count towards `within`.
+pub(super) async fn run(line: &str, service: &ServiceName, address: &Address, within: Duration) -> Response {
+    let at = address.endpoint();
+    let host = at.host().trim_matches(['[', ']']);
+    let values = [service.as_str(), &at.authority(), host, &at.port().to_string()].map(str::to_owned);
+    let names = ["SERVICE_NAME", "SERVICE_ADDRESS", "SERVICE_HOST", "SERVICE_PORT"];
+    let variables: Vec<_> = names.into_iter().zip(values.iter().map(OsStr::new)).collect();
+    let turn = STARTING.acquire().await;
+    let mut running = pin!(run_contained(line, within, &variables));
+    let early = timeout(STARTING_TIMEOUT, &mut running).await;
+    drop(turn);
+    let ended = match early {
+        Ok(ended) => ended,
+        Err(_) => running.await,
+    };
+    let Err((error, output)) = ended else {
+        return Response::of(Outcome::Passed, "");
+    };
+    let reason = format!("{error}{}", end_of(&output, line));
+    match error {
+        CommandError::TooSlow(_) => Response::Silence(reason),
+        CommandError::Failed(status) if !status.code().is_some_and(|code| CANNOT_RUN.contains(&code)) => {
+            Response::of(Outcome::Rejected, reason)
+        }
+        _ => Response::of(Outcome::CannotRun, reason),
+    }
+}
+
+/// The end of a command's output on one line, without what looks like a secret of the command or its environment.
+fn end_of(output: &str, line: &str) -> String {
+    let is_marked = |word: &str| SECRET_MARKS.iter().any(|mark| word.to_lowercase().contains(mark));
+    let words: Vec<_> = line
+        .split([' ', '\t', '\n', '=', '"', '\'', '&', ';'])
+        .filter(|word| !word.is_empty())
+        .collect();
+    let announced = words
+        .windows(2)
+        .filter(|pair| is_marked(pair[0]) || ["-a", "-u"].contains(&pair[0]));
+    let in_urls = words
+        .iter()
+        .filter_map(|word| Some(word.rsplit_once('@')?.0.rsplit_once(':')?.1));
+    let attached = words.iter().filter_map(|word| word.strip_prefix("-p"));
+    let variables = std::env::vars_os().filter(|(name, _)| name != "PWD" && is_marked(&name.to_string_lossy()));
+    let variables: Vec<_> = variables.filter_map(|(_, value)| value.into_string().ok()).collect();
+    let secrets = announced
+        .map(|pair| pair[1])
+        .chain(in_urls)
+        .chain(attached)
+        .chain(variables.iter().map(String::as_str));
+    let hide = |output: String, secret| output.replace(secret, "(hidden)");
+    let output = secrets
+        .filter(|secret| secret.len() > 2)
+        .fold(output.trim().to_owned(), hide);
+    match output.char_indices().rev().nth(OUTPUT_CHARS_MAX) {
+        _ if output.is_empty() => output,
+        Some((at, _)) => format!(": …{}", excerpt(&output[at..], usize::MAX)),
+        None => format!(": {}", excerpt(&output, usize::MAX)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reason_has_no_secret_of_the_command() {
+        for line in [
+            "redis-cli -a hunter2 ping",
+            "PGPASSWORD='hunter2' psql",
+            "mysql -phunter2",
+            "curl http://me:hunter2@$SERVICE_HOST",
+            "curl -H \"Authorization: Bearer hunter2\"",
+            "curl 'http://h/?a=1&token=hunter2'",
+        ] {
+            assert_eq!(end_of("wrong:\nhunter2\n", line), ": wrong: (hidden)", "{line}");
+        }
+    }
+}

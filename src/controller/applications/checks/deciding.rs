@@ -1,0 +1,222 @@
+//! Keeps a monitor for each checked address and a reporter for each member, and publishes the decisions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::attempt::Attempts;
+use super::monitor::Monitor;
+use super::{Checker, wire};
+use crate::list_publisher::ListPublisher;
+use pilothouse_domain::controller_list::{Catalog, ControllerList};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership::Role;
+use pilothouse_domain::retry::spread;
+use pilothouse_domain::services::checks::{Outcome, Panel, REPORT_LASTS_MS, Report, Scope};
+use pilothouse_domain::services::verdicts::{CheckStatus, View};
+use pilothouse_domain::services::{Address, ServiceName};
+use pilothouse_ops::events::{Event, Events};
+use pilothouse_raft::Node;
+
+/// Time between two decisions without news, which let reports and waits expire.
+const DECISION_INTERVAL: Duration = Duration::from_millis(500);
+/// Shortest time between two decisions, so that many reports share one.
+const DECISION_PAUSE: Duration = Duration::from_millis(10);
+
+type Key = (ServiceName, Address);
+
+struct Deciding {
+    checker: Arc<Checker>,
+    node: Node,
+    events: Events,
+    scope: Scope,
+    monitors: BTreeMap<Key, Monitor>,
+    reporters: BTreeMap<ControllerId, AbortOnDropHandle<()>>,
+    reported: Option<Report>,
+    sequence: u64,
+    dissenting_since_ms: BTreeMap<Key, u64>,
+}
+
+/// Runs until the controller stops.
+pub(crate) async fn follow(checker: Arc<Checker>, publisher: Arc<ListPublisher>, node: Node, events: Events) {
+    let mut lists = publisher.published();
+    let mut checks = checker.checks.subscribe();
+    let mut this = Deciding {
+        checker: checker.clone(),
+        sequence: u64::from(node.random()) << 31,
+        node,
+        events,
+        scope: Scope::default(),
+        monitors: BTreeMap::new(),
+        reporters: BTreeMap::new(),
+        reported: None,
+        dissenting_since_ms: BTreeMap::new(),
+    };
+    loop {
+        let list = lists.borrow_and_update().clone();
+        this.scope = list.map(|list| scope_of(&list.held().list)).unwrap_or_default();
+        this.start_tasks();
+        loop {
+            this.decide();
+            sleep(DECISION_PAUSE).await;
+            let is_idle = matches!(&*checker.view.borrow(), (1.., view) if view.is_empty());
+            // The senders outlive this task.
+            tokio::select! {
+                _ = lists.changed() => break,
+                _ = checks.changed() => break,
+                () = checker.news.notified() => {}
+                () = sleep(DECISION_INTERVAL), if !is_idle => {}
+            }
+        }
+    }
+}
+
+fn scope_of(list: &ControllerList) -> Scope {
+    let mut scope = Scope::default();
+    for controller in list.controllers() {
+        let group = if controller.role == Role::Voter {
+            &mut scope.voters
+        } else {
+            &mut scope.learners
+        };
+        group.insert(controller.id);
+    }
+    for (name, backends) in Catalog::of(list).iter() {
+        scope.services.insert(
+            name.clone(),
+            backends.iter().map(|backend| backend.address.clone()).collect(),
+        );
+    }
+    scope
+}
+
+impl Deciding {
+    fn start_tasks(&mut self) {
+        let mut before = std::mem::take(&mut self.monitors);
+        for (name, check) in self.checker.checks.borrow().iter() {
+            for address in self.scope.services.get(name).into_iter().flatten() {
+                let key = (name.clone(), address.clone());
+                let kept = before.remove(&key).filter(|monitor| monitor.check() == check);
+                let monitor = kept.unwrap_or_else(|| {
+                    let attempts = Attempts::new(name.clone(), check.clone());
+                    let phase = spread(check.interval, self.node.random());
+                    Monitor::start(attempts, address.clone(), phase, self.checker.news.clone())
+                });
+                self.monitors.insert(key, monitor);
+            }
+        }
+        let mut others = &self.scope.voters | &self.scope.learners;
+        others.retain(|id| Some(*id) != self.node.me().id);
+        self.checker.sequences.lock().retain(|id, _| others.contains(id));
+        self.reporters.retain(|id, _| others.contains(id));
+        for id in others {
+            let reporting = self.checker.clone().report_to(self.node.clone(), id);
+            self.reporters
+                .entry(id)
+                .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(reporting)));
+        }
+    }
+
+    fn decide(&mut self) {
+        let Some(own_id) = self.node.me().id.filter(|_| !self.scope.voters.is_empty()) else {
+            return;
+        };
+        let mut own = self.own_results();
+        let checker = self.checker.clone();
+        let mut panel = checker.panel.lock();
+        let now_ms = checker.now_ms();
+        panel.receive(own_id, own.clone(), now_ms);
+        panel.decide(&self.scope, now_ms);
+        own.primaries = panel.primaries();
+        *checker.dissent.lock() = self.dissent(&own, &panel, now_ms);
+        let mut checked = own.services.keys().chain(panel.decisions().keys());
+        let is_needed =
+            checked.any(|name| self.scope.voters.contains(&own_id) || panel.needs_learners(name, &self.scope, now_ms));
+        if self.reported.as_ref() != Some(&own) {
+            self.sequence += 1;
+            checker.report.send_replace(wire::from_report(&own, self.sequence));
+            self.reported = Some(own);
+        }
+        checker
+            .is_needed
+            .send_if_modified(|before| std::mem::replace(before, is_needed) != is_needed);
+        let (number, before) = checker.view.borrow().clone();
+        if let Some(view) = panel.view().filter(|view| number == 0 || *view != before) {
+            self.log_changes(&before, &view, &panel);
+            checker.view.send_replace((number + 1, view));
+        }
+    }
+
+    fn own_results(&self) -> Report {
+        let mut own = Report::default();
+        for (name, check) in self.checker.checks.borrow().iter() {
+            own.services.entry(name.clone()).or_default().policy = check.policy();
+        }
+        for ((name, address), monitor) in &self.monitors {
+            if let Some((service, result)) = own.services.get_mut(name).zip(monitor.result()) {
+                service.results.insert(address.clone(), result);
+            }
+        }
+        own
+    }
+
+    /// Describes the first own result that has differed from the decision for longer than a change takes to be seen.
+    fn dissent(&mut self, own: &Report, panel: &Panel, now_ms: u64) -> Option<String> {
+        let before = std::mem::take(&mut self.dissenting_since_ms);
+        let mut first = None;
+        for (name, service) in &own.services {
+            let tolerated_ms = REPORT_LASTS_MS + 2 * u64::from(service.policy.interval_ms);
+            for (address, result) in &service.results {
+                let judged = panel
+                    .decisions()
+                    .get(name)
+                    .and_then(|decision| decision.addresses.get(address));
+                let difference = match (
+                    result.outcome,
+                    judged.map(|judged| judged.status == CheckStatus::Passing),
+                ) {
+                    (Outcome::CannotRun, _) => format!("it cannot run the check of {name}: {}", result.reason),
+                    (Outcome::Passed, Some(false)) => {
+                        format!("it passes {name} at {address}, which the majority fails")
+                    }
+                    (Outcome::Passed, _) | (_, None | Some(false)) => continue,
+                    (_, Some(true)) => format!("it fails {name} at {address} without a majority: {}", result.reason),
+                };
+                let key = (name.clone(), address.clone());
+                let since_ms = before.get(&key).copied().unwrap_or(now_ms);
+                self.dissenting_since_ms.insert(key, since_ms);
+                if now_ms >= since_ms + tolerated_ms {
+                    first.get_or_insert(difference);
+                }
+            }
+        }
+        first
+    }
+
+    fn log_changes(&self, before: &View, view: &View, panel: &Panel) {
+        for (service, now) in view {
+            let before = before.get(service).cloned().unwrap_or_default();
+            for (address, (verdict, _)) in &now.verdicts {
+                if before.status(address) != Some(*verdict) {
+                    let reason = &panel.decisions()[service].addresses[address].reason;
+                    tracing::info!(%service, %address, ?verdict, reason, "a check has a new verdict");
+                }
+            }
+            if let Some((old, new)) = before
+                .named
+                .zip(now.named.as_ref())
+                .filter(|(old, new)| old.address != new.address)
+            {
+                self.events.raise(Event::PrimaryChanged {
+                    service: service.to_string(),
+                    address: new.address.to_string(),
+                    before: old.address.to_string(),
+                    term: new.term,
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Exchanges the results of health checks with another controller. The response has the other's results, so one working
+//! direction is enough. A cluster without checks sends nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
+
+use super::{Checker, wire};
+use crate::cluster::peers;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::retry::spread;
+use pilothouse_domain::services::checks::REPORT_LASTS_MS;
+use pilothouse_proto::relay::CheckReport;
+use pilothouse_raft::Node;
+
+/// Time after which an unchanged report is sent again. Up to a quarter is added.
+const REPORT_INTERVAL: Duration = Duration::from_millis(800);
+/// Shortest time between two reports.
+const REPORT_PAUSE: Duration = Duration::from_millis(20);
+/// A request can overtake a response. A sequence that is further behind than this is of another start.
+const OVERTAKEN_MAX: u64 = 1_000;
+
+impl Checker {
+    /// Takes a member's report, and returns this controller's.
+    pub(crate) fn exchange(&self, from: ControllerId, report: &CheckReport) -> Result<CheckReport, Status> {
+        self.receive(from, report);
+        // An empty report would say that this controller has no checks.
+        let own = Some(self.report.borrow().clone()).filter(|own| own.sequence != 0);
+        own.ok_or_else(|| Status::unavailable("this controller has no list yet"))
+    }
+
+    fn receive(&self, from: ControllerId, report: &CheckReport) {
+        let mut sequences = self.sequences.lock();
+        let behind = sequences
+            .get(&from)
+            .map_or(0, |last| last.wrapping_sub(report.sequence));
+        if !(1..OVERTAKEN_MAX).contains(&behind) {
+            sequences.insert(from, report.sequence);
+            self.panel.lock().receive(from, wire::report(report), self.now_ms());
+            self.news.notify_one();
+        }
+    }
+
+    /// Runs for as long as `to` is a member.
+    pub(super) async fn report_to(self: Arc<Self>, node: Node, to: ControllerId) {
+        let mut is_needed = self.is_needed.subscribe();
+        let mut reports = self.report.subscribe();
+        while is_needed.wait_for(|is_needed| *is_needed).await.is_ok() {
+            let own = reports.borrow_and_update().clone();
+            match peers::ask(&node, to, own, Duration::from_millis(REPORT_LASTS_MS)).await {
+                Ok(theirs) => self.receive(to, &theirs),
+                // An older release has no vote.
+                Err(status) if status.code() == Code::Unimplemented => self.receive(to, &CheckReport::default()),
+                Err(status) => tracing::debug!(%to, error = status.message(), "cannot send the results of checks"),
+            }
+            sleep(REPORT_PAUSE).await;
+            let _ = timeout(
+                REPORT_INTERVAL + spread(REPORT_INTERVAL / 4, node.random()),
+                reports.changed(),
+            )
+            .await;
+        }
+    }
+}

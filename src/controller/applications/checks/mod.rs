@@ -1,0 +1,152 @@
+//! Health checks: this controller's own, and its decisions on the results of all. `domain::services::checks` has the rules.
+//!
+//! | module | content |
+//! |---|---|
+//! | `attempt`, `command` | one attempt |
+//! | `monitor` | the attempts at one address |
+//! | `deciding` | the task that follows the list, and decides |
+//! | `exchange` | sends the results to the other controllers |
+//! | `wire` | reports and saved primaries as messages |
+
+pub(crate) mod attempt;
+mod command;
+pub(crate) mod deciding;
+mod exchange;
+mod monitor;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prost::Message as _;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use crate::config::checks::Check;
+use crate::list_publisher::ListPublisher;
+use crate::transport::tasks::blocking;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::services::ServiceName;
+use pilothouse_domain::services::checks::Panel;
+use pilothouse_domain::services::verdicts::View;
+use pilothouse_domain::timing::millis;
+use pilothouse_proto::relay::{Applications, CheckReport};
+use pilothouse_proto::router::Verdicts;
+use pilothouse_proto::store::Primaries;
+use pilothouse_rpc::convert::verdicts;
+use pilothouse_storage::SideFile;
+
+pub(super) const REASON_CHARS_MAX: usize = 200;
+/// Shortest time between two messages with verdicts, for each session. Flapping addresses must leave time for lists.
+const PAUSE_PER_SESSION: Duration = Duration::from_micros(30);
+
+pub(crate) type Checks = BTreeMap<ServiceName, Check>;
+
+pub(crate) struct Checker {
+    pub(crate) checks: watch::Sender<Checks>,
+    began: Instant,
+    file: SideFile,
+    panel: Mutex<Panel>,
+    /// Of the last report of each controller.
+    sequences: Mutex<BTreeMap<ControllerId, u64>>,
+    /// Notified when there is something new to decide on.
+    news: Arc<Notify>,
+    /// This controller's report, for the others.
+    report: watch::Sender<CheckReport>,
+    /// Whether the others need that report.
+    is_needed: watch::Sender<bool>,
+    /// What routers get, with a number that rises with each change. It is 0 before the first decision.
+    view: watch::Sender<(u64, View)>,
+    /// How this controller's results have differed from the decisions for a while.
+    dissent: Mutex<Option<String>>,
+}
+
+impl Checker {
+    pub(super) fn new(file: SideFile) -> Self {
+        let saved = file
+            .load()
+            .and_then(|bytes| Ok(Primaries::decode(&*bytes.unwrap_or_default())?));
+        let saved = saved.inspect_err(|error| {
+            tracing::warn!(%error, file = %file.path().display(), "cannot read the saved primaries; learning them again");
+        });
+        Self {
+            checks: watch::Sender::default(),
+            began: Instant::now(),
+            panel: Panel::new(wire::primaries(&saved.unwrap_or_default())).into(),
+            file,
+            sequences: Mutex::default(),
+            news: Arc::default(),
+            report: watch::Sender::default(),
+            is_needed: watch::Sender::default(),
+            view: watch::Sender::default(),
+            dissent: Mutex::default(),
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        millis(self.began.elapsed())
+    }
+
+    /// The verdicts for routers with their number, unless that is `known`.
+    pub(crate) fn verdicts_after(&self, known: u64) -> Option<(u64, Verdicts)> {
+        let (number, view) = &*self.view.borrow();
+        (*number != known).then(|| (*number, verdicts::to_wire(view, self.now_ms().cast_signed())))
+    }
+
+    /// Adds what operators and guards need.
+    pub(super) fn describe(&self, applications: &mut Applications) {
+        applications.checks = self
+            .checks
+            .borrow()
+            .iter()
+            .map(|(name, check)| (name.to_string(), check.hash()))
+            .collect();
+        applications.dissent = self.dissent.lock().clone().unwrap_or_default();
+        let verdicts = applications.verdicts.insert(Verdicts::default());
+        for (name, decision) in self.panel.lock().decisions() {
+            verdicts
+                .services
+                .push(wire::from_decision(name, decision, self.now_ms()));
+            applications
+                .decided
+                .extend(decision.has_majority.then(|| name.to_string()));
+        }
+    }
+
+    /// Lets the sessions send each change. Runs until the controller stops.
+    pub(crate) async fn announce(self: Arc<Self>, publisher: Arc<ListPublisher>) {
+        let mut view = self.view.subscribe();
+        view.mark_changed();
+        while view.changed().await.is_ok() {
+            let sessions = publisher.sessions_in_memory_order();
+            sessions.iter().for_each(|session| session.verdicts_changed());
+            let pause = PAUSE_PER_SESSION * u32::try_from(sessions.len()).unwrap_or(u32::MAX);
+            drop(sessions);
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Saves each new primary, apart from the decisions, which must not wait for the disk. Runs until the controller stops.
+    pub(crate) fn save_primaries(self: Arc<Self>) -> impl Future<Output = ()> {
+        let mut saved = wire::from_primaries(&self.panel.lock().primaries());
+        let mut report = self.report.subscribe();
+        async move {
+            while report.changed().await.is_ok() {
+                let named = report.borrow().primaries.clone().unwrap_or_default();
+                if named == saved {
+                    continue;
+                }
+                let file = self.file.clone();
+                let bytes = named.encode_to_vec();
+                match blocking(move || file.save(&bytes)).await {
+                    Ok(()) => saved = named,
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot save the primaries; after a restart, the peers provide them")
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Checks one address for as long as it is listed, in a task of its own, so that a check that hangs delays no other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::attempt::{Attempts, Response};
+use crate::config::checks::{Check, Method};
+use pilothouse_domain::services::Address;
+use pilothouse_domain::services::checks::{CheckResult, History, Outcome};
+use pilothouse_domain::timing::millis;
+
+/// A result that differs is checked again after this part of the interval.
+const CONFIRMATION_DIVISOR: u32 = 4;
+
+/// Dropping it ends the checks.
+pub(super) struct Monitor {
+    shared: Arc<Shared>,
+    _task: AbortOnDropHandle<()>,
+}
+
+struct Shared {
+    attempts: Attempts,
+    address: Address,
+    history: Mutex<History>,
+    began: Instant,
+    changed: Arc<Notify>,
+}
+
+impl Monitor {
+    /// The first attempt is after `phase`. `changed` is notified of each new result.
+    pub(super) fn start(attempts: Attempts, address: Address, phase: Duration, changed: Arc<Notify>) -> Self {
+        let shared = Arc::new(Shared {
+            attempts,
+            address,
+            history: Mutex::default(),
+            began: Instant::now(),
+            changed,
+        });
+        Self {
+            _task: AbortOnDropHandle::new(tokio::spawn(shared.clone().run(phase))),
+            shared,
+        }
+    }
+
+    pub(super) fn check(&self) -> &Check {
+        &self.shared.attempts.check
+    }
+
+    pub(super) fn result(&self) -> Option<CheckResult> {
+        self.shared.history.lock().result()
+    }
+}
+
+impl Shared {
+    async fn run(self: Arc<Self>, phase: Duration) {
+        let check = &self.attempts.check;
+        let mut due = self.began + phase;
+        // Requests that still listen after their timeout, and those for liveness. Each ends within three timeouts.
+        let mut listening = JoinSet::new();
+        loop {
+            sleep_until(due).await;
+            while listening.try_join_next().is_some() {}
+            let began = Instant::now();
+            let mut attempt = Box::pin(self.clone().attempt());
+            let in_time = match check.method {
+                Method::Http { .. } => timeout(check.timeout, &mut attempt).await.ok(),
+                Method::Command(_) => Some((&mut attempt).await),
+            };
+            let passed = in_time.as_ref().is_some_and(|response| response.is(Outcome::Passed));
+            let needs_confirmation = self.update(|history| {
+                let needs_confirmation = history.attempted(passed);
+                if let Some(response) = &in_time {
+                    self.record(history, response, began);
+                }
+                needs_confirmation
+            });
+            if in_time.is_none() {
+                let this = self.clone();
+                listening.spawn(async move {
+                    let response = attempt.await;
+                    this.update(|history| this.record(history, &response, began));
+                });
+            }
+            if let Some(url) = check.liveness_url.clone().filter(|_| !passed) {
+                listening.spawn(self.clone().check_liveness(url));
+            }
+            due = began
+                + if needs_confirmation {
+                    check.interval / CONFIRMATION_DIVISOR
+                } else {
+                    check.interval
+                };
+        }
+    }
+
+    async fn attempt(self: Arc<Self>) -> Response {
+        self.attempts.ask(&self.address, self.attempts.patience()).await
+    }
+
+    async fn check_liveness(self: Arc<Self>, url: String) {
+        let response = self.attempts.get(&url, &self.address, self.attempts.patience()).await;
+        self.update(|history| history.checked_liveness(response.is(Outcome::Rejected)));
+    }
+
+    fn record(&self, history: &mut History, response: &Response, began: Instant) {
+        let now_ms = millis(self.began.elapsed());
+        match response {
+            Response::Result(result) => history.responded(result.clone(), now_ms),
+            Response::Silence(reason) => {
+                let timeout_ms = self.attempts.check.policy().timeout_ms;
+                history.unanswered(reason.clone(), millis(began - self.began), now_ms, timeout_ms);
+            }
+        }
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut History) -> T) -> T {
+        let mut history = self.history.lock();
+        let before = history.result();
+        let returned = change(&mut history);
+        if history.result() != before {
+            self.changed.notify_one();
+        }
+        returned
+    }
+}

@@ -1,0 +1,128 @@
+//! Converts reports, primaries and decisions. Malformed parts are left out.
+
+use std::collections::BTreeMap;
+
+use super::REASON_CHARS_MAX;
+use crate::config::checks::CHECKS_MAX;
+use pilothouse_domain::services::checks::{CheckResult, Decision, Policy, Report, ServiceResults};
+use pilothouse_domain::services::verdicts::{CheckStatus, Primary};
+use pilothouse_domain::services::{Address, ServiceName};
+use pilothouse_domain::text::excerpt;
+use pilothouse_proto::{relay, router, store};
+
+pub(super) fn report(wire: &relay::CheckReport) -> Report {
+    Report {
+        services: wire.services.iter().take(CHECKS_MAX).filter_map(service).collect(),
+        primaries: wire.primaries.as_ref().map(primaries).unwrap_or_default(),
+    }
+}
+
+fn service(wire: &relay::ServiceResults) -> Option<(ServiceName, ServiceResults)> {
+    let policy = Policy {
+        primary: wire.primary,
+        resets: wire.resets,
+        interval_ms: wire.interval_ms,
+        timeout_ms: wire.timeout_ms,
+    };
+    let results = wire.results.iter().filter_map(result).collect();
+    Some((wire.name.parse().ok()?, ServiceResults { policy, results }))
+}
+
+fn result(wire: &relay::CheckResult) -> Option<(Address, CheckResult)> {
+    let result = CheckResult::new(wire.outcome.parse().ok()?, excerpt(&wire.reason, REASON_CHARS_MAX));
+    Some((wire.address.parse().ok()?, result))
+}
+
+pub(super) fn from_report(report: &Report, sequence: u64) -> relay::CheckReport {
+    let services = report
+        .services
+        .iter()
+        .map(|(name, ServiceResults { policy, results })| relay::ServiceResults {
+            name: name.to_string(),
+            primary: policy.primary,
+            resets: policy.resets,
+            interval_ms: policy.interval_ms,
+            timeout_ms: policy.timeout_ms,
+            results: results
+                .iter()
+                .map(|(address, result)| from_result(address, result))
+                .collect(),
+        });
+    relay::CheckReport {
+        header: None,
+        sequence,
+        services: services.collect(),
+        primaries: Some(from_primaries(&report.primaries)),
+    }
+}
+
+fn from_result(address: &Address, result: &CheckResult) -> relay::CheckResult {
+    relay::CheckResult {
+        address: address.to_string(),
+        outcome: <&str>::from(result.outcome).to_owned(),
+        reason: result.reason.clone(),
+    }
+}
+
+pub(super) fn primaries(wire: &store::Primaries) -> BTreeMap<ServiceName, Primary> {
+    let each = wire.primaries.iter().filter_map(|named| {
+        let primary = Primary {
+            term: named.term,
+            address: named.address.parse().ok()?,
+        };
+        Some((named.service.parse().ok()?, primary))
+    });
+    each.collect()
+}
+
+pub(super) fn from_primaries(primaries: &BTreeMap<ServiceName, Primary>) -> store::Primaries {
+    let each = primaries.iter().map(|(service, primary)| store::Primary {
+        service: service.to_string(),
+        address: primary.address.to_string(),
+        term: primary.term,
+    });
+    store::Primaries {
+        primaries: each.collect(),
+    }
+}
+
+/// For operators: with reasons, and with each address that passes, not only the primary.
+pub(super) fn from_decision(name: &ServiceName, decision: &Decision, now_ms: u64) -> router::ServiceVerdicts {
+    let verdicts = decision.addresses.iter().map(|(address, judged)| router::Verdict {
+        address: address.to_string(),
+        passing: judged.status == CheckStatus::Passing,
+        age_ms: now_ms.saturating_sub(judged.since_ms),
+        reason: judged.reason.clone(),
+        standby: judged.is_rejected,
+        ..router::Verdict::default()
+    });
+    router::ServiceVerdicts {
+        name: name.to_string(),
+        primary: decision.policy.primary,
+        verdicts: verdicts.collect(),
+        primary_address: decision
+            .primary()
+            .map(|primary| primary.address.to_string())
+            .unwrap_or_default(),
+        primary_term: decision.primary().map_or(0, |primary| primary.term),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn saved_primaries_keep_their_bytes() {
+        let golden = b"\x0a\x0b\x0a\x02db\x12\x03h:1\x18\x07";
+        let primary = Primary {
+            term: 7,
+            address: "h:1".parse().unwrap(),
+        };
+        let named = BTreeMap::from([("db".parse().unwrap(), primary)]);
+        assert_eq!(from_primaries(&named).encode_to_vec(), golden);
+        assert_eq!(primaries(&store::Primaries::decode(&golden[..]).unwrap()), named);
+    }
+}

@@ -1,0 +1,95 @@
+//! Health checks: a majority of the controllers decides, so one with a bad view changes nothing for clients (P15).
+//!
+//! ```text
+//! attempts ── History ──> Report ──(to all controllers)──> Panel ──> Decision ──(sessions)──> routers
+//!                                                            ├─ votes: the status of each address
+//!                                                            └─ succession: the primary
+//! ```
+//!
+//! Each controller applies the same rules to the same reports, so they need no leader and no log entry. All times are
+//! milliseconds on the caller's clock.
+
+mod history;
+#[cfg(test)]
+mod model;
+mod panel;
+mod succession;
+#[cfg(test)]
+mod tests;
+mod votes;
+
+use std::collections::BTreeMap;
+
+pub use self::history::{History, TIMEOUTS_UNTIL_DEAD};
+pub use self::panel::{Decision, Judged, Panel, REPORT_LASTS_MS, Scope};
+use super::verdicts::Primary;
+use super::{Address, ServiceName};
+
+/// What one controller has found at an address. The names are on the wire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
+pub enum Outcome {
+    Passed,
+    /// A bad status or exit code, from a server that accepts connections.
+    Rejected,
+    /// A bad status, and the address accepts no connections.
+    Stopped,
+    /// A bad status at `liveness_url` too.
+    NotLive,
+    /// A refused connection, a failed handshake or a late response. The fault may be the controller's.
+    Unreachable,
+    /// No response at all for [`TIMEOUTS_UNTIL_DEAD`] timeouts.
+    Dead,
+    /// The controller lacks a file or a program, so it has no vote.
+    CannotRun,
+}
+
+impl Outcome {
+    const fn is_bad_status(self) -> bool {
+        matches!(self, Self::Rejected | Self::Stopped | Self::NotLive)
+    }
+
+    const fn is_failure(self) -> bool {
+        !matches!(self, Self::Passed | Self::CannotRun)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CheckResult {
+    pub outcome: Outcome,
+    /// For operators, without secrets; empty if it passed.
+    pub reason: String,
+}
+
+impl CheckResult {
+    pub fn new(outcome: Outcome, reason: impl Into<String>) -> Self {
+        Self {
+            outcome,
+            reason: reason.into(),
+        }
+    }
+}
+
+/// The settings of a check that decisions depend on. Of equally common ones the greatest counts, so `primary` is first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Policy {
+    pub primary: bool,
+    /// Whether any failure resets the open connections.
+    pub resets: bool,
+    pub interval_ms: u32,
+    pub timeout_ms: u32,
+}
+
+/// One controller's check of a service. An address has no result until two attempts in a row agree.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ServiceResults {
+    pub policy: Policy,
+    pub results: BTreeMap<Address, CheckResult>,
+}
+
+/// What a controller sends to the others.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Report {
+    pub services: BTreeMap<ServiceName, ServiceResults>,
+    pub primaries: BTreeMap<ServiceName, Primary>,
+}

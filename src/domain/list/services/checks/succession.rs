@@ -1,0 +1,110 @@
+//! Names the primary of a service. This is routing, not fencing: the application elects and demotes.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::votes::Votes;
+use super::{Outcome, Policy};
+use crate::services::Address;
+use crate::services::verdicts::Primary;
+
+/// Intervals for which a primary must fail before an address that has passed all along succeeds it.
+const PATIENCE_INTERVALS: u64 = 3;
+/// Intervals by which the checks may see a promotion earlier than the demotion that belongs to it.
+const SLACK_INTERVALS: u64 = 2;
+/// Most that one report raises a term, so that a faulty controller cannot use up the numbers.
+const TERM_STEP_MAX: u64 = 1 << 24;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Succession {
+    pub(super) primary: Option<Primary>,
+    in_doubt_since_ms: Option<u64>,
+    failing_since_ms: Option<u64>,
+    candidates: BTreeMap<Address, Candidate>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Candidate {
+    was_rejected: bool,
+    passes: usize,
+    /// When it went from a bad status to passing, under the current primary.
+    promoted_ms: Option<u64>,
+}
+
+impl Succession {
+    /// Follows another controller's choice, if it is later than this one's.
+    pub(super) fn adopt(&mut self, theirs: &Primary) {
+        if self.primary.as_ref().is_none_or(|own| theirs > own) {
+            let own_term = self.primary.as_ref().map_or(0, |own| own.term);
+            self.name(&theirs.address, theirs.term.min(own_term.saturating_add(TERM_STEP_MAX)));
+        }
+    }
+
+    /// What was seen before counts no more: the results that justify another controller's choice may still be under way.
+    fn name(&mut self, address: &Address, term: u64) {
+        self.primary = Some(Primary {
+            term,
+            address: address.clone(),
+        });
+        self.in_doubt_since_ms = None;
+        self.failing_since_ms = None;
+        for candidate in self.candidates.values_mut() {
+            candidate.promoted_ms = None;
+        }
+    }
+
+    /// `all` has the addresses in the order of preference.
+    pub(super) fn decide(&mut self, all: &[(&Address, Votes<'_>)], policy: Policy, now_ms: u64) {
+        self.note_promotions(all, now_ms);
+        let next_term = self
+            .primary
+            .as_ref()
+            .map_or(1, |primary| primary.term.saturating_add(1));
+        let named = self.primary.as_ref().map(|primary| &primary.address);
+        let passing = all.iter().filter(|(_, votes)| votes.is_passing());
+        let Some((address, own)) = all.iter().find(|(address, _)| Some(*address) == named) else {
+            if let Some((first, votes)) = passing.min_by_key(|(_, votes)| Reverse(votes.passes())) {
+                // A controller that starts while it is cut off must give way to the choice of the others.
+                let is_provisional = self.primary.is_none() && !votes.has_majority;
+                self.name(first, if is_provisional { 0 } else { next_term });
+            }
+            return;
+        };
+        if next_term == 1 && own.has_majority && own.is_passing() {
+            return self.name(address, next_term);
+        }
+        self.in_doubt_since_ms = own.is_in_doubt().then(|| self.in_doubt_since_ms.unwrap_or(now_ms));
+        self.failing_since_ms = own.is_surely_failing().then(|| self.failing_since_ms.unwrap_or(now_ms));
+        let successors =
+            passing.filter(|(other, votes)| votes.passes() > own.passes() && self.may_succeed(other, policy, now_ms));
+        if let Some((successor, _)) = successors.min_by_key(|(_, votes)| Reverse(votes.passes())) {
+            self.name(successor, next_term);
+        }
+    }
+
+    fn may_succeed(&self, address: &Address, policy: Policy, now_ms: u64) -> bool {
+        let interval_ms = u64::from(policy.interval_ms);
+        let promotion = self.candidates[address].promoted_ms.zip(self.in_doubt_since_ms);
+        promotion.is_some_and(|(promoted_ms, doubted_ms)| promoted_ms + SLACK_INTERVALS * interval_ms >= doubted_ms)
+            || self
+                .failing_since_ms
+                .is_some_and(|since_ms| now_ms >= since_ms + PATIENCE_INTERVALS * interval_ms)
+    }
+
+    fn note_promotions(&mut self, all: &[(&Address, Votes<'_>)], now_ms: u64) {
+        let before = std::mem::take(&mut self.candidates);
+        for (address, votes) in all {
+            let mut candidate = before.get(*address).copied().unwrap_or_default();
+            if votes.is_passing() && candidate.was_rejected && votes.passes() > candidate.passes {
+                candidate.promoted_ms = Some(now_ms);
+            }
+            if votes.is_in_doubt() {
+                candidate.was_rejected |= votes.count(Outcome::is_bad_status) > 0;
+            } else if votes.is_passing() {
+                candidate.was_rejected = false;
+            }
+            candidate.passes = votes.passes();
+            self.candidates.insert((*address).clone(), candidate);
+        }
+    }
+}

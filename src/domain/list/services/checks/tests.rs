@@ -1,0 +1,183 @@
+//! The rules one by one. `model` runs them together under random schedules.
+
+use super::*;
+use crate::fixtures::id;
+use crate::services::verdicts::CheckStatus;
+
+pub(super) fn name() -> ServiceName {
+    "db".parse().unwrap()
+}
+
+pub(super) fn address(index: usize) -> Address {
+    format!("h{index}:1").parse().unwrap()
+}
+
+pub(super) const fn policy(primary: bool) -> Policy {
+    Policy {
+        primary,
+        resets: false,
+        interval_ms: 1_000,
+        timeout_ms: 1_000,
+    }
+}
+
+pub(super) fn scope(voters: usize) -> Scope {
+    Scope {
+        voters: (1..=voters as u64).map(id).collect(),
+        learners: [id(voters as u64 + 1)].into(),
+        services: [(name(), (0..3).map(address).collect())].into(),
+    }
+}
+
+/// Plays rounds of a second with three voters. A round has a word for each controller, and a word has a letter for each
+/// address: passed, rejected, unreachable, dead, not live, cannot run (x), or no result (?). A controller with `-` is not
+/// heard, and one with `0` has no check. The fourth is a learner.
+fn play(primary: bool, rounds: &[(u64, &str)]) -> Panel {
+    let mut panel = Panel::default();
+    let each = rounds
+        .iter()
+        .flat_map(|(seconds, words)| (0..*seconds).map(move |_| words));
+    for (now_ms, words) in (0..).step_by(1_000).zip(each) {
+        for (number, word) in (1..).zip(words.split(' ')).filter(|(_, word)| *word != "-") {
+            let results = word.chars().enumerate().filter_map(|(index, letter)| {
+                let outcomes = [
+                    Outcome::Passed,
+                    Outcome::Rejected,
+                    Outcome::Unreachable,
+                    Outcome::Dead,
+                    Outcome::NotLive,
+                    Outcome::CannotRun,
+                ];
+                Some((address(index), CheckResult::new(outcomes["prudnx".find(letter)?], "")))
+            });
+            let own = ServiceResults {
+                policy: policy(primary),
+                results: results.collect(),
+            };
+            let mut report = Report::default();
+            report.services.extend((word != "0").then(|| (name(), own)));
+            panel.receive(id(number), report, now_ms);
+        }
+        panel.decide(&scope(3), now_ms);
+    }
+    panel
+}
+
+#[test]
+fn more_than_half_of_those_heard_fail_an_address() {
+    use CheckStatus::{Dead, Failing, NotLive, Passing};
+    for (words, expected) in [
+        ("p p d", Some(Passing)),
+        ("r u p", Some(Failing)),
+        ("p r -", Some(Passing)),
+        ("r ? ?", Some(Passing)),
+        ("d d p", Some(Dead { silent_ms: 3_000 })),
+        ("d r p", Some(Failing)),
+        ("n n r", Some(NotLive)),
+        ("d - -", Some(Passing)),
+        ("r - -", Some(Failing)),
+        ("u x 0", Some(Failing)),
+        ("x x x", None),
+        ("p r - r", Some(Passing)),
+        ("0 0 0 u", Some(Failing)),
+        ("- - - u", Some(Passing)),
+    ] {
+        let view = play(false, &[(1, "p p p"), (5, words)]).view().unwrap();
+        assert_eq!(view[&name()].status(&address(0)), expected, "{words}");
+    }
+}
+
+#[test]
+fn a_controller_waits_for_its_peers_after_its_start() {
+    assert_eq!(play(false, &[(3, "r - -")]).view(), None);
+    let waiting = &play(true, &[(3, "p - -")]).view().unwrap()[&name()];
+    assert!(waiting.primary && waiting.verdicts.is_empty(), "{waiting:?}");
+    let alone = play(false, &[(4, "r - -")]).view().unwrap();
+    assert!(alone[&name()].verdicts[&address(0)].1 < 0, "any other session wins");
+}
+
+#[test]
+fn the_primary_moves_only_for_a_reason() {
+    const REPLICAS: (u64, &str) = (5, "prr prr prr");
+    const EQUALS: (u64, &str) = (5, "ppp ppp ppp");
+    for (rounds, expected, why) in [
+        (&[REPLICAS, (1, "rrp rrp prr")][..], Some(2), "a switchover"),
+        (&[REPLICAS, (9, "rrr rrr rrp")], Some(0), "no successor"),
+        (&[REPLICAS, (9, "ppr ppr upr")], Some(0), "a former primary returns"),
+        (
+            &[REPLICAS, (4, "urr - -"), (1, "urp - -")],
+            Some(2),
+            "one survivor sees a promotion",
+        ),
+        (
+            &[REPLICAS, (9, "prr ppp -"), (1, "rrp ppp -")],
+            Some(2),
+            "a tie, and a promotion",
+        ),
+        (&[EQUALS, (3, "upp upp upp")], Some(0), "a short fault"),
+        (&[EQUALS, (4, "upp upp upp"), EQUALS], Some(1), "a long fault"),
+        (&[EQUALS, (9, "uup - -")], Some(0), "this controller is cut off"),
+        (&[EQUALS, (9, "rpp ppp -")], Some(0), "a tie"),
+        (&[REPLICAS, (9, "0 - -")], Some(0), "one survivor lacks the check"),
+        (&[REPLICAS, (9, "0 0 -")], None, "the check was removed"),
+    ] {
+        let named = play(true, rounds).primaries().remove(&name());
+        assert_eq!(named.map(|primary| primary.address), expected.map(address), "{why}");
+    }
+}
+
+#[test]
+fn one_report_cannot_use_up_the_terms() {
+    let mut panel = play(true, &[(1, "ppp ppp ppp")]);
+    let mut report = Report::default();
+    report.primaries.insert(
+        name(),
+        Primary {
+            term: u64::MAX,
+            address: address(1),
+        },
+    );
+    panel.receive(id(3), report, 1);
+    panel.decide(&scope(3), 1);
+    assert!(panel.primaries()[&name()].term < u32::MAX.into());
+}
+
+#[test]
+fn two_attempts_in_a_row_change_a_result() {
+    let mut history = History::default();
+    let mut seen = Vec::new();
+    for passed in [true, true, false, true, false, false] {
+        let repeats_early = history.attempted(passed);
+        seen.push((repeats_early, history.result().map(|result| result.outcome)));
+    }
+    let passed = Some(Outcome::Passed);
+    assert_eq!(
+        seen,
+        [
+            (true, None),
+            (false, passed),
+            (true, passed),
+            (false, passed),
+            (true, passed),
+            (false, Some(Outcome::Unreachable))
+        ]
+    );
+}
+
+#[test]
+fn a_late_response_disproves_death_and_its_status_counts() {
+    let mut history = History::default();
+    history.attempted(false);
+    history.attempted(false);
+    history.unanswered(String::new(), 0, 2_999, 1_000);
+    assert_eq!(history.result().unwrap().outcome, Outcome::Unreachable);
+    history.unanswered(String::new(), 2_000, 3_000, 1_000);
+    assert_eq!(history.result().unwrap().outcome, Outcome::Dead);
+    history.responded(CheckResult::new(Outcome::Passed, ""), 4_000);
+    history.unanswered(String::new(), 3_000, 6_000, 1_000);
+    assert_eq!(history.result().unwrap().outcome, Outcome::Unreachable);
+    history.responded(CheckResult::new(Outcome::Rejected, ""), 7_000);
+    assert_eq!(history.result().unwrap().outcome, Outcome::Rejected);
+    history.checked_liveness(true);
+    assert_eq!(history.result().unwrap().outcome, Outcome::NotLive);
+}

@@ -1,0 +1,81 @@
+//! Counts the controllers' results for one address.
+
+use super::{CheckResult, Outcome, Policy, TIMEOUTS_UNTIL_DEAD};
+use crate::services::verdicts::CheckStatus;
+
+#[derive(Debug, Default)]
+pub(super) struct Votes<'a> {
+    /// The controllers that have a vote, as far as is known.
+    pub(super) electorate: usize,
+    /// Those of them with a recent report. Some may have no result yet.
+    pub(super) heard: usize,
+    pub(super) has_majority: bool,
+    pub(super) results: Vec<&'a CheckResult>,
+}
+
+impl Votes<'_> {
+    pub(super) fn count(&self, is_counted: impl Fn(Outcome) -> bool) -> usize {
+        self.results.iter().filter(|result| is_counted(result.outcome)).count()
+    }
+
+    pub(super) fn passes(&self) -> usize {
+        self.count(|outcome| outcome == Outcome::Passed)
+    }
+
+    /// Whether more than half of those heard have such a result.
+    pub(super) fn most(&self, is_counted: impl Fn(Outcome) -> bool) -> bool {
+        2 * self.count(is_counted) > self.heard
+    }
+
+    /// A tie passes.
+    pub(super) fn is_passing(&self) -> bool {
+        2 * self.passes() >= self.heard.max(1)
+    }
+
+    /// Whether at least half fail it, for whatever reason.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        2 * self.count(Outcome::is_failure) >= self.heard.max(1)
+    }
+
+    /// Whether the controllers that are not heard could not plausibly contradict its failure.
+    pub(super) fn is_surely_failing(&self) -> bool {
+        let by_majority = self.has_majority && 2 * self.count(Outcome::is_failure) > self.electorate;
+        by_majority || self.count(Outcome::is_bad_status) >= self.heard.max(1)
+    }
+
+    /// `None` if the address keeps its status.
+    pub(super) fn status(&self, policy: Policy) -> Option<CheckStatus> {
+        // Without a majority, this controller may be the one that is cut off.
+        let fails = if self.has_majority {
+            Outcome::is_failure
+        } else {
+            Outcome::is_bad_status
+        };
+        if !self.most(fails) {
+            return self.is_passing().then_some(CheckStatus::Passing);
+        }
+        Some(if policy.primary {
+            CheckStatus::Failing
+        } else if policy.resets {
+            CheckStatus::Reset
+        } else if self.most(|outcome| outcome == Outcome::NotLive) {
+            CheckStatus::NotLive
+        } else if self.most(|outcome| outcome == Outcome::Dead) {
+            CheckStatus::Dead {
+                silent_ms: policy.timeout_ms.saturating_mul(TIMEOUTS_UNTIL_DEAD),
+            }
+        } else {
+            CheckStatus::Failing
+        })
+    }
+
+    /// The failure that most controllers agree on.
+    pub(super) fn failure(&self) -> Option<&CheckResult> {
+        let failures = self
+            .results
+            .iter()
+            .copied()
+            .filter(|result| result.outcome.is_failure());
+        failures.max_by_key(|failure| self.results.iter().filter(|other| *other == failure).count())
+    }
+}
