@@ -9,7 +9,7 @@
 //! | [`config`] | the configuration as written, and as validated |
 //! | `transport` | ports, connections, HTTP/2, and who may call what how often |
 //! | `applications` | checks the addresses of the list, and sums up what routers report about them |
-//! | `cluster` | the leader and the peers; signs lists; drains; counts the sessions of all members |
+//! | `cluster` | the leader; signs lists; drains; counts the sessions of all members |
 //! | `events` | events that survive a restart, and the audit trail |
 //! | `health` | conditions found by checking, readiness, gauges |
 //! | [`routers`] | what routers call: sessions, registration, enrolment |

@@ -30,7 +30,8 @@ pages! {
     concepts: "concepts", "concepts.md", "The list, versions, signatures, seeds and feature levels";
     setup: "setup", "setup.md", "What `cluster init`, invitations and tokens create";
     by_hand: "by-hand", "by-hand.md", "A cluster from certificates and files of your own";
-    agent: "agent", "agent.md", "Services, the forwarder, templates and the JSON file";
+    agent: "agent", "agent.md", "The forwarder, templates and the JSON file";
+    services: "services", "services.md", "Add a service, and drain a server or a host";
     health_checks: "checks", "health-checks.md", "Health checks, graceful shutdown, and failover of a primary";
     recipes: "recipes", "recipes.md", "A Kubernetes API, PostgreSQL, Redis, Galera, Vault, nginx and HAProxy";
     troubleshooting: "troubleshooting", "troubleshooting.md", "From a symptom to its cause";

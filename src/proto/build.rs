@@ -8,7 +8,7 @@ const AS_JSON: &str = "admin.v1.StatusResponse admin.v1.View admin.v1.VoterSet a
     admin.v1.TokenStatus admin.v1.Inspection admin.v1.Probe admin.v1.Certificate admin.v1.EventsResponse admin.v1.Event \
     admin.v1.NotAsked router.v1.ReportedEvent router.v1.Fact router.v1.Diagnosis router.v1.Candidate \
     router.v1.Service admin.v1.RouterCertificate admin.v1.ServiceStatus admin.v1.AddressStatus \
-    router.v1.ForwardedAddress";
+    router.v1.ForwardedAddress admin.v1.Definition admin.v1.StoredCheck admin.v1.AddressTrial";
 /// Messages that a release could hash, and those in them. prost stops deriving that once a repeated message is added.
 const AS_KEYS: &str = "router.v1.Hello router.v1.Outputs router.v1.ReportedEvent relay.v1.LiveSession \
     router.v1.Forwarding";

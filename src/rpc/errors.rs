@@ -218,6 +218,12 @@ pub enum AdminError {
         address: String,
         reason: String,
     },
+    /// A definition of a service is malformed, incomplete or too large.
+    #[error("{reason}")]
+    InvalidDefinition { reason: String, hint: &'static str },
+    /// A change could take a working service down.
+    #[error("this could take the service {service} down: {reason}")]
+    ServiceAtRisk { service: String, reason: String },
 }
 
 fn listed(blockers: &[Blocker]) -> String {

@@ -278,6 +278,7 @@ impl From<InvalidRequest> for Status {
 
 const STRANDS: &str =
     "`pilothouse routers show ID --live` shows why; to continue anyway, add --accept-risk strand-routers";
+const AT_RISK: &str = "see `pilothouse cluster services`; to do it anyway, add `--accept-risk strand-routers`";
 const NOT_WORKING: &str = "see `pilothouse cluster services`: make the application work on the other host, or move its \
                            primary there, and repeat the command; to continue anyway, add --accept-risk strand-routers";
 const REACH_UNKNOWN: &str = "repeat the command; to continue anyway, add --accept-risk strand-routers";
@@ -328,6 +329,8 @@ impl From<AdminError> for Status {
             AdminError::StrandsRouters { .. } => (FailedPrecondition, "strands_routers", STRANDS),
             AdminError::StrandsOutputs { .. } => (FailedPrecondition, "strands_routers", STRANDS),
             AdminError::NoWorkingAddress { .. } => (FailedPrecondition, NO_WORKING_ADDRESS, NOT_WORKING),
+            AdminError::InvalidDefinition { hint, .. } => (FailedPrecondition, "invalid_definition", *hint),
+            AdminError::ServiceAtRisk { .. } => (FailedPrecondition, "service_at_risk", AT_RISK),
             AdminError::ReachUnknown { .. } => (FailedPrecondition, "reach_unknown", REACH_UNKNOWN),
             AdminError::NotAsked { .. } => (Unavailable, "not_asked", "`pilothouse check` shows why"),
             AdminError::CopyGone => (NotFound, "copy_gone", "save it again from the beginning"),

@@ -10,7 +10,7 @@ use crate::shell::flags::Reach;
 use crate::shell::reach::WAIT_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{AdminId, ControllerId};
-use pilothouse_domain::services::ServiceName;
+use pilothouse_domain::services::{Address, ServiceName};
 
 const STRAND_ROUTERS: &str = "strand-routers";
 
@@ -208,6 +208,78 @@ pub enum ServicesCommand {
         #[command(flatten)]
         reach: Reach,
     },
+    /// Define a service in the cluster, or change its addresses or its health check
+    ///
+    /// It replaces what it is given and keeps the rest. The controllers try the result first. With `-o json`: `changed`,
+    /// `definition`, `trials`, `warnings`.
+    Set(Box<SetService>),
+    /// Delete the definition of a service, so that the controllers' files apply again
+    Unset {
+        /// Name of the service
+        name: ServiceName,
+        /// How to make the change.
+        #[command(flatten)]
+        flags: DefinitionFlags,
+    },
+    /// Print the definitions, as the commands that make them
+    Show(Reach),
+    /// Take one server out of all its services, and wait until no router sends it new connections
+    ///
+    /// Open connections get the routers' `grace_s`. With `-o json`: `changed`, `connections`, `unreporting`, `warnings`.
+    Drain {
+        /// HOST:PORT
+        address: Address,
+        /// How to make the change.
+        #[command(flatten)]
+        flags: DefinitionFlags,
+    },
+    /// Put a drained server back into service
+    Undrain {
+        /// HOST:PORT
+        address: Address,
+        /// How to make the change.
+        #[command(flatten)]
+        flags: DefinitionFlags,
+    },
+}
+
+/// Arguments of `cluster services set`.
+#[doc(hidden)]
+#[derive(Debug, Args)]
+pub struct SetService {
+    /// Name of the service
+    pub(crate) name: ServiceName,
+    /// All of its servers
+    #[arg(value_name = "HOST:PORT", value_delimiter = ',')]
+    pub(crate) addresses: Vec<Address>,
+    /// Its health check: a URL as in `http://{address}/readyz`, or a table as in `{url="https://{address}", ca="ca.crt"}`
+    #[arg(long, value_name = "URL", conflicts_with = "no_check")]
+    pub(crate) check: Option<String>,
+    /// Delete the stored health check; one in the controllers' files then applies
+    #[arg(long)]
+    pub(crate) no_check: bool,
+    /// Send all connections to one address, which passes the check
+    #[arg(long, conflicts_with = "no_primary")]
+    pub(crate) primary: bool,
+    /// Balance the connections over all addresses again
+    #[arg(long)]
+    pub(crate) no_primary: bool,
+    #[command(flatten)]
+    pub(crate) flags: DefinitionFlags,
+}
+
+/// Flags of the commands that change the definitions of services.
+#[doc(hidden)]
+#[derive(Debug, Args)]
+pub struct DefinitionFlags {
+    /// Try the change, and store nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Continue although a working service may go down
+    #[arg(long, value_name = "RISK", value_parser = [STRAND_ROUTERS])]
+    pub(crate) accept_risk: Option<String>,
+    #[command(flatten)]
+    pub(crate) reach: Reach,
 }
 
 /// `cluster time …`

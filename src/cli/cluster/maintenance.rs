@@ -43,7 +43,7 @@ pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console
     } else {
         within(reach.deadline_or(CHANGE_MAX), until_empty(id, reach, console)).await?;
         if !asked.accept_stranded_routers {
-            until_applied(id, reach, console).await?;
+            until_applied(&format!("controller {id}"), reach, console).await?;
         }
         "is drained, and may be stopped; `pilothouse cluster undrain` ends that"
     };
@@ -130,7 +130,7 @@ async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Fai
 }
 
 /// Waits until the outputs of all connected routers send new connections elsewhere.
-pub(super) async fn until_applied(id: u64, reach: &Reach, console: Console) -> Result<(), Failure> {
+pub(super) async fn until_applied(drained: &str, reach: &Reach, console: Console) -> Result<(), Failure> {
     let (progress, deadline) = (
         Progress::begin(console, "draining …"),
         Instant::now() + reach.deadline_or(CHANGE_MAX),
@@ -141,10 +141,7 @@ pub(super) async fn until_applied(id: u64, reach: &Reach, console: Console) -> R
         if lagging == 0 && View::of(&summary).current {
             return Ok(());
         }
-        let waiting = format!(
-            "the outputs of {} may still use controller {id}",
-            counted(lagging, "router")
-        );
+        let waiting = format!("the outputs of {} may still use {drained}", counted(lagging, "router"));
         if Instant::now() >= deadline {
             return Err(Failure::new(waiting).hint("it stays drained; `pilothouse check --routers` shows why"));
         }

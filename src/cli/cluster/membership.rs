@@ -5,6 +5,7 @@ use std::io::IsTerminal as _;
 use super::arguments::{Change, RemovalFlags};
 use super::render;
 use super::render::{MembershipChange, changed};
+use super::services::moving::stored_on;
 use crate::routers::render_fleet::spread;
 use crate::routers::selection::converge;
 use crate::shell::flags::{Output, Reach};
@@ -53,6 +54,12 @@ pub(crate) async fn remove(
     change: &Change,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
+    // If this fails, the removal gives the better reason.
+    for address in stored_on(&super::status::ask(&change.reach).await.unwrap_or_default(), id.get()) {
+        console.note(&format!(
+            "warning: {address} on its host stays in its services; `pilothouse cluster services set` changes them"
+        ));
+    }
     if !is_wanted(&removal(id, leaving), change, console).await? {
         return Ok(ExitStatus::Done);
     }

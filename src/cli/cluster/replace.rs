@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::arguments::{Change, ClusterReplace, RemovalFlags};
+use super::arguments::{Change, ClusterReplace, DefinitionFlags, RemovalFlags};
 use super::maintenance::{Open, until_applied};
 use super::membership::{self, consent, lowers, removal};
+use super::services::moving::{Moves, stored_on};
 use super::status;
 use crate::shell::flags::Reach;
 use crate::shell::output::confirm::confirm;
@@ -45,6 +46,17 @@ pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<E
         return this.show_plan(&old).await;
     }
     let new = this.newcomer().await?;
+    let cluster = status::of_leader(&change.reach).await?;
+    let moves = Moves::between(&cluster, &old, &new);
+    for leftover in moves.leftovers(&cluster, &old, &new) {
+        console.note(&format!("warning: {leftover}"));
+    }
+    let flags = DefinitionFlags {
+        dry_run: false,
+        accept_risk: leaving.accept_risk.clone(),
+        reach: change.reach.clone(),
+    };
+    moves.add_new(&flags, console).await?;
     let drain = DrainRequest {
         controller: old.id,
         successor: new.id,
@@ -62,6 +74,7 @@ pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<E
     if !old.services.is_empty() {
         this.drain(drain).await?;
     }
+    moves.delete_old(&flags, console).await?;
     membership::remove(*id, leaving, change, console).await
 }
 
@@ -95,7 +108,11 @@ impl Replacement {
     }
 
     async fn member(&self, is_wanted: impl Fn(&MemberStatus) -> bool) -> Result<Option<MemberStatus>, Failure> {
-        Ok(status::ask(self.reach()).await?.members.into_iter().find(is_wanted))
+        Ok(status::of_leader(self.reach())
+            .await?
+            .members
+            .into_iter()
+            .find(is_wanted))
     }
 
     /// The new controller, if its invitation or an interrupted replacement has added it.
@@ -126,6 +143,12 @@ impl Replacement {
             let step = format!("draining controller {} once the new addresses work", old.id);
             plan.steps.insert(if removes { 0 } else { plan.steps.len() }, step);
         }
+        for address in stored_on(&status::of_leader(self.reach()).await?, old.id) {
+            plan.steps.insert(
+                if removes { 0 } else { plan.steps.len() },
+                format!("moving {address} to the new host"),
+            );
+        }
         plan.steps
             .extend((!removes).then(|| format!("removing controller {}", old.id)));
         consent(&plan, &self.asked.change, confirm, self.console).map(|_| ExitStatus::Done)
@@ -149,6 +172,7 @@ impl Replacement {
                 }
                 sleep(REPEAT_EVERY).await;
             }
+            self.reject_other_name().await?;
             let quietly = async {
                 membership::carry_out(self.addition(), self.reach(), |_| {})
                     .await
@@ -168,6 +192,19 @@ impl Replacement {
                 }
                 Err(error) => failure = Some(error),
             }
+        }
+    }
+
+    /// The controller at `--peer` may be a member under another name of its host, or an older member.
+    async fn reject_other_name(&self) -> Result<(), Failure> {
+        let addition = self.addition();
+        match request(self.reach(), async |mut client| Ok(client.plan_change(addition).await)).await? {
+            Err(refusal) if has_reason(&refusal, "already_member") && self.added().await?.is_none() => {
+                Err(Failure::from(refusal).hint(
+                    "nothing was replaced: give --peer of a newer controller, exactly as `pilothouse members` shows it",
+                ))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -199,6 +236,7 @@ impl Replacement {
         loop {
             let refusal = match request(&reach, async |mut client| Ok(client.drain(dry_run).await)).await? {
                 Err(refusal) if has_reason(&refusal, NO_WORKING_ADDRESS) => Failure::from(refusal),
+                Err(refusal) if has_reason(&refusal, "service_at_risk") => return Err(refusal.into()),
                 _ => return Ok(()),
             };
             let (message, hint) = refusal.into_texts();
@@ -252,7 +290,7 @@ impl Replacement {
         };
         let deadline = Instant::now() + self.asked.grace;
         if !drain.accept_stranded_routers {
-            until_applied(id, self.reach(), self.console).await?;
+            until_applied(&format!("controller {id}"), self.reach(), self.console).await?;
         }
         let (progress, mut said) = (Progress::begin(self.console, "draining …"), String::new());
         loop {

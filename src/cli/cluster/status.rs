@@ -102,6 +102,20 @@ pub(crate) async fn ask(reach: &Reach) -> Result<StatusResponse, Failure> {
     request(reach, async |mut client| client.status().await).await
 }
 
+/// For a command that acts on the response. A controller that has just joined responds first, and knows least.
+pub(crate) async fn of_leader(reach: &Reach) -> Result<StatusResponse, Failure> {
+    let deadline = tokio::time::Instant::now() + reach.deadline_or(crate::shell::reach::ANSWER_MAX);
+    loop {
+        let status = ask(reach).await?;
+        if status.leader != 0 && status.leader == status.answered_by {
+            return Ok(status);
+        } else if tokio::time::Instant::now() >= deadline {
+            return Err(Failure::new("the cluster has no leader").hint("run `pilothouse check`"));
+        }
+        tokio::time::sleep(crate::shell::reach::REPEAT_EVERY).await;
+    }
+}
+
 async fn show_status(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let answer = ask(reach).await?;
     let view = View::of(&answer);

@@ -10,9 +10,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::applications::overview::{Answers, Overview};
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::LIVE_WITHIN;
-use crate::cluster::peers::count_request;
 use crate::cluster::serving::Serving;
 use crate::cluster::view::View;
+use crate::transport::peers::count_request;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Membership;
 use pilothouse_domain::state::{AppliedMembership, ClusterState, LogPosition};
@@ -44,7 +44,7 @@ impl ClusterStatus {
     pub(crate) async fn response(&self) -> admin::StatusResponse {
         let began = Instant::now();
         let (answers, view) = tokio::join!(self.sessions.ask_all(count_request()), View::of(&self.serving));
-        let overview = Overview::of(&self.node().read(Overview::listed), &answers);
+        let overview = self.node().read(|state| Overview::of(state, &answers));
         let kept_out = self.kept_out();
         let raft = self
             .first_answers(|id| answers.get(&id).is_some_and(Option::is_some) && !kept_out.contains(&id))
@@ -98,7 +98,8 @@ impl ClusterStatus {
             voter_sets: status::voter_sets(&membership),
             committed_index: index(raft.committed),
             routers_ahead: answers.values().flatten().map(|answer| answer.routers_ahead).sum(),
-            services: overview.to_wire(),
+            services: overview.to_wire(self.node().clock_ms()),
+            definitions: self.node().read(super::definitions::for_viewers),
             unreporting: overview.unreporting,
             next_id: me
                 .cluster

@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod cluster_status;
 pub(crate) mod coalesced;
 pub(crate) mod dashboard;
+pub(crate) mod definitions;
 pub(crate) mod fleet;
 pub(crate) mod membership;
 pub(crate) mod placement;

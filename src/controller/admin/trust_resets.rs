@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 
 use crate::cluster::all_sessions::{GATHER_WITHIN, members};
-use crate::cluster::peers;
 use crate::list_publisher::ListPublisher;
+use crate::transport::peers;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_proto::admin::ResetTrustResponse;
 use pilothouse_proto::relay::RelayResetTrust;

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use self::checks::Checker;
 use self::overview::Overview;
-use self::usage::Usage;
+use self::usage::{Usage, with_drained};
 use crate::config::ControllerConfig;
 use crate::list_publisher::ListPublisher;
 use pilothouse_domain::controller_list::{Catalog, ListVersion};
@@ -63,7 +63,7 @@ impl Applications {
     pub(crate) fn configure(&self, config: &ControllerConfig) {
         self.services.lock().clone_from(&config.services);
         let replace = |checks: &mut _| std::mem::replace(checks, config.checks.clone()) != config.checks;
-        self.checker.checks.send_if_modified(replace);
+        self.checker.configured.send_if_modified(replace);
     }
 
     pub(crate) fn services(&self) -> ServiceAddresses {
@@ -98,9 +98,10 @@ impl Applications {
         };
         let listed = newest.held().list.services();
         let providers = listed.providers();
-        for (name, check) in self.checker.checks.borrow().iter() {
+        for (name, check) in &self.checker.checks() {
             let is_own = self.services.lock().iter().any(|(own, _)| own == name);
-            let exists = is_own || providers.contains_key(name) || listed.retired().contains(name);
+            let is_defined = self.checker.definitions.lock().services.contains_key(name);
+            let exists = is_own || is_defined || providers.contains_key(name) || listed.retired().contains(name);
             let flaw = if exists {
                 check.flaw()
             } else {
@@ -120,7 +121,7 @@ impl Applications {
         let lasts = SUMS_LAST_PER_SESSION * u32::try_from(self.publisher.occupied()).unwrap_or(u32::MAX);
         let is_due = counted_at.elapsed() >= lasts && self.has_new_reports.swap(false, SeqCst);
         if is_due || *version != Some(newest.held().list.version()) {
-            let catalog = Catalog::of(&newest.held().list);
+            let catalog = with_drained(&Catalog::of(&newest.held().list), &self.checker.definitions.lock());
             let mut usage = Usage::new(&catalog);
             for session in self.publisher.sessions() {
                 let report = session.read(|facts| facts.outputs.as_ref().map(|_| facts.forwarding.clone()));

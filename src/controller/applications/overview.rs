@@ -6,6 +6,7 @@ use super::checks::REASON_CHARS_MAX;
 use super::usage::join;
 use crate::config::checks::CHECKS_MAX;
 use pilothouse_domain::ids::{ControllerId, RouterId};
+use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::working::{AddressState, Evidence, ServiceState, states};
 use pilothouse_domain::services::{Address, ServiceName, Services};
@@ -38,6 +39,7 @@ pub(crate) struct Overview {
 pub(crate) struct Service {
     pub(crate) name: ServiceName,
     pub(crate) checked: bool,
+    pub(crate) checked_by: BTreeSet<ControllerId>,
     pub(crate) primary: bool,
     pub(crate) state: ServiceState,
     pub(crate) addresses: Vec<Listed>,
@@ -50,7 +52,8 @@ pub(crate) struct Listed {
     pub(crate) members: BTreeSet<ControllerId>,
     pub(crate) state: AddressState,
     pub(crate) evidence: Evidence,
-    is_primary: bool,
+    pub(crate) is_primary: bool,
+    drained_since_ms: Option<u64>,
     routers: u64,
     verdict_age_ms: u64,
     reason: String,
@@ -62,7 +65,8 @@ impl Overview {
         state.services().published().with_drained(state.drained.clone())
     }
 
-    pub(crate) fn of(services: &Services, answers: &Answers) -> Self {
+    pub(crate) fn of(state: &ClusterState, answers: &Answers) -> Self {
+        let services = &Self::listed(state);
         let known: Vec<_> = answers
             .values()
             .flatten()
@@ -71,7 +75,7 @@ impl Overview {
         let each = services.providers().into_iter();
         let mut overview = Self {
             services: each
-                .map(|(name, members)| Service::of(name, &members, services, &known))
+                .map(|(name, members)| Service::of(name, &members, services, &state.definitions, &known))
                 .collect(),
             outdated: largest(known.iter().map(|one| &one.outdated)),
             ..Self::default()
@@ -103,16 +107,27 @@ impl Overview {
         };
         let checked = known.iter().flat_map(|one| one.checks.keys());
         overview.differing = checked.filter(differs).filter_map(|name| name.parse().ok()).collect();
-        overview.add_faults_of_checks(answers);
+        overview.add_checks(answers);
         overview.add_states();
         overview
     }
 
-    fn add_faults_of_checks(&mut self, answers: &Answers) {
+    pub(crate) fn service(&self, name: &ServiceName) -> Option<&Service> {
+        self.services.iter().find(|service| service.name == *name)
+    }
+
+    fn add_checks(&mut self, answers: &Answers) {
         for (id, answer) in answers {
             let Some(own) = answer.as_ref().and_then(|answer| answer.applications.as_ref()) else {
                 continue;
             };
+            for service in self
+                .services
+                .iter_mut()
+                .filter(|service| own.checks.contains_key(service.name.as_str()))
+            {
+                service.checked_by.insert(*id);
+            }
             if !own.dissent.is_empty() {
                 self.dissenting.insert(*id, excerpt(&own.dissent, 2 * REASON_CHARS_MAX));
             }
@@ -144,13 +159,14 @@ impl Overview {
         }
     }
 
-    pub(crate) fn to_wire(&self) -> Vec<ServiceStatus> {
+    pub(crate) fn to_wire(&self, now_ms: u64) -> Vec<ServiceStatus> {
         let service = |service: &Service| ServiceStatus {
             name: service.name.to_string(),
             checked: service.checked,
+            checked_by: service.checked_by.iter().map(|id| id.get()).collect(),
             primary: service.primary,
             state: <&str>::from(service.state).to_owned(),
-            addresses: service.addresses.iter().map(Listed::to_wire).collect(),
+            addresses: service.addresses.iter().map(|listed| listed.to_wire(now_ms)).collect(),
         };
         self.services.iter().map(service).collect()
     }
@@ -178,19 +194,25 @@ fn largest<'a>(groups: impl Iterator<Item = &'a Option<RouterGroup>>) -> Option<
 }
 
 impl Service {
-    fn of(name: ServiceName, members: &BTreeSet<ControllerId>, services: &Services, known: &[&Applications]) -> Self {
+    fn of(
+        name: ServiceName,
+        members: &BTreeSet<ControllerId>,
+        services: &Services,
+        definitions: &Definitions,
+        known: &[&Applications],
+    ) -> Self {
         let views = views_of(name.as_str(), known);
         let named = views.iter().max_by_key(|view| view.primary_term);
-        let mut listing = BTreeMap::<Address, BTreeSet<_>>::new();
-        for member in members {
-            let own = services.of(*member);
-            for address in own
-                .iter()
-                .filter(|(of, _)| **of == name)
-                .flat_map(|(_, addresses)| addresses)
-            {
-                listing.entry(address.clone()).or_default().insert(*member);
-            }
+        let mut listing = listing(&name, members, services);
+        let stored = definitions
+            .services
+            .get(&name)
+            .map_or(&[][..], |definition| &definition.addresses);
+        for address in stored
+            .iter()
+            .filter(|address| definitions.drained.contains_key(address))
+        {
+            listing.entry(address.clone()).or_default();
         }
         let listed = |(address, members): (Address, BTreeSet<_>)| {
             let text = address.to_string();
@@ -207,12 +229,18 @@ impl Service {
                 .filter(|one| one.service == name.as_str() && one.address == text)
                 .collect();
             let sum = |of: fn(&AddressUse) -> f64| whole(uses.iter().map(|one| of(one)).sum());
+            let drained_since_ms = definitions
+                .drained
+                .get(&address)
+                .copied()
+                .filter(|_| stored.contains(&address));
             Listed {
+                drained_since_ms,
                 evidence: Evidence {
                     verdict: latest.map(|one| Verdict::of(one.passing)),
                     silent: latest.is_some_and(|one| !one.passing && !one.standby),
                     is_primary_elsewhere: false,
-                    drained: members.is_subset(services.drained()),
+                    drained: drained_since_ms.is_some() || members.is_subset(services.drained()),
                     up: sum(|one| one.up),
                     down: sum(|one| one.down),
                     dependent: sum(|one| one.dependent),
@@ -230,9 +258,15 @@ impl Service {
             }
         };
         let mut addresses: Vec<_> = listing.into_iter().map(listed).collect();
-        addresses.sort_by_key(|one| one.members.first().copied());
+        addresses.sort_by_key(|one| {
+            (
+                stored.iter().position(|address| *address == one.address),
+                one.members.first().copied(),
+            )
+        });
         Self {
             name,
+            checked_by: BTreeSet::new(),
             checked: !views.is_empty(),
             primary: views.iter().any(|view| view.primary),
             state: ServiceState::Unknown,
@@ -257,6 +291,26 @@ fn views_of<'a>(name: &str, known: &[&'a Applications]) -> Vec<&'a ServiceVerdic
     views.filter(|view| view.name == name).collect()
 }
 
+/// The members that list each address of a service.
+fn listing(
+    name: &ServiceName,
+    members: &BTreeSet<ControllerId>,
+    services: &Services,
+) -> BTreeMap<Address, BTreeSet<ControllerId>> {
+    let mut listing = BTreeMap::<Address, BTreeSet<_>>::new();
+    for member in members {
+        let own = services.of(*member);
+        for address in own
+            .iter()
+            .filter(|(of, _)| *of == name)
+            .flat_map(|(_, addresses)| addresses)
+        {
+            listing.entry(address.clone()).or_default().insert(*member);
+        }
+    }
+    listing
+}
+
 /// Rounds a sum of shares. It is not 0 if any report has a part in it, even if a copy of that report is missing.
 fn whole(sum: f64) -> u64 {
     u64::from((sum.round() as u32).max((sum > 0.0).into()))
@@ -271,7 +325,7 @@ impl Listed {
         }
     }
 
-    fn to_wire(&self) -> AddressStatus {
+    fn to_wire(&self, now_ms: u64) -> AddressStatus {
         AddressStatus {
             address: self.address.to_string(),
             controllers: self.members.iter().map(|id| id.get()).collect(),
@@ -280,6 +334,7 @@ impl Listed {
             verdict: verdicts::name(self.evidence.verdict),
             verdict_age_ms: self.verdict_age_ms,
             reason: self.reason.clone(),
+            drained_for_ms: self.drained_since_ms.map(|since_ms| now_ms.saturating_sub(since_ms)),
             primary: self.is_primary,
             routers: self.routers,
             routers_up: self.evidence.up,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pilothouse_domain::controller_list::{Backend, Catalog};
+use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::services::forwarding::Health;
 use pilothouse_proto::admin::RouterGroup;
 use pilothouse_proto::relay::{AddressUse, Applications};
@@ -97,4 +98,24 @@ pub(super) fn join<'a>(group: &mut Option<RouterGroup>, count: u64, examples: im
             group.examples.push(example.to_owned());
         }
     }
+}
+
+/// Adds the stored addresses that the list lacks. Their open connections are still counted.
+pub(super) fn with_drained(listed: &Catalog, definitions: &Definitions) -> Catalog {
+    let mut all = Vec::new();
+    for (name, backends) in listed.iter() {
+        all.extend(backends.iter().map(|backend| (name.clone(), backend.clone())));
+        for address in definitions
+            .services
+            .get(name)
+            .into_iter()
+            .flat_map(|definition| &definition.addresses)
+        {
+            let mut backend = backends[0].clone();
+            backend.address = address.clone();
+            backend.drained = true;
+            all.push((name.clone(), backend));
+        }
+    }
+    all.into_iter().collect()
 }

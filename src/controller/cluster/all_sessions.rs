@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::certificates::Certificates;
-use super::peers;
 use super::presence::{ClusterSessions, grouped};
 use super::serving::Serving;
 use crate::applications::Applications;
 use crate::config::ControllerConfig;
 use crate::list_publisher::ListPublisher;
 use crate::transport::connection_quotas::session_capacity;
+use crate::transport::peers;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::state::{ClusterState, RouterRecord, RouterTable};
 use pilothouse_domain::timing::millis;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::all_sessions::Sessions;
-use crate::cluster::peers::count_request;
 use crate::list_publisher::send_away;
 use crate::transport::connection_quotas::session_capacity;
+use crate::transport::peers::count_request;
 use pilothouse_domain::crowding::{Load, sent_on};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::relay::SessionsResponse;

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tonic::{Code, Status};
 
 use super::maintenance::membership;
-use super::peers;
+use crate::transport::peers;
 use pilothouse_domain::controller_list::ENDPOINTS_PER_CONTROLLER_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;

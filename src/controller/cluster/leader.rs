@@ -10,8 +10,8 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::peers;
 use super::serving::Serving;
+use crate::transport::peers;
 use pilothouse_domain::command::{Change, Outcome};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use super::all_sessions::{GATHER_WITHIN, Sessions, members, those};
 use super::leader::{LIVE_WITHIN, Leader};
-use super::peers;
 use super::presence::RouterPresence;
 use super::working_addresses;
 use crate::list_publisher::send_away;
+use crate::transport::peers;
 use crate::transport::tasks::blocking;
 use pilothouse_domain::command::Change;
 use pilothouse_domain::feature::FeatureLevel;
@@ -195,6 +195,9 @@ pub(crate) async fn drain(
         )
     };
     if !lift && !accept_stranded_routers {
+        if successor != 0 {
+            working_addresses::keeps_checks(sessions, id).await?;
+        }
         check_reach(sessions, id, ControllerId::new(successor)).await?;
     }
     if !dry_run {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::peers;
 use super::serving::Serving;
+use crate::transport::peers;
 use pilothouse_domain::retry::spread;
 use pilothouse_raft::Node;
 

@@ -3,9 +3,9 @@
 use futures::future::join_all;
 
 use super::all_sessions::Sessions;
-use super::peers::count_request;
 use crate::applications::checks::attempt::Dialer;
 use crate::applications::overview::{Listed, Overview, Service};
+use crate::transport::peers::count_request;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::working::{Probed, Shortfall};
 use pilothouse_rpc::errors::AdminError;
@@ -20,7 +20,7 @@ pub(crate) async fn check(
     if listed.of(leaving).is_empty() {
         return Ok(());
     }
-    let overview = Overview::of(&listed, &sessions.ask_all(count_request()).await);
+    let overview = overview(sessions).await;
     let stays = |one: &Listed| {
         one.members
             .iter()
@@ -54,6 +54,25 @@ pub(crate) async fn check(
         .iter()
         .filter(|service| service.addresses.iter().any(is_taken));
     join_all(affected.map(check)).await.into_iter().collect()
+}
+
+/// Fails if only `leaving` has the check of a service. Without it, clients would reach broken servers and replicas.
+pub(crate) async fn keeps_checks(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
+    let services = overview(sessions).await.services;
+    match services.iter().find(|service| service.checked_by.iter().eq([&leaving])) {
+        None => Ok(()),
+        Some(service) => Err(AdminError::ServiceAtRisk {
+            service: service.name.to_string(),
+            reason: format!(
+                "only controller {leaving} has its health check: store it with `cluster services set`, or copy it to the others"
+            ),
+        }),
+    }
+}
+
+async fn overview(sessions: &Sessions) -> Overview {
+    let answers = sessions.ask_all(count_request()).await;
+    sessions.serving.node().read(|state| Overview::of(state, &answers))
 }
 
 async fn probed(listed: &Listed) -> Probed {

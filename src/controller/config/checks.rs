@@ -243,6 +243,7 @@ fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
         (_, cert, key) if cert.is_some() != key.is_some() => return Err(("has only one of cert and key", "give both")),
         (_, cert, key) => Some(CheckTls {
             ca: file.ca,
+            stored_ca: Vec::new(),
             identity: cert.zip(key),
         }),
     };

@@ -19,6 +19,7 @@ mod backup;
 mod certificates;
 pub(crate) mod checks;
 mod services;
+pub(crate) mod stored_checks;
 mod traces;
 mod validation;
 

@@ -237,7 +237,7 @@ impl Plan {
     }
 }
 
-/// The recovered state. Its first list has the survivor's configured services, so that routers need not keep old ones.
+/// The recovered state. Its first list has the survivor's configured services and all stored ones.
 fn continued(
     state: ClusterState,
     survivor: Survivor,
@@ -245,7 +245,7 @@ fn continued(
 ) -> Result<ClusterState, RecoveryError> {
     let configured = [(survivor.member.id, config.services.clone())].into();
     let mut state = recovered_state(state, survivor)?;
-    let (services, _) = state.services().configured(&configured);
+    let services = crate::admin::membership::services::wanted(&state, &configured);
     if let Some(applied) = state
         .membership
         .as_mut()

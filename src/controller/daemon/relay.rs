@@ -16,12 +16,12 @@ use crate::admin::upgrade::Upgrade;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::dialing;
 use crate::cluster::endorsing::ListSigner;
-use crate::cluster::peers::{RELAY_MESSAGE_BYTES_MAX, Relayed};
 use crate::cluster::serving::Serving;
 use crate::events::cluster_events::ClusterEvents;
 use crate::routers::enrolment::Enroller;
 use crate::routers::registrar::{FORWARDED_MAX, Registrar};
 use crate::transport::guard::caller;
+use crate::transport::peers::{RELAY_MESSAGE_BYTES_MAX, Relayed};
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::Role;
@@ -31,8 +31,10 @@ use pilothouse_proto::relay::{
     EventsRequest, EventsResponse, MembershipRequest, MembershipResponse, RedeemTokenResponse, RelayRedeemToken,
     RelayRegister, RelayRegisterMany, RelayRegisterManyResponse, RelayResetTrust, RelayResetTrustResponse,
     RemovedRequest, RemovedResponse, SessionsRequest, SessionsResponse, TryLevelRequest, TryLevelResponse,
+    TryServiceRequest, TryServiceResponse,
 };
 use pilothouse_proto::router::RegisterResponse;
+use pilothouse_raft::codec::definitions::decode_service;
 use pilothouse_raft::{Node, off_worker};
 use pilothouse_rpc::convert::{InvalidRequest, registration, token, upgrade};
 use pilothouse_rpc::errors::RegisterError;
@@ -221,6 +223,18 @@ impl Relay for RelayService {
     async fn exchange_checks(&self, request: Request<CheckReport>) -> Result<Response<CheckReport>, Status> {
         let (by, report) = self.admit(request)?;
         Ok(Response::new(self.sessions.applications.checker.exchange(by, &report)?))
+    }
+
+    async fn try_service(&self, request: Request<TryServiceRequest>) -> Result<Response<TryServiceResponse>, Status> {
+        let (by, request) = self.admit(request)?;
+        if self.node().status().leader != Some(by) {
+            return Err(Status::permission_denied("this controller follows another leader"));
+        }
+        let decoded = decode_service(request.definition.unwrap_or_default());
+        let (name, definition) = decoded.map_err(|why| Status::invalid_argument(why.to_string()))?;
+        Ok(Response::new(
+            self.sessions.applications.checker.try_service(&name, &definition).await,
+        ))
     }
 
     async fn removed(&self, request: Request<RemovedRequest>) -> Result<Response<RemovedResponse>, Status> {

@@ -12,10 +12,10 @@ use tonic::Request;
 
 use super::feed::EventFeed;
 use crate::cluster::all_sessions::{GATHER_WITHIN, members};
-use crate::cluster::peers;
 use crate::cluster::serving::Serving;
 use crate::cluster::serving::own_source;
 use crate::transport::guard::caller;
+use crate::transport::peers;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::{AdminId, ControllerId};
 use pilothouse_domain::principal::Role;

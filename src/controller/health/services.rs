@@ -24,9 +24,8 @@ pub(crate) struct ServiceWatch {
 impl ServiceWatch {
     /// `answers` is `None` if this controller does not lead.
     pub(crate) fn look(&mut self, sessions: &Sessions, answers: Option<&Answers>, events: &Events) {
-        let listed = || sessions.serving.node().read(Overview::listed);
         let overview = answers
-            .map(|answers| Overview::of(&listed(), answers))
+            .map(|answers| sessions.serving.node().read(|state| Overview::of(state, answers)))
             .unwrap_or_default();
         let (mut found, before) = (findings(&overview), std::mem::take(&mut self.found_since));
         let mut is_worsening = false;

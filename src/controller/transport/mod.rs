@@ -1,4 +1,4 @@
-//! Ports and connections with their limits. Nothing here knows the services.
+//! Ports and connections with their limits, and requests to peers. Nothing here knows the services.
 
 pub mod accept;
 pub mod call_limits;
@@ -6,6 +6,7 @@ pub(crate) mod connection_quotas;
 pub(crate) mod dialer;
 pub(crate) mod guard;
 pub mod listeners;
+pub(crate) mod peers;
 pub mod rate_limits;
 pub(crate) mod server;
 pub mod tasks;

@@ -16,6 +16,7 @@ use crate::identity::labels::Labels;
 use crate::identity::negotiation::ProtocolRange;
 use crate::list::controller_list::ClusterIdentity;
 use crate::list::membership::PublicKey;
+use crate::list::services::definitions::Definitions;
 
 /// Most registrations in one log entry.
 pub const REGISTRATIONS_PER_ENTRY_MAX: usize = 512;
@@ -89,6 +90,8 @@ pub enum Change {
     NoteRouters(BTreeMap<RouterId, RouterNotes>),
     /// Invites a controller with the next free id. It is redeemed and revoked like a join token.
     Invite(TokenId, Box<Invitation>),
+    /// Replaces the definitions of all services.
+    Define(Arc<Definitions>),
 }
 
 impl Change {
@@ -106,6 +109,7 @@ impl Change {
             Self::ResetTime { .. } => FeatureLevel::FOUR,
             Self::BanAdmin { .. } => FeatureLevel::FIVE,
             Self::NoteRouters(_) | Self::Invite(..) => FeatureLevel::SEVEN,
+            Self::Define(_) => FeatureLevel::EIGHT,
         }
     }
 }
@@ -321,6 +325,7 @@ impl fmt::Display for Change {
         match self {
             Self::Found { identity, level } => write!(f, "found cluster {} at level {level}", identity.cluster),
             Self::Register(routers) => write!(f, "register {} routers", routers.len()),
+            Self::Define(all) => write!(f, "define {} services", all.services.len()),
             Self::Forget(router) => write!(f, "forget router {router}"),
             Self::Announce(announcement) => {
                 write!(

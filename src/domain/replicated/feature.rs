@@ -36,8 +36,10 @@ impl FeatureLevel {
     /// Membership entries and lists state the members' services, and which members are drained. The records of
     /// routers have notes on their certificates.
     pub const SEVEN: Self = Self(NonZeroU32::MIN.saturating_add(6));
+    /// The cluster stores definitions of services, with their health checks and drained addresses.
+    pub const EIGHT: Self = Self(NonZeroU32::MIN.saturating_add(7));
     /// The newest level that this build can read.
-    pub const SUPPORTED: Self = Self::SEVEN;
+    pub const SUPPORTED: Self = Self::EIGHT;
 
     /// Returns `None` for 0, which means "absent" on the wire.
     #[must_use]

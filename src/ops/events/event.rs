@@ -513,7 +513,7 @@ pub enum Event {
     )]
     ServiceDown { service: String, reason: String },
     #[error("the address {address} of the service {service} does not work: {reason}")]
-    #[strum(message = "routers prefer the others; repair the application or the way there, or drain its controller")]
+    #[strum(message = "routers prefer the others; repair the application or the way there, or drain the address")]
     AddressFailing {
         service: String,
         address: String,

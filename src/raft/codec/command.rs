@@ -5,7 +5,7 @@ use prost::Message as _;
 
 use super::membership::{decode_id, decode_incarnation, decode_keys, encode_keys};
 use super::notes::{decode_notes, encode_notes};
-use super::{CodecError, check_level, decode_router_id, invitation, token};
+use super::{CodecError, check_level, decode_router_id, definitions, invitation, token};
 use crate::types::encoded_command::EncodedCommand;
 use pilothouse_domain::command::{Change, Command, Registration};
 use pilothouse_domain::controller_list::{ClusterIdentity, Epoch};
@@ -67,6 +67,7 @@ fn encode(command: &Command) -> store::Command {
             id: id.to_bytes().into(),
         }),
         Change::Invite(id, one) => Wire::Invite(invitation::encode((id, one))),
+        Change::Define(all) => Wire::Define(definitions::encode(all)),
         Change::NoteRouters(all) => Wire::NoteRouters(store::NoteRouters {
             routers: all
                 .iter()
@@ -120,6 +121,7 @@ fn decode(command: store::Command) -> Result<Command, CodecError> {
         },
         Wire::RevokeToken(revoke) => Change::RevokeToken(token::decode_id(&revoke.id)?),
         Wire::Invite(one) => invitation::decode(one).map(|(id, one)| Change::Invite(id, one.into()))?,
+        Wire::Define(all) => Change::Define(definitions::decode(all)?.into()),
         Wire::NoteRouters(all) => {
             let each = |(id, notes)| Ok((decode_router_id(id)?, decode_notes(&notes)));
             Change::NoteRouters(all.routers.into_iter().map(each).collect::<Result<_, CodecError>>()?)

@@ -5,6 +5,8 @@
 //! does not know where the bytes are stored or sent.
 
 mod command;
+#[doc(hidden)]
+pub mod definitions;
 mod invitation;
 mod membership;
 pub(crate) mod notes;

@@ -12,7 +12,7 @@ use super::command::{
 };
 use super::membership::decode_id;
 use super::notes::decode_notes;
-use super::{CodecError, check_level, decode_router_id, invitation, membership, router_record, token};
+use super::{CodecError, check_level, decode_router_id, definitions, invitation, membership, router_record, token};
 use pilothouse_domain::command::Registration;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::RouterId;
@@ -196,6 +196,8 @@ fn encode_header(state: &ClusterState) -> store::SnapshotHeader {
         tokens: state.tokens.len() as u64,
         drained: state.drained.iter().map(|id| id.get()).collect(),
         invitations: state.invitations.iter().map(invitation::encode).collect(),
+        // Without any, the bytes and their hash are those of earlier releases.
+        definitions: (!state.definitions.services.is_empty()).then(|| definitions::encode(&state.definitions)),
         banned_admins: state.banned_admins.iter().map(ToString::to_string).collect(),
     }
 }
@@ -234,6 +236,7 @@ fn decode_header(header: store::SnapshotHeader) -> Result<ClusterState, CodecErr
             .into_iter()
             .map(invitation::decode)
             .collect::<Result<_, _>>()?,
+        definitions: definitions::decode(header.definitions.unwrap_or_default())?.into(),
         ..ClusterState::default()
     })
 }

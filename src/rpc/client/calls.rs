@@ -52,6 +52,7 @@ calls! {
     plan_change(admin::ChangeRequest) -> admin::ChangePlan => ask;
     drain(admin::DrainRequest) -> admin::ChangePlan => ask;
     retire_service(admin::RetireServiceRequest) -> admin::RetireServiceResponse => ask;
+    define_service(admin::DefineServiceRequest) -> admin::DefineServiceResponse => ask;
     move_sessions(admin::MoveSessionsRequest) -> admin::MoveSessionsResponse => ask;
     list_tokens(admin::ListTokensRequest) -> admin::ListTokensResponse => ask_all;
     revoke_token(admin::RevokeTokenRequest) -> admin::RevokeTokenResponse => ask;

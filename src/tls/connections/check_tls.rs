@@ -22,8 +22,10 @@ use crate::files::credentials::{certificates, private_key};
 #[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CheckTls {
-    /// The issuers of the servers; `None` accepts any certificate.
+    /// The issuers of the servers. Without these and `stored_ca`, any certificate is accepted.
     pub ca: Option<PathBuf>,
+    /// The same in DER.
+    pub stored_ca: Vec<Vec<u8>>,
     /// A client certificate, and its key.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
@@ -34,6 +36,18 @@ pub struct CheckTls {
 pub struct CheckConnector(Option<Arc<ClientConfig>>);
 
 impl CheckTls {
+    /// The certificates of a PEM file in DER, without any key that it has.
+    ///
+    /// # Errors
+    /// Why the file is unusable.
+    pub fn read_ca(file: &Path) -> io::Result<Vec<Vec<u8>>> {
+        Ok(certificates(file)
+            .map_err(io::Error::other)?
+            .iter()
+            .map(|der| der.to_vec())
+            .collect())
+    }
+
     /// Reads the files, so it may block.
     ///
     /// # Errors
@@ -43,6 +57,11 @@ impl CheckTls {
         let builder = ClientConfig::builder_with_provider(ring()).with_safe_default_protocol_versions();
         let builder = builder.map_err(io::Error::other)?;
         let builder = match &self.ca {
+            _ if !self.stored_ca.is_empty() => {
+                let mut roots = rustls::RootCertStore::empty();
+                roots.add_parsable_certificates(self.stored_ca.iter().map(|der| der.as_slice().into()));
+                builder.with_root_certificates(roots)
+            }
             Some(ca) => builder.with_root_certificates(public_roots(ca).map_err(io::Error::other)?),
             None => builder
                 .dangerous()

@@ -3,6 +3,7 @@
 mod changes;
 mod check_settings;
 mod checks;
+mod definitions;
 pub(crate) mod forwarder;
 mod list;
 mod majority;

@@ -5,6 +5,7 @@ mod first_start;
 mod homes;
 mod invitations;
 mod routers;
+mod services;
 mod trust;
 
 use std::fs;

@@ -7,7 +7,7 @@ use serde_json::{Deserializer, Value};
 const DEPTH_MAX: usize = 8;
 
 /// Returns the whole text as a string if it has no other meaning.
-pub(super) fn parse(text: &str) -> Value {
+pub(crate) fn parse(text: &str) -> Value {
     let mut rest = text;
     let whole = value(&mut rest, DEPTH_MAX).filter(|_| rest.trim().is_empty());
     whole.unwrap_or_else(|| text.into())

@@ -7,7 +7,7 @@
 mod environment;
 mod error;
 mod keyed;
-mod lenient;
+pub(crate) mod lenient;
 mod nearest;
 mod origins;
 mod short_forms;

@@ -172,7 +172,8 @@ function address(one, service) {
   const bar = h("span", TONES[one.state] ?? "quiet");
   bar.style.width = `${percent}%`;
   const since = one.verdict && `${one.state === "standby" ? "standby" : one.verdict} for ${ago(one.verdict_age_ms).replace(" ago", "")}`;
-  const notes = [one.reason, since, one.routers_down && `down for ${one.routers_down} of ${count(one.routers, "router")}`];
+  const drained = one.drained_for_ms !== null && `drained ${ago(one.drained_for_ms)}`;
+  const notes = [drained, one.reason, since, one.routers_down && `down for ${one.routers_down} of ${count(one.routers, "router")}`];
   return h("li", "",
     h("span", "", one.address),
     h("span", "", tag(one.primary && one.state === "working" ? "primary" : one.state, TONES[one.state]), one.drained && tag("drained")),
@@ -183,9 +184,16 @@ function address(one, service) {
 
 /** Each name with its addresses. */
 function services(members) {
-  const all = members.flatMap((member) => [{ name: "(controllers)", addresses: member.router }, ...member.services]
-    .flatMap(({ name, addresses }) => addresses.map((at) => [name, h("div", "", at, " ", member.drained && tag("drained"))])));
-  return [...new Set(all.map(([name]) => name))].sort().map((name) => [name, all.filter(([of]) => of === name).map(([, at]) => at)]);
+  // An address that several members list is drained only if all of them are.
+  const all = new Map();
+  for (const member of members) {
+    for (const { name, addresses } of [{ name: "(controllers)", addresses: member.router }, ...member.services]) {
+      const drained = all.get(name) ?? new Map();
+      addresses.forEach((at) => drained.set(at, (drained.get(at) ?? true) && member.drained));
+      all.set(name, drained);
+    }
+  }
+  return [...all.keys()].sort().map((name) => [name, [...all.get(name)].map(([at, drained]) => h("div", "", at, " ", drained && tag("drained")))]);
 }
 
 function chart(list) {

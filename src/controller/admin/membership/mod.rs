@@ -24,11 +24,12 @@ use self::catching_up::added_but;
 use self::progress::{ProgressReporter, Report, describe, failed};
 use crate::cluster::endorsing::ListSigner;
 use crate::cluster::leader::{LEADER_WITHIN, LIVE_WITHIN, Leader, Origin, forwarded};
+use crate::cluster::working_addresses::keeps_checks;
 use crate::events::audit::{Action, Audit, outcome};
 
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::maintenance::{check_reach, left_behind, membership, tolerance};
-use crate::cluster::peers;
+use crate::transport::peers;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::{Current, Plan, Request, Step, plan};
@@ -67,14 +68,18 @@ impl MembershipChanges {
         origin: Origin,
         report: Report,
     ) -> Result<(), AdminError> {
+        // The holder of the turn may hand leadership over, and then the next term is the one to wait for.
+        let term = self.leader.node().status().term;
         let Ok(turn) = self.turns.take().await else {
             return self
                 .audit
                 .run(origin, Action::of(&asked), async { Err(AdminError::ChangeInProgress) })
                 .await;
         };
-        self.tasks
-            .spawn("membership change", self.clone().run(turn, asked, wire, origin, report));
+        self.tasks.spawn(
+            "membership change",
+            self.clone().run(turn, term, asked, wire, origin, report),
+        );
         Ok(())
     }
 
@@ -119,7 +124,15 @@ impl MembershipChanges {
         change.run_steps(change.plan(&request)?).await.map(drop)
     }
 
-    async fn run(self, turn: Turn, asked: RequestedChange, wire: admin::ChangeRequest, origin: Origin, report: Report) {
+    async fn run(
+        self,
+        turn: Turn,
+        term: u64,
+        asked: RequestedChange,
+        wire: admin::ChangeRequest,
+        origin: Origin,
+        report: Report,
+    ) {
         let reporter = ProgressReporter(report);
         let change = MembershipChange {
             changes: &self,
@@ -128,7 +141,7 @@ impl MembershipChanges {
             may_strand: wire.accept_stranded_routers,
         };
         let (mut turn, action) = (Some(turn), Action::of(&asked));
-        let end = match change.make(asked, &origin, &mut turn).await {
+        let end = match change.make(asked, term, &origin, &mut turn).await {
             Ok(End::Done(member)) => Ok(change.done(member).await),
             // Leadership has moved to a controller that does the rest.
             Ok(End::HandedOver(leader)) => {
@@ -184,13 +197,19 @@ impl MembershipChange<'_> {
     }
 
     /// Releases `turn` as soon as nothing is left to change.
-    async fn make(&self, asked: RequestedChange, origin: &Origin, turn: &mut Option<Turn>) -> Result<End, AdminError> {
+    async fn make(
+        &self,
+        asked: RequestedChange,
+        term: u64,
+        origin: &Origin,
+        turn: &mut Option<Turn>,
+    ) -> Result<End, AdminError> {
         if let RequestedChange::Change(Request::Demote(id)) = asked
             && promotion::cancel(&self.changes.leader, id).await?
         {
             return Ok(End::Done(id));
         }
-        let (term, deadline) = (self.node().status().term, Instant::now() + LEADER_WITHIN);
+        let deadline = Instant::now() + LEADER_WITHIN;
         let request = match self.prepare_and_run(asked, origin).await {
             Ok((request, None)) => request,
             Ok((_, Some(next))) => return Ok(End::HandedOver(next)),
@@ -233,6 +252,12 @@ impl MembershipChange<'_> {
         let (request, _) = self.prepare(asked).await?;
         // A change has several steps, and this controller may not live to see the last.
         self.changes.audit.record(origin, action, "started".into()).await;
+        // No list may lack a stored address, or routers would forget their primary.
+        if let Request::Remove(leaving) = request
+            && let Some(records) = self.node().read(|state| services::before_removal(state, leaving))
+        {
+            self.run_steps(self.plan(&Request::SetServices(records))?).await?;
+        }
         // Planned again, because a member may have failed while this one waited for its disk.
         let next = self.run_steps(self.plan(&request)?).await?;
         Ok((request, next))
@@ -259,6 +284,7 @@ impl MembershipChange<'_> {
         let plan = self.plan(&request)?;
         if let (Request::Remove(id), false) = (&request, self.may_strand) {
             check_reach(&self.changes.sessions, *id, None).await?;
+            keeps_checks(&self.changes.sessions, *id).await?;
         }
         Ok((request, plan))
     }

@@ -8,13 +8,15 @@ use tokio::time::Instant;
 
 use super::{MembershipChanges, Turn};
 use crate::cluster::leader::Origin;
-use crate::cluster::peers;
-use crate::cluster::peers::count_request;
+use crate::cluster::maintenance::membership;
 use crate::events::audit::{Action, outcome};
+use crate::transport::peers;
+use crate::transport::peers::count_request;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::{Refusal, Request};
 use pilothouse_domain::rate_limit::{Bucket, Rate};
+use pilothouse_domain::services::definitions::Configured;
 use pilothouse_domain::services::{ServiceAddresses, ServiceName, Services};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::timing::millis;
@@ -36,7 +38,7 @@ const LAST_ADDRESS: &str = "the old addresses stay in the list: add the service 
                             controller, or end it with `pilothouse cluster services retire NAME`";
 const BELOW_LEVEL: &str = "run `pilothouse cluster upgrade finalize` once all controllers are upgraded";
 
-type Configured = BTreeMap<ControllerId, ServiceAddresses>;
+const TOO_LARGE: &str = "shorten [services] of the controllers";
 
 /// Follows the members' configurations.
 pub(crate) struct ServiceCopier {
@@ -61,8 +63,7 @@ impl ServiceCopier {
         answers: &BTreeMap<ControllerId, Option<SessionsResponse>>,
     ) {
         let node = changes.leader.node();
-        let answered = answers.iter().filter_map(|(id, answer)| Some((*id, answer.as_ref()?)));
-        let mut configured: Configured = answered.map(|(id, answer)| (id, from_wire(&answer.services))).collect();
+        let mut configured = configured(answers);
         if !node.read(has_services) {
             // A new cluster has no level until its leader has written one.
             let has_level = node.read(|state| state.level.is_some());
@@ -70,7 +71,8 @@ impl ServiceCopier {
             return self.report(is_wanted.then(|| ("they need feature level 7".to_owned(), BELOW_LEVEL)));
         }
         let current = node.read(ClusterState::services);
-        let (next, held_back) = current.configured(&configured);
+        let records = node.read(|state| state.definitions.records(&membership(state), &configured, None));
+        let (next, held_back) = records.clone().unwrap_or_else(|_| (current.clone(), BTreeSet::new()));
         let now_ms = millis(self.began.elapsed());
         self.changes.retain(|id, _| answers.contains_key(id));
         let mut charged = self.changes.clone();
@@ -84,13 +86,16 @@ impl ServiceCopier {
                 LAST_ADDRESS,
             )
         });
+        if let Err(why) = records {
+            problem = Some((format!("a file together with the stored services {why}"), TOO_LARGE));
+        }
         // Without a change, it must not take the turn of an operator.
         if node.read(|state| wanted(state, &configured)) != current {
             let copied = async { publish(changes, &changes.turns.take_own()?, &configured).await };
             match copied.await {
                 Ok(()) => self.changes = charged,
                 Err(AdminError::Refused(why @ Refusal::RefusedList(_))) => {
-                    problem = Some((why.to_string(), "shorten [services] of the controllers"));
+                    problem = Some((why.to_string(), TOO_LARGE));
                 }
                 Err(error) => tracing::debug!(%error, "cannot change the services yet"),
             }
@@ -111,9 +116,28 @@ fn has_services(state: &ClusterState) -> bool {
     state.require_level(FeatureLevel::SEVEN).is_ok()
 }
 
-fn wanted(state: &ClusterState, configured: &Configured) -> Services {
-    let (next, _) = state.services().configured(configured);
-    next.with_drained(state.drained.clone())
+/// Files that do not fit beside the definitions are not followed.
+pub(crate) fn wanted(state: &ClusterState, configured: &Configured) -> Services {
+    let membership = membership(state);
+    let records = state.definitions.records(&membership, configured, None);
+    let records = records.or_else(|_| state.definitions.records(&membership, &Configured::new(), None));
+    records
+        .map_or_else(|_| state.services(), |(next, _)| next)
+        .with_drained(state.drained.clone())
+}
+
+/// The records in which the other members list the stored addresses of `leaving`; `None` if they do already.
+pub(super) fn before_removal(state: &ClusterState, leaving: ControllerId) -> Option<Services> {
+    let (next, _) = state
+        .definitions
+        .records(&membership(state), &Configured::new(), Some(leaving))
+        .ok()?;
+    Some(next).filter(|next| *next != state.services())
+}
+
+pub(crate) fn configured(answers: &BTreeMap<ControllerId, Option<SessionsResponse>>) -> Configured {
+    let answered = answers.iter().filter_map(|(id, answer)| Some((*id, answer.as_ref()?)));
+    answered.map(|(id, answer)| (id, from_wire(&answer.services))).collect()
 }
 
 /// Brings the membership up to date with these configurations and with the drained members, if the level allows it.

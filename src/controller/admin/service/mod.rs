@@ -25,6 +25,7 @@ use super::fleet::Fleet;
 use super::membership::{MembershipChanges, services};
 use super::trust_resets;
 use super::upgrade::Upgrade;
+use crate::admin::definitions;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::Leader;
 use crate::cluster::{decisions, maintenance};
@@ -39,14 +40,15 @@ use pilothouse_ops::log_filter;
 use pilothouse_proto::admin::admin_server::Admin;
 use pilothouse_proto::admin::{
     AllowRouterRequest, AllowRouterResponse, BanAdminRequest, BanAdminResponse, ChangePlan, ChangeProgress,
-    ChangeRequest, CreateTokenRequest, CreateTokenResponse, DiagnoseRouterRequest, DrainRequest, EventsRequest,
-    EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse,
-    ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, InstallCertificatesRequest,
-    InstalledCertificates, ListRoutersRequest, ListRoutersResponse, ListTokensRequest, ListTokensResponse,
-    MoveSessionsRequest, MoveSessionsResponse, ResetTimeRequest, ResetTimeResponse, ResetTrustRequest,
-    ResetTrustResponse, RetireServiceRequest, RetireServiceResponse, RevokeTokenRequest, RevokeTokenResponse,
-    RouterFilter, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece,
-    StatusRequest, StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
+    ChangeRequest, CreateTokenRequest, CreateTokenResponse, DefineServiceRequest, DefineServiceResponse,
+    DiagnoseRouterRequest, DrainRequest, EventsRequest, EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest,
+    ForgetRouterRequest, ForgetRouterResponse, ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection,
+    InstallCertificatesRequest, InstalledCertificates, ListRoutersRequest, ListRoutersResponse, ListTokensRequest,
+    ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, ResetTimeRequest, ResetTimeResponse,
+    ResetTrustRequest, ResetTrustResponse, RetireServiceRequest, RetireServiceResponse, RevokeTokenRequest,
+    RevokeTokenResponse, RouterFilter, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse,
+    SnapshotPiece, StatusRequest, StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest,
+    UpgradeResponse,
 };
 use pilothouse_proto::router::Diagnosis;
 use pilothouse_rpc::client::AdminClient;
@@ -370,6 +372,29 @@ impl Admin for AdminService {
         let there = move |mut leader: AdminClient| async move { leader.retire_service(request).await };
         let here = move |this: Self| async move { services::retire(&this.membership, name, lift).await };
         Ok(Response::new(self.decide(origin, action, there, here).await?))
+    }
+
+    async fn define_service(
+        &self,
+        request: Request<DefineServiceRequest>,
+    ) -> Result<Response<DefineServiceResponse>, Status> {
+        let origin = origin(&request);
+        let request = request.into_inner();
+        let asked = definitions::Request::parse(request.clone())?;
+        let action = asked.action();
+        let there = move |mut leader: AdminClient| async move { leader.define_service(request).await };
+        let here = move |this: Self| async move { definitions::serve(&this.membership, asked).await };
+        Ok(Response::new(match action {
+            Some(action) => self.decide(origin, action, there, here).await?,
+            None => {
+                self.on_leader(
+                    &origin,
+                    |_, leader| there.clone()(leader).boxed(),
+                    || here.clone()(self.clone()).boxed(),
+                )
+                .await?
+            }
+        }))
     }
 
     async fn move_sessions(

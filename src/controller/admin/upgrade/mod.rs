@@ -20,10 +20,10 @@ use tokio::time::Instant;
 
 use self::watching::{Soak, SoakIntervals};
 use crate::cluster::leader::Leader;
-use crate::cluster::peers;
 use crate::cluster::serving::Serving;
 use crate::events::audit::Audit;
 use crate::metrics::Metrics;
+use crate::transport::peers;
 use pilothouse_domain::feature::{Announcement, FeatureLevel};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Member;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::{Upgrade, members};
-use crate::cluster::peers;
 use crate::cluster::view::View;
+use crate::transport::peers;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Member;

@@ -10,13 +10,13 @@ use futures::stream;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::{REASON_CHARS_MAX, command};
+use super::command;
+use super::response::Response;
 use crate::config::checks::{Check, Method, request_of};
 use crate::transport::tasks::blocking;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::services::checks::{CheckResult, Outcome, TIMEOUTS_UNTIL_DEAD};
 use pilothouse_domain::services::{Address, ServiceName};
-use pilothouse_domain::text::excerpt;
 use pilothouse_net::stagger::{self, Schedule};
 use pilothouse_net::{CachedName, Resolver, connect_to, probe};
 use pilothouse_ops::descriptors;
@@ -32,23 +32,6 @@ const ADDRESSES: Schedule = Schedule {
     interval: Duration::from_millis(250),
     concurrent_max: 4,
 };
-
-/// How an attempt has ended.
-pub(super) enum Response {
-    Result(CheckResult),
-    /// Nothing came back, for this reason.
-    Silence(String),
-}
-
-impl Response {
-    pub(super) fn of(outcome: Outcome, reason: impl AsRef<str>) -> Self {
-        Self::Result(CheckResult::new(outcome, excerpt(reason.as_ref(), REASON_CHARS_MAX)))
-    }
-
-    pub(super) fn is(&self, outcome: Outcome) -> bool {
-        matches!(self, Self::Result(result) if result.outcome == outcome)
-    }
-}
 
 /// Runs one check again and again.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::attempt::Response;
+use super::response::Response;
 use pilothouse_domain::services::checks::Outcome;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::excerpt;

@@ -9,19 +9,20 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::attempt::Attempts;
 use super::monitor::Monitor;
-use super::{Checker, wire};
+use super::{Checker, Checks, wire};
 use crate::list_publisher::ListPublisher;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Role;
 use pilothouse_domain::retry::spread;
 use pilothouse_domain::services::checks::{Outcome, Panel, REPORT_LASTS_MS, Report, Scope};
+use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::services::verdicts::{CheckStatus, View};
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_ops::events::{Event, Events};
 use pilothouse_raft::Node;
 
-/// Time between two decisions without news, which let reports and waits expire.
+/// Time between two decisions without news, which let reports and waits expire, and notice new definitions.
 const DECISION_INTERVAL: Duration = Duration::from_millis(500);
 /// Shortest time between two decisions, so that many reports share one.
 const DECISION_PAUSE: Duration = Duration::from_millis(10);
@@ -33,6 +34,7 @@ struct Deciding {
     node: Node,
     events: Events,
     scope: Scope,
+    checks: Checks,
     monitors: BTreeMap<Key, Monitor>,
     reporters: BTreeMap<ControllerId, AbortOnDropHandle<()>>,
     reported: Option<Report>,
@@ -43,13 +45,14 @@ struct Deciding {
 /// Runs until the controller stops.
 pub(crate) async fn follow(checker: Arc<Checker>, publisher: Arc<ListPublisher>, node: Node, events: Events) {
     let mut lists = publisher.published();
-    let mut checks = checker.checks.subscribe();
+    let mut checks = checker.configured.subscribe();
     let mut this = Deciding {
         checker: checker.clone(),
         sequence: u64::from(node.random()) << 31,
         node,
         events,
         scope: Scope::default(),
+        checks: Checks::new(),
         monitors: BTreeMap::new(),
         reporters: BTreeMap::new(),
         reported: None,
@@ -57,24 +60,29 @@ pub(crate) async fn follow(checker: Arc<Checker>, publisher: Arc<ListPublisher>,
     };
     loop {
         let list = lists.borrow_and_update().clone();
-        this.scope = list.map(|list| scope_of(&list.held().list)).unwrap_or_default();
+        let definitions = this.node.read(|state| state.definitions.clone());
+        this.scope = list
+            .map(|list| scope_of(&list.held().list, &definitions))
+            .unwrap_or_default();
+        *checker.definitions.lock() = definitions.clone();
+        this.checks = checker.checks();
         this.start_tasks();
-        loop {
+        while this.node.read(|state| Arc::ptr_eq(&state.definitions, &definitions)) {
             this.decide();
             sleep(DECISION_PAUSE).await;
-            let is_idle = matches!(&*checker.view.borrow(), (1.., view) if view.is_empty());
             // The senders outlive this task.
             tokio::select! {
                 _ = lists.changed() => break,
                 _ = checks.changed() => break,
                 () = checker.news.notified() => {}
-                () = sleep(DECISION_INTERVAL), if !is_idle => {}
+                () = sleep(DECISION_INTERVAL) => {}
             }
         }
     }
 }
 
-fn scope_of(list: &ControllerList) -> Scope {
+/// Stored addresses are checked also while the list lacks them: before they enter it, and while they are drained.
+fn scope_of(list: &ControllerList, definitions: &Definitions) -> Scope {
     let mut scope = Scope::default();
     for controller in list.controllers() {
         let group = if controller.role == Role::Voter {
@@ -90,13 +98,23 @@ fn scope_of(list: &ControllerList) -> Scope {
             backends.iter().map(|backend| backend.address.clone()).collect(),
         );
     }
+    for (name, definition) in definitions
+        .services
+        .iter()
+        .filter(|(name, _)| !list.services().retired().contains(name))
+    {
+        let addresses = scope.services.entry(name.clone()).or_default();
+        addresses.retain(|listed| !definition.addresses.contains(listed));
+        addresses.splice(..0, definition.addresses.iter().cloned());
+    }
+    scope.drained = definitions.drained.keys().cloned().collect();
     scope
 }
 
 impl Deciding {
     fn start_tasks(&mut self) {
         let mut before = std::mem::take(&mut self.monitors);
-        for (name, check) in self.checker.checks.borrow().iter() {
+        for (name, check) in &self.checks {
             for address in self.scope.services.get(name).into_iter().flatten() {
                 let key = (name.clone(), address.clone());
                 let kept = before.remove(&key).filter(|monitor| monitor.check() == check);
@@ -152,7 +170,7 @@ impl Deciding {
 
     fn own_results(&self) -> Report {
         let mut own = Report::default();
-        for (name, check) in self.checker.checks.borrow().iter() {
+        for (name, check) in &self.checks {
             own.services.entry(name.clone()).or_default().policy = check.policy();
         }
         for ((name, address), monitor) in &self.monitors {

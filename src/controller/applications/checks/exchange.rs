@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::{Checker, wire};
-use crate::cluster::peers;
+use crate::transport::peers;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry::spread;
 use pilothouse_domain::services::checks::REPORT_LASTS_MS;

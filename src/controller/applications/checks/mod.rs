@@ -2,10 +2,11 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `attempt`, `command` | one attempt |
+//! | `attempt`, `command`, `response` | one attempt |
 //! | `monitor` | the attempts at one address |
 //! | `deciding` | the task that follows the list, and decides |
 //! | `exchange` | sends the results to the other controllers |
+//! | `trial` | tries a definition before it is stored |
 //! | `wire` | reports and saved primaries as messages |
 
 pub(crate) mod attempt;
@@ -13,6 +14,8 @@ mod command;
 pub(crate) mod deciding;
 mod exchange;
 mod monitor;
+mod response;
+mod trial;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -25,11 +28,13 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::config::checks::Check;
+use crate::config::stored_checks::effective;
 use crate::list_publisher::ListPublisher;
 use crate::transport::tasks::blocking;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::services::checks::Panel;
+use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::services::verdicts::View;
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::relay::{Applications, CheckReport};
@@ -45,7 +50,10 @@ const PAUSE_PER_SESSION: Duration = Duration::from_micros(30);
 pub(crate) type Checks = BTreeMap<ServiceName, Check>;
 
 pub(crate) struct Checker {
-    pub(crate) checks: watch::Sender<Checks>,
+    /// The checks of the configuration.
+    pub(crate) configured: watch::Sender<Checks>,
+    /// The definitions that the running checks follow.
+    pub(super) definitions: Mutex<Arc<Definitions>>,
     began: Instant,
     file: SideFile,
     panel: Mutex<Panel>,
@@ -72,7 +80,8 @@ impl Checker {
             tracing::warn!(%error, file = %file.path().display(), "cannot read the saved primaries; learning them again");
         });
         Self {
-            checks: watch::Sender::default(),
+            configured: watch::Sender::default(),
+            definitions: Mutex::default(),
             began: Instant::now(),
             panel: Panel::new(wire::primaries(&saved.unwrap_or_default())).into(),
             file,
@@ -83,6 +92,16 @@ impl Checker {
             view: watch::Sender::default(),
             dissent: Mutex::default(),
         }
+    }
+
+    /// The checks in effect.
+    pub(super) fn checks(&self) -> Checks {
+        let mut checks = self.configured.borrow().clone();
+        for (name, definition) in &self.definitions.lock().services {
+            let of_file = checks.remove(name);
+            checks.extend(effective(name, definition, of_file.as_ref()).map(|check| (name.clone(), check)));
+        }
+        checks
     }
 
     fn now_ms(&self) -> u64 {
@@ -98,8 +117,7 @@ impl Checker {
     /// Adds what operators and guards need.
     pub(super) fn describe(&self, applications: &mut Applications) {
         applications.checks = self
-            .checks
-            .borrow()
+            .checks()
             .iter()
             .map(|(name, check)| (name.to_string(), check.hash()))
             .collect();

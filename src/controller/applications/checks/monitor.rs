@@ -9,7 +9,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::attempt::{Attempts, Response};
+use super::attempt::Attempts;
+use super::response::Response;
 use crate::config::checks::{Check, Method};
 use pilothouse_domain::services::Address;
 use pilothouse_domain::services::checks::{CheckResult, History, Outcome};

@@ -8,7 +8,7 @@ use futures::future::join_all;
 
 use super::ListSigner;
 use super::keeping::to_wire;
-use crate::cluster::peers;
+use crate::transport::peers;
 use pilothouse_domain::controller_list::Digest;
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::ids::ControllerId;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::Patience;
 use crate::cluster::all_sessions::Sessions;
-use crate::cluster::peers::count_request;
 use crate::cluster::serving::Serving;
+use crate::transport::peers::count_request;
 use pilothouse_domain::debounce::{Debounce, DebounceDelays};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_ops::events::Finding;

@@ -6,8 +6,8 @@ use futures::future::join_all;
 
 use crate::cluster::all_sessions::GATHER_WITHIN;
 use crate::cluster::leader::LIVE_WITHIN;
-use crate::cluster::peers;
 use crate::list_publisher::ListPublisher;
+use crate::transport::peers;
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_ops::events::{Event, Events};
 use pilothouse_raft::Node;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::cluster::all_sessions::{Sessions, those};
-use crate::cluster::peers::count_request;
+use crate::transport::peers::count_request;
 use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::certificates::{RouterNotes, Upkeep};
 use pilothouse_domain::ids::RouterId;

@@ -16,12 +16,12 @@ use tonic::{Request, Response, Status, async_trait};
 
 use crate::cluster::certificates::Certificates;
 use crate::cluster::leader::{Leader, Location, Origin};
-use crate::cluster::peers;
 use crate::cluster::serving::Serving;
 use crate::events::audit::{Action, Audit, outcome};
 use crate::list_publisher::ListPublisher;
 use crate::metrics::Metrics;
 use crate::transport::guard::caller;
+use crate::transport::peers;
 use crate::transport::rate_limits::RateLimits;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::certificates::Lapsed;

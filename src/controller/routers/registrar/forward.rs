@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use super::{Decision, FORWARD_WITHIN, FORWARDED_MAX, decision};
 use crate::cluster::leader::{Leader, Location};
-use crate::cluster::peers;
+use crate::transport::peers;
 use pilothouse_domain::command::Registration;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_raft::Node;

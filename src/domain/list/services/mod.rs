@@ -9,6 +9,7 @@
 //!
 //! | module | the question that it answers |
 //! |---|---|
+//! | `definitions` | Which member lists a stored address, and is a change safe? |
 //! | `checks` | What does a majority of the controllers' health checks say about an address? |
 //! | `verdicts` | Which of its sessions does a router follow? |
 //! | `forwarding` | What has a router observed of it? |
@@ -19,6 +20,8 @@
 mod address;
 #[doc(hidden)]
 pub mod checks;
+#[doc(hidden)]
+pub mod definitions;
 pub mod forwarding;
 #[doc(hidden)]
 pub mod silence;

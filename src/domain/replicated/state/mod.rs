@@ -12,6 +12,7 @@ mod time_reset;
 mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 pub use self::builds::IncompatibleBuild;
 pub use self::router_record::{RouterHistory, RouterRecord};
@@ -26,6 +27,7 @@ use crate::identity::principal::Role;
 use crate::list::controller_list::{AppliedFacts, ClusterIdentity, ControllerList, Defect, ListState};
 use crate::list::membership::Membership;
 use crate::list::services::Services;
+use crate::list::services::definitions::Definitions;
 
 /// Most routers in a cluster.
 pub const ROUTERS_MAX: usize = 1_000_000;
@@ -84,6 +86,8 @@ pub struct ClusterState {
     pub drained: BTreeSet<ControllerId>,
     /// Invitations of controllers. Those that have ended are removed when the next one is created.
     pub invitations: BTreeMap<TokenId, Invitation>,
+    /// The services that operators have defined. The leader copies their addresses to the list.
+    pub definitions: Arc<Definitions>,
 }
 
 impl ClusterState {
@@ -121,6 +125,10 @@ impl ClusterState {
                 Outcome::Done
             }
             Change::Invite(id, invitation) => Outcome::TokenCreated(self.invite(*id, invitation)),
+            Change::Define(definitions) => {
+                self.definitions.clone_from(definitions);
+                Outcome::Done
+            }
             Change::NoteRouters(routers) => {
                 for (router, news) in routers {
                     self.routers.note(router, |known| known.merged(*news));

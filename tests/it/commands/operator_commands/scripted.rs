@@ -8,15 +8,15 @@ use pilothouse::proto::admin::admin_server::{Admin, AdminServer};
 use pilothouse::proto::admin::change_request::Change;
 use pilothouse::proto::admin::{
     AllowRouterRequest, AllowRouterResponse, BanAdminRequest, BanAdminResponse, Blocker, ChangePlan, ChangeProgress,
-    ChangeRequest, CreateTokenRequest, CreateTokenResponse, DiagnoseRouterRequest, DrainRequest, Event, EventsRequest,
-    EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse,
-    ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, InstallCertificatesRequest,
-    InstalledCertificates, ListRoutersRequest, ListRoutersResponse, ListTokensRequest, ListTokensResponse,
-    MoveSessionsRequest, MoveSessionsResponse, NotAsked, ResetTimeRequest, ResetTimeResponse, ResetTrustRequest,
-    ResetTrustResponse, RetireServiceRequest, RetireServiceResponse, RevokeTokenRequest, RevokeTokenResponse,
-    RouterFilter, RouterStatus, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse,
-    SnapshotPiece, StatusRequest, StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest,
-    UpgradeResponse,
+    ChangeRequest, CreateTokenRequest, CreateTokenResponse, DefineServiceRequest, DefineServiceResponse,
+    DiagnoseRouterRequest, DrainRequest, Event, EventsRequest, EventsResponse, FinalizeUpgradeRequest,
+    FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse, ForgetRoutersRequest, ForgetRoutersResponse,
+    InspectRequest, Inspection, InstallCertificatesRequest, InstalledCertificates, ListRoutersRequest,
+    ListRoutersResponse, ListTokensRequest, ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, NotAsked,
+    ResetTimeRequest, ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RetireServiceRequest,
+    RetireServiceResponse, RevokeTokenRequest, RevokeTokenResponse, RouterFilter, RouterStatus, RouterSummary,
+    SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece, StatusRequest, StatusResponse,
+    TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
 };
 use pilothouse::proto::router::{Diagnosis, ReportedEvent};
 use pilothouse::rpc::status::refusal;
@@ -166,6 +166,13 @@ impl Admin for Scripted {
 
     async fn plan_change(&self, _: Request<ChangeRequest>) -> Result<Response<ChangePlan>, Status> {
         Ok(Response::new(ChangePlan::default()))
+    }
+
+    async fn define_service(
+        &self,
+        _: Request<DefineServiceRequest>,
+    ) -> Result<Response<DefineServiceResponse>, Status> {
+        Err(Status::unimplemented(""))
     }
 
     async fn retire_service(

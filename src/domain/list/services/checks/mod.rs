@@ -11,7 +11,7 @@
 
 mod history;
 #[cfg(test)]
-mod model;
+mod model_tests;
 mod panel;
 mod succession;
 #[cfg(test)]

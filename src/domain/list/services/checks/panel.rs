@@ -21,6 +21,8 @@ pub struct Scope {
     pub learners: BTreeSet<ControllerId>,
     /// The addresses of each service, in the order of preference for a primary.
     pub services: BTreeMap<ServiceName, Vec<Address>>,
+    /// Such an address is the primary only while no other passes.
+    pub drained: BTreeSet<Address>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -192,6 +194,7 @@ impl Panel {
         let recent = self.recent(if by_learners { &scope.learners } else { &scope.voters }, now_ms);
         let heard: Vec<_> = recent.filter(|report| report.has_vote(name, address)).collect();
         Votes {
+            is_drained: scope.drained.contains(address),
             electorate: if voters == 0 { heard.len() } else { voters },
             heard: heard.len(),
             has_majority: if by_learners {

@@ -61,7 +61,10 @@ impl Succession {
             .as_ref()
             .map_or(1, |primary| primary.term.saturating_add(1));
         let named = self.primary.as_ref().map(|primary| &primary.address);
-        let passing = all.iter().filter(|(_, votes)| votes.is_passing());
+        let has_choice = all.iter().any(|(_, votes)| votes.is_passing() && !votes.is_drained);
+        let passing = all
+            .iter()
+            .filter(|(_, votes)| votes.is_passing() && !(votes.is_drained && has_choice));
         let Some((address, own)) = all.iter().find(|(address, _)| Some(*address) == named) else {
             if let Some((first, votes)) = passing.min_by_key(|(_, votes)| Reverse(votes.passes())) {
                 // A controller that starts while it is cut off must give way to the choice of the others.
@@ -75,8 +78,10 @@ impl Succession {
         }
         self.in_doubt_since_ms = own.is_in_doubt().then(|| self.in_doubt_since_ms.unwrap_or(now_ms));
         self.failing_since_ms = own.is_surely_failing().then(|| self.failing_since_ms.unwrap_or(now_ms));
-        let successors =
-            passing.filter(|(other, votes)| votes.passes() > own.passes() && self.may_succeed(other, policy, now_ms));
+        let successors = passing.filter(|(other, votes)| {
+            let relieves = own.is_drained && has_choice && votes.has_majority && !votes.is_in_doubt();
+            relieves || votes.passes() > own.passes() && self.may_succeed(other, policy, now_ms)
+        });
         if let Some((successor, _)) = successors.min_by_key(|(_, votes)| Reverse(votes.passes())) {
             self.name(successor, next_term);
         }

@@ -1,4 +1,4 @@
-//! The rules one by one. `model` runs them together under random schedules.
+//! The rules one by one. `model_tests` runs them together under random schedules.
 
 use super::*;
 use crate::fixtures::id;
@@ -24,6 +24,7 @@ pub(super) const fn policy(primary: bool) -> Policy {
 pub(super) fn scope(voters: usize) -> Scope {
     Scope {
         voters: (1..=voters as u64).map(id).collect(),
+        drained: [].into(),
         learners: [id(voters as u64 + 1)].into(),
         services: [(name(), (0..3).map(address).collect())].into(),
     }
@@ -123,6 +124,19 @@ fn the_primary_moves_only_for_a_reason() {
     ] {
         let named = play(true, rounds).primaries().remove(&name());
         assert_eq!(named.map(|primary| primary.address), expected.map(address), "{why}");
+    }
+}
+
+#[test]
+fn a_drained_address_is_the_primary_only_while_no_other_passes() {
+    let drained = Scope {
+        drained: [address(0)].into(),
+        ..scope(3)
+    };
+    for (words, expected) in [("prr prr ppp", 0), ("prp prp prp", 2)] {
+        let mut panel = play(true, &[(1, words)]);
+        panel.decide(&drained, 1);
+        assert_eq!(panel.primaries()[&name()].address, address(expected));
     }
 }
 

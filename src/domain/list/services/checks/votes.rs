@@ -10,6 +10,7 @@ pub(super) struct Votes<'a> {
     /// Those of them with a recent report. Some may have no result yet.
     pub(super) heard: usize,
     pub(super) has_majority: bool,
+    pub(super) is_drained: bool,
     pub(super) results: Vec<&'a CheckResult>,
 }
 

@@ -79,6 +79,7 @@ relayed! {
     reset_trust(relay::RelayResetTrust) -> relay::RelayResetTrustResponse;
     dial(relay::DialRequest) -> relay::DialResponse;
     exchange_checks(relay::CheckReport) -> relay::CheckReport;
+    try_service(relay::TryServiceRequest) -> relay::TryServiceResponse;
     removed(RemovedRequest) -> relay::RemovedResponse;
 }
 

@@ -1,5 +1,9 @@
 //! `cluster services …`.
 
+mod check_flag;
+mod define;
+pub(super) mod moving;
+
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
@@ -35,6 +39,11 @@ pub(crate) async fn dispatch(asked: ClusterServices, console: Console) -> Result
             retire(&name, false, &reach, console).await?;
         }
         Some(ServicesCommand::Unretire { name, reach }) => retire(&name, true, &reach, console).await?,
+        Some(ServicesCommand::Set(asked)) => define::set(&asked, console).await?,
+        Some(ServicesCommand::Unset { name, flags }) => define::unset(&name, &flags, console).await?,
+        Some(ServicesCommand::Show(reach)) => define::show(&reach, console).await?,
+        Some(ServicesCommand::Drain { address, flags }) => define::drain(&address, &flags, console).await?,
+        Some(ServicesCommand::Undrain { address, flags }) => define::undrain(&address, &flags, console).await?,
     }
     Ok(ExitStatus::Done)
 }
@@ -45,16 +54,37 @@ fn found<'a>(cluster: &'a StatusResponse, service: &str, address: &str) -> Optio
     service.addresses.iter().find(|one| one.address == address)
 }
 
-/// Each address with its member.
-fn by_service(cluster: &StatusResponse) -> BTreeMap<&str, Vec<(&String, &MemberStatus)>> {
-    let mut services = BTreeMap::<_, Vec<_>>::new();
+/// An address with the members that list it. A drained one may have none.
+type Row<'a> = (&'a str, Vec<&'a MemberStatus>);
+
+fn by_service(cluster: &StatusResponse) -> BTreeMap<&str, Vec<Row<'_>>> {
+    let mut services = BTreeMap::<_, Vec<Row<'_>>>::new();
+    for service in &cluster.services {
+        services.insert(
+            service.name.as_str(),
+            service
+                .addresses
+                .iter()
+                .map(|seen| (seen.address.as_str(), Vec::new()))
+                .collect(),
+        );
+    }
     for member in &cluster.members {
         for service in &member.services {
-            let addresses = service.addresses.iter().map(|address| (address, member));
-            services.entry(service.name.as_str()).or_default().extend(addresses);
+            let rows = services.entry(service.name.as_str()).or_default();
+            for address in &service.addresses {
+                match rows.iter_mut().find(|(known, _)| known == address) {
+                    Some((_, members)) => members.push(member),
+                    None => rows.push((address, vec![member])),
+                }
+            }
         }
     }
     services
+}
+
+fn duration(ms: u64) -> String {
+    ago(Some(ms)).replace(" ago", "")
 }
 
 /// A row for each address, with all members that list it. The reasons of failures follow the table.
@@ -72,32 +102,28 @@ fn table(cluster: &StatusResponse, style: Style) -> String {
     let mut reasons = String::new();
     for (service, listed_by) in by_service(cluster) {
         let is_checked = cluster.services.iter().any(|one| one.name == service && one.checked);
-        for (place, (address, _)) in listed_by.iter().enumerate() {
-            if listed_by[..place].iter().any(|(before, _)| before == address) {
-                continue;
-            }
-            let members: Vec<_> = listed_by
-                .iter()
-                .filter(|(at, _)| at == address)
-                .map(|(_, member)| *member)
-                .collect();
+        for (address, members) in listed_by {
             let serving = members.iter().find(|member| !member.drained);
             let seen = found(cluster, service, address).cloned().unwrap_or_default();
             let tone = match seen.state.as_str() {
-                _ if serving.is_none() => Tone::Doubtful,
+                _ if serving.is_none() || seen.drained => Tone::Doubtful,
                 "failing" | "unreachable" => Tone::Bad,
                 _ => Tone::Plain,
             };
-            let since = ago(Some(seen.verdict_age_ms)).replace(" ago", "");
+            let since = duration(seen.verdict_age_ms);
             let cells = vec![
                 service.to_owned(),
                 address.to_string(),
                 match members[..] {
+                    [] => "-".to_owned(),
                     [only] => format!("{} ({})", only.id, only.name),
                     _ => listed(&Vec::from_iter(members.iter().map(|member| member.id))),
                 },
-                or_hyphen(known(&serving.unwrap_or(&members[0]).zone)),
-                if serving.is_some() { "serving" } else { "drained" }.to_owned(),
+                or_hyphen(serving.or(members.first()).and_then(|member| known(&member.zone))),
+                match seen.drained_for_ms {
+                    Some(ms) => format!("drained for {}", duration(ms)),
+                    None => if serving.is_some() { "serving" } else { "drained" }.to_owned(),
+                },
                 match seen.verdict.as_str() {
                     "" => or_hyphen(is_checked.then_some("unknown")),
                     _ if seen.state == "standby" => format!("standby for {since}"),
@@ -116,14 +142,16 @@ fn table(cluster: &StatusResponse, style: Style) -> String {
     table.render(style) + if reasons.is_empty() { "" } else { "\n" } + &reasons
 }
 
-fn object(member: &MemberStatus, address: &str, seen: Option<&AddressStatus>) -> Value {
+fn object(member: Option<&MemberStatus>, address: &str, seen: Option<&AddressStatus>) -> Value {
     let judged = seen.filter(|seen| !seen.verdict.is_empty());
+    let drained_for_ms = seen.and_then(|seen| seen.drained_for_ms);
     json!({
         "address": address,
-        "controller": member.id,
-        "name": member.name,
-        "zone": known(&member.zone),
-        "drained": member.drained,
+        "controller": member.map(|member| member.id),
+        "name": member.map(|member| &member.name),
+        "zone": member.and_then(|member| known(&member.zone)),
+        "drained": drained_for_ms.is_some() || member.is_some_and(|member| member.drained),
+        "drained_for_ms": drained_for_ms,
         "state": seen.map_or("unknown", |seen| &seen.state),
         "verdict": judged.map(|seen| &seen.verdict),
         "verdict_age_ms": judged.map(|seen| seen.verdict_age_ms),
@@ -139,16 +167,26 @@ async fn show(reach: &Reach, console: Console) -> Result<(), Failure> {
     let cluster = status::ask(reach).await?;
     let (view, services) = (View::of(&cluster), by_service(&cluster));
     staleness::warn(&view, console);
-    let objects = services.iter().map(|(service, all)| {
-        let each = all
-            .iter()
-            .map(|(address, member)| object(member, address, found(&cluster, service, address)));
-        (service, each.collect::<Vec<_>>())
-    });
-    let (objects, table) = (BTreeMap::from_iter(objects), table(&cluster, console.style()));
+    let mut objects = BTreeMap::<_, Vec<_>>::new();
+    for (service, rows) in &services {
+        for (address, members) in rows {
+            let each = members
+                .iter()
+                .copied()
+                .map(Some)
+                .chain(members.is_empty().then_some(None));
+            objects
+                .entry(service)
+                .or_default()
+                .extend(each.map(|member| object(member, address, found(&cluster, service, address))));
+        }
+    }
+    let table = table(&cluster, console.style());
     let retired = &cluster.retired_services;
     console.data(&match reach.output.output {
-        Output::Json => json(&json!({ "services": objects, "retired": retired, "view": view })),
+        Output::Json => {
+            json(&json!({ "services": objects, "definitions": cluster.definitions, "retired": retired, "view": view }))
+        }
         Output::Table if retired.is_empty() => table,
         Output::Table => format!("{table}\nretired: {}\n", listed(retired)),
     })?;
@@ -167,9 +205,7 @@ async fn show(reach: &Reach, console: Console) -> Result<(), Failure> {
         console.note(&format!("warning: {}\nhint: {}", warning.message, warning.hint));
     }
     if services.is_empty() && warnings.is_empty() {
-        console.note(
-            "no controller has [services] yet; those of a new one take a few seconds: see `pilothouse help agent`",
-        );
+        console.note("there is no service yet: add one with `pilothouse cluster services set`");
     }
     staleness::check(&view)
 }

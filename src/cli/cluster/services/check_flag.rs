@@ -1,0 +1,75 @@
+//! The value of `--check` for a stored service, in both directions.
+
+use serde_json::{Value, json};
+
+use crate::shell::config_layers::value::toml_text;
+use crate::shell::config_layers::{lenient, parse_value};
+use crate::shell::output::failure::Failure;
+use pilothouse_controller::config::CheckFile;
+use pilothouse_proto::admin::StoredCheck;
+use pilothouse_tls::check_tls::CheckTls;
+
+const EXAMPLE: &str =
+    "write --check 'http://{address}/readyz', or --check '{url=\"https://{address}/readyz\", ca=\"ca.crt\"}'";
+
+/// Takes a URL, or a table as in `[checks]`.
+pub(super) fn parse(text: &str) -> Result<CheckFile, Failure> {
+    let table = [parse_value(text), lenient::parse(text)]
+        .into_iter()
+        .find(Value::is_object);
+    serde_json::from_value(table.unwrap_or_else(|| json!({ "url": text })))
+        .map_err(|why| Failure::usage(format!("--check is malformed: {why}")).hint(EXAMPLE))
+}
+
+/// Reads the CA, whose content the cluster stores.
+pub(super) fn stored(check: CheckFile) -> Result<StoredCheck, Failure> {
+    if check.command.is_some() || check.cert.is_some() || check.key.is_some() {
+        return Err(
+            Failure::usage("the cluster stores no command and no client certificate")
+                .hint("leave out --check, and put this check into [checks] of each controller's file"),
+        );
+    }
+    let url = check
+        .url
+        .ok_or_else(|| Failure::usage("--check has no url").hint(EXAMPLE))?;
+    Ok(StoredCheck {
+        url: url.trim().to_owned(),
+        liveness_url: check.liveness_url,
+        server_name: check.server_name,
+        ca: check
+            .ca
+            .as_deref()
+            .map(CheckTls::read_ca)
+            .transpose()?
+            .unwrap_or_default(),
+        insecure: check.insecure,
+        interval_s: check.interval_s.unwrap_or(1),
+        timeout_s: check.timeout_s.unwrap_or(1),
+        resets: match check.on_failure.as_deref() {
+            None | Some("drain") => false,
+            Some("reset") => true,
+            Some(_) => return Err(Failure::usage("on_failure is unknown").hint("choose \"drain\" or \"reset\"")),
+        },
+    })
+}
+
+/// Quoted for a shell, and without defaults.
+pub(super) fn text(check: &StoredCheck) -> String {
+    let keys = [
+        ("url", json!(check.url)),
+        ("liveness_url", json!(check.liveness_url)),
+        ("server_name", json!(check.server_name)),
+        ("ca", json!((!check.ca.is_empty()).then_some("CA_FILE"))),
+        ("insecure", json!(check.insecure.then_some(true))),
+        ("interval_s", json!((check.interval_s != 1).then_some(check.interval_s))),
+        ("timeout_s", json!((check.timeout_s != 1).then_some(check.timeout_s))),
+        ("on_failure", json!(check.resets.then_some("reset"))),
+    ];
+    let given: Vec<_> = keys.into_iter().filter(|(_, value)| !value.is_null()).collect();
+    let text = if given.len() == 1 {
+        check.url.clone()
+    } else {
+        toml_text(&Value::from_iter(given))
+    };
+    format!("'{}'", text.replace('\'', "'\\''"))
+}

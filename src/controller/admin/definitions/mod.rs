@@ -1,0 +1,115 @@
+//! Changes the stored services, on the leader: edit, review, commit, publish. `domain::services::definitions` has the rules.
+
+mod request;
+mod review;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+pub(crate) use self::request::Request;
+use self::request::{Edit, too_large, without_query};
+use self::review::Review;
+use super::membership::{MembershipChanges, services};
+use crate::applications::overview::Overview;
+use crate::cluster::all_sessions::Sessions;
+use crate::cluster::maintenance::membership;
+use crate::transport::peers::count_request;
+use pilothouse_domain::command::Change;
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::services::ServiceName;
+use pilothouse_domain::services::definitions::Configured;
+use pilothouse_domain::state::ClusterState;
+use pilothouse_proto::admin::{DefineServiceResponse, Definition};
+use pilothouse_raft::codec::definitions::encode;
+use pilothouse_rpc::errors::AdminError;
+
+/// Longest wait for the controllers to tell their routers that a service has a primary.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
+const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) async fn serve(changes: &MembershipChanges, asked: Request) -> Result<DefineServiceResponse, AdminError> {
+    let node = changes.leader.node();
+    // Two changes at once would each count on what the other takes away.
+    let turn = changes.turns.take().await?;
+    changes.leader.confirm().await?;
+    changes.leader.await_first_answers().await;
+    node.read(|state| state.require_level(FeatureLevel::EIGHT))?;
+    let before = node.read(|state| state.definitions.clone());
+    let answers = changes.sessions.ask_all(count_request()).await;
+    let overview = node.read(|state| Overview::of(state, &answers));
+    let next = asked.edit.apply(&before, &overview, node.clock_ms())?;
+    let mut response = DefineServiceResponse {
+        changed: next != *before,
+        definitions: Some(encode(&next)),
+        ..DefineServiceResponse::default()
+    };
+    let files = services::configured(&answers);
+    let followed = if let Edit::Unset(_) = asked.edit {
+        files.clone()
+    } else {
+        Configured::new()
+    };
+    if response.changed {
+        next.records(&node.read(membership), &followed, None)
+            .map_err(too_large)?;
+        let review = Review {
+            sessions: &changes.sessions,
+            asked: &asked,
+            overview: &overview,
+            files: &files,
+            before: &before,
+            next: &next,
+        };
+        review.run(&mut response).await?;
+    }
+    if asked.dry_run || matches!(asked.edit, Edit::Read) {
+        return Ok(response);
+    }
+    if response.changed {
+        // Another controller may have led during the review.
+        changes.leader.confirm().await?;
+        if node.read(|state| state.definitions != before) {
+            return Err(AdminError::ChangeInProgress);
+        }
+        changes.leader.propose(Change::Define(Arc::new(next.clone()))).await?;
+        if let Edit::Set(name, _) = &asked.edit
+            && next.services[name].primary
+        {
+            let _ = timeout(ANNOUNCEMENT_TIMEOUT, until_announced(&changes.sessions, name)).await;
+        }
+    }
+    // Also without a change: an earlier request may have ended between the two entries.
+    services::publish(changes, &turn, &followed).await?;
+    Ok(response)
+}
+
+/// A router that got the addresses first would spread writes over them.
+async fn until_announced(sessions: &Sessions, name: &ServiceName) {
+    loop {
+        let answers = sessions.ask_all(count_request()).await;
+        let mut verdicts = answers
+            .into_values()
+            .filter_map(|answer| answer?.applications?.verdicts);
+        if verdicts.all(|own| {
+            own.services
+                .iter()
+                .any(|service| service.name == name.as_str() && service.primary)
+        }) {
+            return;
+        }
+        sleep(ANNOUNCEMENT_POLL_INTERVAL).await;
+    }
+}
+
+/// The definitions without what only admins may read.
+pub(crate) fn for_viewers(state: &ClusterState) -> Vec<Definition> {
+    let mut all = encode(&state.definitions).services;
+    for check in all.iter_mut().filter_map(|definition| definition.check.as_mut()) {
+        check.url = without_query(&check.url);
+        check.liveness_url = check.liveness_url.as_deref().map(without_query);
+        check.ca.clear();
+    }
+    all
+}

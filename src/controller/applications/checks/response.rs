@@ -1,0 +1,21 @@
+//! How one attempt of a check has ended.
+
+use super::REASON_CHARS_MAX;
+use pilothouse_domain::services::checks::{CheckResult, Outcome};
+use pilothouse_domain::text::excerpt;
+
+pub(super) enum Response {
+    Result(CheckResult),
+    /// Nothing came back, for this reason.
+    Silence(String),
+}
+
+impl Response {
+    pub(super) fn of(outcome: Outcome, reason: impl AsRef<str>) -> Self {
+        Self::Result(CheckResult::new(outcome, excerpt(reason.as_ref(), REASON_CHARS_MAX)))
+    }
+
+    pub(super) fn is(&self, outcome: Outcome) -> bool {
+        matches!(self, Self::Result(result) if result.outcome == outcome)
+    }
+}

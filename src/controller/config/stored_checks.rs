@@ -1,0 +1,93 @@
+//! Checks that come from the log. Each controller validates them again, because the leader may be stolen.
+
+use std::path::PathBuf;
+
+use super::checks::{Check, CheckFile, Method, resolve};
+use pilothouse_domain::services::ServiceName;
+use pilothouse_domain::services::definitions::{Definition, StoredCheck};
+use pilothouse_ops::config::Problems;
+
+/// Most bytes in the URLs and certificates of one check. All definitions share one log entry.
+const STORED_CHECK_BYTES_MAX: usize = 16 * 1024;
+
+/// The check in effect for a defined service: the stored one, or else the file's.
+pub(crate) fn effective(name: &ServiceName, definition: &Definition, of_file: Option<&Check>) -> Option<Check> {
+    let mut check = match &definition.check {
+        Some(stored) => validate(name, stored).ok()?,
+        None => of_file?.clone(),
+    };
+    check.primary = definition.primary;
+    Some(check)
+}
+
+/// Fails with the reason and the remedy.
+pub(crate) fn validate(name: &ServiceName, stored: &StoredCheck) -> Result<Check, String> {
+    let urls: Vec<_> = stored.liveness_url.iter().chain([&stored.url]).collect();
+    let bytes: usize = urls
+        .iter()
+        .map(|url| url.len())
+        .chain(stored.ca.iter().map(Vec::len))
+        .sum();
+    if bytes > STORED_CHECK_BYTES_MAX {
+        return Err(format!(
+            "the check has {bytes} bytes, the limit is {STORED_CHECK_BYTES_MAX}: give only the CA of the servers"
+        ));
+    }
+    let file = CheckFile {
+        url: Some(stored.url.clone()),
+        liveness_url: stored.liveness_url.clone(),
+        server_name: stored.server_name.clone(),
+        ca: (!stored.ca.is_empty()).then(PathBuf::new),
+        insecure: stored.insecure,
+        interval_s: Some(stored.interval_s),
+        timeout_s: Some(stored.timeout_s),
+        on_failure: stored.resets.then(|| "reset".to_owned()),
+        ..CheckFile::default()
+    };
+    let mut problems = Problems::default();
+    let resolved = resolve([(name.to_string(), file)].into(), &mut problems).remove(name);
+    if let Some(problem) = problems.into_invalid().problems.first() {
+        return Err(format!("{} {}: {}", problem.key, problem.reason, problem.remedy));
+    }
+    let resolved = resolved.filter(|_| urls.iter().all(|url| asks_own_host(url)));
+    let mut check = resolved.ok_or("the host of a stored check's URL must be {host} or {address}")?;
+    if let Method::Http { tls: Some(tls), .. } = &mut check.method {
+        tls.stored_ca.clone_from(&stored.ca);
+    }
+    check
+        .flaw()
+        .map_or(Ok(check), |flaw| Err(format!("the check is mistyped: {flaw}")))
+}
+
+fn asks_own_host(url: &str) -> bool {
+    let authority = url.split(['/', '?']).nth(2).unwrap_or_default();
+    let (host, port) = authority.split_once(':').unwrap_or((authority, "{port}"));
+    ["{host}", "{address}"].contains(&host) && (port == "{port}" || port.parse::<u16>().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_check_asks_only_the_host_of_its_address() {
+        let long = format!("http://{{host}}/{}", "a".repeat(STORED_CHECK_BYTES_MAX));
+        for (url, is_valid) in [
+            ("http://{address}?a=b", true),
+            ("http://{host}:8008/primary", true),
+            ("http://other/{host}", false),
+            ("http://{host}.example/", false),
+            ("http://{host}:1@other/", false),
+            ("http://{host}/,primary=true", false),
+            (&long, false),
+        ] {
+            let stored = StoredCheck {
+                url: url.to_owned(),
+                interval_s: 1,
+                timeout_s: 1,
+                ..StoredCheck::default()
+            };
+            assert_eq!(validate(&"db".parse().unwrap(), &stored).is_ok(), is_valid, "{url}");
+        }
+    }
+}

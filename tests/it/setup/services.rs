@@ -1,0 +1,35 @@
+//! Stored services while their hosts are replaced and removed.
+
+use super::Site;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replacement_moves_stored_addresses_and_a_removal_keeps_them() {
+    let site = Site::prepared(2).await;
+    let _founders = [1, 2].map(|n| site.controller(n));
+    site.has_voters(&[1, 2]).await;
+    // The controllers' own HTTP ports stand in for an application.
+    let [first, second, third] = [1, 2, 3].map(|n| site.host(n).replace("7601", "7604"));
+    let check = "{url=https://{address}/livez,ca=config/pilothouse/tls/ca-controllers.pem,timeout_s=20}";
+    site.run(&format!("cluster services set web {first} {second} --check {check}"))
+        .await
+        .is(0, "passes");
+
+    let invitation = site
+        .run(&format!("cluster invite {}", site.host(3)))
+        .await
+        .is(0, "")
+        .out;
+    std::fs::write(site.at("3"), invitation).unwrap();
+    let _newcomer = site.controller(3);
+    let replaced = site
+        .run(&format!("cluster replace 1 --peer https://{} --yes", site.host(3)))
+        .await;
+    replaced.is(0, &format!("services set web {second} {third} --check"));
+
+    site.run("cluster remove 2 --yes")
+        .await
+        .is(0, &format!("{second} on its host stays"));
+    let events = site.shows("events", &format!("loses {first}")).await;
+    assert!(!events.out.contains(&format!("loses {second}")), "{events:?}");
+    site.shows("cluster services", &format!("{second}  3 ")).await;
+}
