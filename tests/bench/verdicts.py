@@ -23,7 +23,7 @@ class Application(http.server.BaseHTTPRequestHandler):
 
 
 def verdicts(cluster, count):
-    """Each router has reported on three addresses. The group `idle` is the control."""
+    """Every heartbeat reports a changed count of connections to three addresses. The group `idle` is the control."""
     servers = [http.server.HTTPServer(("127.0.0.1", 0), Application) for _ in range(3)]
     for server in servers:
         server.is_ready = True

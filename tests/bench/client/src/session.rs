@@ -23,7 +23,7 @@ pub(crate) const REGISTER: Call = Call {
     operation: Operation::Write,
 };
 
-/// If set, routers take verdicts, and report once on these addresses of the service `api`.
+/// If set, routers take verdicts, and every heartbeat reports on these addresses of the service `api`.
 pub(crate) static FORWARDED: OnceLock<Vec<SocketAddr>> = OnceLock::new();
 
 /// `HeldVersion.rank`
@@ -44,7 +44,8 @@ pub(crate) struct Session {
     pub(crate) advice: Advice,
     /// Messages with verdicts. Each counts as a new version.
     verdicts: u64,
-    has_reported: bool,
+    /// Also the reported count of connections, so that each report differs from the last.
+    heartbeats: u64,
 }
 
 /// What the controller has asked for the time after the session.
@@ -183,17 +184,17 @@ impl Session {
 
     fn send_heartbeat(&mut self, due: Instant, link: &mut Link) {
         let (held, source) = (self.held.clone(), "newest".to_owned());
+        self.heartbeats += 1;
         let address = |address: &SocketAddr| ForwardedAddress {
             service: "api".to_owned(),
             address: address.to_string(),
             health: "up".to_owned(),
-            connections: 1,
+            connections: self.heartbeats,
         };
-        let forwarding = FORWARDED.get().filter(|_| !self.has_reported).map(|all| Forwarding {
+        let forwarding = FORWARDED.get().map(|all| Forwarding {
             addresses: all.iter().map(address).collect(),
             copies: 1,
         });
-        self.has_reported = true;
         let heartbeat = Some(RouterHeartbeat {
             forwarding,
             held,
