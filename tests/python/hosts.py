@@ -67,9 +67,12 @@ class Network:
         self.lost, self.delay_s, self.forgets_after_s, self.flows = set(), 0, None, {}
         self.far_thread = concurrent.futures.ThreadPoolExecutor(1)
         assert self.far(ctypes.CDLL(None).unshare, CLONE_NEWNET) == 0
-        near, far = tunnel(), self.far(tunnel)
+        self.create_wire()
         sh(f"ip link set lo up && ip address add {EDGE}/16 dev wire && ip link set wire up")
         self.far(sh, "ip link set lo up && ip link set wire up && seq -f 'address add 10.9.2.%g/16 dev wire' 9 | ip -b -")
+
+    def create_wire(self):
+        near, far = tunnel(), self.far(tunnel)
         for source, sink in (near, far), (far, near):
             packets = queue.SimpleQueue()
             beside(self.receive, source, packets)
@@ -98,6 +101,13 @@ class Network:
 
     def listen(self, address, port, backlog=128):
         return self.far(lambda: socket.create_server((address, port), backlog=backlog))
+
+
+class KernelNetwork(Network):
+    """A veth pair, for more traffic than Python can relay. It ignores `lost` and the delays; use a firewall."""
+
+    def create_wire(self):
+        self.far(sh, f"ip link add wire type veth peer name wire netns {os.getpid()}")
 
 
 class Nameserver:
@@ -165,27 +175,33 @@ def status():
     return json.loads(pilothouse("status", "--config", "r.toml", "-o", "json").stdout)
 
 
-def main(cases):
-    """`cases` are functions by name. Arguments after the binary select some; those with `--` are for the script."""
+def enter_case(cases, network=Network):
+    """In a process that `run` has started, runs the case and exits. Elsewhere it does nothing."""
     if name := os.environ.get("CASE"):
         for file, text in ("hosts", "127.0.0.1 localhost\n"), ("resolv.conf", "nameserver 127.0.0.1\n"):
             pathlib.Path(file).write_text(text)
             sh(f"mount --bind {file} /etc/{file}")
         # Either way it does not wait for the case's threads.
         try:
-            print(cases[name](Network()) or "", flush=True)
+            print(cases[name](network()) or "", flush=True)
         except BaseException:  # noqa: BLE001
             traceback.print_exc()
             os._exit(1)
         os._exit(0)
+
+
+def main(cases):
+    """`cases` are functions by name. Arguments after the binary select some; those with `--` are for the script."""
+    enter_case(cases)
     words = [word for word in sys.argv[2:] if not word.startswith("--")]
     names = [name for name in cases if not words or any(word in name for word in words)]
     with concurrent.futures.ThreadPoolExecutor(CASES_AT_ONCE) as pool:
-        failed = [name for name, has_passed in zip(names, pool.map(run, names)) if not has_passed]
+        failed = [name for name, output in zip(names, pool.map(run, names)) if output is None]
     sys.exit(f"failed: {failed}" if failed or not names else 0)
 
 
-def run(name):
+def run(name, report=sys.stdout, passed="ok"):
+    """Returns the output of a case, or None if the case failed."""
     user = ["--map-root-user"] if os.geteuid() else []
     command = ["unshare", *user, "--net", "--mount", "--pid", "--mount-proc", "--kill-child", sys.executable]
     variables = {key: value for key, value in os.environ.items() if not key.startswith("PILOTHOUSE_")}
@@ -195,10 +211,10 @@ def run(name):
         arguments = [*command, os.path.abspath(sys.argv[0]), BINARY, *sys.argv[2:]]
         variables |= {"CASE": name, "HOME": folder, "PATH": f"{os.environ['PATH']}:/usr/sbin"}
         done = subprocess.run(arguments, cwd=folder, env=variables, capture_output=True, text=True, check=False)
-        lines = [f"{'FAILED' if done.returncode else 'ok':6} {name}: {done.stdout.strip()}"]
+        lines = [f"{'FAILED' if done.returncode else passed:6} {name}: {done.stdout.strip()}"]
         if done.returncode:
             lines.append(done.stderr)
             for log in sorted(pathlib.Path(folder).glob("*.log")):
                 lines += [f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-12:]]
-        print("\n".join(lines), flush=True)
-    return done.returncode == 0
+        print("\n".join(lines), file=report, flush=True)
+    return None if done.returncode else done.stdout

@@ -1,0 +1,421 @@
+#!/usr/bin/env python3
+"""Counts failed requests behind a router and two HAProxies at once, while servers or controllers fail.
+
+Each row starts its own servers, controllers and fronts, and takes its health check from the guide's recipes. A row is lost
+if, in any run and for any kind of request, the router fails more requests than the better HAProxy plus a tolerance: the
+requests that one server gets in a second, unless the row names another time. The table goes to stdout, progress to stderr.
+
+It needs root, a quiet machine, HAProxy, etcd, nft, kube-apiserver, and Patroni with PostgreSQL.
+"""
+
+import argparse
+import http.client
+import json
+import math
+import random
+import signal
+import statistics
+import sys
+import time
+
+import hosts
+import servers
+from fronts import (
+    HAPROXIES,
+    ROUTER,
+    Cluster,
+    Front,
+    Recipe,
+    Router,
+    connections,
+    peer,
+    start_haproxies,
+)
+from hosts import sh, until
+from loads import Load, Postgres, exchange, fetch, plain
+from servers import NUMBERS, host
+
+# Slow requests at each front. They begin before the fault, last for the whole row, and are not retried.
+SLOW_REQUESTS = 12
+# Controller N runs in the group GROUP + N, by which the firewall recognizes its packets.
+GROUP = 5000
+ROWS = {}
+
+
+def row(title):
+    def register(case):
+        case.title = title
+        ROWS[case.__name__] = case
+        return case
+
+    return register
+
+
+def firewall(rule, chain="filter", hook="input"):
+    """Adds a rule in the calling thread's network namespace."""
+    sh(f"nft 'add table ip test; add chain ip test {hook} {{ type {chain} hook {hook} priority 0; }}; add rule ip test {hook} {rule}'")
+
+
+def cut_link(network, number):
+    """Drops packets at their receiver, so that the sender gets no error."""
+    network.far(firewall, f"iifname wire ip daddr {host(number)} drop")
+    firewall(f"ip saddr {host(number)} drop")
+
+
+def source(controller):
+    return f"10.9.1.{10 + controller}"
+
+
+class Comparison:
+    """Three fronts under the same load. A subclass starts the servers, and has the clients' `connect` and `ask`."""
+
+    # The rate is low because each new connection costs a TLS handshake or a fork, and all programs share the CPU.
+    rate, kept_interval_s, serving, victim, ask_slowly = 12, 0.5, NUMBERS, 1, None
+
+    def __init__(self):
+        self.cluster = Cluster(prefix=lambda number: ["setpriv", f"--regid={GROUP + number}", "--clear-groups"])
+        self.router = Router()
+
+    def start_fronts(self, recipe, service, path, options=""):
+        if OPTIONS.no_liveness_url:
+            recipe.checks[service].pop("liveness_url", None)
+        self.port = int(recipe.services[service][0].split(":")[1])
+        self.fronts = {ROUTER: Front(self.router.process, recipe.port(service))} | start_haproxies(self.port, path, options)
+        recipe.apply(self.cluster, self.router)
+        self.router.wait_for(service, self.serving)
+
+    def on_victim(self, front):
+        return connections(self.fronts[front].process, f"{host(self.victim)}:{self.port}")
+
+    def spread(self, front, groups):
+        """Connects groups of clients. Returns whether the victim has exactly its share of each group."""
+        for group in groups:
+            for connection in group:
+                connection.close()
+        share = 0
+        for group in groups:
+            for connection in group:
+                self.ask(connection)
+            share += len(group) // len(self.serving)
+            if self.on_victim(front) != share:
+                return False
+        return True
+
+    def begin(self, duration_s=0):
+        """Starts the load, and returns at the time for the fault. The load lasts for at least `duration_s` more."""
+        ports = {name: front.port for name, front in self.fronts.items()}
+        self.load = Load(ports, self.connect, self.ask, self.rate, kept_interval_s=self.kept_interval_s)
+        slow = {name: [self.connect(port, None) for _ in range(SLOW_REQUESTS) if self.ask_slowly] for name, port in ports.items()}
+        for name in ports:
+            until(f"{name} gives the victim its share", lambda name=name: self.spread(name, [self.load.kept[name], slow[name]]))
+        # The fault comes at a random phase of the health checks.
+        lead_s = 1 + random.random()
+        self.slow_s = lead_s + duration_s
+        for name in ports:
+            for connection in slow[name]:
+                self.load.start_slow(name, connection, self.ask_slowly, self.slow_s)
+        self.load.start()
+        time.sleep(lead_s)
+        for name in ports:
+            share = len(self.load.kept[name] + slow[name]) // len(self.serving)
+            assert self.on_victim(name) >= share > 0, f"{name} lost connections to the victim before the fault; is the machine busy?"
+        self.began = time.monotonic()
+        self.ends = self.began + duration_s
+
+    def end(self, new_s=1, kept_s=1, may_fail=True):
+        """Returns the result as JSON. The tolerances are in seconds of one server's share."""
+        time.sleep(max(0, self.ends - time.monotonic()))
+        self.load.end()
+        sent = self.load.requests[ROUTER, "new"]
+        assert sent[-1].due - sent[0].due < len(sent) / self.rate + 1, "the load fell behind its rate; is the machine busy?"
+        tolerances = {"new": new_s * self.rate, "kept": kept_s * self.rate}
+        if self.ask_slowly:
+            tolerances["slow"] = SLOW_REQUESTS / self.slow_s
+        kinds = {}
+        for kind, tolerance in tolerances.items():
+            failed = {name: self.load.failed(name, kind) for name in self.fronts}
+            allowed = min(failed[name] for name in HAPROXIES) + int(tolerance / len(self.serving))
+            kinds[kind] = {"sent": len(self.load.requests[ROUTER, kind]), **failed, "allowed": allowed if may_fail else 0}
+        return json.dumps({"kinds": kinds, "errors": self.load.errors(ROUTER, self.began)})
+
+
+class Kubernetes(Comparison):
+    def __init__(self, network, etcd_of=(9, 9, 9)):
+        self.trust = servers.issue_certificate()
+        self.headers = {"authorization": "Bearer secret", "content-type": "application/json"}
+        self.etcds = {number: servers.start_etcd(network, number) for number in set(etcd_of)}
+        super().__init__()
+        self.servers = {number: servers.start_api_server(network, number, etcd) for number, etcd in zip(NUMBERS, etcd_of)}
+        until("the API servers", lambda: time.sleep(0.3) or all(map(self.is_ready, NUMBERS)), 180)
+        self.start_fronts(Recipe("A Kubernetes API"), "api", "/readyz", "check-ssl verify none")
+
+    def is_ready(self, number):
+        return fetch(self.connect(6443, 10, host(number)), "/readyz")
+
+    def connect(self, port, timeout_s, address="127.0.0.1"):
+        return http.client.HTTPSConnection(address, port, timeout=timeout_s, context=self.trust)
+
+    def ask(self, connection):
+        fetch(connection, "/api/v1/namespaces/default", headers=self.headers)
+
+    def ask_slowly(self, connection, duration_s):
+        def body():
+            ends = time.monotonic() + duration_s
+            while time.monotonic() < ends:
+                yield b" "
+                time.sleep(0.5)
+            yield b'{"metadata": {"generateName": "slow-"}}'
+
+        exchange(connection, "/api/v1/namespaces/default/configmaps", body(), self.headers)
+
+
+@row("an API server stops with a shutdown delay")
+def api_stops(network):
+    api = Kubernetes(network)
+    api.begin(servers.SHUTDOWN_DELAY_S + 3)
+    api.servers[api.victim].terminate()
+    return api.end(may_fail=False)
+
+
+@row("an API server freezes")
+def api_freezes(network):
+    api = Kubernetes(network)
+    api.begin(10)
+    api.servers[api.victim].send_signal(signal.SIGSTOP)
+    return api.end(kept_s=2)
+
+
+@row("an API server loses its etcd")
+def api_loses_etcd(network):
+    api = Kubernetes(network, etcd_of=(8, 9, 9))
+    api.begin(15)
+    api.etcds[8].kill()
+    return api.end(new_s=3, kept_s=6)
+
+
+@row("an API server loses its link")
+def api_loses_link(network):
+    api = Kubernetes(network)
+    api.begin(10)
+    cut_link(network, api.victim)
+    return api.end()
+
+
+@row("the API servers' common etcd is away for 8 s")
+def api_common_etcd(network):
+    api = Kubernetes(network)
+    api.begin(16)
+    api.etcds[9].send_signal(signal.SIGSTOP)
+    time.sleep(8)
+    api.etcds[9].send_signal(signal.SIGCONT)
+    return api.end()
+
+
+class Database(Comparison):
+    def __init__(self, network):
+        self.patroni = servers.Patroni(network)
+        super().__init__()
+        self.victim = self.patroni.primary()
+        self.serving = [self.victim]
+        servers.query(host(self.victim), 5432, "create table writes (at timestamptz)")
+        self.start_fronts(Recipe("PostgreSQL with Patroni"), "db", "/primary", "port 8008")
+
+    def connect(self, port, timeout_s):
+        return Postgres("127.0.0.1", port, timeout_s)
+
+    def ask(self, connection):
+        connection.query("insert into writes values (now())")
+
+    def end_after_failover(self):
+        self.patroni.successor(self.victim)
+        time.sleep(6)
+        last_second = time.monotonic() - 1
+        result = self.end()
+        assert any(self.load.failed(name, "new", last_second) == 0 for name in self.fronts), f"no front recovered: {result}"
+        return result
+
+
+@row("Patroni switches over")
+def patroni_switchover(network):
+    database = Database(network)
+    database.begin()
+    database.patroni.switch_over(database.victim)
+    return database.end_after_failover()
+
+
+@row("the primary's host dies, with the leader on it")
+def patroni_host_dies(network):
+    database = Database(network)
+    victim = database.victim
+    database.cluster.make_leader(victim)
+    database.begin()
+    cut_link(network, victim)
+    # A dead host sends no resets, also for its controller.
+    port = int(peer(victim).split(":")[1])
+    firewall(f"tcp sport {port}-{port + 3} drop")
+    database.cluster.controllers[victim].send_signal(signal.SIGSTOP)
+    database.patroni.nodes[victim].kill()
+    return database.end_after_failover()
+
+
+@row("Patroni switches over with one controller left")
+def patroni_one_controller(network):
+    database = Database(network)
+    database.begin()
+    for number in set(NUMBERS) - {database.router.active_controller()}:
+        database.cluster.controllers[number].kill()
+    # The results of the dead controllers expire after 3 s.
+    time.sleep(4)
+    database.patroni.switch_over(database.victim)
+    return database.end_after_failover()
+
+
+class Web(Comparison):
+    """Web servers whose responses a row controls, with the Kubernetes recipe minus TLS.
+
+    The controller that a row breaks is the worst choice: it leads, and has the router's active session.
+    """
+
+    connect = staticmethod(plain)
+
+    def __init__(self, network):
+        self.status = lambda _number, _request: 200
+        servers.web_servers(network, NUMBERS, 6443, self.respond)
+        super().__init__()
+        for number in NUMBERS:
+            sh(f"ip address add {source(number)}/16 dev wire")
+            firewall(f"meta skgid {GROUP + number} oifname wire snat to {source(number)}", "nat", "postrouting")
+        recipe = Recipe("A Kubernetes API")
+        del recipe.checks["api"]["ca"]
+        for key in "url", "liveness_url":
+            recipe.checks["api"][key] = recipe.checks["api"][key].replace("https:", "http:")
+        self.start_fronts(recipe, "api", "/readyz")
+        self.faulty = self.router.active_controller()
+        self.cluster.make_leader(self.faulty)
+
+    def respond(self, number, request):
+        return self.status(number, request)
+
+    def ask(self, connection):
+        fetch(connection, "/0")
+
+    def ask_slowly(self, connection, duration_s):
+        exchange(connection, f"/{duration_s}")
+
+
+@row("all servers are busy")
+def servers_busy(network):
+    def queue(number, _request):
+        """Clients and health checks wait 0.6 to 1.6 s. The servers have their peaks in turn."""
+        time.sleep(1.1 + 0.5 * math.sin(math.tau * (time.monotonic() / 9 + number / 3)))
+        return 200
+
+    web = Web(network)
+    # A kept client must have its response before its next request is due.
+    web.kept_interval_s = 2
+    web.begin(12)
+    web.status = queue
+    return web.end()
+
+
+@row("one controller cannot reach two servers")
+def controller_blind(network):
+    web = Web(network)
+    web.begin(10)
+    network.far(firewall, f"ip saddr {source(web.faulty)} ip daddr {{ {host(1)}, {host(2)} }} drop")
+    return web.end()
+
+
+@row("one controller is starved of CPU")
+def controller_starved(network):
+    def starve(number, request):
+        """The controller runs only between its health checks of the victim, and each pause outlasts their timeout."""
+        if number == web.victim and request.client_address[0] == source(web.faulty):
+            pauses.append(request.path)
+            controller.send_signal(signal.SIGSTOP)
+            time.sleep(1.2)
+            controller.send_signal(signal.SIGCONT)
+            time.sleep(0.1)
+        return 200
+
+    web, pauses = Web(network), []
+    controller = web.cluster.controllers[web.faulty]
+    web.begin(10)
+    web.status = starve
+    result = web.end()
+    assert len(pauses) > 2, "the faulty controller did not check the victim"
+    return result
+
+
+@row("one controller passes a server that shuts down")
+def controller_passes_all(network):
+    def shut_down(number, request):
+        """The victim is unready. Later it rejects new clients, and from then on the faulty controller sees it as ready."""
+        if number != web.victim or request.path == "/livez":
+            return 200
+        if request.client_address[0] == source(web.faulty) and time.monotonic() > closes:
+            false_passes.append(request.path)
+            return 200
+        return 503 if request.path == "/readyz" or request.connected_at > closes else 200
+
+    web = Web(network)
+    web.begin(10)
+    closes, false_passes = web.began + 3, []
+    web.status = shut_down
+    result = web.end()
+    assert false_passes, "the faulty controller did not check the victim"
+    return result
+
+
+def median_and_range(values):
+    median = f"{statistics.median(values):g}"
+    return median if min(values) == max(values) else f"{median} ({min(values)} to {max(values)})"
+
+
+def print_table(outputs):
+    """Takes the outputs of all runs by row, and returns the rows that were lost or did not finish."""
+    columns, failed = ["sent", ROUTER, *HAPROXIES, "allowed"], set()
+    print(f"| failed requests while | kind | {' | '.join(columns)} | result |\n|---|---|{'--:|' * len(columns)}---|")
+    for name, runs in outputs.items():
+        title, results = ROWS[name].title, [json.loads(run)["kinds"] for run in runs if run]
+        if None in runs:
+            failed.add(name)
+            print(f"| {title} | |{' |' * len(columns)} **no result** in {runs.count(None)} of {len(runs)} |")
+        for kind in results[0] if results else []:
+            cells = [median_and_range([result[kind][column] for result in results]) for column in columns]
+            outcome = "ok"
+            if lost := sum(result[kind][ROUTER] > result[kind]["allowed"] for result in results):
+                failed.add(name)
+                outcome = f"**lost** in {lost} of {len(results)}"
+            print(f"| {title} | {kind} | {' | '.join(cells)} | {outcome} |")
+            title = ""
+    return sorted(failed)
+
+
+def parse_options():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary")
+    parser.add_argument("rows", nargs="*", help=f"names or parts of names: {', '.join(ROWS)}")
+    parser.add_argument("--runs", type=int, default=1)
+    parser.add_argument("--no-liveness-url", action="store_true", help="for release 0.7, which rejects that key")
+    options = parser.parse_intermixed_args()
+    if unknown := [word for word in options.rows if not any(word in name for name in ROWS)]:
+        parser.error(f"no row matches {unknown}")
+    if options.runs < 1:
+        parser.error("--runs must be at least 1")
+    return options
+
+
+def main():
+    hosts.enter_case(ROWS, hosts.KernelNetwork)
+    outputs = {name: [] for name in ROWS if not OPTIONS.rows or any(word in name for word in OPTIONS.rows)}
+    for _ in range(OPTIONS.runs):
+        for name, runs in outputs.items():
+            runs.append(hosts.run(name, report=sys.stderr, passed="ran"))
+    failed = print_table(outputs)
+    sys.exit(f"lost, or without a result: {failed}" if failed else 0)
+
+
+if __name__ == "__main__":
+    OPTIONS = parse_options()
+    main()

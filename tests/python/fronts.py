@@ -1,0 +1,152 @@
+"""What stands between clients and servers: three controllers with their routers, and two HAProxies."""
+
+import collections
+import json
+import os
+import pathlib
+import re
+import tomllib
+
+from hosts import BINARY, pilothouse, sh, start, until
+from servers import NUMBERS, get, host
+
+RECIPES = pathlib.Path(__file__).parents[2] / "src/guide/recipes.md"
+ROUTER = "Pilothouse"
+HAPROXY = """defaults
+  mode tcp
+  timeout connect {connect}
+  {check}
+  timeout client 1h
+  timeout server 1h
+  option redispatch 1
+listen application
+  bind 127.0.0.1:{port}
+  balance roundrobin
+  option httpchk GET {path}
+  default-server check inter 1s fall 2 rise 2 {server} {options}
+"""
+HAPROXIES = {
+    "patient HAProxy": {"port": 7200, "connect": "1s", "check": "timeout check 10s", "server": ""},
+    # Its health checks get `inter`, 1 s. With `timeout check`, HAProxy 2.6 ends TLS checks at the connect timeout.
+    "quick HAProxy": {"port": 7201, "connect": "250ms", "check": "", "server": "fastinter 100ms on-marked-down shutdown-sessions"},
+}
+
+Front = collections.namedtuple("Front", "process port")
+
+
+def done(*arguments):
+    answer = pilothouse(*arguments)
+    assert answer.returncode == 0, answer
+    return answer.stdout
+
+
+def report(*arguments):
+    return json.loads(pilothouse(*arguments, "-o", "json").stdout)
+
+
+def peer(number):
+    return f"127.0.0.1:{8000 + 10 * number}"
+
+
+def connections(process, address):
+    return sh(f"ss -Htnp state established dst {address}").count(f"pid={process.pid},")
+
+
+class Recipe:
+    """The tables under these headings of the guide, merged. Only the CA's path and the host's address are replaced."""
+
+    def __init__(self, *headings):
+        self.services, self.checks, self.forwarders = {}, {}, []
+        for heading in headings:
+            section = RECIPES.read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+            section = re.sub(r"/etc/\S+/ca\.crt", os.path.abspath("ca.crt"), section)
+            controller, router = map(tomllib.loads, re.findall(r"```toml\n(.*?)```", section, re.DOTALL)[:2])
+            self.services |= controller["services"]
+            self.checks |= controller["checks"]
+            self.forwarders += router["output"]["forward"]
+
+    def port(self, service):
+        return next(int(one["listen"].split(":")[1]) for one in self.forwarders if one["service"] == service)
+
+    def apply(self, cluster, router):
+        for number in NUMBERS:
+            services = {name: [one.replace("10.0.0.1", host(number)) for one in listed] for name, listed in self.services.items()}
+            add_and_reload("controller", f"c{number}", {"services": services, "checks": self.checks})
+        until("the services", lambda: all(len(router.addresses(name)) == len(cluster.controllers) for name in self.services))
+        router.add({"output": {"forward": self.forwarders}})
+
+
+def inline_toml(value):
+    if isinstance(value, dict):
+        return "{ " + ", ".join(f"{key} = {inline_toml(inner)}" for key, inner in value.items()) + " }"
+    if isinstance(value, list):
+        return "[" + ", ".join(map(inline_toml, value)) + "]"
+    return json.dumps(value)
+
+
+def add_and_reload(role, home, tables):
+    with open(f"{home}/{role}.toml", "a") as file:
+        for name, table in tables.items():
+            file.write(f"\n[{name}]\n")
+            file.writelines(f"{key} = {inline_toml(value)}\n" for key, value in table.items())
+    done(role, "reload", "--home", home)
+
+
+class Cluster:
+    """Three controllers, made as the README says. `flags` and the command `prefix` depend on a controller's number."""
+
+    def __init__(self, flags=lambda _: [], prefix=lambda _: []):
+        self.flags, self.prefix, self.controllers = flags, prefix, {}
+        for number, file in enumerate(done("cluster", "init", *map(peer, NUMBERS)).split(), 1):
+            self.start_controller(number, file)
+        until("the controllers", lambda: report("cluster", "status")["failure_tolerance"] == 1)
+
+    def start_controller(self, number, invitation):
+        command = [BINARY, "controller", "run", "--home", f"c{number}", "--invitation", invitation]
+        self.controllers[number] = start(f"controller-{number}", *self.prefix(number), *command, *self.flags(number))
+
+    def make_leader(self, number):
+        def leads():
+            pilothouse("cluster", "transfer", "--to", str(number))
+            return report("cluster", "status")["leader"] == number
+
+        until(f"controller {number} leads", leads)
+
+
+class Router:
+    def __init__(self, number=0, flags=()):
+        self.home, self.http = f"router-{number}", f"127.0.0.1:{7080 + number}"
+        pathlib.Path("token").write_text(done("token", "create", "--role", "router", "--id", self.home))
+        self.process = start(self.home, BINARY, "router", "run", "--home", self.home, "--token-file", "token", "--http", self.http, *flags)
+        self.active_controller()
+
+    def add(self, tables):
+        add_and_reload("router", self.home, tables)
+
+    def active_controller(self):
+        def sessions():
+            return report("status", "--config", f"{self.home}/router.toml")["sessions"]
+
+        return until("a session", lambda: [one["controller"] for one in sessions() if one["state"] == "active"])[0]
+
+    def addresses(self, service):
+        return get(f"http://{self.http}/api/v1/controllers")["services"][service]
+
+    def judged(self, service, verdict):
+        """The numbers of the hosts on which the router has this verdict."""
+        return {int(one["host"].split(".")[-1]) for one in self.addresses(service) if one.get("verdict") == verdict}
+
+    def wait_for(self, service, passing):
+        """Waits until these hosts pass, and the other hosts fail."""
+        wanted = {"passing": set(passing), "failing": set(NUMBERS) - set(passing)}
+        until(f"{service} has {wanted}", lambda: all(self.judged(service, verdict) == wanted[verdict] for verdict in wanted))
+
+
+def start_haproxies(port, path, options=""):
+    servers = "".join(f"  server s{number} {host(number)}:{port}\n" for number in NUMBERS)
+    fronts = {}
+    for name, settings in HAPROXIES.items():
+        pathlib.Path(f"{name}.cfg").write_text(HAPROXY.format(path=path, options=options, **settings) + servers)
+        fronts[name] = Front(start(name, "haproxy", "-db", "-f", f"{name}.cfg"), settings["port"])
+    until("HAProxy", lambda: all(sh(f"ss -Htln sport = {front.port}") for front in fronts.values()))
+    return fronts
