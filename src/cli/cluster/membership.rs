@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 use super::arguments::{Change, RemovalFlags};
 use super::render;
 use super::render::{MembershipChange, changed};
-use super::services::moving::stored_on;
+use super::services::hosts::stored_on;
 use crate::routers::render_fleet::spread;
 use crate::routers::selection::converge;
 use crate::shell::flags::{Output, Reach};

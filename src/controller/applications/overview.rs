@@ -108,6 +108,7 @@ impl Overview {
         let checked = known.iter().flat_map(|one| one.checks.keys());
         overview.differing = checked.filter(differs).filter_map(|name| name.parse().ok()).collect();
         overview.add_checks(answers);
+        overview.add_lost_checks(&state.definitions);
         overview.add_states();
         overview
     }
@@ -134,6 +135,16 @@ impl Overview {
             for (name, reason) in own.ineffective.iter().take(CHECKS_MAX) {
                 self.ineffective
                     .extend(name.parse().map(|name| (name, excerpt(reason, REASON_CHARS_MAX))));
+            }
+        }
+    }
+
+    fn add_lost_checks(&mut self, definitions: &Definitions) {
+        for service in self.services.iter().filter(|service| service.checked_by.is_empty()) {
+            let stored = definitions.services.get(&service.name);
+            if stored.is_some_and(|stored| stored.primary && stored.check.is_none()) {
+                let reason = "no controller has it any more, so routers follow no switchover";
+                self.ineffective.insert(service.name.clone(), reason.to_owned());
             }
         }
     }
@@ -202,7 +213,6 @@ impl Service {
         known: &[&Applications],
     ) -> Self {
         let views = views_of(name.as_str(), known);
-        let named = views.iter().max_by_key(|view| view.primary_term);
         let mut listing = listing(&name, members, services);
         let stored = definitions
             .services
@@ -214,50 +224,15 @@ impl Service {
         {
             listing.entry(address.clone()).or_default();
         }
-        let listed = |(address, members): (Address, BTreeSet<_>)| {
-            let text = address.to_string();
-            let verdicts = views
-                .iter()
-                .flat_map(|view| &view.verdicts)
-                .filter(|one| one.address == text);
-            // As routers do.
-            let latest = verdicts.clone().min_by_key(|one| one.age_ms);
-            // A controller that has just started knows it for the shortest time.
-            let agreeing = verdicts.filter(|one| Some(one.passing) == latest.map(|latest| latest.passing));
-            let uses = known.iter().flat_map(|one| &one.uses);
-            let uses: Vec<_> = uses
-                .filter(|one| one.service == name.as_str() && one.address == text)
-                .collect();
-            let sum = |of: fn(&AddressUse) -> f64| whole(uses.iter().map(|one| of(one)).sum());
-            let drained_since_ms = definitions
-                .drained
-                .get(&address)
-                .copied()
-                .filter(|_| stored.contains(&address));
-            Listed {
-                drained_since_ms,
-                evidence: Evidence {
-                    verdict: latest.map(|one| Verdict::of(one.passing)),
-                    silent: latest.is_some_and(|one| !one.passing && !one.standby),
-                    is_primary_elsewhere: false,
-                    drained: drained_since_ms.is_some() || members.is_subset(services.drained()),
-                    up: sum(|one| one.up),
-                    down: sum(|one| one.down),
-                    dependent: sum(|one| one.dependent),
-                    connections: sum(|one| one.connections),
-                },
-                is_primary: named.is_some_and(|view| view.primary_address == text),
-                routers: sum(|one| one.routers),
-                verdict_age_ms: agreeing.map(|one| one.age_ms).max().unwrap_or(0),
-                reason: latest
-                    .map(|one| excerpt(&one.reason, REASON_CHARS_MAX))
-                    .unwrap_or_default(),
-                state: AddressState::Unknown,
-                address,
-                members,
+        let mut addresses = Vec::new();
+        for (address, members) in listing {
+            let mut listed = Listed::of(&name, address, members, &views, known);
+            if stored.contains(&listed.address) {
+                listed.drained_since_ms = definitions.drained.get(&listed.address).copied();
             }
-        };
-        let mut addresses: Vec<_> = listing.into_iter().map(listed).collect();
+            listed.evidence.drained = listed.drained_since_ms.is_some() || listed.members.is_subset(services.drained());
+            addresses.push(listed);
+        }
         addresses.sort_by_key(|one| {
             (
                 stored.iter().position(|address| *address == one.address),
@@ -317,6 +292,53 @@ fn whole(sum: f64) -> u64 {
 }
 
 impl Listed {
+    /// What the controllers and their routers see of an address.
+    fn of(
+        name: &ServiceName,
+        address: Address,
+        members: BTreeSet<ControllerId>,
+        views: &[&ServiceVerdicts],
+        known: &[&Applications],
+    ) -> Self {
+        let named = views.iter().max_by_key(|view| view.primary_term);
+        let text = address.to_string();
+        let verdicts = views
+            .iter()
+            .flat_map(|view| &view.verdicts)
+            .filter(|one| one.address == text);
+        // As routers do.
+        let latest = verdicts.clone().min_by_key(|one| one.age_ms);
+        // A controller that has just started knows it for the shortest time.
+        let agreeing = verdicts.filter(|one| Some(one.passing) == latest.map(|latest| latest.passing));
+        let uses = known.iter().flat_map(|one| &one.uses);
+        let uses: Vec<_> = uses
+            .filter(|one| one.service == name.as_str() && one.address == text)
+            .collect();
+        let sum = |of: fn(&AddressUse) -> f64| whole(uses.iter().map(|one| of(one)).sum());
+        Self {
+            drained_since_ms: None,
+            evidence: Evidence {
+                verdict: latest.map(|one| Verdict::of(one.passing)),
+                silent: latest.is_some_and(|one| !one.passing && !one.standby),
+                is_primary_elsewhere: false,
+                drained: false,
+                up: sum(|one| one.up),
+                down: sum(|one| one.down),
+                dependent: sum(|one| one.dependent),
+                connections: sum(|one| one.connections),
+            },
+            is_primary: named.is_some_and(|view| view.primary_address == text),
+            routers: sum(|one| one.routers),
+            verdict_age_ms: agreeing.map(|one| one.age_ms).max().unwrap_or(0),
+            reason: latest
+                .map(|one| excerpt(&one.reason, REASON_CHARS_MAX))
+                .unwrap_or_default(),
+            state: AddressState::Unknown,
+            address,
+            members,
+        }
+    }
+
     /// Why it does not work.
     pub(crate) fn fault(&self) -> String {
         match self.state {

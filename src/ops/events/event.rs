@@ -559,6 +559,8 @@ pub enum Event {
     #[strum(message = "its result alone moves no client; fix its check, its files and programs, or its network")]
     CheckDisagrees { controller: ControllerId, reason: String },
     #[error("the health check of {service} does not work as meant: {reason}")]
-    #[strum(message = "correct it in [checks] or --check of each controller")]
+    #[strum(
+        message = "correct it with `pilothouse cluster services set`, or in [checks] or --check of each controller"
+    )]
     CheckIneffective { service: String, reason: String },
 }

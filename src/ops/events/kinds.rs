@@ -223,7 +223,7 @@ kinds! {
     CheckDisagrees: Cluster, Measured, Warning,
         "A controller cannot run a health check, or has been outvoted for some seconds. Ends when it agrees.";
     CheckIneffective: Cluster, Lasting, Warning,
-        "A health check has no service, ignores its address, or has a key inside its URL. Ends when it is corrected.";
+        "A health check is lost, has no service, ignores its address, or has a key in its URL. Ends once corrected.";
     PrimaryChanged: Cluster, Once, Info, "The controllers have named another address as the primary of a service.";
     ServicesChanged: Cluster, Once, Info, "A list adds, removes, drains or undrains addresses of services.";
     ChangeFailed: Both, Lasting, Warning, "The last reload or upgrade has failed. Ends with one that succeeds.";

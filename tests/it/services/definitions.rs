@@ -1,14 +1,19 @@
 //! Services that the cluster stores: `set`, `drain`, their guards, and what they outlast.
 
+use std::fs;
+use std::path::Path;
+
 use axum::http::{StatusCode, Uri};
+use futures::future::join_all;
 use serde_json::json;
 use tokio::net::TcpListener;
 
-use super::checks::{Faults, router_has, shows};
+use super::checks::{Faults, finds, router_has, shows};
 use super::forwarder::{answering, application, connected_to, echoes, forward, until_answering};
 use super::{cli, published, reconfigure, serving};
 use crate::support::fleet::{Fleet, run};
 use crate::support::ports::free_port;
+use crate::support::process::PROGRAM;
 
 /// Starts a health port on three hosts. `/N?HOST` passes for the hosts whose last digit is in N.
 async fn health_port() -> u16 {
@@ -86,6 +91,7 @@ async fn a_mistake_is_refused_and_a_definition_outlasts_a_recovery() {
         ),
         (format!("drain {second}"), "is its primary"),
         ("set api --no-primary".to_owned(), "could reach replicas"),
+        ("set apii --primary".to_owned(), "there is no service"),
         ("drain 127.0.0.9:1".to_owned(), "no service has"),
         ("unset api".to_owned(), "no controller's file"),
     ] {
@@ -94,9 +100,10 @@ async fn a_mistake_is_refused_and_a_definition_outlasts_a_recovery() {
     cli(&fleet, "cluster services set api --check {command=true1}")
         .await
         .is(2, "stores no command");
-    cli(&fleet, "cluster services set new 127.0.0.3:1")
-        .await
-        .is(0, "warning");
+    let at_once = ["new", "newer", "newest"].map(|name| format!("cluster services set {name} 127.0.0.3:1"));
+    for answer in join_all(at_once.iter().map(|line| cli(&fleet, line))).await {
+        answer.is(0, "warning");
+    }
     for line in ["events --audit -o json", "cluster services -o json"] {
         assert!(!cli(&fleet, line).await.is(0, "(hidden)").out.contains("hunter2"));
     }
@@ -130,4 +137,25 @@ async fn no_removal_drops_the_last_copy_of_a_check() {
     cli(&fleet, "cluster remove 2 --yes")
         .await
         .is(1, "only controller 2 has its health check");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stored_primary_outlasts_the_loss_of_its_check() {
+    let at = free_port();
+    let _applications = [1, 2].map(|number| application(number, at));
+    let faults = Faults::of(&[1]);
+    let check = faults.table("");
+    let mut fleet = Fleet::found_by(Path::new(PROGRAM), &check, 1).await;
+    let set = format!("cluster services set api 127.0.0.1:{at} 127.0.0.2:{at} --primary");
+    cli(&fleet, &set).await.is(0, "its check is not stored");
+    shows(&fleet, "state", json!(["standby", "working"])).await;
+
+    let config = &fleet.controllers[0].1.config;
+    fs::write(config, fs::read_to_string(config).unwrap().replace(&check, "")).unwrap();
+    run(&["controller", "reload", "--config", config.to_str().unwrap()], &[])
+        .await
+        .is(0, "");
+    finds(&fleet, "no controller has it any more").await;
+    let port = forward(&mut fleet, "", "").await;
+    assert_eq!(answering(port).await, [2]);
 }

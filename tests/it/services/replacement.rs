@@ -86,7 +86,7 @@ async fn applications_on_other_hosts_are_checked_and_outlive_drains_and_replacem
     let (at, faults) = (free_port(), Faults::of(&[]));
     let _applications = [8, 9].map(|number| application(number, at));
     let services = format!("[services]\napi = ['127.0.0.8:{at}', '127.0.0.9:{at}']\n");
-    let tables = format!("{}{}{services}", steady(), faults.table(""));
+    let tables = format!("{}{}{services}", steady(), faults.table(", on_failure = 'reset'"));
     let mut fleet = Fleet::found_by(Path::new(PROGRAM), &tables, 3).await;
     published(&fleet, 6).await;
     let port = forward(&mut fleet, "", "").await;

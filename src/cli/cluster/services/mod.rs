@@ -2,6 +2,7 @@
 
 mod check_flag;
 mod define;
+pub(super) mod hosts;
 pub(super) mod moving;
 
 use std::collections::BTreeMap;

@@ -1,42 +1,13 @@
-//! What the replacement or removal of a controller means for the services on its host.
+//! What the replacement of a controller means for the services on its host.
 
 use super::define::{command_for, send};
+use super::hosts::{hosts, stored_on};
 use crate::cluster::arguments::DefinitionFlags;
 use crate::cluster::status;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
-use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::services::Address;
 use pilothouse_proto::admin::define_service_request::Change;
 use pilothouse_proto::admin::{Definition, MemberStatus, SetService, StatusResponse};
-
-/// The hosts that a member advertises: to routers, to peers and to operators.
-fn hosts(member: &MemberStatus) -> [Vec<String>; 3] {
-    [&member.router, &member.peer, &member.admin].map(|all| {
-        all.iter()
-            .flat_map(|at| at.parse::<Endpoint>())
-            .map(|at| at.host().to_owned())
-            .collect()
-    })
-}
-
-/// The stored addresses on a host that only this member advertises.
-pub(crate) fn stored_on(cluster: &StatusResponse, id: u64) -> Vec<Address> {
-    let all = cluster.definitions.iter().flat_map(|definition| &definition.addresses);
-    let mut own: Vec<Address> = all.flat_map(|address| address.parse()).collect();
-    own.retain(|address| {
-        let host = address.endpoint().host().to_owned();
-        cluster
-            .members
-            .iter()
-            .filter(|member| hosts(member).concat().contains(&host))
-            .map(|member| member.id)
-            .eq([id])
-    });
-    own.sort();
-    own.dedup();
-    own
-}
 
 /// The stored addresses of an old host, each with its successor on the new one.
 pub(crate) struct Moves(Vec<(String, String)>);
@@ -110,23 +81,21 @@ impl Moves {
         for definition in status::of_leader(&flags.reach).await?.definitions {
             let mut addresses = definition.addresses.clone();
             addresses.retain(|address| self.0.iter().all(|(old, _)| old != address));
-            if let Some(changed) = set_addresses(&definition, addresses, flags, console).await? {
-                console.note(&format!("the definition is now: {}", command_for(&changed)));
-            }
+            set_addresses(&definition, addresses, flags, console).await?;
         }
         Ok(())
     }
 }
 
-/// Returns the new definition, if it differs.
+/// Prints each change, because it stays if a later step fails.
 async fn set_addresses(
     before: &Definition,
     addresses: Vec<String>,
     flags: &DefinitionFlags,
     console: Console,
-) -> Result<Option<Definition>, Failure> {
+) -> Result<(), Failure> {
     if addresses == before.addresses {
-        return Ok(None);
+        return Ok(());
     }
     let given = SetService {
         name: before.name.clone(),
@@ -137,5 +106,8 @@ async fn set_addresses(
         .await?
         .definitions
         .unwrap_or_default();
-    Ok(all.services.into_iter().find(|stored| stored.name == before.name))
+    if let Some(changed) = all.services.iter().find(|stored| stored.name == before.name) {
+        console.note(&format!("the definition is now: {}", command_for(changed)));
+    }
+    Ok(())
 }

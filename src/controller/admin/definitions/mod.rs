@@ -32,7 +32,7 @@ const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn serve(changes: &MembershipChanges, asked: Request) -> Result<DefineServiceResponse, AdminError> {
     let node = changes.leader.node();
     // Two changes at once would each count on what the other takes away.
-    let turn = changes.turns.take().await?;
+    let turn = changes.turns.take_brief().await?;
     changes.leader.confirm().await?;
     changes.leader.await_first_answers().await;
     node.read(|state| state.require_level(FeatureLevel::EIGHT))?;

@@ -176,6 +176,12 @@ impl Edit {
                     .get(name)
                     .cloned()
                     .unwrap_or_else(|| in_effect(name, overview));
+                if current.addresses.is_empty() && given.addresses.is_empty() {
+                    return Err(invalid(
+                        format!("there is no service {name}, and a new one needs addresses"),
+                        SHOWN,
+                    ));
+                }
                 next = before.with(name, Some(given.clone().over(current)));
             }
             Self::Unset(name) => next = before.with(name, None),

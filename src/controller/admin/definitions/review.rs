@@ -136,6 +136,11 @@ impl Review<'_> {
         if file_has_check && definition.check.is_some() && before.is_none_or(|before| before.check.is_none()) {
             warnings.push(format!("this hides checks.{name} in the controllers' files and flags"));
         }
+        if file_has_check && definition.check.is_none() && before.is_none_or(|before| before.check.is_some()) {
+            warnings.push(format!(
+                "its check is not stored: keep checks.{name} in each controller's file or flags, or add --check"
+            ));
+        }
         if let Some(old) = self.overview.outdated.as_ref().filter(|_| definition.primary) {
             warnings.push(format!(
                 "routers before 0.7 cannot follow a primary: upgrade {}, among them {}",

@@ -30,6 +30,12 @@ impl Turns {
         self.with(None)
     }
 
+    /// For an operator's change that ends within seconds. Others wait for it, as for one of the leader.
+    pub(crate) async fn take_brief(&self) -> Result<Turn, AdminError> {
+        let own = tokio::time::timeout(OWN_CHANGE_TIMEOUT, self.own.clone().lock_owned()).await;
+        self.with(Some(own.map_err(|_| AdminError::ChangeInProgress)?))
+    }
+
     /// For a change that no operator asked for. The caller tries again later.
     pub(crate) fn take_own(&self) -> Result<Turn, AdminError> {
         let own = self.own.clone().try_lock_owned();

@@ -106,6 +106,7 @@ fn scope_of(list: &ControllerList, definitions: &Definitions) -> Scope {
         let addresses = scope.services.entry(name.clone()).or_default();
         addresses.retain(|listed| !definition.addresses.contains(listed));
         addresses.splice(..0, definition.addresses.iter().cloned());
+        scope.with_primary.extend(definition.primary.then(|| name.clone()));
     }
     scope.drained = definitions.drained.keys().cloned().collect();
     scope

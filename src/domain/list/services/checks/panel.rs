@@ -23,6 +23,8 @@ pub struct Scope {
     pub services: BTreeMap<ServiceName, Vec<Address>>,
     /// Such an address is the primary only while no other passes.
     pub drained: BTreeSet<Address>,
+    /// The services that are defined with a primary. They keep it even if every controller loses their check.
+    pub with_primary: BTreeSet<ServiceName>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -127,11 +129,12 @@ impl Panel {
         let mut before = std::mem::take(&mut self.decisions);
         // A check may come before its addresses. Routers then know in time that the service has a primary.
         let checked = self.recent(&members, now_ms).flat_map(|report| report.services.keys());
-        let checked: BTreeSet<_> = checked.cloned().collect();
+        let checked: BTreeSet<_> = checked.chain(&scope.with_primary).cloned().collect();
         before.retain(|name, _| checked.contains(name) || !self.most_lack(name, scope));
         for name in &checked | &before.keys().cloned().collect() {
             let mut decision = before.remove(&name).unwrap_or_default();
             decision.policy = self.policy(&name, scope, now_ms).unwrap_or(decision.policy);
+            decision.policy.primary |= scope.with_primary.contains(&name);
             let addresses = scope.services.get(&name).map_or(&[][..], Vec::as_slice);
             let named = self
                 .recent(&members, now_ms)

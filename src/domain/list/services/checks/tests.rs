@@ -24,9 +24,9 @@ pub(super) const fn policy(primary: bool) -> Policy {
 pub(super) fn scope(voters: usize) -> Scope {
     Scope {
         voters: (1..=voters as u64).map(id).collect(),
-        drained: [].into(),
         learners: [id(voters as u64 + 1)].into(),
         services: [(name(), (0..3).map(address).collect())].into(),
+        ..Scope::default()
     }
 }
 

@@ -59,7 +59,8 @@ pub fn risk(before: &Situation, after: &Situation) -> Option<Risk> {
     }
     // A further equal writer passes too, and says nothing about the check.
     let passing = after.passing.intersection(&before.serving).count();
-    if after.has_primary && passing > 1 && (!before.has_check || passing > before.passing.len()) {
+    let had_primary_check = before.has_check && before.has_primary;
+    if after.has_primary && passing > 1 && (!had_primary_check || passing > before.passing.len()) {
         return Some(Risk::SeveralPass(passing));
     }
     let dropped = before

@@ -78,6 +78,7 @@ fn a_mistake_cannot_take_a_working_service_down() {
         ("Ppp!", "-pp!", Some(Risk::TakesPrimary(at(0)))),
         ("Pff!", "fpp!", Some(Risk::PrimaryFails(at(0)))),
         ("Pff!", "ppp!", Some(Risk::SeveralPass(3))),
+        ("ppp", "ppp!", Some(Risk::SeveralPass(3))),
     ] {
         assert_eq!(
             risk(&situation(before), &situation(after)),
