@@ -7,7 +7,6 @@ mod controllers;
 mod frozen;
 mod raft;
 mod services;
-mod setup;
 mod storage;
 #[allow(dead_code, reason = "shared with the slow tests")]
 mod support;

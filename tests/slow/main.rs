@@ -6,6 +6,8 @@ mod commands;
 mod controllers;
 mod faults;
 mod lab;
+mod raft;
+mod setup;
 mod storage;
 
 #[allow(dead_code, reason = "shared with the quick tests")]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use pilothouse::controller::config::{
     ControllerConfig, ControllerFile, InitialMemberFile, ListenFile, RaftFile, UpgradeFile,
 };
+use pilothouse::controller::findings::Patience;
 use pilothouse::controller::listeners::{AdminSocket, Listeners};
 use pilothouse::controller::{ControllerParts, RunningController};
 use pilothouse::domain::endpoint::Endpoint;
@@ -456,4 +457,19 @@ type Ports = (TcpListener, TcpListener, TcpListener, TcpListener);
 async fn ports() -> Ports {
     let port = || async { TcpListener::bind(("127.0.0.1", free_port())).await.unwrap() };
     (port().await, port().await, port().await, port().await)
+}
+
+/// Reports conditions almost at once.
+pub(super) fn fast_reports() -> ControllerParts {
+    let soon = Duration::from_millis(500);
+    ControllerParts {
+        patience: Patience {
+            no_leader: soon,
+            member_down: soon,
+            member_behind: soon,
+            steady: soon,
+            router_lost: soon,
+        },
+        ..ControllerParts::default()
+    }
 }

@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-use super::disks::Disk;
+use super::disk::Disk;
 use crate::support::network::{Distance, Network};
 use crate::support::{SOON, STEADY, eventually, expect};
 

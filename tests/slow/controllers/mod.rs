@@ -1,10 +1,13 @@
-//! Whole controllers in this process, with TLS.
+//! Whole controllers in this process: under faults, under operators, and with TLS.
 
+mod audit_trail;
+mod faults;
+mod incidents;
+mod operators;
 mod reach;
+mod relay_limits;
 mod secure;
 
-#[path = "../../it/controllers/audit_trail.rs"]
-mod audit_trail;
 #[allow(dead_code, reason = "shared with the quick tests")]
 #[path = "../../it/controllers/cluster.rs"]
 mod cluster;

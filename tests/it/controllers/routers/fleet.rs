@@ -3,8 +3,7 @@
 use pilothouse::proto::router::Nack;
 use pilothouse::proto::router::router_message::Kind as Says;
 
-use crate::controllers::cluster::Cluster;
-use crate::controllers::incidents::fast_reports;
+use crate::controllers::cluster::{Cluster, fast_reports};
 use crate::controllers::router::{Session, client, hello, register, registration};
 
 async fn ids(cluster: &Cluster, through: usize, command: &str) -> Vec<String> {
@@ -129,9 +128,7 @@ async fn a_router_is_reported_when_it_registers_and_while_it_is_lost() {
         .await;
 
     cluster.run(0, "cluster transfer --to 2").await.is(0, "");
-    cluster
-        .shows(0, "check", "controller-2: registered routers without")
-        .await;
+    cluster.shows(0, "check", "edge-1 (reported by controller-2)").await;
     assert!(
         !cluster.run(0, "events").await.out.contains("resolved: registered"),
         "a new leader changes nothing"

@@ -26,10 +26,15 @@ async fn a_replacement_moves_stored_addresses_and_a_removal_keeps_them() {
         .await;
     replaced.is(0, &format!("services set web {second} {third} --check"));
 
+    // Only the leader reports changed services, in the order of the lists.
+    site.run("cluster transfer --to 3").await.is(0, "");
     site.run("cluster remove 2 --yes")
         .await
         .is(0, &format!("{second} on its host stays"));
-    let events = site.shows("events", &format!("loses {first}")).await;
+    site.run(&format!("cluster services set marker {third}"))
+        .await
+        .is(0, "");
+    let events = site.shows("events", "marker").await;
     assert!(!events.out.contains(&format!("loses {second}")), "{events:?}");
     site.shows("cluster services", &format!("{second}  3 ")).await;
 }

@@ -1,6 +1,5 @@
 //! What operators ask of controllers.
 
-pub(crate) mod admin;
 pub(crate) mod audit;
 pub(crate) mod backups;
 mod endpoints;

@@ -3,32 +3,15 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use pilothouse::controller::ControllerParts;
-use pilothouse::controller::findings::Patience;
 use pilothouse::ops::events::Event;
 use pilothouse::proto::admin::{AddMember, change_request::Change};
 use serde_json::Value;
 use tokio::net::TcpListener;
 
-use super::cluster::{Cluster, eventually};
+use super::cluster::{Cluster, eventually, fast_reports};
 use super::operators::webhooks::posted;
 use super::router::{Session, hello};
 use crate::support::fleet::cli;
-
-/// Reports conditions almost at once.
-pub(super) fn fast_reports() -> ControllerParts {
-    let soon = Duration::from_millis(500);
-    ControllerParts {
-        patience: Patience {
-            no_leader: soon,
-            member_down: soon,
-            member_behind: soon,
-            steady: soon,
-            router_lost: soon,
-        },
-        ..ControllerParts::default()
-    }
-}
 
 /// The output of `pilothouse events`, from one controller.
 pub(super) async fn shown(cluster: &Cluster, through: usize, arguments: &[&str]) -> Vec<Value> {

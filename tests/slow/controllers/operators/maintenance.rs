@@ -7,8 +7,7 @@ use pilothouse::router::config::RouterFile;
 use pilothouse::router::{self, Agent};
 use tempfile::TempDir;
 
-use crate::controllers::cluster::{Cluster, endpoint, eventually};
-use crate::controllers::incidents::fast_reports;
+use crate::controllers::cluster::{Cluster, endpoint, eventually, fast_reports};
 use crate::controllers::router::{Session, hello, register, registration};
 use crate::support::fleet::{Answer, Fleet, steady};
 use crate::support::process::{PROGRAM, command, write_script};

@@ -1,0 +1,19 @@
+//! Raft under faults, which take election timeouts to show: real Raft, real TCP, real files.
+
+mod disks;
+mod elections;
+mod latency;
+mod liar;
+mod slowness;
+mod snapshot_transfers;
+mod snapshots;
+mod stale_copies;
+mod streams;
+mod swapped_addresses;
+mod terms;
+
+#[path = "../../it/raft/disk.rs"]
+mod disk;
+#[allow(dead_code, reason = "shared with the quick tests")]
+#[path = "../../it/raft/nodes.rs"]
+mod nodes;
