@@ -117,13 +117,20 @@ async fn killed_leader_is_reported_as_down_until_it_returns() {
     let third = (0..3)
         .find(|controller| *controller != leader && cluster.controllers[*controller].id() != Some(next))
         .unwrap();
-    let third = cluster.controllers[third].id();
+    let third = &cluster.controllers[third];
     cluster.controllers[other]
         .admin_client()
         .await
-        .transfer(third)
+        .transfer(third.id())
         .await
         .unwrap();
+    eventually("the next leader has noticed it", async || {
+        let conditions = third.running().events().active_conditions();
+        conditions
+            .into_iter()
+            .find(|active| matches!(active.event, Event::MemberDown { .. }))
+    })
+    .await;
     cluster.restart(leader).await;
     cluster.serves(leader).await;
     let over = format!("member_down over controller {id}");

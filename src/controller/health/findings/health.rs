@@ -99,7 +99,7 @@ impl Health {
             true => see_members(node, &raft),
             false => {
                 self.0.retain(|id, watched| watched.finding(*id).is_some());
-                ask_after(node, self.0.keys().copied()).await
+                ask_after(node, &self.0).await
             }
         };
         // Until it has caught up, a controller does not know the current members.
@@ -152,9 +152,9 @@ fn see_members(node: &Node, raft: &Status) -> Vec<(ControllerId, HealthSample)> 
 }
 
 /// Some members, according to their responses to this controller, which does not lead.
-async fn ask_after(node: &Node, some: impl Iterator<Item = ControllerId>) -> Vec<(ControllerId, HealthSample)> {
+async fn ask_after(node: &Node, some: &BTreeMap<ControllerId, MemberDebounces>) -> Vec<(ControllerId, HealthSample)> {
     let own = node.status().applied.map_or(0, |applied| applied.index);
-    join_all(some.map(|id| async move {
+    join_all(some.iter().map(|(&id, watched)| async move {
         let answer = peers::sessions(node, id, count_request(), GATHER_WITHIN).await;
         let applied = answer.as_ref().map_or(0, |answer| answer.applied_index);
         let behind = own.saturating_sub(applied) > CAUGHT_UP_LAG_ENTRIES_MAX;
@@ -162,7 +162,8 @@ async fn ask_after(node: &Node, some: impl Iterator<Item = ControllerId>) -> Vec
             id,
             HealthSample {
                 up: answer.is_ok(),
-                urgent: false,
+                // Only a leader can judge this.
+                urgent: watched.urgent,
                 behind,
                 receives: false,
             },
