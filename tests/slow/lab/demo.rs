@@ -314,7 +314,7 @@ fn failed_step_of_a_tour_exits_with_1() {
     });
     // The stopped process cannot do anything, and the tour has to notice.
     kill(Pid::from_raw(router), Signal::SIGSTOP).unwrap();
-    demo.await_lines(vec![" 2/12 "]);
+    demo.await_lines(vec![" 2/13 "]);
     assert_eq!(demo.exit_code(), Some(1));
     await_gone(&[Pid::from_raw(router)]);
 }

@@ -85,7 +85,7 @@ fn allowed_roles(path: &str) -> [bool; 5] {
         (
             "Relay",
             "Register" | "RegisterMany" | "Sessions" | "RedeemToken" | "Checkpoints" | "TryLevel" | "Events"
-            | "Endorse" | "ResetTrust" | "Dial",
+            | "Endorse" | "ResetTrust" | "Dial" | "ExchangeChecks" | "TryService",
         ) => [false; 4],
         ("Admin", _) => [false, false, true, false],
         ("Health", "Watch") | ("ServerReflection", "ServerReflectionInfo") => [true, true, true, false],
