@@ -120,7 +120,7 @@ async fn a_failing_output_counts_as_behind_and_blocks_a_removal() {
         .await
         .is(0, "(applied: ")
         .is(0, "output_stale");
-    cli(&fleet, "routers convergence --wait 100% --timeout 1")
+    cli(&fleet, "routers convergence --wait 100% --timeout 10")
         .await
         .is(1, "the outputs of 1 have not");
     cli(&fleet, "check --routers").await.is(1, "output_stale");
