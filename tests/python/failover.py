@@ -13,6 +13,7 @@ import http.client
 import json
 import math
 import random
+import re
 import signal
 import statistics
 import sys
@@ -77,9 +78,7 @@ class Comparison:
         self.router = Router()
 
     def start_fronts(self, recipe, service, path, options=""):
-        if OPTIONS.no_liveness_url:
-            recipe.checks[service].pop("liveness_url", None)
-        self.port = int(recipe.services[service][0].split(":")[1])
+        self.port = int(recipe.commands[service].split()[0].split(":")[1])
         self.fronts = {ROUTER: Front(self.router.process, recipe.port(service))} | start_haproxies(self.port, path, options)
         recipe.apply(self.cluster, self.router)
         self.router.wait_for(service, self.serving)
@@ -286,9 +285,7 @@ class Web(Comparison):
             sh(f"ip address add {source(number)}/16 dev wire")
             firewall(f"meta skgid {GROUP + number} oifname wire snat to {source(number)}", "nat", "postrouting")
         recipe = Recipe("A Kubernetes API")
-        del recipe.checks["api"]["ca"]
-        for key in "url", "liveness_url":
-            recipe.checks["api"][key] = recipe.checks["api"][key].replace("https:", "http:")
+        recipe.commands["api"] = re.sub(r', ca = "[^"]*"', "", recipe.commands["api"]).replace("https:", "http:")
         self.start_fronts(recipe, "api", "/readyz")
         self.faulty = self.router.active_controller()
         self.cluster.make_leader(self.faulty)
@@ -397,7 +394,6 @@ def parse_options():
     parser.add_argument("binary")
     parser.add_argument("rows", nargs="*", help=f"names or parts of names: {', '.join(ROWS)}")
     parser.add_argument("--runs", type=int, default=1)
-    parser.add_argument("--no-liveness-url", action="store_true", help="for release 0.7, which rejects that key")
     options = parser.parse_intermixed_args()
     if unknown := [word for word in options.rows if not any(word in name for name in ROWS)]:
         parser.error(f"no row matches {unknown}")

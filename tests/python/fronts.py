@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import re
+import shlex
 import tomllib
 
 from hosts import BINARY, pilothouse, sh, start, until
@@ -53,26 +54,30 @@ def connections(process, address):
 
 
 class Recipe:
-    """The tables under these headings of the guide, merged. Only the CA's path and the host's address are replaced."""
+    """The commands and tables under these headings of the guide. Only the CA's path and the hosts' addresses are replaced."""
 
     def __init__(self, *headings):
-        self.services, self.checks, self.forwarders = {}, {}, []
+        self.commands, self.checks, self.forwarders = {}, {}, []
         for heading in headings:
             section = RECIPES.read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+            # What follows the table of symptoms is an alternative.
+            section = section.split("| symptom |")[0].replace("10.0.0.", host("")).replace("\\\n  ", "")
             section = re.sub(r"/etc/\S+/ca\.crt", os.path.abspath("ca.crt"), section)
-            controller, router = map(tomllib.loads, re.findall(r"```toml\n(.*?)```", section, re.DOTALL)[:2])
-            self.services |= controller["services"]
-            self.checks |= controller["checks"]
-            self.forwarders += router["output"]["forward"]
+            self.commands |= dict(re.findall(r"^pilothouse cluster services set (\S+) (.*)", section, re.MULTILINE))
+            tables = tomllib.loads("".join(re.findall(r"```toml\n(.*?)```", section, re.DOTALL)))
+            self.checks |= tables.get("checks", {})
+            self.forwarders += tables["output"]["forward"]
 
     def port(self, service):
         return next(int(one["listen"].split(":")[1]) for one in self.forwarders if one["service"] == service)
 
     def apply(self, cluster, router):
-        for number in NUMBERS:
-            services = {name: [one.replace("10.0.0.1", host(number)) for one in listed] for name, listed in self.services.items()}
-            add_and_reload("controller", f"c{number}", {"services": services, "checks": self.checks})
-        until("the services", lambda: all(len(router.addresses(name)) == len(cluster.controllers) for name in self.services))
+        if self.checks:
+            for number in NUMBERS:
+                add_and_reload("controller", f"c{number}", {"checks": self.checks})
+        for service, arguments in self.commands.items():
+            done("cluster", "services", "set", service, *shlex.split(arguments))
+        until("the services", lambda: all(len(router.addresses(name)) == len(cluster.controllers) for name in self.commands))
         router.add({"output": {"forward": self.forwarders}})
 
 

@@ -79,10 +79,10 @@ def web_servers(network, numbers, port, status=lambda _number, _request: 200):
         beside(server.serve_forever)
 
 
-def start_etcd(network, number, members=None):
+def start_etcd(network, number, members=None, state="new"):
     urls = {"client": f"http://{host(number)}:2379", "peer": f"http://{host(number)}:2380"}
     cluster = ",".join(f"e{other}=http://{host(other)}:2380" for other in members or [number])
-    flags = [f"--name=e{number}", f"--initial-cluster={cluster}", "--heartbeat-interval=250"]
+    flags = [f"--name=e{number}", f"--initial-cluster={cluster}", f"--initial-cluster-state={state}", "--heartbeat-interval=250"]
     # A busy machine must not cause elections, but a single member should start quickly.
     flags += [f"--election-timeout={5000 if members else 1250}"]
     flags += [f"--listen-{kind}-urls={url}" for kind, url in urls.items()]
@@ -147,9 +147,10 @@ class Patroni:
         """Waits until all nodes run, and returns the primary's number."""
 
         def leader():
-            members = get(f"http://{host(2)}:8008/cluster")["members"]
+            members = get(f"http://{host(min(self.nodes))}:8008/cluster")["members"]
+            members = [one for one in members if int(one["name"][1:]) in self.nodes]
             running = [one for one in members if one["state"] in ("running", "streaming") and one.get("lag") != "unknown"]
-            return len(running) == 3 and {one["role"]: int(one["name"][1:]) for one in running}["leader"]
+            return len(running) == len(self.nodes) and {one["role"]: int(one["name"][1:]) for one in running}["leader"]
 
         return until("Patroni", leader, 180)
 
@@ -162,6 +163,6 @@ class Patroni:
 
         def promoted():
             time.sleep(0.2)
-            return [one for one in NUMBERS if one != old and query(host(one), 5432, "select pg_is_in_recovery()") == "f"]
+            return [one for one in self.nodes if one != old and query(host(one), 5432, "select pg_is_in_recovery()") == "f"]
 
         return until("a promotion", promoted, 90)[0]

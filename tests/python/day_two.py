@@ -1,0 +1,154 @@
+#!/usr/bin/env python3
+"""Defines, changes and drains PostgreSQL and etcd, and replaces all of their hosts, while clients write through a router.
+
+Usage: day_two.py BINARY. It needs root, etcd, and Patroni with PostgreSQL.
+"""
+
+import contextlib
+import pathlib
+import time
+
+import hosts
+import servers
+from fronts import ROUTER, Router, done, report
+from hosts import BINARY, sh, start, until
+from loads import Load, Postgres, fetch, plain
+from recipes import assert_stays_green
+from servers import NUMBERS, get, host
+
+PORTS = {"db": 5432, "etcd": 2379}
+GRACE_S = 2
+# Requests may fail from this long before a switchover, since they may still be running, until this long after it.
+MARGIN_S = 3
+
+
+class Site:
+    """Hosts with a controller, an etcd member and a Patroni node each."""
+
+    def __init__(self, network):
+        self.network = network
+        self.controllers = {}
+        self.switchovers = {service: [] for service in PORTS}
+        self.etcds = {number: servers.start_etcd(network, number, NUMBERS) for number in NUMBERS}
+        self.patroni = servers.Patroni(network)
+        for number, invitation in zip(NUMBERS, done("cluster", "init", *map(peer, NUMBERS)).split()):
+            self.start_controller(number, invitation)
+        until("the controllers", lambda: report("cluster", "status")["failure_tolerance"] == 1)
+
+    def start_controller(self, number, invitation):
+        command = [BINARY, "controller", "run", "--home", f"c{number}", "--invitation", invitation]
+        self.controllers[number] = self.network.far(start, f"controller-{number}", *command)
+
+    def addresses(self, service):
+        return [f"{host(number)}:{PORTS[service]}" for number in self.controllers]
+
+    @contextlib.contextmanager
+    def switchover(self, service):
+        began = time.monotonic()
+        yield
+        time.sleep(MARGIN_S)
+        self.switchovers[service].append((began - MARGIN_S, time.monotonic()))
+
+    def move_primary_from(self, number):
+        if self.patroni.primary() == number:
+            # Patroni would promote a replica that does not stream yet, and lose writes.
+            streaming = "select count(*) from pg_stat_replication where state = 'streaming'"
+            until("the replicas", lambda: int(servers.query(host(number), PORTS["db"], streaming)) == len(self.patroni.nodes) - 1)
+            with self.switchover("db"):
+                self.patroni.switch_over(number)
+                self.patroni.successor(number)
+
+    def drain(self, number):
+        self.move_primary_from(number)
+        for command in "drain", "undrain":
+            for port in PORTS.values():
+                done("cluster", "services", command, f"{host(number)}:{port}")
+            if command == "drain":
+                until("the end of its connections", lambda: not sh(f"ss -Htn state established dst {host(number)}:2379"))
+
+    def replace(self, old, new):
+        until("a new etcd member", lambda: etcdctl(old, f"member add e{new} --peer-urls http://{host(new)}:2380"))
+        self.etcds[new] = servers.start_etcd(self.network, new, [*self.etcds, new], "existing")
+        self.patroni.nodes[new] = servers.start_patroni(self.network, new)
+        pathlib.Path("invitation").write_text(done("cluster", "invite", peer(new)))
+        self.start_controller(new, "invitation")
+        self.move_primary_from(old)
+        done("cluster", "replace", str(old), "--peer", f"https://{peer(new)}", "--yes")
+
+        _, member, _, _, leads, *_ = etcdctl(old, "endpoint status").split(", ")
+        if leads == "true":
+            with self.switchover("etcd"):
+                etcdctl(old, "move-leader " + etcdctl(new, "endpoint status").split(", ")[1])
+        until("the removal from etcd", lambda: etcdctl(new, f"member remove {member}"))
+        for processes in self.controllers, self.etcds, self.patroni.nodes:
+            processes.pop(old).kill()
+
+
+def peer(number):
+    """The far hosts share their ports."""
+    return f"{host(number)}:{7001 + 10 * number}"
+
+
+def etcdctl(number, line):
+    return sh(f"etcdctl --endpoints {host(number)}:2379 {line}")
+
+
+def start_clients():
+    def connect(port, timeout_s):
+        return Postgres("127.0.0.1", port, timeout_s)
+
+    def connect_to_etcd(port, _timeout_s):
+        """etcd drops writes while its leader moves. Without a timeout, such a write would block a kept connection."""
+        return plain(port, 2)
+
+    def insert(connection):
+        connection.query("insert into writes values (now())")
+
+    def put(connection):
+        fetch(connection, "/v3/kv/put", b'{"key": "YQ==", "value": "Yg=="}')
+
+    router = Router()
+    forwarders = [{"service": service, "listen": f"127.0.0.1:{port}", "grace_s": GRACE_S} for service, port in PORTS.items()]
+    router.add({"output": {"forward": forwarders}})
+    router.wait_for("etcd", NUMBERS)
+    servers.query("127.0.0.1", PORTS["db"], "create table writes (at timestamptz)")
+    return {
+        "db": Load({ROUTER: PORTS["db"]}, connect, insert, 6).start(),
+        "etcd": Load({ROUTER: PORTS["etcd"]}, connect_to_etcd, put, 6).start(),
+    }
+
+
+def day_two(network):
+    site = Site(network)
+    site.patroni.primary()
+    until("etcd", lambda: get(f"http://{host(1)}:2379/health")["health"] == "true")
+    done("cluster", "services", "set", "db", *site.addresses("db"), "--check", "http://{host}:8008/primary", "--primary")
+    done("cluster", "services", "set", "etcd", *site.addresses("etcd"), "--check", "http://{address}/version")
+    loads = start_clients()
+    done("cluster", "services", "set", "db", "--check", "http://{host}:8008/read-write")
+    done("cluster", "services", "set", "etcd", "--check", "http://{address}/health")
+    for number in NUMBERS:
+        site.drain(number)
+    for number in NUMBERS:
+        site.replace(number, number + 3)
+    assert_stays_green()
+    for definition in report("cluster", "services", "show")["definitions"]:
+        assert definition["addresses"] == site.addresses(definition["name"]) and definition["check"], definition
+
+    lines = []
+    for service, load in loads.items():
+        load.end()
+        requests = load.requests[ROUTER, "new"] + load.requests[ROUTER, "kept"]
+        failed = [request for request in requests if request.error]
+        switchovers = site.switchovers[service]
+        for request in failed:
+            assert "read-only" not in request.error, load.errors(ROUTER)
+            assert any(began <= request.due <= ended for began, ended in switchovers), (load.errors(ROUTER), switchovers)
+        lines.append(f"{service}: {len(failed)} of {len(requests)} writes failed, with {len(switchovers)} switchovers")
+    return "; ".join(lines)
+
+
+if __name__ == "__main__":
+    CASES = {"day_two": day_two}
+    hosts.enter_case(CASES, hosts.KernelNetwork)
+    hosts.main(CASES)
