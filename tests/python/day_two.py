@@ -51,9 +51,6 @@ class Site:
 
     def move_primary_from(self, number):
         if self.patroni.primary() == number:
-            # Patroni would promote a replica that does not stream yet, and lose writes.
-            streaming = "select count(*) from pg_stat_replication where state = 'streaming'"
-            until("the replicas", lambda: int(servers.query(host(number), PORTS["db"], streaming)) == len(self.patroni.nodes) - 1)
             with self.switchover("db"):
                 self.patroni.switch_over(number)
                 self.patroni.successor(number)

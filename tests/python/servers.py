@@ -152,7 +152,11 @@ class Patroni:
             running = [one for one in members if one["state"] in ("running", "streaming") and one.get("lag") != "unknown"]
             return len(running) == len(self.nodes) and {one["role"]: int(one["name"][1:]) for one in running}["leader"]
 
-        return until("Patroni", leader, 180)
+        number = until("Patroni", leader, 180)
+        # Patroni would promote a replica that does not stream yet, and lose writes.
+        streaming = "select count(*) from pg_stat_replication where state = 'streaming'"
+        until("the replicas", lambda: int(query(host(number), 5432, streaming)) == len(self.nodes) - 1)
+        return number
 
     def switch_over(self, old):
         body = json.dumps({"leader": f"p{old}"}).encode()
