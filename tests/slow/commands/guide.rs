@@ -6,7 +6,7 @@ use std::process::Output;
 
 use pilothouse::guide::PAGES;
 
-use crate::support::fleet::{Answer, Fleet, steady};
+use crate::support::fleet::{Answer, Fleet, steady_variables};
 use crate::support::process::PROGRAM;
 
 /// The command blocks of a page, by the name in the marker before each.
@@ -167,36 +167,36 @@ fn edited(mut script: String, edits: &[(&str, &str)]) -> String {
     script
 }
 
-/// Runs a script beside the cluster of `by-hand.md`, with its ports, and with this build on the path.
+/// Waits for the cluster and for its router, which a reader gets by typing slowly.
+const STARTUP_WAITS: [(&str, &str); 2] = [
+    (
+        "\npilothouse cluster status",
+        "\nuntil pilothouse cluster status | grep '^failure tolerance  1'; do sleep 0.2; done",
+    ),
+    (
+        "edge-1.log &",
+        "edge-1.log &\nuntil pilothouse routers list | grep '^edge-1 .* newest'; do sleep 0.2; done",
+    ),
+];
+
+/// Runs a script beside the cluster of `by-hand.md`, with its ports.
 async fn run_beside_a_cluster(script: &str) {
-    // A reader types more slowly than a cluster forms.
-    let waits = [
-        (
-            "\npilothouse cluster status",
-            "\nuntil pilothouse cluster status | grep '^failure tolerance  1'; do sleep 0.2; done",
-        ),
-        (
-            "edge-1.log &",
-            "edge-1.log &\nuntil pilothouse routers list | grep '^edge-1 .* newest'; do sleep 0.2; done",
-        ),
-    ];
-    let readme = edited(
-        script_of(
-            include_str!("../../../src/guide/by-hand.md"),
-            "# Three",
-            "stops all of them",
-        ),
-        &waits,
-    );
-    let script = format!("trap 'kill $(jobs -p) || true; wait' EXIT\n{readme}{script}");
+    let page = include_str!("../../../src/guide/by-hand.md");
+    let setup = edited(script_of(page, "# Manual setup", "stops all of them"), &STARTUP_WAITS);
+    // Commands without `--dir` look for the CA where `cluster init` puts it.
+    let link_ca = "mkdir -p config/pilothouse\nln -s \"$PWD/ca\" config/pilothouse/ca\n";
+    run_script(&format!("{link_ca}{setup}{script}")).await;
+}
+
+/// Runs a script in an empty directory, with this build on the path.
+async fn run_script(script: &str) {
+    let script = format!("trap 'kill $(jobs -p) || true; wait' EXIT\n{script}");
     // With the default timeouts, a stall of the machine causes an election in the middle of a command.
-    let script = script.replace("[listen]\n", &format!("{}[listen]\n", steady()));
+    let timing = steady_variables().map(|(name, value)| format!("{name}={value}"));
+    let start = "pilothouse controller run";
+    let script = script.replace(start, &format!("{} {start}", timing.join(" ")));
     let folder = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
-    // Commands without `--dir` look for the authority where `cluster init` puts it.
-    let home = folder.path().join("config/pilothouse");
-    std::fs::create_dir_all(&home).unwrap();
-    std::os::unix::fs::symlink(folder.path().join("ca"), home.join("ca")).unwrap();
     let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
     let mut shell = tokio::process::Command::new("timeout");
     shell
@@ -224,7 +224,7 @@ fn own_commands(topics: &[&str]) -> String {
         .collect()
 }
 
-/// One test, because the page has fixed ports.
+/// One test, because the pages have fixed ports.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_of_the_readme_and_the_other_guides_work() {
     let operations = script_of(
@@ -232,8 +232,11 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
         "# Operate",
         "`pilothouse help recovery`",
     );
-    let listens = "4.log &\nuntil (: < /dev/tcp/127.0.0.1/7044); do sleep 0.1; done";
-    run_beside_a_cluster(&operations.replace("4.log &", listens)).await;
+    let joined = (
+        "pilothouse cluster promote",
+        "until pilothouse cluster status | grep '^4 .* up '; do sleep 0.2; done\npilothouse cluster promote",
+    );
+    run_script(&edited(edited(operations, &STARTUP_WAITS), &[joined])).await;
 
     let others = own_commands(&[
         "alerts",
@@ -246,7 +249,7 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
     ]);
     let bench = script_of(
         include_str!("../../../src/guide/lab.md"),
-        "## Measure a cluster",
+        "## Benchmark a cluster",
         "`pilothouse help capacity`",
     );
     let edits = [
