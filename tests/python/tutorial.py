@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
 """Types the commands of the tutorial into one shell, and compares their output with the page.
 
-Usage: tutorial.py BINARY. It needs etcd, openssl and pkill.
+Usage: tutorial.py BINARY. It needs etcd and openssl.
 """
 
+import contextlib
+import glob
 import os
 import pathlib
 import re
@@ -17,6 +19,15 @@ PAGE = pathlib.Path(__file__).resolve().parents[2] / "src/guide/tutorial.md"
 # These only read, so they are repeated until the state on the page is reached.
 LOOKS = ("pilothouse cluster services", "pilothouse routers list", "paste ")
 WITHIN_S = 90
+# Output that differs between runs. All other numbers must be those on the page.
+VARIABLE = (
+    r"for [\d.]+ m?s\b",
+    r"[\d.]+ m?s ago",
+    r"process \d+",
+    r"1\.\d+ +[1-3], [1-3]",  # a router's list version, and its two controllers
+    r"0 of 1 +[12]\b",  # either healthy server can get the frozen server's watch
+    r"\s+",
+)
 
 
 def steps():
@@ -27,8 +38,8 @@ def steps():
 
 
 def pattern(output):
-    """`…` stands for any text. Numbers other than addresses may differ, and so may units of time and widths."""
-    kinds = [(r"…", ".*?"), (r"\d+(?:\.\d+){3}(?::\d+)?", None), (r"[\d.]+ m?s\b", r"[\d.]+ m?s"), (r"\d+", r"\d+"), (r"\s+", r"\s*"), (".", None)]
+    """Turns the page's output into a regular expression, in which `…` stands for any text."""
+    kinds = [("…", ".*?"), *((kind, kind) for kind in VARIABLE), (".", None)]
     parts = re.finditer("|".join(f"({kind})" for kind, _ in kinds), output.strip())
     return "".join(kinds[part.lastindex - 1][1] or re.escape(part.group()) for part in parts)
 
@@ -45,11 +56,20 @@ def type_into(shell, command):
     return int(end.group(1)), output[: end.start()]
 
 
+def running_programs():
+    """The names of the executables that run in the test's PID namespace."""
+    names = set()
+    for link in glob.glob("/proc/[0-9]*/exe"):
+        with contextlib.suppress(OSError):
+            names.add(os.path.basename(os.readlink(link)))
+    return names
+
+
 def tutorial(_network):
     os.mkdir("bin")
     os.symlink(hosts.BINARY, "bin/pilothouse")
     variables = os.environ | {"PATH": f"{os.getcwd()}/bin:{os.environ['PATH']}"}
-    shell = subprocess.Popen(["bash"], env=variables, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    shell = subprocess.Popen(["bash", "-o", "pipefail"], env=variables, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
     for command, expected in steps():
         deadline = time.monotonic() + (WITHIN_S if command.startswith(LOOKS) else 0)
         while True:
@@ -58,6 +78,8 @@ def tutorial(_network):
                 break
             assert time.monotonic() < deadline, f"\n$ {command}{output}exit code {code}; the page has:\n{expected}"
             time.sleep(0.5)
+    started = {"etcd", "etcdctl", os.path.basename(os.path.realpath(hosts.BINARY))}
+    hosts.until("the last step to stop every process", lambda: not started & running_programs())
 
 
 if __name__ == "__main__":
