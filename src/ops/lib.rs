@@ -1,14 +1,16 @@
 //! Operation of a process: events, alerts, metrics, HTTP and the service manager. It does not know controllers or
 //! routers.
 //!
-//! | folder | what it is |
+//! A module uses only those that come after it:
+//!
+//! | module | what it is |
 //! |---|---|
-//! | [`events`], `alerts` | what happened, and who is told |
-//! | `health` | checks, liveness, and notifications for systemd |
-//! | `measuring` | tables of metrics, latencies, and the metrics of the process |
-//! | `logging` | filters, throttles and the queue of the log |
-//! | `host` | files, commands and descriptors |
+//! | `alerts`, `change` | sends events to webhooks; passes a reload or an upgrade to a daemon |
 //! | [`http`], [`config`] | a small server and client, and what the configurations share |
+//! | `health` | checks, liveness, and notifications for systemd |
+//! | `host` | files, commands, descriptors, and the metrics of the process |
+//! | [`events`] | what has happened, and which conditions last |
+//! | `measuring`, `logging` | tables of metrics and latencies; filters, throttles and the queue of the log |
 
 #[cfg(feature = "alerts")]
 pub mod alerts;
@@ -27,13 +29,12 @@ pub use health::check::Check;
 pub use health::liveness::Liveness;
 pub use health::service_manager::{ReadySignal, ServiceStatus};
 pub use health::{check, liveness, service_manager};
-pub use host::{command, descriptors, files};
+pub use host::{command, descriptors, files, process};
 #[cfg(feature = "http")]
 pub use http::{HttpService, Incoming, serve};
 pub use logging::log_throttle::{KeyedLogThrottle, LogThrottle};
 pub use logging::{library_log_throttle, log_filter, log_queue, log_throttle};
 pub use measuring::latency::Latency;
-pub use measuring::process;
 #[doc(hidden)]
 pub use measuring::table;
 #[doc(hidden)]

@@ -6,53 +6,57 @@
 #![doc = include_str!("example.rs")]
 //! ```
 //!
-//! The parts of an agent:
+//! Its layers. A module uses only those that come after it:
 //!
-//! ```text
-//! agent ─ starts the parts below, and restarts them from disk after a panic
-//!   ├── keeper ─────── the only owner of the held list: decide, save, publish, answer
-//!   │     └── list_store ── the data directory
-//!   ├── sessions ───── one active, one warm
-//!   ├── selection ──── which controllers the sessions use, and which they try next
-//!   ├── verdicts ───── the results of the controllers' checks
-//!   ├── outputs ────── for the data plane: a forwarder, templates, a JSON file, a command
-//!   ├── certificates ─ enrols with a token, loads the certificate, and renews it
-//!   └── reporting ──── status, HTTP, metrics and alerts
-//! handover ─ reloads and upgrades, which keep the forwarded connections
-//! ```
+//! | module | content |
+//! |---|---|
+//! | `handover` | reloads and upgrades, which keep the forwarded connections |
+//! | `http`, [`enrolling`] | the HTTP API; a certificate and a first list for a token |
+//! | [`agent`] | starts the parts below, and restarts them from disk after a panic |
+//! | [`outputs`] | for the data plane: the forwarder, templates, a JSON file, a command |
+//! | `certificates` | loads the certificate, and renews it |
+//! | [`sessions`] | the sessions with controllers: one active, one warm |
+//! | [`keeper`] | the only owner of the held list: decides, saves, publishes, responds |
+//! | [`session_registry`], `side_tasks` | which controllers are in use; tasks that restart after a panic |
+//! | `reporting` | status, events and metrics |
+//! | [`candidates`], `verdicts` | which controllers to try next; the results of their health checks |
+//! | [`list_store`], [`config`] | the data directory and the settings |
 //!
 //! `http`, `alerts` and `templates` are cargo features, on by default. `pilothouse router run` calls [`run`], which needs `http`.
 #![warn(missing_docs)]
 
 pub mod agent;
+pub mod candidates;
 mod certificates;
 pub mod config;
+pub mod enrolling;
 #[cfg(test)]
 mod fixtures;
 #[doc(hidden)]
-#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
+#[cfg(feature = "http")]
 pub mod handover;
+#[cfg(feature = "http")]
+mod http;
 pub mod keeper;
 pub mod list_store;
 pub mod outputs;
 mod renamed;
 mod reporting;
-mod selection;
 #[cfg(test)]
 mod sequences;
+pub mod session_registry;
 pub mod sessions;
+mod side_tasks;
 mod verdicts;
 
+#[cfg(feature = "http")]
+pub use self::http::{listen, run};
 pub use agent::{Agent, AgentError, AgentParts};
-pub use certificates::enrolling;
+pub use config::NO_CONTROLLER_AFTER;
 pub use pilothouse_tls::TlsFile;
 #[doc(hidden)]
 pub use renamed::*;
-#[cfg(feature = "http")]
-pub use reporting::http::{listen, run};
-pub use reporting::outage_alarm::NO_CONTROLLER_AFTER;
 pub use reporting::{metrics, status, telemetry};
-pub use selection::{candidates, session_registry};
 pub use sessions::{ConnectError, Connected, Connector, TcpConnector, Timing};
 
 /// Version of this build, as routers report it to controllers.

@@ -42,5 +42,5 @@ pub mod instruments {
 #[cfg(feature = "http")]
 #[deprecated(note = "use the function `listen` of the crate")]
 pub mod listen {
-    pub use crate::reporting::http::listen;
+    pub use crate::http::listen;
 }

@@ -8,8 +8,7 @@ use std::time::Duration;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
-use super::convert::InvalidRequest;
-use super::errors::{AdminError, EnrolmentError, ForwardedError, NotServing, RegisterError};
+use super::errors::{AdminError, EnrolmentError, ForwardedError, InvalidRequest, NotServing, RegisterError};
 use pilothouse_domain::certificates::grace::GraceRefusal;
 use pilothouse_domain::command::RegistrationRefusal;
 use pilothouse_domain::negotiation::Incompatible;

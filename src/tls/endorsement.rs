@@ -11,9 +11,9 @@ use rustls::sign::SigningKey;
 use rustls::{Error, SignatureScheme};
 
 use super::certificate::unix_time;
-use crate::connections::verify::VerifyError;
 use crate::files::credentials::Credentials;
 use crate::files::store::CredentialStore;
+use crate::trust::verify::VerifyError;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::Role;
 

@@ -1,14 +1,16 @@
 //! TLS identities and certificates: the only module that uses rustls, rcgen and X.509.
 //!
+//! A module uses only those that come after it:
+//!
 //! | module | what it is |
 //! |---|---|
-//! | [`certificate`], [`validity`] | the identity and the lifetime of a certificate |
-//! | [`endorsement`] | signatures on controller lists |
-//! | `connections` | [`security`], through which every connection passes; [`verify`]; TLS to webhooks and applications |
-//! | `files` | the `[tls]` table; loads and reloads certificate, key and anchors, and reports on them |
 //! | `enrolment` | how a node gets its certificate: tokens, invitations and renewal |
+//! | [`rotation`], [`endorsement`] | installs new trust anchors and certificates; signs controller lists |
+//! | `connections` | the `[tls]` table; [`security`], through which every connection passes; TLS to other programs |
+//! | `files` | loads and reloads certificate, key and trust anchors |
+//! | `trust` | [`verify`], handshakes, and signed statements of trust anchors |
 //! | [`authority`] | issuers, requests and certificates, for `pilothouse pki` and enrolment |
-//! | [`rotation`] | signed statements of trust anchors, their installation, and routers with lapsed certificates |
+//! | [`certificate`], [`validity`], `pem`, `provider` | identity and lifetime of a certificate; its file format; the ciphers |
 
 pub mod authority;
 pub mod certificate;
@@ -16,26 +18,30 @@ mod connections;
 pub mod endorsement;
 mod enrolment;
 mod files;
+mod pem;
+mod provider;
 pub mod rotation;
+mod trust;
 pub mod validity;
 
 #[cfg(test)]
 mod tests;
 
+pub use connections::bootstrap_trust::{BootstrapClient, BootstrapError};
 #[cfg(feature = "alerts")]
 #[doc(hidden)]
 pub use connections::check_tls;
-pub use connections::handshake::ListenerKind;
+pub use connections::config::{ControllerTlsFile, TlsConfig, TlsFile};
 pub use connections::security::{ControllerConnection, PeerCheck, Security, Stream, expect_controller, failure_kind};
 #[cfg(feature = "alerts")]
 pub use connections::webhook_tls;
-pub use connections::{security, verify};
-pub use enrolment::bootstrap_trust::{BootstrapClient, BootstrapError};
-pub use enrolment::{bootstrap_trust, enrol, identity, invitation, renewal};
-pub use files::config::{ControllerTlsFile, TlsConfig, TlsFile};
+pub use connections::{bootstrap_trust, certificate_monitor, config, security};
+pub use enrolment::{enrol, identity, invitation, renewal};
 pub use files::credentials::{CredentialFiles, Credentials, CredentialsError};
 pub use files::store::{CredentialStore, Reload};
-pub use files::{certificate_monitor, config, credentials, store};
+pub use files::{credentials, store};
+pub use trust::handshake::ListenerKind;
+pub use trust::verify;
 pub use validity::{Expiry, Validity};
 
 #[doc(hidden)]

@@ -173,17 +173,7 @@ fn imports_between_folders_run_one_way() {
         let others = used.iter().map(folder).filter(|other| *other != folder(&file));
         folders.entry(folder(&file)).or_default().extend(others);
     }
-    // These crates are small enough to be read as one folder.
-    let is_small = |entry: &&String| {
-        ["src/router/", "src/rpc/", "src/tls/"]
-            .iter()
-            .any(|one| entry.starts_with(one))
-    };
-    let found = Vec::from_iter(
-        circles(&folders)
-            .into_iter()
-            .filter(|circle| !circle.iter().any(is_small)),
-    );
+    let found = circles(&folders);
     assert!(found.is_empty(), "these import each other: {found:?}");
 }
 

@@ -1,5 +1,6 @@
-//! What a process uses of its host: files, descriptors and commands.
+//! What a process uses of its host: files, descriptors, commands, memory and CPU.
 
 pub mod command;
 pub mod descriptors;
 pub mod files;
+pub mod process;

@@ -1,6 +1,5 @@
 //! What the metrics of all daemons share.
 
 pub(crate) mod latency;
-pub mod process;
 #[doc(hidden)]
 pub mod table;

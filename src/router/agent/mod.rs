@@ -2,8 +2,9 @@
 //!
 //! It keeps running while no controller responds. Subscribers keep the last list during a restart.
 
+#[cfg(feature = "alerts")]
+mod alerts;
 mod runtime;
-pub(crate) mod side_tasks;
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,19 +17,19 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::runtime::AgentRuntime;
-use self::side_tasks::SideTasks;
 use super::config::{Output, RouterConfig};
-use super::handover::record::Parked;
 use super::keeper::{LivenessProbe, PublishedState, Verifier};
 use super::list_store::{Disk, HostDisk, ListStore, OpenError, SavedState};
 use super::outputs::{Applying, Forwarders, ListView};
 use super::sessions::{Connector, EventReporter, Timing};
 use crate::certificates::credentials::{Loader, PendingCredentials};
 use crate::outputs;
+use crate::outputs::forward::parked::Parked;
 use crate::reporting::metrics::Metrics;
 use crate::reporting::status::AgentStatus;
 use crate::reporting::telemetry::Telemetry;
 use crate::reporting::{outage_alarm, status_line};
+use crate::side_tasks::SideTasks;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::ids::{RouterId, Zone};
 use pilothouse_domain::principal::Role;
@@ -167,7 +168,7 @@ impl Agent {
             outage_alarm::follow(followed.clone(), known.clone(), raised.clone(), after)
         });
         #[cfg(feature = "alerts")]
-        crate::reporting::alerts::send(&config, status.clone(), &side_tasks, &mut registry);
+        alerts::send(&config, status.clone(), &side_tasks, &mut registry);
         let verifier = parts.verifier.clone().unwrap_or_else(|| credentials.verifier());
         let connector = parts.connector.clone().unwrap_or_else(|| Arc::new(credentials.clone()));
         let event_reporter = Arc::new(EventReporter::new(events, format!("router {}", config.id)));

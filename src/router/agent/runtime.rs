@@ -1,6 +1,5 @@
 //! Starts keeper and sessions, and restarts them from disk after a panic in one of them.
 
-use super::side_tasks::{SideTasks, panic_message};
 use super::{AgentParts, open};
 use crate::certificates::credentials::PendingCredentials;
 use crate::certificates::renewing::CertificateRenewer;
@@ -8,8 +7,9 @@ use crate::config::RouterConfig;
 use crate::keeper::{Keeper, LivenessProbe, PublishedState, Verifier};
 use crate::list_store::{ListStore, OpenError, SavedAddresses, SavedPrimaries, SavedState};
 use crate::reporting::telemetry::Telemetry;
-use crate::selection::session_registry::SessionRegistry;
+use crate::session_registry::SessionRegistry;
 use crate::sessions::{Connector, Context, EventReporter, Registrar, description, second_opinions, slot};
+use crate::side_tasks::{SideTasks, panic_message};
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_net::Resolver;
 use pilothouse_ops::KeyedLogThrottle;

@@ -1,6 +1,5 @@
-//! The router's certificate: how it is enrolled, loaded and renewed.
+//! The router's certificate: how it is loaded and renewed.
 
+pub(crate) mod attempt;
 pub(crate) mod credentials;
-pub mod enrolling;
-pub(crate) mod mailbox;
 pub(crate) mod renewing;

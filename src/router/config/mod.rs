@@ -26,6 +26,9 @@ pub const SEEDS_MAX: usize = 64;
 pub const SESSIONS_DEFAULT: usize = 2;
 /// Most sessions of a router. Each of them costs its controller memory.
 pub const SESSIONS_MAX: usize = 4;
+/// Default time without any session after which an alert is raised. Longer than a restart of a controller or an
+/// election.
+pub const NO_CONTROLLER_AFTER: Duration = Duration::from_secs(30);
 /// Allowed range of `no_controller_after_ms`. Below it, every restart of a controller would raise an alert; above it,
 /// the alert would come too late.
 pub const NO_CONTROLLER_AFTER_MS: RangeInclusive<u64> = 1_000..=3_600_000;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::NO_CONTROLLER_AFTER;
 use super::{
     HttpListen, NO_CONTROLLER_AFTER_MS, ON_CHANGE_BYTES_MAX, Output, OutputFile, RouterConfig, RouterFile, SEEDS_MAX,
     SESSIONS_DEFAULT, SESSIONS_MAX,
 };
-use crate::NO_CONTROLLER_AFTER;
 use pilothouse_domain::command::LABEL_BYTES_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, RouterId};

@@ -13,7 +13,7 @@ use rustix::net::{
     SendFlags, recvmsg, sendmsg,
 };
 
-use super::record::{Parked, Socket};
+use crate::outputs::forward::parked::{Parked, Socket};
 use pilothouse_proto::router::Verdicts;
 
 /// Each has up to two descriptors, and Linux passes 253 at once.
@@ -172,8 +172,8 @@ impl Channel {
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::{Connection, Direction, Listener};
     use super::*;
+    use crate::outputs::forward::parked::{Connection, Direction, Listener};
 
     #[test]
     fn the_format_never_changes() {

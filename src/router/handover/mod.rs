@@ -14,16 +14,9 @@
 //!
 //! After any failure before `Taken`, the old process starts an agent of its own, as for a reload.
 
-#[cfg(feature = "http")]
 mod channel;
-#[cfg(feature = "http")]
 mod parties;
-pub(crate) mod record;
-#[cfg(feature = "http")]
 mod running;
 
-#[cfg(feature = "http")]
-pub use self::{
-    parties::Predecessor,
-    running::{RunError, run_with_changes},
-};
+pub use self::parties::Predecessor;
+pub use self::running::{RunError, run_with_changes};

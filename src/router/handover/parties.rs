@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::process::{Child, Command};
 
 use super::channel::{Channel, Frame, Step};
-use super::record::Parked;
+use crate::outputs::forward::parked::Parked;
 
 /// Rises when an older release would harm the connections that this one hands over.
 const FORMAT: u32 = 1;

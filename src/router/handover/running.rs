@@ -8,12 +8,12 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::parties::{Predecessor, Successor};
-use super::record::Parked;
 use crate::agent::{Agent, AgentError, AgentParts};
 use crate::config::{RouterConfig, TemplateSource};
+use crate::http::HttpServer;
 use crate::list_store;
 use crate::outputs::Forwarders;
-use crate::reporting::http::HttpServer;
+use crate::outputs::forward::parked::Parked;
 use crate::reporting::status::OutputStatus;
 use pilothouse_ops::change::{self, Change, Changed, Changes, Outcome};
 use pilothouse_ops::events::Event;

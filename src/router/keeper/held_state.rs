@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::{Answer, SessionPeer};
+use crate::candidates::KnownControllers;
 use crate::list_store::{Generation, RESERVE_MAX, ReserveController, SavedState, Trust};
 use crate::reporting::status::Source;
-use crate::selection::candidates::KnownControllers;
 use pilothouse_domain::acceptance::{Held, HeldList};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId};

@@ -31,10 +31,10 @@ use judging::{AdoptionLimiter, MemberContacts};
 use saving::{PendingSave, SAVE_MAX, Saving};
 
 use super::list_store::{Disk, Generation, ListStore, QuarantinedFile, SavedState};
+use crate::candidates::KnownControllers;
 use crate::reporting::status::{HeldStatus, Source};
 use crate::reporting::telemetry::{Telemetry, chain};
-use crate::selection::candidates::KnownControllers;
-use crate::selection::session_registry::SessionRegistry;
+use crate::session_registry::SessionRegistry;
 use pilothouse_domain::acceptance::{self, Content, HeldList, LATEST_TIME_S_MIN, Offer, Offerer, Refusal, Verdict};
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::endorsement::Rank;

@@ -1,9 +1,6 @@
-//! What a router tells others about itself: status, events, metrics and alerts.
+//! What a router reports about itself: status, events and metrics.
 
-#[cfg(feature = "alerts")]
-pub(crate) mod alerts;
-#[cfg(feature = "http")]
-pub(crate) mod http;
+pub(crate) mod mailbox;
 pub mod metrics;
 pub(crate) mod outage_alarm;
 pub mod status;

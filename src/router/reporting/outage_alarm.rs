@@ -8,13 +8,9 @@ use futures::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use crate::candidates::{Circumstances, KnownControllers};
 use crate::reporting::status::{AgentStatus, SessionState};
-use crate::selection::candidates::{Circumstances, KnownControllers};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
-
-/// Default time without any session after which an alert is raised. Longer than a restart of a controller or an
-/// election.
-pub const NO_CONTROLLER_AFTER: Duration = Duration::from_secs(30);
 
 /// Whether the router has a session with any controller of its own cluster.
 fn reached(status: &AgentStatus) -> bool {
@@ -98,8 +94,8 @@ pub(crate) async fn follow(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::candidates::Tier;
     use crate::reporting::status::SessionStatus;
-    use crate::selection::candidates::Tier;
     use pilothouse_domain::ids::{ControllerId, RouterId};
 
     const AFTER: Duration = Duration::from_secs(30);

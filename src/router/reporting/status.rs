@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::candidates::Tier;
 use crate::list_store::ReserveController;
-use crate::selection::candidates::Tier;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::controller_list::{ControllerList, ListVersion};
 use pilothouse_domain::endorsement::Rank;

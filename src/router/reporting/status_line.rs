@@ -36,8 +36,8 @@ pub(crate) fn line(status: &AgentStatus) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::candidates::Tier;
     use crate::reporting::status::{HeldStatus, SessionStatus};
-    use crate::selection::candidates::Tier;
     use pilothouse_domain::controller_list::{Epoch, ListVersion};
     use pilothouse_domain::endorsement::Rank;
     use pilothouse_domain::ids::{ClusterId, ControllerId, RouterId};

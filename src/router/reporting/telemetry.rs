@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::certificates::mailbox::Mailbox;
+use crate::reporting::mailbox::Mailbox;
 use crate::reporting::metrics::Metrics;
 use crate::reporting::status::AgentStatus;
 use crate::verdicts::Verdicts;

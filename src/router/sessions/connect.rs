@@ -11,7 +11,7 @@ use tonic::{Code, Status, Streaming};
 use super::Context;
 use super::connector::Connected;
 use crate::keeper::SessionPeer;
-use crate::selection::session_registry::{ControllerIdentity, Reservation};
+use crate::session_registry::{ControllerIdentity, Reservation};
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::negotiation::{ProtocolRange, ProtocolVersion};

@@ -1,8 +1,8 @@
 //! What a router reports when an operator runs `pilothouse routers show ID --live`.
 
 use super::Context;
+use crate::candidates::Circumstances;
 use crate::reporting::status::SessionState;
-use crate::selection::candidates::Circumstances;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::router::{Candidate, Diagnosis};
 use pilothouse_rpc::session::DIAGNOSED_CANDIDATES_MAX;

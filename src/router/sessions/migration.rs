@@ -1,7 +1,7 @@
 //! Decides which controllers are good enough to connect to, or to leave the current one for. Pure.
 
 use super::connect::OpenSession;
-use crate::selection::candidates::KnownControllers;
+use crate::candidates::KnownControllers;
 
 /// What a session has to offer to be accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

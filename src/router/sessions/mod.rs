@@ -38,10 +38,10 @@ use search::find;
 use session::{End, run_session};
 
 use super::keeper::KeeperHandle;
+use crate::candidates::{KnownControllers, Tier};
 use crate::reporting::status::SessionState;
 use crate::reporting::telemetry::Telemetry;
-use crate::selection::candidates::{KnownControllers, Tier};
-use crate::selection::session_registry::SessionRegistry;
+use crate::session_registry::SessionRegistry;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::ids::{ControllerId, RouterId, Zone};
 use pilothouse_domain::negotiation::Incompatible;
@@ -311,13 +311,13 @@ pub(super) const TEXT_CHARS_MAX: usize = 256;
 
 #[doc(hidden)]
 #[deprecated(note = "use `session_registry::SessionRegistry`")]
-pub type Board = crate::selection::session_registry::SessionRegistry;
+pub type Board = crate::session_registry::SessionRegistry;
 #[doc(hidden)]
 #[deprecated(note = "use `session_registry::Reservation`")]
-pub type Claim = crate::selection::session_registry::Reservation;
+pub type Claim = crate::session_registry::Reservation;
 #[doc(hidden)]
 #[deprecated(note = "use `session_registry::ControllerIdentity`")]
-pub type Identity = crate::selection::session_registry::ControllerIdentity;
+pub type Identity = crate::session_registry::ControllerIdentity;
 #[doc(hidden)]
 #[deprecated(note = "use `EventReporter`")]
 pub type Reports = EventReporter;

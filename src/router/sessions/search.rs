@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::connect::{DialError, OpenSession, open_session};
 use super::migration::{PeerStatus, Requirement};
 use super::{Context, log_failure, log_opened};
-use crate::selection::candidates::{Candidate, Circumstances, Tier};
+use crate::candidates::{Candidate, Circumstances, Tier};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry;

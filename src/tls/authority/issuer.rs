@@ -19,7 +19,7 @@ use x509_parser::certificate::X509Certificate;
 use super::certificate_info::{certificates, parsed, uris};
 use super::request::generate_key;
 use super::{PrivateKey, Request, ValidityPeriod, certificate_text, plural};
-use crate::files::pem::INTERMEDIATES_MAX;
+use crate::pem::INTERMEDIATES_MAX;
 use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
 
 /// Longest common name in X.509 (RFC 5280, ub-common-name), in characters.
@@ -116,7 +116,7 @@ impl Issuer {
         let (from, until) = (read.validity().not_before, read.validity().not_after);
         let (from, until) = (from.to_datetime(), until.to_datetime());
         // The library's error may quote a part of the key, so it is dropped.
-        let text = crate::files::pem::tidy(key.pem().as_bytes());
+        let text = crate::pem::tidy(key.pem().as_bytes());
         let sections = text.split_inclusive("END PRIVATE KEY-----\n");
         let mut keys = sections.filter_map(|one| KeyPair::from_pem(one).ok()).peekable();
         keys.peek().ok_or(IssuerError::Key)?;

@@ -11,7 +11,7 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 
 use super::PrivateKey;
-use crate::files::pem;
+use crate::pem;
 use pilothouse_domain::principal::Principal;
 
 /// Largest request, in bytes. One with an ECDSA key and a few names has less than 1 KiB.

@@ -58,7 +58,7 @@ fn roots(issuer: &Issuer) -> Arc<RootCertStore> {
 }
 
 fn accepted_as_client(chain: &str, trusted: &Issuer) -> bool {
-    let provider = crate::connections::provider::ring();
+    let provider = crate::provider::ring();
     let verifier = WebPkiClientVerifier::builder_with_provider(roots(trusted), provider)
         .build()
         .unwrap();
@@ -69,7 +69,7 @@ fn accepted_as_client(chain: &str, trusted: &Issuer) -> bool {
 }
 
 fn accepted_as_server(chain: &str, trusted: &Issuer, name: &str) -> bool {
-    let provider = crate::connections::provider::ring();
+    let provider = crate::provider::ring();
     let verifier = WebPkiServerVerifier::builder_with_provider(roots(trusted), provider)
         .build()
         .unwrap();

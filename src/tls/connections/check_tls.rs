@@ -14,10 +14,10 @@ use rustls::{
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, TlsStream};
 
-use crate::connections::provider::ring;
 use crate::connections::security::Stream;
 use crate::connections::webhook_tls::{self, public_roots};
 use crate::files::credentials::{certificates, private_key};
+use crate::provider::ring;
 
 #[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

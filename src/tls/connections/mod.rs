@@ -1,10 +1,10 @@
-//! Handshakes, and the verification of the other side.
+//! The connections of a process, with the settings and the certificate that they use.
 
+pub mod bootstrap_trust;
+pub mod certificate_monitor;
 #[cfg(feature = "alerts")]
 pub mod check_tls;
-pub(crate) mod handshake;
-pub(crate) mod provider;
+pub mod config;
 pub mod security;
-pub mod verify;
 #[cfg(feature = "alerts")]
 pub mod webhook_tls;

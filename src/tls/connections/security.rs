@@ -16,10 +16,10 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use tonic::transport::server::Connected;
 
 use crate::certificate::{Leaf, read_leaf};
-use crate::connections::handshake::{ListenerKind, unverified_http_client_config};
-use crate::connections::verify::VerifyError;
-use crate::enrolment::bootstrap_trust::BootstrapClient;
+use crate::connections::bootstrap_trust::BootstrapClient;
 use crate::files::store::CredentialStore;
+use crate::trust::handshake::{ListenerKind, unverified_http_client_config};
+use crate::trust::verify::VerifyError;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::certificates::RouterCertificate;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};

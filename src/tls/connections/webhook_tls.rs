@@ -83,7 +83,7 @@ pub(crate) fn describe(error: &io::Error) -> String {
 
 fn config(ca: &Path) -> io::Result<Arc<ClientConfig>> {
     let roots = public_roots(ca).map_err(|why| io::Error::other(why.to_string()))?;
-    let provider = crate::connections::provider::ring();
+    let provider = crate::provider::ring();
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder
         .with_protocol_versions(&[&rustls::version::TLS13])

@@ -12,7 +12,7 @@ use crate::authority::{
     CertificateError, FileError, KeyAndRequest, RequestError, describe, make_request, make_request_with_key,
     read_certificates, read_key, write_certificates, write_key,
 };
-use crate::files::config::file_names;
+use crate::connections::config::file_names;
 use pilothouse_domain::principal::Principal;
 
 /// Other users cannot read the key.

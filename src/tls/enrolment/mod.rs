@@ -1,6 +1,5 @@
 //! How a host gets its first certificate, and a router its next one.
 
-pub mod bootstrap_trust;
 pub mod enrol;
 pub mod identity;
 pub mod invitation;

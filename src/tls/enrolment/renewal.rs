@@ -97,7 +97,7 @@ impl StagedCertificate {
             self.security.store().map(CredentialStore::current),
         );
         let stated = present.statement.as_ref().map_or("", |one| &one.anchors().routers);
-        let stated = crate::files::pem::certificates(stated.as_bytes()).unwrap_or_default();
+        let stated = crate::pem::certificates(stated.as_bytes()).unwrap_or_default();
         let signed = |issuer: &[u8], of: &Credentials| of.chain().next().is_some_and(|leaf| has_signed(issuer, leaf));
         let own = present.chain().filter(|issuer| signed(issuer, &present));
         let mut known = own.chain(stated.iter().map(AsRef::as_ref));

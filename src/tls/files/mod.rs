@@ -1,7 +1,4 @@
-//! A process's own certificate, key and anchors: where they are, and how they are loaded and watched.
+//! Loads and reloads a process's own certificate, key and trust anchors.
 
-pub mod certificate_monitor;
-pub mod config;
 pub mod credentials;
-pub(crate) mod pem;
 pub mod store;

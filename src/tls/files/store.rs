@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::authority::PrivateKey;
-use crate::connections::handshake::with_trust;
-use crate::connections::verify::ServerTrust;
 use crate::files::credentials::{CredentialFiles, Credentials, CredentialsError, FILE_BYTES_MAX};
+use crate::trust::handshake::with_trust;
+use crate::trust::verify::ServerTrust;
 use pilothouse_ops::events::since_1970;
 use pilothouse_ops::files::open_regular;
 

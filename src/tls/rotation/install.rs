@@ -5,13 +5,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
-use super::statement::{Statement, is_ours, newest_s};
 use crate::authority::{
     FileError, Issuer, PrivateKey, StagedCertificateFile, certificate_text, make_request_with_key, merge_bundles,
     replace_issuer, stage_certificates,
 };
 use crate::files::credentials::{CredentialFiles, Credentials, CredentialsError, certificates};
 use crate::files::store::{CredentialStore, REPLACING};
+use crate::trust::statement::{Statement, is_ours, newest_s};
 use pilothouse_domain::certificates::grace::Policy;
 use pilothouse_domain::principal::RoleKind;
 

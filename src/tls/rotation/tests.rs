@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::{Anchors, InstallError, Statement, Update};
 use crate::authority::{Issuer, LeafSpec, Request, ValidityPeriod, make_request, write_certificates, write_key};
-use crate::connections::verify::INTERMEDIATES_MAX;
+use crate::trust::verify::INTERMEDIATES_MAX;
 use crate::{CredentialFiles, CredentialStore, Credentials, files::pem};
 use pilothouse_domain::principal::{Principal, RoleKind};
 

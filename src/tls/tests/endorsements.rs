@@ -10,8 +10,8 @@ use serde::Deserialize;
 
 use super::authority::{Trust, issue, wanted};
 use crate::Credentials;
-use crate::connections::verify::VerifyError;
 use crate::endorsement::{Endorsement, EndorsementError};
+use crate::trust::verify::VerifyError;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::RoleKind;
 

@@ -106,8 +106,7 @@ async fn exchanges_keys_with_p384_only_if_the_client_offers_nothing_else() {
         let client = builder
             .with_root_certificates(rustls::RootCertStore::empty())
             .with_no_client_auth();
-        let client =
-            crate::connections::handshake::with_trust(&client, crate::connections::verify::ServerTrust::AnyCertificate);
+        let client = crate::trust::handshake::with_trust(&client, crate::trust::verify::ServerTrust::AnyCertificate);
         let address = listener.local_addr().unwrap();
         let (socket, accepted) = tokio::try_join!(pilothouse_net::connect_to(address), listener.accept()).unwrap();
         let (stream, _) = tokio::try_join!(

@@ -18,7 +18,7 @@ use pilothouse_net::connect_to;
 async fn scrape(server: &Security, trust: &Trust, name: &str, own: Option<&Issued>) -> Result<Caller, String> {
     let mut roots = RootCertStore::empty();
     roots.add(trust.controllers.der().clone()).unwrap();
-    let provider = crate::connections::provider::ring();
+    let provider = crate::provider::ring();
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap();

@@ -87,14 +87,14 @@ pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
     EnvFilter::try_new(with_libraries_quiet(&filter)).map_err(|why| bad(why.to_string()))
 }
 
-/// The path in release 0.5, and today's, of each module that logs and has moved.
+/// The path in an earlier release, and today's, of each module that logs and has moved.
 fn moved_modules() -> impl Iterator<Item = (&'static str, &'static str)> {
     include_str!("moved_modules.txt")
         .lines()
         .filter_map(|line| line.split_once(' '))
 }
 
-/// Repeats each directive for the modules that it selected in release 0.5.
+/// Repeats each directive for the modules that it selected in an earlier release.
 fn with_moved_modules(filter: &str) -> String {
     let (mut wide, mut exact) = (String::new(), String::new());
     for directive in filter

@@ -8,8 +8,8 @@ use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
+use crate::candidates::{Circumstances, KnownControllers};
 use crate::reporting::status::{AgentStatus, SessionState};
-use crate::selection::candidates::{Circumstances, KnownControllers};
 use crate::sessions::{Connector as _, MESSAGE_BYTES_MAX, TEXT_CHARS_MAX, TcpConnector};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
@@ -110,9 +110,9 @@ async fn in_time<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::candidates::Tier;
     use crate::fixtures::{CLUSTER, list_of};
     use crate::reporting::status::SessionStatus;
-    use crate::selection::candidates::Tier;
     use pilothouse_domain::ids::RouterId;
 
     #[test]

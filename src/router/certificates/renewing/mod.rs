@@ -20,11 +20,11 @@ use tokio::time::{Instant, sleep};
 
 use self::calls::Controllers;
 use self::trial::NotRenewed;
+use crate::candidates::KnownControllers;
 use crate::certificates::credentials::PendingCredentials;
-use crate::certificates::mailbox::Hints;
+use crate::reporting::mailbox::Hints;
 use crate::reporting::status::SessionState;
 use crate::reporting::telemetry::Telemetry;
-use crate::selection::candidates::KnownControllers;
 use pilothouse_domain::rate_limit::{Bucket, Rate};
 use pilothouse_domain::renewal::{clocks_differ, due, is_urgent, pause_if_clock_is_ahead, pause_max};
 use pilothouse_domain::retry::{Backoff, delay, spread};

@@ -6,7 +6,7 @@ use futures::{StreamExt as _, stream};
 
 use super::calls::{self, blocking};
 use super::{CertificateRenewer, is_valid};
-use crate::certificates::mailbox::ahead_s;
+use crate::reporting::mailbox::ahead_s;
 use pilothouse_domain::renewal::clock_correction;
 use pilothouse_ops::events::{Event, Kind, Subject};
 use pilothouse_tls::rotation::{Statement, Update};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use futures::{StreamExt as _, stream};
 
 use super::calls::{self, Controllers, blocking};
-use crate::certificates::enrolling::Attempt;
+use crate::certificates::attempt::Attempt;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::renewal::passes_trial;
 use pilothouse_tls::renewal::{RenewalError, StagedCertificate};

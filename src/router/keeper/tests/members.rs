@@ -1,8 +1,8 @@
 //! Which controllers count as responding members, and what their response confirms.
 
 use super::*;
-use crate::selection::candidates::{Candidate, Tier};
-use crate::selection::session_registry::{ControllerIdentity, Reservation};
+use crate::candidates::{Candidate, Tier};
+use crate::session_registry::{ControllerIdentity, Reservation};
 
 #[tokio::test]
 async fn reserve_is_kept_until_a_member_of_the_newest_list_responds() {

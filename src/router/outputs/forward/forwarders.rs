@@ -14,11 +14,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::relay::Relay;
 use super::{ForwardMetrics, Forwarder, PAUSE_TIMEOUT, Shared, sockets};
-use crate::agent::side_tasks::SideTasks;
 use crate::config::{Forward, RouterConfig};
-use crate::handover::record::{Connection, Listener, Parked, Socket};
 use crate::outputs::Lists;
+use crate::outputs::forward::parked::{Connection, Listener, Parked, Socket};
 use crate::outputs::progress::{Progress, Reporter};
+use crate::side_tasks::SideTasks;
 use crate::verdicts::Verdicts;
 use pilothouse_domain::controller_list::Backend;
 use pilothouse_domain::ids::ControllerId;

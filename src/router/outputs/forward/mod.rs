@@ -5,6 +5,7 @@
 //! | module | content |
 //! |---|---|
 //! | `forwarders` | start, handover and stop of all |
+//! | `parked` | what a successor gets |
 //! | `port` | when the forwarder listens |
 //! | `targets`, `target` | the addresses, their order, and attempts to connect |
 //! | `relay` | the bytes of one connection |
@@ -17,6 +18,7 @@ mod connections;
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
 mod forwarders;
 pub(crate) mod metrics;
+pub(crate) mod parked;
 mod port;
 mod refusals;
 mod relay;
@@ -49,8 +51,8 @@ use self::target::{ATTEMPTS, Link, Target};
 use self::targets::Targets;
 use super::Lists;
 use super::progress::Reporter;
-use crate::agent::side_tasks::SideTasks;
 use crate::config::Forward;
+use crate::side_tasks::SideTasks;
 use crate::verdicts::Verdicts;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
 use pilothouse_domain::ids::Zone;

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::sockets;
 use super::target::Link;
-use crate::handover::record::{Connection, Direction};
+use crate::outputs::forward::parked::{Connection, Direction};
 use pilothouse_domain::controller_list::Backend;
 
 const BUFFER_BYTES: usize = 64 * 1024;

@@ -23,10 +23,10 @@ use self::own_chain::OwnChain;
 use self::pem_files::{anchors, key, read_key, store};
 use crate::authority::{Issuer, PrivateKey};
 use crate::certificate::{Leaf, read_leaf};
-use crate::connections::handshake::{HandshakeConfigs, ListenerKind, ServerConfigs};
-use crate::connections::verify::TrustAnchors;
-use crate::rotation::router_issuers::RouterIssuers;
-use crate::rotation::statement::{Statement, anchor_names, newest_s};
+use crate::trust::handshake::{HandshakeConfigs, ListenerKind, ServerConfigs};
+use crate::trust::router_issuers::RouterIssuers;
+use crate::trust::statement::{Statement, anchor_names, newest_s};
+use crate::trust::verify::TrustAnchors;
 use crate::validity::Validity;
 use pilothouse_domain::principal::{RoleKind, TrustDomain};
 
@@ -95,7 +95,7 @@ impl Credentials {
     /// Loads all files and checks that they fit together. Accepts an expired certificate: the peers decide whether it
     /// still counts.
     pub fn load(files: &CredentialFiles) -> Result<Self, CredentialsError> {
-        let provider = crate::connections::provider::ring();
+        let provider = crate::provider::ring();
         let chain = certificates(&files.certificate)?;
         let at = || files.certificate.clone();
         let leaf = read_leaf(&chain[0]).map_err(|why| CredentialsError::InvalidLeaf { path: at(), why })?;
@@ -156,7 +156,7 @@ impl Credentials {
 
     /// Copies these credentials with another certificate chain and key (both PEM), keeping the trust anchors.
     pub fn with_identity(&self, chain: &str, key: &PrivateKey) -> Result<Self, String> {
-        let provider = crate::connections::provider::ring();
+        let provider = crate::provider::ring();
         let chain: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes())
             .collect::<Result<_, _>>()
             .map_err(|why| format!("the certificate is not readable PEM ({why})"))?;
@@ -378,17 +378,13 @@ fn trust_anchors(
     let roots = |path: &Option<PathBuf>| path.as_deref().map(|path| store(path, &anchors(path)?)).transpose();
     let (routers, admins) = (roots(&files.ca_routers)?, roots(&files.ca_admins)?);
     let trusted = store(&files.ca_controllers, controllers)?;
-    let mut all = TrustAnchors::new(
-        domain.clone(),
-        &crate::connections::provider::ring(),
-        trusted,
-        routers,
-        admins,
-    )
-    .map_err(|reason| CredentialsError::Content {
-        path: files.ca_controllers.clone(),
-        reason,
-    })?;
+    let mut all =
+        TrustAnchors::new(domain.clone(), &crate::provider::ring(), trusted, routers, admins).map_err(|reason| {
+            CredentialsError::Content {
+                path: files.ca_controllers.clone(),
+                reason,
+            }
+        })?;
     if let Some(path) = &files.ca_routers {
         let former = statement.map_or("", |statement| &statement.anchors().former_routers);
         all.router_issuers = Arc::new(RouterIssuers::new(&anchors(path)?, former));

@@ -4,7 +4,7 @@ use rustls::pki_types::CertificateDer;
 
 use super::{CredentialFiles, CredentialsError, certificates};
 use crate::certificate::{allows_clients, has_signed, unix_time, validity};
-use crate::connections::verify::{INTERMEDIATES_MAX, TrustAnchors};
+use crate::trust::verify::{INTERMEDIATES_MAX, TrustAnchors};
 use crate::validity::Validity;
 use pilothouse_domain::principal::RoleKind;
 

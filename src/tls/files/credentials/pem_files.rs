@@ -11,7 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::certificate::InvalidLeaf;
-use crate::files::pem;
+use crate::pem;
 use pilothouse_domain::principal::{Principal, RoleKind};
 use pilothouse_ops::files::open_regular;
 

@@ -308,7 +308,7 @@ impl Streams {
     }
 }
 
-/// The order of `src/router/selection/candidates/mod.rs` and `src/router/sessions/search.rs`. All seeds are members.
+/// The order of `src/router/candidates/mod.rs` and `src/router/sessions/search.rs`. All seeds are members.
 fn candidates(
     listed: &[(u64, SocketAddr)],
     seeds: &[SocketAddr],

@@ -19,10 +19,10 @@ use rustls::{
 use x509_parser::prelude::{FromDer, X509Name};
 
 use crate::certificate::{InvalidLeaf, common_name, issuer_name, read_leaf, unix_time};
-use crate::rotation::router_issuers::RouterIssuers;
+use crate::trust::router_issuers::RouterIssuers;
 use pilothouse_domain::principal::{Principal, RoleKind, TrustDomain};
 
-pub use crate::files::pem::INTERMEDIATES_MAX;
+pub use crate::pem::INTERMEDIATES_MAX;
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum VerifyError {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
-use crate::agent::side_tasks::SideTasks;
 use crate::config::HttpListen;
+use crate::side_tasks::SideTasks;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 use pilothouse_ops::files::listen_on_socket;

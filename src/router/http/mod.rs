@@ -10,9 +10,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::listen::ApiListener;
 pub use self::listen::listen;
-use crate::agent::side_tasks::SideTasks;
 use crate::agent::{Agent, AgentError, AgentParts};
 use crate::config::{HttpListen, RouterConfig};
+use crate::side_tasks::SideTasks;
 use pilothouse_ops::{HttpService, ReadySignal};
 
 impl Agent {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 
-use crate::agent::side_tasks::SideTasks;
 use crate::config::RouterConfig;
 use crate::reporting::status::AgentStatus;
+use crate::side_tasks::SideTasks;
 use pilothouse_ops::alerts::{AlertMetrics, AlertSender, POST_TIMEOUT, Reporter};
 use pilothouse_tls::webhook_tls;
 

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+pub use crate::certificates::attempt::Attempt;
 use crate::sessions::{Connector, MESSAGE_BYTES_MAX, TEXT_CHARS_MAX, TcpConnector};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::{Principal, Role, RoleKind};
@@ -51,21 +52,6 @@ pub struct IssuedCredentials {
     pub controllers: Vec<Endpoint>,
     /// The controller that issued the certificate.
     pub from: Endpoint,
-}
-
-/// A failed attempt to get a certificate from one controller.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Attempt {
-    /// Address of the controller.
-    pub at: Endpoint,
-    /// Why the attempt failed.
-    pub why: String,
-}
-
-impl fmt::Display for Attempt {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.at, self.why)
-    }
 }
 
 /// Why the enrolment failed. The messages contain no secrets.

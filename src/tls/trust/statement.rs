@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::authority::{Issuer, IssuerError, certificate_text, issuer_scope, plural, section};
 use crate::certificate::{has_signed, since_s};
-use crate::files::pem::{self, INTERMEDIATES_MAX};
+use crate::pem::{self, INTERMEDIATES_MAX};
 use pilothouse_domain::principal::RoleKind;
 
 /// Prefix of the signed message. It separates statements from every other use of the key.
@@ -113,7 +113,7 @@ impl Statement {
     }
 
     /// Whether one of the `trusted` issuers of controllers, or a successor that they have signed, has signed it.
-    pub(super) fn is_signed_by(&self, trusted: &[CertificateDer<'static>]) -> bool {
+    pub(crate) fn is_signed_by(&self, trusted: &[CertificateDer<'static>]) -> bool {
         let mut signers = trusted.to_vec();
         let chain = pem::certificates(self.signed.chain.as_bytes()).unwrap_or_default();
         for cross in chain.into_iter().take(INTERMEDIATES_MAX).rev() {
@@ -123,9 +123,7 @@ impl Statement {
             }
         }
         let message = [CONTEXT, &self.signed.anchors].concat();
-        let algorithms = crate::connections::provider::ring()
-            .signature_verification_algorithms
-            .all;
+        let algorithms = crate::provider::ring().signature_verification_algorithms.all;
         let mut keys = signers
             .iter()
             .filter_map(|one| webpki::EndEntityCert::try_from(one).ok());
@@ -140,7 +138,7 @@ impl Statement {
 
     /// Whether it would bring an older issuer of controllers back, or drop the newest. A router that has just enrolled
     /// has no number to tell that by. A controller may drop the newest, which may have been planted.
-    pub(super) fn goes_back_from(&self, trusted: &[CertificateDer<'static>], holder: RoleKind) -> bool {
+    pub(crate) fn goes_back_from(&self, trusted: &[CertificateDer<'static>], holder: RoleKind) -> bool {
         let newest_s = trusted.iter().filter(|one| is_ours(one)).map(|one| since_s(one)).max();
         let stated = pem::certificates(self.anchors.controllers.as_bytes()).unwrap_or_default();
         let is_older = |one: &CertificateDer<'_>| Some(since_s(one)) < newest_s;
@@ -151,7 +149,7 @@ impl Statement {
 }
 
 /// Whether `pilothouse pki` has created this anchor.
-pub(super) fn is_ours(anchor: &CertificateDer<'_>) -> bool {
+pub(crate) fn is_ours(anchor: &CertificateDer<'_>) -> bool {
     issuer_scope(&certificate_text(anchor)).is_ok()
 }
 

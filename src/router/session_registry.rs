@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::candidates::{Candidate, Circumstances, Tier};
 use crate::reporting::status::{SessionState, SessionStatus};
 use crate::reporting::telemetry::Telemetry;
-use crate::selection::candidates::{Candidate, Circumstances, Tier};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 

@@ -15,8 +15,8 @@ use rustls::{ClientConfig, Error, RootCertStore};
 use sha2::{Digest, Sha256};
 
 use crate::authority::merge_bundles;
-use crate::connections::verify::{ServerTrust, ServerVerifier, TrustAnchors};
 use crate::files::credentials::ANCHORS_MAX;
+use crate::trust::verify::{ServerTrust, ServerVerifier, TrustAnchors};
 use pilothouse_domain::principal::TrustDomain;
 
 /// TLS settings of a client without a certificate.
@@ -45,7 +45,7 @@ pub enum BootstrapError {
 impl BootstrapClient {
     /// Accepts any server. The caller must not send secrets.
     pub fn accept_any_server_certificate() -> Result<Self, BootstrapError> {
-        let provider = crate::connections::provider::ring();
+        let provider = crate::provider::ring();
         Self::with(&provider, ServerTrust::AnyCertificate)
     }
 
@@ -72,7 +72,7 @@ impl BootstrapClient {
             .iter()
             .try_for_each(|issuer| roots.add(issuer.clone()))
             .map_err(unusable)?;
-        let provider = crate::connections::provider::ring();
+        let provider = crate::provider::ring();
         let anchors = TrustAnchors::new(domain, &provider, roots, None, None).map_err(BootstrapError::Unusable)?;
         let texts: Vec<String> = trusted
             .iter()

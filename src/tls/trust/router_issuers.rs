@@ -31,12 +31,12 @@ pub(crate) struct RouterIssuers {
 
 impl RouterIssuers {
     pub(crate) fn new(trusted: &[CertificateDer<'static>], former_pem: &str) -> Self {
-        let mut former = crate::files::pem::certificates(former_pem.as_bytes()).unwrap_or_default();
+        let mut former = crate::pem::certificates(former_pem.as_bytes()).unwrap_or_default();
         former.retain(|one| !trusted.contains(one));
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(former.iter().cloned());
         let known = |one: &CertificateDer<'_>| Some((key_identifier(&parsed(one)?, false)?, since_s(one)));
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), crate::connections::provider::ring());
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), crate::provider::ring());
         Self {
             trusted: trusted.iter().filter_map(known).collect(),
             former: former.iter().filter_map(known).collect(),
@@ -66,7 +66,7 @@ impl RouterIssuers {
         })
     }
 
-    pub(super) fn name_in(&self, policy: &mut Policy) {
+    pub(crate) fn name_in(&self, policy: &mut Policy) {
         let times = |known: &[Known]| known.iter().map(|(_, since_s)| *since_s).collect();
         (policy.issuers, policy.former_issuers) = (times(&self.trusted), times(&self.former));
     }

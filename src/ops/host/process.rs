@@ -8,9 +8,9 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use tokio::runtime::{Handle, RuntimeMetrics};
 
-use super::table::{Declared, Scraped, register_scraped};
 use crate::events::since_1970;
 use crate::host::descriptors;
+use crate::measuring::table::{Declared, Scraped, register_scraped};
 use crate::{declared, scraped};
 
 const BUILD: Declared = declared!(Info[version] "pilothouse_build_info", "Version of this build");

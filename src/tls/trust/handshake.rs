@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
 use crate::certificate::read_leaf;
-use crate::connections::verify::{ClientVerifier, ServerTrust, ServerVerifier, TrustAnchors};
+use crate::trust::verify::{ClientVerifier, ServerTrust, ServerVerifier, TrustAnchors};
 use pilothouse_domain::principal::RoleKind;
 
 /// A listening port. It decides which roles may connect, and whether they need a certificate.

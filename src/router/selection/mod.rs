@@ -1,4 +1,0 @@
-//! Which controllers the sessions try, and which ones they use.
-
-pub mod candidates;
-pub mod session_registry;
