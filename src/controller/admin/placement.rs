@@ -98,7 +98,7 @@ async fn place(
         services.copy(changes, &answers).await;
         write_notes(&changes.leader, &answers).await;
         let voters = &node.read(membership).voters() & &changes.leader.present();
-        let fit: BTreeMap<_, _> = voters
+        let mut fit: BTreeMap<_, _> = voters
             .iter()
             .filter(|id| **id != me)
             .filter_map(|id| Some((*id, answers.get(id)?.as_ref()?.priority?)))
@@ -106,6 +106,10 @@ async fn place(
         // A controller that has moved, or is behind a closed firewall, still reaches the others and can win an election,
         // but they cannot forward anything to it. They can take over only if they are a majority without it.
         let is_walled_in = *walled_in.lock() == Some(node.status().term);
+        if is_walled_in && fit.is_empty() {
+            // A restarted voter reports itself fit only after it has dialed the leader.
+            fit.extend(voters.iter().filter(|id| **id != me).map(|id| (*id, 0)));
+        }
         let moved = (sessions.serving.has_moved() || is_walled_in) && tolerance(&node.read(membership), &voters) > 0;
         let drained = node.read(|state| state.drained.contains(&me));
         let own = (!moved && !drained).then_some(sessions.config.priority);

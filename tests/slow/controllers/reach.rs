@@ -74,11 +74,14 @@ async fn invited_learners_wait_until_they_would_be_of_use() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_its_followers_cannot_dial_hands_over() {
-    let cluster = Cluster::of(3).await;
+    let mut cluster = Cluster::of(3).await;
     let walled = cluster.leader().await;
     let others: Vec<_> = (0..3).filter(|place| *place != walled).collect();
     for other in &others {
         cluster.network.one_way(cluster.port(walled), cluster.port(*other));
+        // Only a follower that has dialed a leader since its start serves routers.
+        cluster.stop(*other).await;
+        cluster.restart(*other).await;
     }
     eventually("another one leads", async || {
         others.iter().find(|place| cluster.controllers[**place].leads())
