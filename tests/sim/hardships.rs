@@ -78,6 +78,7 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
         Hardship::LeaderReachesOne => {
             beside(world.network.cut_for(&between(&head, &rest[1..]), 60_000), writes(5)).await
         }
+        Hardship::LeaderReachesLaggard => leave_with_laggard(world, leader, &others, rng).await,
         Hardship::ShortOfDisk => {
             pick(rng, &all).set(Setting::UsedBytes, DISK_BYTES - (100 << 20));
             writes(5).await;
@@ -90,6 +91,7 @@ fn voters_min(hardship: Hardship, rng: &mut StdRng) -> usize {
     match hardship {
         // Among three voters, a leader that reaches one has its majority.
         Hardship::LeaderReachesOne => 4,
+        Hardship::LeaderReachesLaggard => 5,
         Hardship::UnevenDisksAndKill | Hardship::UnevenLinksAndKill => pick(rng, &[3, 5]),
         _ => 3,
     }
@@ -113,6 +115,22 @@ async fn without(world: &World, leader: &Daemon, demand: impl Future) {
     let terms = term().await - before;
     world.record().count(format!("successions in {terms} terms"), 1);
     leader.release();
+}
+
+/// Leaves the leader only a follower that has missed entries. A bare majority can talk, with or without that follower.
+async fn leave_with_laggard(world: &World, leader: &Daemon, others: &[&Daemon], rng: &mut StdRng) {
+    let head = [leader.host.get()];
+    let rest: Vec<Host> = others.iter().map(|other| other.host.get()).collect();
+    world.network.cut(&between(&head, &rest[..1]));
+    for _ in 0..rng.random_range(1..20) {
+        until("a write", async || clients::write(world, leader).await).await;
+        pause(500).await;
+    }
+    world.network.heal();
+    world.network.cut(&between(&head, &rest[1..]));
+    let apart = rng.random_range(0..2);
+    world.network.cut(&between(&[rest[apart]], &rest));
+    demand_writes(world, &others[2..], 8).await;
 }
 
 /// Demands that another controller takes over from a leader whose firewall drops new connections.

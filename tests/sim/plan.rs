@@ -87,6 +87,7 @@ pub(crate) enum Hardship {
     UnevenDisksAndKill,
     UnevenLinksAndKill,
     LeaderIsWalledIn,
+    LeaderReachesLaggard,
 }
 
 fn names() -> Vec<&'static str> {

@@ -18,6 +18,8 @@ const SYNCS_PER_TRANSFER: u32 = 4;
 pub(super) const DISK_BEHIND_MIN: Duration = Duration::from_millis(1_250);
 /// The same, in times that the others took to commit the entry.
 pub(super) const DISK_BEHIND_COMMITS: u32 = 4;
+/// How long a majority must be slow before its leader hands over. Hosts that are all busy for a moment look the same.
+pub(super) const SLOW_LINKS_MIN: Duration = Duration::from_secs(10);
 /// Pause after a handover because of slow links. If all links are slow, the next leader is no better.
 pub(super) const SLOW_LINKS_PAUSE: Duration = Duration::from_secs(300);
 

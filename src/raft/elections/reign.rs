@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::limits::{DISK_BEHIND_COMMITS, DISK_BEHIND_MIN, Limits, SLOW_LINKS_PAUSE};
+use super::limits::{DISK_BEHIND_COMMITS, DISK_BEHIND_MIN, Limits, SLOW_LINKS_MIN, SLOW_LINKS_PAUSE};
 
 /// What a leader sees.
 #[derive(Debug, Clone, Copy)]
@@ -102,7 +102,7 @@ impl Reign {
             }
             // It may be a stall. The answers were overdue for a lease before they were seen as late.
             _ if late_for + limits.lease < limits.silence => Decision::Stay,
-            Followers::Slow if has_paused && seen.has_successor => {
+            Followers::Slow if late_for >= SLOW_LINKS_MIN && has_paused && seen.has_successor => {
                 self.left_slow_links = Some(now);
                 SLOW_LINKS
             }
@@ -194,14 +194,15 @@ mod tests {
             (999, &|_| (), Stay),
             (1_000, &|_| (), NO_MAJORITY),
             (1_001, &|seen| seen.followers = Silent, Stay),
-            (1_002, &|seen| seen.followers = Slow, SLOW_LINKS),
+            (9_999, &|seen| seen.followers = Slow, Stay),
+            (10_000, &|_| (), SLOW_LINKS),
             // It is elected again, over the same links.
-            (2_000, &|seen| seen.term = 3, Stay),
-            (301_001, &|_| (), Stay),
-            (301_002, &|_| (), SLOW_LINKS),
-            (302_000, &|seen| seen.followers = Timely, Stay),
-            (303_000, &|seen| seen.followers = Slow, Stay),
-            (304_000, &|_| (), SLOW_LINKS),
+            (11_000, &|seen| seen.term = 3, Stay),
+            (309_999, &|_| (), Stay),
+            (310_000, &|_| (), SLOW_LINKS),
+            (311_000, &|seen| seen.followers = Timely, Stay),
+            (312_000, &|seen| seen.followers = Slow, Stay),
+            (322_000, &|_| (), SLOW_LINKS),
         ];
         play(Instant::now(), rows);
     }
