@@ -65,6 +65,8 @@ class Network:
     def __init__(self):
         # Addresses whose packets are dropped, the delay in each direction, and the idle time after which a flow is.
         self.lost, self.delay_s, self.forgets_after_s, self.flows = set(), 0, None, {}
+        # Longer packets are dropped, as on a path with a wrong MTU.
+        self.packet_bytes_max = 2048
         self.far_thread = concurrent.futures.ThreadPoolExecutor(1)
         assert self.far(ctypes.CDLL(None).unshare, CLONE_NEWNET) == 0
         self.create_wire()
@@ -85,6 +87,8 @@ class Network:
     def receive(self, device, packets):
         while True:
             packet, now = os.read(device, 2048), time.monotonic()
+            if len(packet) > self.packet_bytes_max:
+                continue
             ends = {(socket.inet_ntoa(packet[12 + 4 * n : 16 + 4 * n]), packet[20 + 2 * n : 22 + 2 * n]) for n in (0, 1)}
             idle_s = now - self.flows.get(frozenset(ends), now)
             if not any(address in self.lost for address, _ in ends) and idle_s <= (self.forgets_after_s or idle_s):

@@ -98,6 +98,10 @@ impl Inspector {
                 .as_ref()
                 .map(|own| own.trusted().to_vec())
                 .unwrap_or_default(),
+            has_shrunk: self
+                .publisher
+                .newest()
+                .is_some_and(|newest| !newest.bridge().is_empty()),
             log_filter: log_filter::current().unwrap_or_default(),
             ..Inspection::default()
         };

@@ -563,4 +563,9 @@ pub enum Event {
         message = "correct it with `pilothouse cluster services set`, or in [checks] or --check of each controller"
     )]
     CheckIneffective { service: String, reason: String },
+    #[error("the list of the only voter is refused by {}, for lack of a second signature", counted(.routers, "router"))]
+    #[strum(
+        message = "add a second voter: `pilothouse cluster invite`, then `cluster promote`; they keep their old list until then"
+    )]
+    SecondVoterNeeded { routers: usize },
 }

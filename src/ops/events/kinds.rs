@@ -145,6 +145,8 @@ kinds! {
     MemberTwice: Controller, Measured, Error, "Two processes run as the same member. Ends when one of them stops.";
     DescriptorsShort: Controller, Measured, Warning,
         "Nearly all file descriptors are in use. Ends when some are free.";
+    SecondVoterNeeded: Controller, Measured, Error,
+        "Routers that held a list signed by two voters refuse that of a sole voter. Ends when a second one is promoted.";
     RoutersAhead: Controller, Measured, Error,
         "Routers hold newer lists than the committed one, and refuse it. Ends when no router does.";
     AddressDiffers: Controller, Measured, Error,

@@ -170,6 +170,12 @@ impl Event {
                 hint
             }
             Self::ServicesHeldBack { hint, .. } | Self::ClientsRefused { hint, .. } => hint,
+            Self::PublicationWithheld {
+                reason: "unendorsed", ..
+            } => {
+                "routers keep the previous list: start the controllers that are down, even one that you are removing, or \
+                 promote another voter"
+            }
             Self::ServicesKept { .. } => {
                 "add them to [services] of a controller, or end them with `pilothouse cluster services retire NAME`"
             }
@@ -243,7 +249,7 @@ impl Event {
             ClockOff { controller, by_s },
             TimeAhead { by_s }, ClockWrong { by_s },
             DescriptorsShort { open, limit },
-            RoutersAhead { routers, highest, committed },
+            RoutersAhead { routers, highest, committed }, SecondVoterNeeded { routers },
             AddressDiffers { controller, listed, own, command },
             AddressSilent { controller, addresses },
             MemberDown { controller, urgent },

@@ -114,6 +114,12 @@ async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> 
             "the service {lost} loses all addresses; routers keep the last ones until a controller has it, or you retire it"
         ));
     }
+    if matches!(tls, TlsConfig::Files(_)) && plan.from.used_ids.len() > 1 {
+        console.note(
+            "this cluster has had several controllers, if only during a replacement: routers may refuse its lists until you \
+             promote a second voter, and `pilothouse check` then says so",
+        );
+    }
     if !yes {
         confirm(console)?;
     }
@@ -126,8 +132,7 @@ async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> 
     console.note(
         "next steps:\n  1. start it\n  2. on each other host, start a controller with an empty data directory, a \
          certificate with a new id, and `join = true`\n  \
-         3. pilothouse cluster add --peer https://HOST:PORT --wait, then promote it\n\
-         Routers that held a list of several controllers follow once a second one is promoted: two must sign.",
+         3. pilothouse cluster add --peer https://HOST:PORT --wait, then promote it",
     );
     if matches!(tls, TlsConfig::Files(_)) {
         console.note(crate::shell::lifetimes::KEYS_LEFT_BEHIND);

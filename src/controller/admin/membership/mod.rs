@@ -47,6 +47,9 @@ const ENDORSED_WITHIN: Duration = Duration::from_secs(10);
 /// Longest wait for the response of a changed voter, before the failure tolerance is reported without it.
 const COUNTS_WITHIN: Duration = Duration::from_secs(1);
 
+const BOTH_MUST_SIGN: &str = "both voters must sign this change, and one does not store new entries; fix its disk or its \
+    network, or see `pilothouse help recovery`";
+
 /// Changes the membership. Clones share everything.
 #[derive(Clone)]
 pub(crate) struct MembershipChanges {
@@ -378,6 +381,16 @@ impl MembershipChange<'_> {
                 }
                 Step::AwaitApplied(id) if Some(*id) == absent => {}
                 step => {
+                    if let Some(trial) = self.trial_before(step) {
+                        let tried = self.execute(&trial, precondition).await;
+                        precondition = tried.map_err(|why| match why {
+                            ChangeError::Deadline { .. } => AdminError::StepFailed {
+                                step: what.clone(),
+                                reason: BOTH_MUST_SIGN.to_owned(),
+                            },
+                            why => failure(why),
+                        })?;
+                    }
                     if needs_saved_list(step) {
                         let endorsed = self.changes.endorsing.until_endorsed(ENDORSED_WITHIN).await;
                         endorsed.map_err(|reason| AdminError::StepFailed {
@@ -391,6 +404,14 @@ impl MembershipChange<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// The step from two voters to one commits without the leaving voter, but its list needs that voter's signature. An
+    /// unchanged membership needs both, and so shows first that the leaving voter can still write and sign.
+    fn trial_before(&self, step: &Step) -> Option<Step> {
+        let voters = self.node().read(membership).voters();
+        let leaves_one = matches!(step, Step::SetVoters(next) if next.len() == 1);
+        (leaves_one && voters.len() == 2 && self.changes.endorsing.endorses()).then_some(Step::SetVoters(voters))
     }
 
     /// Repeats the confirmation of new addresses while the operator waits for it.

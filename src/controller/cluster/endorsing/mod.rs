@@ -219,7 +219,7 @@ impl ListSigner {
 
     /// Whether lists are published with endorsements. Older routers accept both kinds, but older controllers cannot
     /// sign.
-    fn endorses(&self) -> bool {
+    pub(crate) fn endorses(&self) -> bool {
         self.store.is_some() && self.node.read(|state| state.level >= Some(FeatureLevel::FIVE))
     }
 
@@ -237,7 +237,8 @@ impl ListSigner {
         match tokio::time::timeout(within, reached).await {
             Ok(_) => Ok(()),
             Err(_) => Err(format!(
-                "version {version} of the controller list still lacks signatures or is not saved"
+                "version {version} of the controller list still lacks signatures or is not saved; start the controller \
+                 that is leaving, or promote another voter"
             )),
         }
     }

@@ -8,6 +8,8 @@ use pilothouse_ops::events::Finding;
 
 /// How long routers may be ahead: another controller may publish a new list a little earlier than this one.
 const AHEAD_FOR: Duration = Duration::from_secs(30);
+/// How long routers may hold an older list with more signatures: some accept a sole voter's list as its successor.
+const OUTRANKED_FOR: Duration = Duration::from_secs(2);
 
 /// Since when routers have been ahead, without interruption.
 #[derive(Debug, Default)]
@@ -22,6 +24,10 @@ impl Ahead {
             return None;
         };
         let since = *self.0.get_or_insert_with(Instant::now);
+        let list = &newest.held().list;
+        if list.sole_voter().is_some() && highest < list.version() {
+            return (since.elapsed() >= OUTRANKED_FOR).then_some(Finding::SecondVoterNeeded { routers });
+        }
         let committed = newest.held().list.version().to_string();
         let found = Finding::RoutersAhead {
             routers,

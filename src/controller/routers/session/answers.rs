@@ -120,7 +120,12 @@ impl Session {
         let list = &newest.held().list;
         held.is_none_or(|held| {
             let same = held.digest.and_then(|digest| digest.same_content(&encoded.digest));
-            let lower = held.rank.is_some_and(|rank| rank < newest.held().rank);
+            let reachable = if newest.bridge().is_empty() {
+                newest.held().rank
+            } else {
+                Rank::Single
+            };
+            let lower = held.rank.is_some_and(|rank| rank < reachable);
             held.version != list.version() || same == Some(false) || lower
         })
     }

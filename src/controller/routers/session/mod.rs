@@ -245,7 +245,11 @@ impl Session {
                 return Ok(());
             }
         }
-        if self.live.protocol.has_versioned_lists() {
+        // Other routers would inherit a rank that a restored sole voter cannot reach. One that has lost its list, but not
+        // its floor, shows that by a refusal.
+        let needs_bridge = held.is_some_and(|held| held.rank == Some(Rank::Majority))
+            || self.sent.as_ref().is_some_and(|sent| sent.answer == Answer::Nack);
+        if self.live.protocol.has_versioned_lists() && needs_bridge {
             for before in newest.bridge() {
                 let version = before.held().held_version();
                 if held.is_none_or(|held| version.is_ahead_of(&held)) {

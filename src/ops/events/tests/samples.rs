@@ -302,6 +302,7 @@ fn service_events() -> Vec<Event> {
             service: "apii".into(),
             reason: "there is no such service".into(),
         },
+        Event::SecondVoterNeeded { routers: 2 },
         Event::ChecksDiffer { services: "api".into() },
         Event::ServicesChanged {
             version: ListVersion::at(Epoch::FIRST, 7),
