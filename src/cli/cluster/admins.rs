@@ -1,13 +1,16 @@
 //! `admins …`: bans operators, and lifts bans.
 
 use super::arguments::AdminsCommand;
+use crate::shell::authority_dir::AuthorityDir;
 use crate::shell::flags::{Output, Reach};
+use crate::shell::homes;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::json;
 use crate::shell::reach::{ANSWER_MAX, connect, within};
 use pilothouse_domain::ids::AdminId;
+use pilothouse_domain::principal::RoleKind;
 
 pub(crate) async fn dispatch(command: AdminsCommand, console: Console) -> Result<ExitStatus, Failure> {
     let (id, reach, lift) = match command {
@@ -17,6 +20,9 @@ pub(crate) async fn dispatch(command: AdminsCommand, console: Console) -> Result
     let changed = decide(&id, &reach, lift).await?;
     if !changed && lift {
         return Err(Failure::new(format!("admin {id} is not banned")).hint("the certificate contains the name"));
+    }
+    if !lift {
+        warn_of_unknown(&id, &reach, console);
     }
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({ "admin": id.to_string(), "banned": !lift, "changed": changed })),
@@ -34,4 +40,19 @@ pub(crate) async fn dispatch(command: AdminsCommand, console: Console) -> Result
 async fn decide(id: &AdminId, reach: &Reach, lift: bool) -> Result<bool, Failure> {
     let asking = async { Ok(connect(reach).await?.ban_admin(id, lift).await?) };
     within(reach.deadline_or(ANSWER_MAX), asking).await
+}
+
+/// The cluster does not know its operators, so it cannot notice a mistyped name. The authority on this host can.
+fn warn_of_unknown(id: &AdminId, reach: &Reach, console: Console) {
+    let mut dir = homes::authority();
+    homes::follow_settings(&mut dir, reach.config.as_deref());
+    let authority = AuthorityDir(&dir);
+    let known = authority.operators_of(&authority.anchors(RoleKind::Admin).unwrap_or_default());
+    if !known.is_empty() && !known.iter().any(|name| name.ends_with(&format!("/{id}"))) {
+        console.note(&format!(
+            "warning: {} knows no operator {id}, only {}: check the name",
+            dir.display(),
+            known.join(", ")
+        ));
+    }
 }

@@ -34,6 +34,9 @@ pub(super) async fn write(asked: &PkiOperator, console: Console) -> Result<ExitS
         "move it away, or choose another directory with --out",
     )?;
     make_private(&tls)?;
+    if asked.out.is_none() {
+        authority.mark_operators_unknown();
+    }
     let (owner, signed) = authority.add_operator(&asked.name, &tls, asked.days)?;
     // The directory of a second operator moves to another host.
     let named = if asked.out.is_some() { Path::new("tls") } else { &tls };
@@ -48,7 +51,8 @@ pub(super) async fn write(asked: &PkiOperator, console: Console) -> Result<ExitS
         client.inspect(InspectRequest::default()).await
     })
     .await;
-    let checked = inspected.and_then(|controller| authority.check_not_outdated(controller.anchors));
+    let checked =
+        inspected.and_then(|controller| authority.check_not_outdated(controller.anchors, &controller.trusted));
     checked.map_err(|why| {
         why.doing("the directory is written, but its authority could not be confirmed as the cluster's").hint(format!(
             "check this host's clock, and the admin ports in {}; for an old backup of the authority, see `pilothouse help \
@@ -58,7 +62,7 @@ pub(super) async fn write(asked: &PkiOperator, console: Console) -> Result<ExitS
     })?;
     if let Some(out) = &asked.out {
         console.note(&format!(
-            "{} is a key: hand it over as ~/.config/pilothouse, and delete it here",
+            "{} is a key: hand it over as ~/.config/pilothouse, and delete it here; to renew it, repeat this command",
             out.display()
         ));
     }

@@ -58,6 +58,18 @@ impl Credentials {
         self.statement().map_or(0, Statement::number)
     }
 
+    /// The issuers of controllers (DER) that installing `statement` would leave; `None` if it would not be installed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn anchors_after(&self, statement: &Statement) -> Option<Vec<Vec<u8>>> {
+        let trusted: Vec<_> = self.controller_anchors().map(|anchor| anchor.to_vec().into()).collect();
+        let is_valid = statement.number() > self.anchors_number()
+            && statement.is_signed_by(&trusted)
+            && !statement.goes_back_from(&trusted, self.leaf().principal.role.kind());
+        let stated = crate::pem::certificates(statement.anchors().controllers.as_bytes()).ok()?;
+        is_valid.then(|| stated.iter().map(|anchor| anchor.to_vec()).collect())
+    }
+
     /// Enters the issuers of routers that a controller trusts, and the former ones.
     pub fn name_router_issuers(&self, policy: &mut Policy) {
         self.anchors().router_issuers.name_in(policy);

@@ -6,6 +6,7 @@ mod homes;
 mod invitations;
 mod routers;
 mod services;
+mod sole_voter;
 mod trust;
 
 use std::fs;

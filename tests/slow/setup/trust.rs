@@ -70,12 +70,17 @@ async fn a_planted_anchor_reaches_no_token_and_is_mended() {
         .is(0, "leaves it out");
     assert_eq!(made.out.parse::<JoinToken>().unwrap().ca_sha256.len(), 1);
 
+    site.copy(&format!("{HOME}/ca"), "backup");
     site.run("pki rotate").await.is(0, "its own differ");
     site.run("check").await.is(0, "the members trust the same issuers");
     let mended = read("home-1/tls/ca-controllers.pem");
     assert_eq!(mended.matches("BEGIN CERTIFICATE").count(), 1);
     // Java takes each section at the start of a line for a certificate.
     assert_eq!(mended.lines().filter(|line| line.starts_with("-----BEGIN")).count(), 1);
+    site.run("pki rotate --dir backup --issuer admins --accept-risk lock-out-admins")
+        .await
+        .is(0, "done");
+    site.has_voters(&[1]).await;
 }
 
 #[tokio::test]
@@ -150,15 +155,62 @@ async fn a_certificate_that_the_cluster_rejects_replaces_none() {
 async fn the_steps_after_a_theft_fit_a_cluster_of_init() {
     let (site, mut founder) = Site::running().await;
     site.copy(HOME, "thief");
-    let steps = site.run("pki rotate --issuer admins --stolen").await.is(0, "").out;
-    for line in steps.lines().filter_map(|line| line.strip_prefix("   pilothouse ")) {
-        site.run(line).await.is(0, "");
+    for roles in ["admins", "routers", "routers"] {
+        let steps = site
+            .run(&format!("pki rotate --issuer {roles} --stolen"))
+            .await
+            .is(0, "")
+            .out;
+        for line in steps.lines().filter_map(|line| line.strip_prefix("   pilothouse ")) {
+            site.run(line).await.is(0, "");
+        }
+        site.run("pki rotate").await.is(1, "");
+        let out = steps.split_once("--out ").unwrap().1.lines().next().unwrap();
+        site.run(&format!("pki show {out}/certificate.pem -o json"))
+            .await
+            .is(0, "localhost");
+        founder.kill().await;
+        site.copy(&format!("{out}/."), "home-1/tls");
+        founder = site.controller(1);
+        site.has_voters(&[1]).await;
+        site.run("pki rotate").await.is(0, "nothing is due");
     }
-    founder.kill().await;
-    site.copy("new-1/.", "home-1/tls");
-    let _founder = site.controller(1);
-    site.has_voters(&[1]).await;
     site.run("cluster status --tls-dir thief/tls")
         .await
         .is(1, "rejects your certificate");
+}
+
+#[tokio::test]
+async fn a_backup_shortens_no_certificate_and_locks_no_operator_out() {
+    let site = Site::prepared_with(1, " --days 30").await;
+    let _founder = site.controller(1);
+    site.has_voters(&[1]).await;
+    site.copy(&format!("{HOME}/ca"), "backup");
+    let raised = site.run("pki rotate --days 3650").await;
+    site.run("pki operator bob --out bob").await.is(0, "");
+
+    site.run("pki rotate --dir backup --issuer controllers")
+        .await
+        .is(0, "done");
+    assert!(site.days_left("home-1/tls/certificate.pem").await > 3_640);
+    site.run("pki rotate --dir backup --issuer admins")
+        .await
+        .is(1, "lock-out-admins");
+    site.run("cluster status --config bob/client.toml").await.is(0, "");
+    raised.is(0, "back up");
+    site.run("admins ban bobb").await.is(0, "knows no operator bobb");
+}
+
+#[tokio::test]
+async fn read_only_files_create_a_token_after_a_new_issuer() {
+    let (site, _founder) = Site::running().await;
+    site.run("pki operator job --out job").await.is(0, "");
+    let read_only = std::os::unix::fs::PermissionsExt::from_mode(0o400);
+    fs::set_permissions(site.at("job/tls/ca-controllers.pem"), read_only).unwrap();
+    site.run("pki rotate --issuer controllers").await.is(0, "done");
+    let token = site
+        .run("token create --role router --id edge --config job/client.toml")
+        .await;
+    fs::write(site.at("token"), token.is(0, "").out).unwrap();
+    site.run("router enroll --token-file token").await.is(0, "");
 }

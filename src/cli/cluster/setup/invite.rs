@@ -160,7 +160,7 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
     });
     let controller = asking.await?;
     check_clock([controller.clock_s])?;
-    authority.check_not_outdated(controller.anchors)?;
+    authority.check_not_outdated(controller.anchors, &controller.trusted)?;
     let opener: [u8; 32] = rand::random();
     let creation = CreateTokenRequest {
         role: RoleKind::Controller.to_string(),

@@ -1,27 +1,27 @@
 //! Gives a member the authority's anchors again, after it has missed a statement or its files were edited.
 
-use std::collections::BTreeSet;
-
 use strum::VariantArray as _;
 
 use super::Rotation;
 use super::host::Host;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_proto::admin::InstallCertificatesRequest;
+use pilothouse_tls::authority::plural;
 use pilothouse_tls::rotation::anchor_names;
 
 use crate::shell::output::failure::Failure;
 
 impl Rotation<'_> {
     pub(super) async fn align_anchors(&mut self, controllers: &mut [Host]) -> Result<(), Failure> {
+        if !self.asked.dry_run {
+            let newest = controllers.iter().map(|host| host.files.anchors).max();
+            self.authority.catch_up(newest.unwrap_or(0))?;
+        }
         // A replacement distributes its own.
         if self.authority.replacing()?.is_some() {
             return Ok(());
         }
-        let mut wanted = BTreeSet::new();
-        for kind in RoleKind::VARIANTS {
-            wanted.extend(anchor_names(*kind, self.authority.anchors(*kind)?.as_bytes()));
-        }
+        let wanted = self.authority.trusted()?;
         let is_alone = controllers.len() == 1;
         let known = controllers
             .iter_mut()
@@ -31,6 +31,7 @@ impl Rotation<'_> {
         let has_only_more = is_alone && wanted.iter().all(|name| first.files.trusted.contains(name));
         // After a change by hand, an old copy of the authority would lead the whole cluster back.
         if agreeing.is_empty() && !has_only_more {
+            self.check_issuers_are_trusted(first)?;
             self.console.note(
                 "warning: no controller has the anchors of this authority. If it is an old copy, use the newest. If the \
                  controllers' ca-*.pem files were edited, `--issuer routers` also gives them those of the authority again",
@@ -53,16 +54,22 @@ impl Rotation<'_> {
                 host.install(request).await?;
             }
         }
-        if !self.asked.dry_run {
-            self.ask_for_a_backup();
-        }
         Ok(())
     }
 
-    pub(super) fn ask_for_a_backup(&self) {
-        self.console.note(&format!(
-            "back up {} again: older copies of it no longer work",
-            self.asked.dir.display()
-        ));
+    /// A controller that lacks a current issuer still trusts its predecessor, which may be stolen.
+    fn check_issuers_are_trusted(&self, host: &Host) -> Result<(), Failure> {
+        for kind in RoleKind::VARIANTS.iter().filter(|_| self.asked.issuer.is_none()) {
+            let current = anchor_names(*kind, self.authority.current(*kind)?.as_bytes());
+            if !current.iter().all(|name| host.files.trusted.contains(name)) {
+                let message = format!(
+                    "{} does not trust this authority's issuer of {}",
+                    host.name,
+                    plural(*kind)
+                );
+                return Err(Failure::new(message).hint("after a theft, copy the newest files to each controller; otherwise use the newest copy of the authority"));
+            }
+        }
+        Ok(())
     }
 }

@@ -168,15 +168,17 @@ impl Rotation<'_> {
         self.days
             .filter(|_| applies)
             .map(|days| leaf_lifetime(Some(days), kind))
+            // A backup of the authority may remember a lifetime that was raised since.
+            .filter(|wanted| self.asked.days.is_some() || *wanted >= lifetime_of(held))
     }
 }
 
-/// The lifetime of a certificate, or the default if the end of one of its `issuers` has cut it.
+/// The lifetime of a certificate, and at least the default if the end of one of its `issuers` has cut it.
 fn kept(kind: RoleKind, held: &CertificateInfo, issuers: &str) -> Result<Duration, Failure> {
     let issuers = describe(issuers).map_err(Failure::of)?;
     let was_cut = issuers.iter().any(|one| one.not_after == held.not_after);
     Ok(if was_cut {
-        leaf_lifetime(None, kind)
+        leaf_lifetime(None, kind).max(lifetime_of(held))
     } else {
         lifetime_of(held)
     })

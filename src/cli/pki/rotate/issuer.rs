@@ -20,11 +20,13 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::text::listed;
 use crate::shell::output::view::View;
-use crate::shell::reach::REPEAT_EVERY;
+use crate::shell::reach::{REPEAT_EVERY, request};
 use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_domain::text::counted;
-use pilothouse_proto::admin::{InstallCertificatesRequest, RouterCertificate, RouterFilter, RouterStatus};
+use pilothouse_proto::admin::{
+    InspectRequest, InstallCertificatesRequest, RouterCertificate, RouterFilter, RouterStatus,
+};
 use pilothouse_tls::authority::{Request, plural, split_bundle};
 use pilothouse_tls::rotation::{Statement, newest_s};
 use pilothouse_tls::verify::INTERMEDIATES_MAX;
@@ -44,6 +46,7 @@ impl Rotation<'_> {
         let (roles, is_begun) = (plural(kind), self.is_begun(kind)?);
         if kind == RoleKind::Controller {
             self.check_chain(is_begun).await?;
+            self.check_sole_voter().await?;
         }
         if !is_begun && self.step(format!("creating a new issuer of {roles}")) {
             self.authority.begin_replacement(kind, issuer_lifetime(None))?;
@@ -77,7 +80,7 @@ impl Rotation<'_> {
         if kind == RoleKind::Admin {
             self.authority.mark_operators_known()?;
         }
-        self.ask_for_a_backup();
+        self.ask_for_a_backup("no longer work");
         Ok(())
     }
 
@@ -92,6 +95,22 @@ impl Rotation<'_> {
             }
         }
         Ok(!self.authority.predecessors(kind)?.is_empty())
+    }
+
+    /// A router that has missed the shrink to one voter needs the signature of a former voter, which ends with its issuer.
+    async fn check_sole_voter(&self) -> Result<(), Failure> {
+        let asking = request(&self.asked.reach, async |mut client| {
+            client.inspect(InspectRequest::default()).await
+        });
+        if !asking.await.is_ok_and(|controller| controller.has_shrunk) {
+            return Ok(());
+        }
+        let away = self.routers(|_| false, |router| router.controllers.is_empty()).await?;
+        self.refuse_to_strand(
+            &away,
+            "may have missed that only one voter is left, and would then refuse its lists",
+            "start those that are off, or promote a second voter",
+        )
     }
 
     /// Checks that routers with their present anchors will verify the new issuer of controllers.
@@ -200,7 +219,8 @@ impl Rotation<'_> {
         let mut others = self.authority.operators_of(old);
         others.retain(|other| *other != own.name);
         if !self.authority.knows_its_operators() {
-            others.push("any operator that a version before 0.7 has not noted".to_owned());
+            others
+                .push("any operator that a backup of the authority, or a version before 0.7, has not noted".to_owned());
         }
         if others.is_empty() || self.accepts(RotationRisk::LockOutAdmins) {
             return Ok(());
@@ -210,8 +230,8 @@ impl Rotation<'_> {
             listed(&others)
         ))
         .hint(
-            "renew each with `pilothouse pki renew --in DIR/tls`, hand the files over, and repeat this \
-             command; to continue anyway, add --accept-risk lock-out-admins",
+            "give each new files from `pilothouse pki operator NAME --out DIR`, and repeat this command; if only banned \
+             or unknown ones are left, add --accept-risk lock-out-admins",
         ))
     }
 

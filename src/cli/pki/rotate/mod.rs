@@ -36,6 +36,9 @@ use pilothouse_rpc::client::AdminClient;
 use pilothouse_tls::authority::{CertificateInfo, describe, plural};
 use pilothouse_tls::{CredentialStore, Security};
 
+const ISSUER_EXPIRED: &str = "by this host's clock the issuer has expired: follow the steps that `pilothouse pki rotate \
+    --issuer ROLES --stolen` prints, for admins, controllers and routers";
+
 struct Rotation<'a> {
     asked: &'a PkiRotate,
     authority: AuthorityDir<'a>,
@@ -52,7 +55,7 @@ struct Rotation<'a> {
 
 pub(super) async fn rotate(asked: &PkiRotate, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
-    authority.issuer(RoleKind::Controller)?;
+    let issuer = authority.issuer(RoleKind::Controller)?;
     if let Some(kind) = asked.issuer.filter(|_| asked.stolen) {
         console.data(&stolen::instructions(asked, kind).await)?;
         return Ok(ExitStatus::Done);
@@ -75,7 +78,13 @@ pub(super) async fn rotate(asked: &PkiRotate, console: Console) -> Result<ExitSt
         stand_in: None,
         changes: Vec::new(),
     };
-    rotation.run().await?;
+    rotation
+        .run()
+        .await
+        .map_err(|failure| match issuer.not_after() <= SystemTime::now() {
+            true => failure.hint(ISSUER_EXPIRED),
+            false => failure,
+        })?;
     console.data(&match (asked.reach.output.output, asked.dry_run) {
         (Output::Json, dry_run) => json(&serde_json::json!({ "changes": rotation.changes, "dry_run": dry_run })),
         (Output::Table, _) if rotation.changes.is_empty() => "nothing is due\n".to_owned(),
@@ -95,9 +104,7 @@ impl Rotation<'_> {
             return Err(Failure::usage("this needs the certificate of an admin").hint("give it with --tls-dir DIR"));
         };
         self.check_clock(store).await?;
-        if let Some(days) = self.asked.days.filter(|_| !self.asked.dry_run) {
-            self.authority.remember_days(days)?;
-        }
+        self.remember_days()?;
         let mut own = Host::own(store)?;
         // The replacement of the issuer of admins renews it once the controllers trust the new one.
         let unrenewed = self.renew(&mut own, false).await.err();
@@ -119,7 +126,8 @@ impl Rotation<'_> {
                 .collect();
             match Host::controller(member, &addresses, &security).await {
                 Ok(mut host) => {
-                    self.authority.check_not_outdated(host.files.anchors)?;
+                    self.authority
+                        .check_not_outdated(host.files.anchors, &host.files.trusted)?;
                     problems.extend(self.renew(&mut host, false).await.err());
                     controllers.push(host);
                 }
@@ -144,6 +152,22 @@ impl Rotation<'_> {
             Some(kind) => self.replace_issuer(kind, &mut controllers, &mut own).await,
             None => self.check_issuers(),
         }
+    }
+
+    fn remember_days(&self) -> Result<(), Failure> {
+        if let Some(days) = self.asked.days.filter(|_| !self.asked.dry_run)
+            && self.authority.days().ok().flatten() != Some(days)
+        {
+            self.authority.remember_days(days)?;
+            self.ask_for_a_backup("do not know this lifetime");
+        }
+        Ok(())
+    }
+
+    fn ask_for_a_backup(&self, older_copies: &str) {
+        let dir = self.asked.dir.display();
+        self.console
+            .note(&format!("back up {dir} again: older copies of it {older_copies}"));
     }
 
     fn security(&self, store: &CredentialStore) -> Security {

@@ -1,15 +1,18 @@
 //! What to do after the theft of an issuer's key. The thief can sign whatever this host can, so the new anchors cannot
 //! travel through the cluster.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::cluster::status;
 use crate::pki::arguments::PkiRotate;
+use crate::shell::authority_dir::AuthorityDir;
 use crate::shell::reach::open;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_proto::admin::MemberStatus;
 use pilothouse_tls::authority::plural;
+use pilothouse_tls::rotation::newest_s;
 
 /// Names the controllers if the cluster responds.
 pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
@@ -17,27 +20,29 @@ pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
         .await
         .map(|status| status.members)
         .unwrap_or_default();
-    let (dir, roles) = (asked.dir.display(), plural(kind));
-    let issue = |member: &MemberStatus| {
-        let peer: Option<Endpoint> = member.peer.first().and_then(|at| at.parse().ok());
-        let name = peer.map(|at| match at.address() {
-            Some(ip) => format!(" --ip {ip}"),
-            None => format!(" --dns {}", at.host()),
-        });
-        let (id, name) = (member.id, name.unwrap_or_default());
-        format!("   pilothouse pki issue --dir {dir} controller {id}{name} --with-router-issuer --out new-{id}\n")
-    };
-    let mut issued: String = members.iter().map(issue).collect();
-    if issued.is_empty() {
-        issued = format!(
-            "   pilothouse pki issue --dir {dir} controller ID --ip ADDRESS --with-router-issuer --out new-ID\n"
+    let dir = shell_word(&asked.dir);
+    let roles = plural(kind);
+    // Files of an earlier round would bring a stolen issuer back.
+    let round = newest_s(&AuthorityDir(&asked.dir).current(kind).unwrap_or_default());
+    let out = format!("new-{roles}-{round}");
+    let mut hosts: Vec<_> = members
+        .iter()
+        .map(|member| (member.id.to_string(), name_flags(member)))
+        .collect();
+    if hosts.is_empty() {
+        hosts.push(("ID".to_owned(), "--ip ADDRESS".to_owned()));
+    }
+    let mut issued = String::new();
+    for (id, names) in hosts {
+        issued += &format!(
+            "   pilothouse pki issue --dir {dir} controller {id} {names} --with-router-issuer --out {out}/{id}\n"
         );
     }
     let store = open(&asked.reach)
         .ok()
         .and_then(|(_, _, security)| security.store().cloned());
     let own = store.as_ref().and_then(|store| store.files().certificate.parent());
-    let own = own.unwrap_or(Path::new("YOUR-TLS-DIR")).display();
+    let own = shell_word(own.unwrap_or(Path::new("YOUR-TLS-DIR")));
     let rest = match kind {
         RoleKind::Controller => {
             "Replace ca-controllers.pem on every router and for every operator by that of the authority. A host\n   \
@@ -46,7 +51,7 @@ pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
         }
         RoleKind::Router => {
             "Create a token with --id for each router, and run `pilothouse router enroll --again --token-file FILE`\n   \
-             on its host, with --data-dir if that is not the usual one. No router moves by itself: the thief's would too."
+             on its host, with its --home or --config if it has one. No router moves by itself: the thief's would too."
         }
         RoleKind::Admin => {
             "Run `pilothouse pki operator NAME --out DIR` for each other operator. Read `pilothouse events --audit`,\n   \
@@ -63,9 +68,32 @@ pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
          {renew} --in {own} --trust-only\n\
          2. Issue new files for each controller that you keep:\n\
          {issued}\
-         3. Copy the files in new-ID over those in that controller's tls directory, and restart it to end the thief's\n   \
+         3. Copy the files in {out}/ID over those in that controller's tls directory, and restart it to end the thief's\n   \
          connections.\n\
          4. {rest}\n\
-         5. Back up {dir} again.\n"
+         5. Run `pilothouse pki rotate --dir {dir}`, which checks what the controllers trust. Back up {dir} again.\n"
     )
+}
+
+/// The names of a member's host, and those of loopback, as `cluster init` gives them.
+fn name_flags(member: &MemberStatus) -> String {
+    let mut flags = BTreeSet::from(["--dns localhost".to_owned(), "--ip 127.0.0.1".to_owned()]);
+    for at in member.peer.iter().filter_map(|at| at.parse::<Endpoint>().ok()) {
+        flags.insert(match at.address() {
+            Some(ip) => format!("--ip {ip}"),
+            None => format!("--dns {}", at.host()),
+        });
+    }
+    Vec::from_iter(flags).join(" ")
+}
+
+fn shell_word(path: &Path) -> String {
+    let text = path.display().to_string();
+    if text
+        .chars()
+        .all(|letter| letter.is_alphanumeric() || "/._-".contains(letter))
+    {
+        return text;
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }

@@ -93,8 +93,13 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
             .map_err(|why| Failure::new(format!("the token {why}")))?;
         token.controllers.splice(..0, seeds);
         token.controllers.truncate(CONTROLLERS_IN_TOKEN_MAX);
-        if let Some(own) = security.store() {
-            pins::keep_own(&mut token, own, &made.anchors, console)?;
+        if let Some(own) = security.store()
+            && let Err(failure) = pins::keep_own(&mut token, own, &made.anchors, console)
+        {
+            // If this fails too, the token expires unused.
+            let revoke = RevokeTokenRequest { id: made.token_id };
+            _ = request(&reach, async |mut client| client.revoke_token(revoke).await).await;
+            return Err(failure);
         }
         made.token = token.to_string();
     }

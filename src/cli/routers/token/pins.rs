@@ -16,19 +16,18 @@ pub(super) fn keep_own(
     statement: &[u8],
     console: Console,
 ) -> Result<(), Failure> {
-    let is_own = |pin: &[u8; 32]| {
-        own.current()
-            .controller_anchors()
-            .any(|one| Sha256::digest(one)[..] == *pin)
-    };
-    if !token.ca_sha256.iter().all(is_own)
+    let mut anchors: Vec<_> = own.current().controller_anchors().map(<[u8]>::to_vec).collect();
+    // Another operator may have replaced the issuer.
+    if !token.ca_sha256.iter().all(|pin| is_among(pin, &anchors))
         && let Some(statement) = Statement::from_bytes(statement)
+        && let Some(stated) = own.current().anchors_after(&statement)
     {
-        // Another operator may have replaced the issuer. This takes effect only if a trusted one has signed that.
+        anchors = stated;
+        // The files may be read-only.
         _ = own.install(&Update::Anchors(statement));
     }
     let proposed = token.ca_sha256.len();
-    token.ca_sha256.retain(is_own);
+    token.ca_sha256.retain(|pin| is_among(pin, &anchors));
     token.trust_domain = own.current().domain().clone();
     let file = own.files().ca_controllers.display();
     if token.ca_sha256.is_empty() {
@@ -41,4 +40,8 @@ pub(super) fn keep_own(
         ));
     }
     Ok(())
+}
+
+fn is_among(pin: &[u8; 32], anchors: &[Vec<u8>]) -> bool {
+    anchors.iter().any(|anchor| Sha256::digest(anchor)[..] == *pin)
 }

@@ -1,8 +1,9 @@
 //! What an authority remembers besides its issuers: the lifetime of its cluster's certificates, and its operators.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::{AuthorityDir, make_private};
 use crate::shell::lifetimes::{DAYS_MAX, leaf_lifetime};
@@ -13,7 +14,8 @@ use pilothouse_tls::config::file_names::CERTIFICATE;
 
 const DAYS: &str = "lifetime-days";
 const OPERATORS: &str = "operators";
-/// In that folder: every certificate of the issuer of admins is noted. Versions up to 0.6 noted only some.
+/// In that folder: every certificate of the issuer of admins is noted. Versions up to 0.6 noted only some. It names
+/// its folder, because a backup misses the operators that were added later. Version 0.7 left it empty.
 const COMPLETE: &str = "complete";
 
 impl AuthorityDir<'_> {
@@ -84,11 +86,25 @@ impl AuthorityDir<'_> {
     }
 
     pub(crate) fn knows_its_operators(&self) -> bool {
-        self.0.join(OPERATORS).join(COMPLETE).exists()
+        let mark = fs::read_to_string(self.0.join(OPERATORS).join(COMPLETE));
+        mark.is_ok_and(|mark| mark.is_empty() || Some(mark) == self.operators_instance())
     }
 
     pub(crate) fn mark_operators_known(&self) -> Result<(), Failure> {
         make_private(&self.0.join(OPERATORS))?;
-        write_certificates(&self.0.join(OPERATORS).join(COMPLETE), "").map_err(Failure::of)
+        let mark = self.operators_instance().unwrap_or_default();
+        write_certificates(&self.0.join(OPERATORS).join(COMPLETE), &mark).map_err(Failure::of)
+    }
+
+    pub(crate) fn mark_operators_unknown(&self) {
+        // The mark may be missing. An authority on a read-only medium replaces no issuer.
+        _ = fs::remove_file(self.0.join(OPERATORS).join(COMPLETE));
+    }
+
+    /// Tells the folder of operators from its copies.
+    fn operators_instance(&self) -> Option<String> {
+        let folder = fs::metadata(self.0.join(OPERATORS)).ok()?;
+        let created = folder.created().unwrap_or(UNIX_EPOCH).duration_since(UNIX_EPOCH).ok()?;
+        Some(format!("{} {}\n", folder.ino(), created.as_nanos()))
     }
 }

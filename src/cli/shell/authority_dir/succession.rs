@@ -2,6 +2,7 @@
 //!
 //! A replacement is in progress for as long as the anchors of a role have a predecessor of its issuer.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -14,10 +15,12 @@ use pilothouse_tls::authority::{
     CLOCK_SKEW, Issuer, ValidityPeriod, issuer_scope, merge_bundles, plural, read_certificates, replace_issuer,
     split_bundle, write_certificates,
 };
-use pilothouse_tls::rotation::{Anchors, Statement, newest_s};
+use pilothouse_tls::rotation::{Anchors, Statement, anchor_names, newest_s};
 
 /// Most replaced issuers of routers that stay good for renewals.
 const FORMER_ISSUERS_MAX: usize = 8;
+/// Most statements that a backup may have missed. A lying controller must not use the numbers up.
+const SKIPPED_NUMBERS_MAX: u64 = 10_000;
 
 impl AuthorityDir<'_> {
     fn crosses(&self) -> PathBuf {
@@ -125,11 +128,36 @@ impl AuthorityDir<'_> {
         Ok(None)
     }
 
-    /// Fails if a controller has a statement with this number that this directory has not made.
-    pub(crate) fn check_not_outdated(&self, in_use: u64) -> Result<(), Failure> {
+    /// The anchors of all roles, named as controllers report theirs.
+    pub(crate) fn trusted(&self) -> Result<BTreeSet<String>, Failure> {
+        let mut names = BTreeSet::new();
+        for kind in RoleKind::VARIANTS {
+            names.extend(anchor_names(*kind, self.anchors(*kind)?.as_bytes()));
+        }
+        Ok(names)
+    }
+
+    /// The highest number that this directory has given a statement.
+    fn last_number(&self) -> Result<u64, Failure> {
         // The statement that ends a replacement is saved last.
         let unsaved = u64::from(self.replacing()?.is_some());
-        if in_use <= self.statement().map_or(0, |last| last.number()) + unsaved {
+        Ok(self.statement().map_or(0, |last| last.number()) + unsaved)
+    }
+
+    /// Continues from the number of a statement that another copy of this authority has made for the same issuers.
+    pub(crate) fn catch_up(&self, in_use: u64) -> Result<(), Failure> {
+        if in_use > self.last_number()? {
+            let mut anchors = self.state_anchors()?.anchors().clone();
+            anchors.number = in_use - 1;
+            self.restate(anchors)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a controller has a later statement than this directory, and trusts other issuers.
+    pub(crate) fn check_not_outdated(&self, in_use: u64, trusted: &[String]) -> Result<(), Failure> {
+        let unknown = in_use.saturating_sub(self.last_number()?);
+        if unknown == 0 || unknown <= SKIPPED_NUMBERS_MAX && self.trusted()?.iter().eq(trusted) {
             return Ok(());
         }
         Err(Failure::new(format!(

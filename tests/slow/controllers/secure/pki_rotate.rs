@@ -76,7 +76,7 @@ async fn replaces_every_issuer_and_cuts_no_router_off_unasked() {
     let before = names.map(|name| read(&authority, name));
     rotate("controllers --stolen")
         .await
-        .is(0, "controller 2 --ip 127.0.0.1");
+        .is(0, "controller 2 --dns localhost --ip 127.0.0.1");
     rotate("routers --dry-run")
         .await
         .is(1, "may still need the old issuer: manual\n");
