@@ -213,6 +213,11 @@ async fn printed_null_is_an_error_except_for_a_zone() {
         ),
         ("{{ one.weight | default(3) }} {{ one.size is defined }}", 0, "3 False"),
         (
+            r#"{{ one["x"] | default(1) }} {{ 'y' in one }} {{ [one] | map(attribute="z", default=2) | first }}"#,
+            0,
+            "1 False 2",
+        ),
+        (
             "{{ one | tojson }} {{ one.resolved | join(' ') }}",
             0,
             "} 127.0.0.1:9 [::1]:9",

@@ -24,6 +24,8 @@ const LINE_CHARS_MAX: usize = 60;
 const NULL: &str = "None";
 /// What follows an attribute, without spaces, in a template that expects it to be missing.
 const GUARDS: [&str; 5] = ["isdefined", "isnotdefined", "isundefined", "|default", "|d("];
+/// What follows its quoted name in such a template.
+const GUARDS_OF_NAMES: [&str; 3] = ["in", "notin", ",default="];
 
 /// Why a template cannot be rendered. The text names its file, and its line if there is one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -83,12 +85,21 @@ pub(super) fn render_with(source: &TemplateSource, list: &ListView, names: &Reso
 /// A missing attribute that the template does not test for.
 fn misspelt<'a>(notes: &'a Notes, text: &str) -> Option<&'a str> {
     let dense = text.replace(char::is_whitespace, "");
-    let is_guarded = |name: &&str| GUARDS.iter().any(|guard| dense.contains(&format!(".{name}{guard}")));
+    let dense = dense.replace('\'', "\"");
     notes
         .attributes
         .iter()
         .map(String::as_str)
-        .find(|name| !is_guarded(name))
+        .find(|name| !is_guarded(name, &dense))
+}
+
+/// `dense` is the template without spaces, and with double quotes only.
+fn is_guarded(name: &str, dense: &str) -> bool {
+    let tested = GUARDS
+        .iter()
+        .flat_map(|guard| [format!(".{name}{guard}"), format!("\"{name}\"]{guard}")]);
+    let quoted = GUARDS_OF_NAMES.iter().map(|guard| format!("\"{name}\"{guard}"));
+    tested.chain(quoted).any(|form| dense.contains(&form))
 }
 
 fn no_service(name: &str, list: &ListView) -> String {
