@@ -180,6 +180,7 @@ async fn a_service_without_a_check_is_down_when_no_router_connects() {
     let port = forward(&mut fleet, "", "").await;
     assert!(connect(port).await.is_err());
     finds(&fleet, "api has no working address").await;
+    cli(&fleet, "check --wait --timeout 20").await.is(0, "service_down");
     shows(&fleet, "routers_down", [1].into()).await;
     let _application = application(1, at);
     shows(&fleet, "state", ["working"].into()).await;

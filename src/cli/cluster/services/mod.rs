@@ -97,7 +97,7 @@ fn table(cluster: &StatusResponse, style: Style) -> String {
         "ZONE",
         "STATE",
         "CHECK",
-        "DOWN FOR",
+        "UNREACHED BY",
         "OPEN",
     ]);
     let mut reasons = String::new();

@@ -39,6 +39,7 @@ pub(crate) async fn dispatch(asked: Check, console: Console) -> Result<ExitStatu
         let findings = match asked {
             Check { pre: true, .. } => or_failed("configuration", of_host(&asked.reach).await),
             Check { routers: true, .. } => of_routers(&asked.reach).await,
+            Check { wait: true, .. } => excusing_applications(of_cluster(&asked.reach).await),
             _ => of_cluster(&asked.reach).await,
         };
         let Some(failed) = findings
@@ -52,6 +53,21 @@ pub(crate) async fn dispatch(asked: Check, console: Console) -> Result<ExitStatu
         progress.so_far(format!("waiting: {}", failed.finding));
         tokio::time::sleep(REPEAT_EVERY).await;
     }
+}
+
+/// `--wait` is the step between two restarts of controllers, which a stopped application must not hold up.
+fn excusing_applications(findings: Findings) -> Findings {
+    let of_applications = [Kind::ServiceDown, Kind::SeveralPrimaries].map(Kind::as_str);
+    let mut excused = Findings::default();
+    for line in findings.checks {
+        let grade = if of_applications.contains(&line.check.as_str()) {
+            Grade::Warn
+        } else {
+            line.result
+        };
+        excused.push(grade, &line.check, &line.finding, &line.hint);
+    }
+    excused
 }
 
 /// What prevents all checks is a failed check itself, so that `--wait` and reports cover it.
