@@ -13,15 +13,22 @@ const REASON_CHARS_MAX: usize = 500;
 /// `C` is the daemon's configuration.
 #[derive(Debug)]
 pub enum Change<C> {
-    /// The configuration as it is now, or why it is invalid.
-    Reload(Result<C, String>),
-    /// Starts the successor.
-    Upgrade(Command),
+    /// The configuration as it is now.
+    Reload(C),
+    Upgrade {
+        successor: Command,
+        /// What the successor will read; `None` if only a later release may understand it.
+        config: Option<C>,
+    },
+    /// The request was refused for this reason, which has no secret. The daemon only reports it.
+    Refused(String),
 }
 
 #[derive(Debug, Default)]
 pub struct Changed {
     pub warnings: Vec<String>,
+    /// Keys that name a file whose content has changed.
+    pub edited: Vec<String>,
     /// The process that has taken over, and its version. This one must exit without stopping anything.
     pub successor: Option<(u32, String)>,
 }
@@ -36,9 +43,7 @@ pub fn report(outcome: &Outcome, events: &Events) {
     match outcome {
         Ok(_) => events.resolve(Kind::ChangeFailed, &Subject::Itself),
         Err(reason) => {
-            // A syntax error quotes its line, which may have a secret, and conditions leave the host.
-            let lines: Vec<_> = reason.lines().filter(|line| !line.contains(" |")).collect();
-            let message = excerpt(&lines.join(" "), REASON_CHARS_MAX);
+            let message = excerpt(&reason.replace('\n', " "), REASON_CHARS_MAX);
             events.raise(Event::ChangeFailed { message });
         }
     }

@@ -329,9 +329,12 @@ def a_stop_lets_requests_finish(_):
     os.kill(json.loads(change("router upgrade -o json"))["pid"], signal.SIGTERM)
     until("the closed port", lambda: not hosts.sh("ss -Htl sport 7100"))
     (client, server), (endless, _) = pairs
+    # A response may pause.
+    server.sendall(b"!")
+    time.sleep(1.3)
     server.sendall(b"!")
     server.close()
-    assert client.makefile("rb").read() == b"!"
+    assert client.makefile("rb").read() == b"!!"
     with contextlib.suppress(ConnectionResetError):
         raise AssertionError(endless.recv(1))
     assert process.wait() == 0
@@ -351,6 +354,39 @@ def only_the_owner_may_ask_and_only_where_it_can_work(_):
     assert process.poll() is None
 
 
+def an_upgrade_refuses_under_an_entry_script(_):
+    echo(ONE)
+    controller(SERVICES)
+    container = ["unshare", "--pid", "--mount-proc", "--kill-child", "setsid", "sh", "-c", '"$@"; exit', "entry"]
+    hosts.router(forward("api", 7100), *container)
+    client, _ = connect(7100)
+    assert "its container would end" in change("router upgrade", 1)
+    assert echoes(client)
+
+
+def a_forwarder_moves_to_another_address_only_if_that_is_free(_):
+    echo(ONE)
+    controller(SERVICES)
+    router(forward("api", 7100, "grace_s = 0"))
+    client, _ = connect(7100)
+    with edited("r.toml", lambda text: text.replace('"7100"', '"10.9.2.1:7100"')):
+        assert "cannot listen" in change("router reload", 1)
+    with edited("r.toml", lambda text: text.replace('"7100"', '"0.0.0.0:7100"')):
+        with socket.create_server(("127.0.0.9", 7100)):
+            assert "in use" in change("router reload", 1)
+        assert "changed output.forward" in change("router reload")
+    time.sleep(1)
+    assert echoes(client) and echoes(connect(7100)[0])
+
+
+def a_reload_follows_an_upgrade_at_once(_):
+    controller(SERVICES)
+    router(forward("api", 7100))
+    for _ in range(5):
+        change("router upgrade")
+        change("router reload")
+
+
 if __name__ == "__main__":
     cases = [
         no_stream_notices_reloads_and_upgrades,
@@ -359,5 +395,8 @@ if __name__ == "__main__":
         a_reload_renders_an_edited_template_after_the_running_command,
         a_stop_lets_requests_finish,
         only_the_owner_may_ask_and_only_where_it_can_work,
+        an_upgrade_refuses_under_an_entry_script,
+        a_forwarder_moves_to_another_address_only_if_that_is_free,
+        a_reload_follows_an_upgrade_at_once,
     ]
     hosts.main({case.__name__: case for case in cases})

@@ -294,6 +294,7 @@ pub enum TimeCommand {
 
 /// `cluster status`
 #[derive(Debug, Args)]
+#[command(mut_arg("config", crate::shell::homes::or_home))]
 pub struct Status {
     /// Ask every member and every given endpoint for its own view; exit code 1 if they disagree
     #[arg(long)]

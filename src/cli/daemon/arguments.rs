@@ -34,14 +34,15 @@ pub enum ControllerCommand {
     /// Restore the cluster from a snapshot, on a controller without data
     ///
     /// The controller needs an id that was never used, and a certificate for it. The members in the snapshot are
-    /// removed forever. Routers switch to the restored cluster automatically.
+    /// removed forever. Routers need a seed or a former address that leads to it. If the cluster has ever had two
+    /// voters, they follow only once you promote a second one.
     Restore(Box<ControllerRestore>),
     /// Print a commented configuration to start from
     ExampleConfig,
     /// Make the running controller apply its changed services, checks and log level
     ///
     /// It names the changed keys that need a restart. An invalid configuration changes nothing, and the exit code is 1.
-    /// With `-o json`: `pid`, `version`, `needs_restart`, `warnings`.
+    /// With `-o json`: `pid`, `version`, `files`, `changed`, `needs_restart`, `warnings`.
     Reload(RunningDaemon),
 }
 
@@ -91,7 +92,7 @@ pub enum RouterCommand {
     Check(Box<RouterFlags>),
     /// Get a certificate with a join token, write a configuration, and fetch the first list
     ///
-    /// Run it as the user that the router runs as. The key is created here and never leaves this host. The controllers
+    /// Run a first enrollment as the router's user. The key is created here and never leaves this host. The controllers
     /// are verified with the token before its secret is sent. If a certificate exists, only the list is fetched. With
     /// `-o json`: `router`, `identity`, `until`, `tls_dir`, `data_dir`, `config`, `list_version`, `controllers`.
     Enroll(Box<RouterEnroll>),
@@ -135,7 +136,7 @@ pub enum RouterCommand {
     /// Make the running agent apply its changed configuration, without cutting a connection
     ///
     /// It names the changed keys that need a restart. An invalid configuration changes nothing, and the exit code is 1.
-    /// With `-o json`: `pid`, `version`, `needs_restart`, `warnings`.
+    /// With `-o json`: `pid`, `version`, `files`, `changed`, `needs_restart`, `warnings`.
     Reload(RunningDaemon),
     /// Make the running agent start its binary again, and hand all connections to the new process
     ///
@@ -165,7 +166,7 @@ pub struct CommonFlags {
 }
 
 /// Flags of `controller run` and `controller check`.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct ControllerFlags {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
@@ -212,7 +213,7 @@ pub struct ControllerFlags {
 }
 
 /// Flags of `router …`.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct RouterFlags {
     /// Configuration file
     #[arg(long, value_name = "FILE")]

@@ -49,6 +49,12 @@ pub struct RouterEnroll {
     /// Id of this router, if the token is for several [default: the name of this host, with the prefix of the token]
     #[arg(long)]
     pub id: Option<RouterId>,
+    /// Directory of the router, as for `router run`
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["data_dir", "tls_dir", "config_out"])]
+    pub home: Option<PathBuf>,
+    /// Existing configuration of the router, which names its directories
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["home", "data_dir", "tls_dir", "config_out"])]
+    pub config: Option<PathBuf>,
     /// Data directory of the router, where it saves its lists [default: that of `router run --token-file`]
     #[arg(long, value_name = "DIR", default_value_os_t = homes::of(homes::ROUTER).join("data"), hide_default_value = true)]
     pub data_dir: PathBuf,

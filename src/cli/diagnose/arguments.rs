@@ -10,14 +10,15 @@ use pilothouse_domain::ids::ControllerId;
 /// `check`
 #[derive(Debug, Args)]
 #[command(mut_arg("output", |output| output.value_parser(["table", "json", "junit"]).help("Output format")))]
+#[command(mut_arg("config", crate::shell::homes::or_home))]
 pub struct Check {
     /// Check this host for the controller or router that --config describes: disk, clock, ports, names, files, limits
-    #[arg(long, requires = "config", conflicts_with = "routers")]
+    #[arg(long, conflicts_with = "routers")]
     pub pre: bool,
     /// Check which routers lag, refuse lists, run on a fallback or use an old protocol
     #[arg(long)]
     pub routers: bool,
-    /// Repeat the checks until none fails, for 5 minutes or until --timeout
+    /// Repeat the checks until none fails, for 5 minutes or until --timeout; a fault of an application only warns
     #[arg(long)]
     pub wait: bool,
     /// How to reach the cluster.

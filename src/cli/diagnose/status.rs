@@ -9,6 +9,7 @@ use crate::daemon::config::arguments::Role;
 use crate::daemon::config::detect_role;
 use crate::daemon::health::router_api;
 use crate::shell::flags::{ADMIN_SOCKET, Output, Reach};
+use crate::shell::homes;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -16,17 +17,15 @@ use crate::shell::output::text::json;
 use crate::shell::reach::{ANSWER_MAX, repeat, request, within};
 use pilothouse_proto::admin::InspectRequest;
 
-/// Configuration of a packaged router.
-const ROUTER_CONFIG: &str = "/etc/pilothouse/router.toml";
-
 /// Runs `status`: shows the router or controller on this host, or the cluster if the arguments ask for it.
 pub(crate) async fn of_host(asked: Status, console: Console) -> Result<ExitStatus, Failure> {
-    let packaged = Some(Path::new(ROUTER_CONFIG)).filter(|file| file.exists() && !Path::new(ADMIN_SOCKET).exists());
-    let own = crate::shell::homes::any_config();
-    let (reach, file) = (
-        &asked.reach,
-        asked.reach.config.as_deref().or(packaged).or(own.as_deref()),
-    );
+    // A packaged controller is reached by its socket, without the right to read its configuration.
+    let own = match Path::new(ADMIN_SOCKET).exists() {
+        true => homes::written_config(homes::CONTROLLER).or_else(|| homes::written_config(homes::ROUTER)),
+        false => homes::any_config(),
+    };
+    let reach = &asked.reach;
+    let file = reach.config.as_deref().or(own.as_deref());
     let of_many = asked.all || !reach.endpoints.is_empty();
     match (file, detect_role(file)) {
         // A named file of a router goes before PILOTHOUSE_ENDPOINT: it cannot say how to reach a controller.

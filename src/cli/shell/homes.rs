@@ -3,6 +3,9 @@
 use std::env::var_os;
 use std::path::{Path, PathBuf};
 
+use clap::Arg;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
+
 pub(crate) const CONTROLLER: &str = "controller";
 pub(crate) const ROUTER: &str = "router";
 /// The operator's settings, in their directory.
@@ -85,11 +88,38 @@ pub(crate) fn config_in(home: &Path, role: &str) -> PathBuf {
 }
 
 /// The configuration that a daemon of this host has written, unless variables describe another daemon.
-pub(crate) fn config(role: &str) -> Option<PathBuf> {
-    Some(config_in(&of(role), role)).filter(|file| file.exists() && var_os("PILOTHOUSE_DATA_DIR").is_none())
+pub(crate) fn written_config(role: &str) -> Option<PathBuf> {
+    existing(config_in(&of(role), role))
 }
 
-/// That of the controller, or else of the router.
+/// The configuration of this host's daemon: the one that it has written, or else the package's.
+pub(crate) fn config(role: &str) -> Option<PathBuf> {
+    written_config(role).or_else(|| existing(config_in(Path::new("/etc/pilothouse"), role)))
+}
+
+fn existing(file: PathBuf) -> Option<PathBuf> {
+    (file.exists() && var_os("PILOTHOUSE_DATA_DIR").is_none()).then_some(file)
+}
+
+/// The configuration of this host's controller, or else of its router.
 pub(crate) fn any_config() -> Option<PathBuf> {
-    config(CONTROLLER).or_else(|| config(ROUTER))
+    let written = written_config(CONTROLLER).or_else(|| written_config(ROUTER));
+    written.or_else(|| config(CONTROLLER)).or_else(|| config(ROUTER))
+}
+
+/// Lets a flag `--config FILE` also be given as `--home DIR`, for a command that serves both daemons.
+pub(crate) fn or_home(config: Arg) -> Arg {
+    config
+        .visible_alias("home")
+        .value_parser(PathBufValueParser::new().try_map(config_at))
+}
+
+fn config_at(path: PathBuf) -> Result<PathBuf, &'static str> {
+    if !path.is_dir() {
+        return Ok(path);
+    }
+    let mut files = [CONTROLLER, ROUTER].into_iter().map(|role| config_in(&path, role));
+    files
+        .find(|file| file.exists())
+        .ok_or("this directory has no controller.toml or router.toml")
 }

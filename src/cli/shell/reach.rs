@@ -211,7 +211,7 @@ pub(crate) async fn within<T>(
 
 /// Without --config, the settings of `cluster init` apply, or else those of the controller on this host.
 fn with_usual_file(reach: &Reach) -> Reach {
-    let of_controller = || homes::config(homes::CONTROLLER).filter(|_| !Path::new(ADMIN_SOCKET).exists());
+    let of_controller = || homes::written_config(homes::CONTROLLER).filter(|_| !Path::new(ADMIN_SOCKET).exists());
     let usual = || homes::client().or_else(of_controller).filter(|_| !reach.insecure);
     Reach {
         config: reach.config.clone().or_else(usual),

@@ -154,8 +154,9 @@ impl RunningController {
         self.controller.tasks.follow("reloads", async move {
             while let Some((change, reply)) = changes.recv().await {
                 let config = match change {
-                    Change::Reload(config) => config,
-                    Change::Upgrade(_) => Err("a controller is upgraded by a restart".to_owned()),
+                    Change::Reload(config) => Ok(config),
+                    Change::Refused(reason) => Err(reason),
+                    Change::Upgrade { .. } => Err("a controller is upgraded by a restart".to_owned()),
                 };
                 let outcome = config.map(|config| {
                     applications.configure(&config);
@@ -164,7 +165,7 @@ impl RunningController {
                         warnings: ineffective
                             .map(|(name, reason)| format!("checks.{name}: {reason}"))
                             .collect(),
-                        successor: None,
+                        ..Changed::default()
                     }
                 });
                 change::report(&outcome, &events);

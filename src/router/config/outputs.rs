@@ -65,6 +65,10 @@ pub struct Forward {
 }
 
 impl Forward {
+    pub(crate) fn name(&self) -> String {
+        format!("{} on {}", self.service, self.listen)
+    }
+
     /// Stands for one that has left the configuration, and only has connections to finish.
     pub(crate) const fn removed(service: ServiceName, listen: SocketAddr) -> Self {
         Self {

@@ -48,6 +48,13 @@ struct Running {
     warnings: Vec<String>,
 }
 
+/// What becomes of this process after a request.
+enum Transition {
+    Continues(Box<Running>, Outcome),
+    /// Another process has the sockets. The texts are warnings for the operator.
+    HandedOver(Box<Successor>, Vec<String>),
+}
+
 /// As [`crate::run`], and it carries out `changes`. After an upgrade it never returns.
 ///
 /// # Errors
@@ -79,21 +86,25 @@ pub async fn run_with_changes(
             () = running.agent.ended() => return Err(AgentError::Ended.into()),
             Some(request) = changes.recv() => request,
         };
-        let (next, outcome) = match change {
-            Change::Reload(Ok(config)) => running.reload(config).await?,
-            Change::Reload(Err(reason)) => (running, Err(reason)),
-            Change::Upgrade(command) => match running.upgrade(command).await? {
-                Ok(successor) => {
-                    let _ = reply.send(Ok(Changed {
-                        successor: Some(successor.identity()),
-                        ..Changed::default()
-                    }));
-                    return std::future::pending().await;
-                }
-                Err((running, reason)) => (running, Err(reason)),
-            },
+        let transition = match change {
+            Change::Reload(config) => running.reload(config).await?,
+            Change::Upgrade { successor, config } => running.upgrade(successor, config).await?,
+            Change::Refused(reason) => running.refuse(reason),
         };
-        running = next;
+        let outcome = match transition {
+            Transition::Continues(next, outcome) => {
+                running = *next;
+                outcome
+            }
+            Transition::HandedOver(successor, warnings) => {
+                let _ = reply.send(Ok(Changed {
+                    successor: Some(successor.identity()),
+                    warnings,
+                    ..Changed::default()
+                }));
+                return std::future::pending().await;
+            }
+        };
         *status.lock() = running.agent.service_status();
         change::report(&outcome, running.agent.events());
         let _ = reply.send(outcome);
@@ -156,47 +167,64 @@ impl Running {
         (held.is_none() || saved >= held).then_some(()).ok_or(reason.to_owned())
     }
 
-    async fn reload(self, mut config: RouterConfig) -> Result<(Self, Outcome), AgentError> {
+    /// Fails if the next agent would serve less than intended. Returns warnings for the operator.
+    async fn preflight(&self, next: &RouterConfig) -> Result<Vec<String>, String> {
+        self.check_saved().await?;
+        self.agent.forwarders.preflight(&next.output.forward)
+    }
+
+    fn refuse(self, reason: String) -> Transition {
+        Transition::Continues(self.into(), Err(reason))
+    }
+
+    async fn reload(self, mut config: RouterConfig) -> Result<Transition, AgentError> {
         config.id = self.config.id.clone();
         config.data_dir.clone_from(&self.config.data_dir);
         config.log = self.config.log.clone();
-        if config == self.config && sources(&config) == self.sources {
+        let mut changed = Changed::default();
+        if sources(&config) != self.sources {
+            changed.edited.push("output.template".to_owned());
+        } else if config == self.config {
             let outputs = self.agent.status().borrow().outputs.clone();
             let failing = outputs.iter().filter(|output| output.error.is_some());
-            let changed = Changed {
-                warnings: failing.map(OutputStatus::problem).collect(),
-                successor: None,
-            };
-            return Ok((self, Ok(changed)));
-        } else if let Err(reason) = self.check_saved().await {
-            return Ok((self, Err(reason)));
+            changed.warnings = failing.map(OutputStatus::problem).collect();
+            return Ok(Transition::Continues(self.into(), Ok(changed)));
+        }
+        match self.preflight(&config).await {
+            Ok(warnings) => changed.warnings = warnings,
+            Err(reason) => return Ok(self.refuse(reason)),
         }
         // The next agent has events of its own.
         change::report(&Ok(Changed::default()), self.agent.events());
         let forwarders = self.pause().await;
         let agent = start_again(&config).await?;
-        let running = Self::begin(agent, config, forwarders.park().await).await;
-        let changed = Changed {
-            warnings: running.warnings.clone(),
-            successor: None,
-        };
-        Ok((running, Ok(changed)))
+        let mut running = Self::begin(agent, config, forwarders.park().await).await;
+        changed.warnings.append(&mut running.warnings);
+        Ok(Transition::Continues(running.into(), Ok(changed)))
     }
 
-    async fn upgrade(self, command: std::process::Command) -> Result<Result<Successor, (Self, String)>, AgentError> {
-        let mut successor = match self.check_saved().await.and_then(|()| Successor::spawn(command)) {
+    async fn upgrade(
+        self,
+        command: std::process::Command,
+        next: Option<RouterConfig>,
+    ) -> Result<Transition, AgentError> {
+        let warnings = match self.preflight(next.as_ref().unwrap_or(&self.config)).await {
+            Ok(warnings) => warnings,
+            Err(reason) => return Ok(self.refuse(reason)),
+        };
+        let mut successor = match Successor::spawn(command) {
             Ok(successor) => successor,
-            Err(reason) => return Ok(Err((self, reason))),
+            Err(reason) => return Ok(self.refuse(reason)),
         };
         if let Err(error) = successor.ready(&place(&self.config)).await {
-            return Ok(Err((self, successor.dismiss(&error).await)));
+            return Ok(self.refuse(successor.dismiss(&error).await));
         }
         let config = self.config.clone();
         let forwarders = self.pause().await;
         let (parked, error) = match successor.started(forwarders.connections()).await {
             Err(error) => (None, error),
             Ok(()) => match successor.give(forwarders.park().await).await {
-                Ok(()) => return Ok(Ok(successor)),
+                Ok(()) => return Ok(Transition::HandedOver(successor.into(), warnings)),
                 Err((parked, error)) => (Some(parked), error),
             },
         };
@@ -206,7 +234,7 @@ impl Running {
             Some(parked) => parked,
             None => forwarders.park().await,
         };
-        Ok(Err((Self::begin(agent, config, parked).await, reason)))
+        Ok(Self::begin(agent, config, parked).await.refuse(reason))
     }
 }
 

@@ -9,7 +9,7 @@ use nix::fcntl::OFlag;
 
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::since_1970;
-use pilothouse_ops::files::open_regular;
+use pilothouse_ops::files::{inherit_owner, open_regular};
 
 /// Permissions of the files in the data directory, independent of the umask.
 const FILE_MODE: u32 = 0o600;
@@ -40,6 +40,7 @@ pub trait Disk: std::fmt::Debug + Send + Sync + 'static {
         let mut options = File::options();
         options.write(true).create(true).truncate(true).mode(FILE_MODE);
         let mut file = options.custom_flags(OFlag::O_NOFOLLOW.bits()).open(path)?;
+        inherit_owner(&file, path);
         file.write_all(bytes)?;
         file.sync_all()
     }

@@ -410,6 +410,7 @@ fn lock(dir: &Path) -> Result<File, OpenError> {
         }
     };
     acquire(&file, dir)?;
+    files::inherit_owner(&file, &path);
     files::write_lock_holder(&file);
     Ok(file)
 }

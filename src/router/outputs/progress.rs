@@ -58,8 +58,8 @@ impl Progress {
         self.track(output, target, None)
     }
 
-    pub(super) fn add_forwarder(&self, Forward { service, listen, .. }: &Forward) -> Reporter {
-        self.track("forward", format!("{service} on {listen}"), Some(service.clone()))
+    pub(super) fn add_forwarder(&self, forward: &Forward) -> Reporter {
+        self.track("forward", forward.name(), Some(forward.service.clone()))
     }
 
     fn track(&self, output: &'static str, target: String, service: Option<ServiceName>) -> Reporter {
@@ -139,6 +139,10 @@ impl Progress {
 }
 
 impl Reporter {
+    pub(super) fn has_failed(&self) -> bool {
+        self.progress.outputs.lock()[self.place].status.error.is_some()
+    }
+
     /// Reports the list that the output now uses, or why it still uses an older one.
     pub(super) fn report(&self, outcome: Result<Arc<ControllerList>, String>) {
         self.record(outcome, None);

@@ -28,7 +28,9 @@ async fn first_starts_wait_for_the_cluster() {
     );
     let mut message = [0; 100];
     let length = manager.recv(&mut message).unwrap();
-    assert!(message[..length].starts_with(b"EXTEND_TIMEOUT_USEC="));
+    assert!(message[..length].starts_with(b"READY=1\nSTATUS=waiting for the cluster"));
+    let length = manager.recv(&mut message).unwrap();
+    assert_eq!(&message[..length], b"WATCHDOG=1\n");
     site.logs("stopped.log", "waiting for the cluster").await;
     site.run(line).await.is(1, "another process is setting up");
     stopped.signal(Signal::SIGTERM);
@@ -72,4 +74,15 @@ async fn a_token_is_neither_lost_nor_exposed_without_a_word() {
     create(file.into()).is(0, "other users can read");
     let full = fs::File::options().write(true).open("/dev/full").unwrap();
     create(full.into()).is(1, "token revoke");
+}
+
+#[tokio::test]
+async fn a_first_start_reads_a_replaced_token() {
+    let (site, _founder) = Site::running().await;
+    site.share_token().await;
+    site.run("pki rotate --issuer controllers").await.is(0, "done");
+    let _router = site.router("edge");
+    site.logs("edge.log", "create a new token").await;
+    site.share_token().await;
+    site.shows("routers list", "edge-1").await;
 }

@@ -103,3 +103,33 @@ async fn cloned_router_is_named_on_both_sides() {
     );
     original.stop().await;
 }
+
+#[tokio::test]
+async fn enrolling_again_renews_the_named_router_and_makes_no_second_one() {
+    let (site, _founder) = Site::running().await;
+    site.share_token().await;
+    site.run("router enroll --token-file token --id edge-1 --data-dir edge/data --tls-dir keys --config-out edge/router.toml").await.is(0, "");
+    let _router = Process::of(&mut site.command("router run --home edge"), &site.at("edge.log"));
+    site.shows("status --config edge/router.toml", "active").await;
+    let token = site.run("token create --role router --id edge-1").await;
+    fs::write(site.at("token"), token.out).unwrap();
+    let key = fs::read(site.at("keys/key.pem")).unwrap();
+
+    for flags in ["", " --again", " --data-dir edge/data", " --again --data-dir edge/data"] {
+        site.run(&format!("router enroll --token-file token{flags}"))
+            .await
+            .is(1, "--home DIR or --config FILE");
+    }
+    site.run("router enroll --token-file token --again --home edge")
+        .await
+        .is(0, "the router runs");
+    assert_ne!(fs::read(site.at("keys/key.pem")).unwrap(), key);
+    for command in ["status", "health", "config show", "router list", "router reload"] {
+        site.run(&format!("{command} --home edge")).await.is(0, "");
+    }
+    site.shows("check --pre --home edge", "edge-1").await;
+    site.run("status --home home-1").await.is(0, "leader");
+    site.run("status --home keys")
+        .await
+        .is(2, "no controller.toml or router.toml");
+}

@@ -12,6 +12,7 @@ use serde_json::Value;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::block_in_place;
 use tokio_util::sync::CancellationToken;
 
 use super::socket::{self, Reply};
@@ -46,6 +47,8 @@ pub(crate) struct Sources {
     pub(crate) file: Option<PathBuf>,
     pub(crate) flags: Vec<FlagValue>,
     pub(crate) exits_with_parent: bool,
+    /// The identity in a router's certificate, by which `router enroll` notices it.
+    pub(crate) identity: String,
 }
 
 impl Sources {
@@ -55,19 +58,23 @@ impl Sources {
         let written = serde_json::to_value(&loaded.written).map_err(Failure::of)?;
         Ok((written, validated(loaded)?))
     }
+}
 
-    fn hidden_keys<T: Reloadable>(&self) -> Vec<String> {
-        let effective = layered::<T>(self.file.clone(), self.flags.clone());
-        effective
-            .map(|effective| hidden_keys(self.file.clone(), &effective))
-            .unwrap_or_default()
-    }
+/// What a reload has read.
+struct Reading<T: Reloadable> {
+    written: Value,
+    files: Vec<PathBuf>,
+    /// A warning for each key that has no effect.
+    hidden: Vec<String>,
+    config: T::Config,
 }
 
 struct Listening<T: Reloadable> {
     sources: Sources,
     /// The configuration as it was written at the start.
     first: Value,
+    /// The configuration as it was written at the last reload.
+    latest: Value,
     daemon: mpsc::Sender<(Change<T::Config>, oneshot::Sender<Outcome>)>,
 }
 
@@ -78,18 +85,24 @@ pub(crate) fn start<T: Reloadable>(
     stop: CancellationToken,
 ) -> std::io::Result<Changes<T::Config>> {
     let mut hangup = signal(SignalKind::hangup())?;
-    let listener = socket::listen(T::ROLE, sources.file.as_deref());
+    let listener = socket::listen(T::ROLE, sources.file.as_deref(), &sources.identity);
     let listener =
         listener.inspect_err(|error| tracing::warn!(%error, "cannot listen for commands; SIGHUP still reloads"));
     let (daemon, changes) = mpsc::channel(1);
-    let this = Listening::<T> { sources, first, daemon };
+    let mut this = Listening::<T> {
+        sources,
+        latest: first.clone(),
+        first,
+        daemon,
+    };
     tokio::spawn(async move {
         let (reply, mut asker) = loop {
             let (request, mut asker) = tokio::select! {
                 _ = hangup.recv() => (RELOAD.to_owned(), None),
                 (request, stream) = next(listener.as_ref().ok()) => (request, Some(stream)),
             };
-            let reply = this.carry_out(&request).await;
+            let caller = asker.as_ref().and_then(|stream| stream.peer_cred().ok()?.pid());
+            let reply = this.carry_out(&request, caller).await;
             if reply.pid != std::process::id() {
                 break (reply, asker);
             } else if let Some(stream) = &mut asker {
@@ -124,65 +137,116 @@ async fn next(listener: Option<&UnixListener>) -> (String, tokio::net::UnixStrea
 }
 
 impl<T: Reloadable> Listening<T> {
-    async fn carry_out(&self, request: &str) -> Reply {
-        let mut reply = Reply::default();
+    /// `caller` is the process id of the command.
+    async fn carry_out(&mut self, request: &str, caller: Option<i32>) -> Reply {
         let outcome = match request {
-            RELOAD => self.reload(&mut reply.needs_restart).await,
-            UPGRADE => match supervisor::objection(self.sources.exits_with_parent) {
-                Some(objection) => Err(objection),
-                None => self.pass(Change::Upgrade(successor())).await,
-            },
-            _ => Err("this release does not know the request".to_owned()),
+            RELOAD => self.reload().await,
+            UPGRADE => self.upgrade(caller).await,
+            _ => Err(Failure::new("this release does not know the request")),
         };
-        let changed = outcome.unwrap_or_else(|error| {
-            reply.error = Some(error);
-            Changed::default()
-        });
-        let own = (std::process::id(), env!("CARGO_PKG_VERSION").to_owned());
-        (reply.pid, reply.version) = changed.successor.unwrap_or(own);
-        reply.warnings = changed.warnings;
-        reply
+        outcome.unwrap_or_else(|failure| {
+            let (error, hint) = failure.into_texts();
+            Reply {
+                error: Some(error),
+                hint,
+                ..reply_for(Changed::default())
+            }
+        })
     }
 
-    async fn reload(&self, needs_restart: &mut Vec<String>) -> Outcome {
-        let read = tokio::task::block_in_place(|| {
-            let (written, config) = self.sources.read::<T>()?;
-            crate::shell::process::logging::parse(T::log_level(&config))?;
-            tokio::runtime::Handle::current().block_on(T::try_out(&config))?;
-            Ok((written, config))
-        });
-        let (written, config) = match read.map_err(Failure::into_texts) {
-            Ok(read) => read,
-            Err((reason, _)) => {
+    async fn upgrade(&self, caller: Option<i32>) -> Result<Reply, Failure> {
+        // The service of a successor has already outlived its first process.
+        let is_successor = std::env::args_os().any(|argument| argument == TAKE_OVER);
+        if !is_successor && let Some(objection) = supervisor::objection(self.sources.exits_with_parent, caller) {
+            return Err(Failure::new(objection));
+        }
+        let config = match block_in_place(|| self.sources.read::<T>()) {
+            Ok((_, config)) => Some(config),
+            Err(failure) if failure.is_syntax_error() => return Err(self.report(failure).await),
+            Err(_) => None,
+        };
+        let successor = successor();
+        self.pass(Change::Upgrade { successor, config }).await.map(reply_for)
+    }
+
+    /// Reads the configuration, and tries its files. It blocks.
+    fn read(&self) -> Result<Reading<T>, Failure> {
+        let loaded = layered::<T>(self.sources.file.clone(), self.sources.flags.clone())?;
+        let reading = Reading::<T> {
+            written: serde_json::to_value(&loaded.written).map_err(Failure::of)?,
+            files: loaded.origins.files().to_vec(),
+            hidden: hidden_keys(&loaded),
+            config: validated(loaded)?,
+        };
+        crate::shell::process::logging::parse(T::log_level(&reading.config))?;
+        tokio::runtime::Handle::current().block_on(T::try_out(&reading.config))?;
+        Ok(reading)
+    }
+
+    async fn reload(&mut self) -> Result<Reply, Failure> {
+        let Reading {
+            written,
+            files,
+            hidden,
+            config,
+        } = match block_in_place(|| self.read()) {
+            Ok(reading) => reading,
+            Err(failure) => {
+                let reason = failure.summary();
                 tracing::warn!(
                     reason,
                     "cannot reload; the configuration is unchanged, and the current filter stays"
                 );
-                return self.pass(Change::Reload(Err(reason))).await;
+                return Err(self.report(failure).await);
             }
         };
         let level = T::log_level(&config).to_owned();
-        let mut changed = self.pass(Change::Reload(Ok(config))).await?;
-        changed
-            .warnings
-            .extend(tokio::task::block_in_place(|| self.sources.hidden_keys::<T>()));
-        let before = log_filter::replace(&level)?;
-        needs_restart.extend(
-            differences("", &self.first, &written)
-                .into_iter()
-                .filter(|key| T::needs_restart(key)),
-        );
-        tracing::info!(before, "reloaded log.level and the configuration");
+        let mut changed = self.pass(Change::Reload(config)).await?;
+        changed.warnings.extend(hidden);
+        let before = log_filter::replace(&level).map_err(Failure::new)?;
+        let mut needs_restart = differences("", &self.first, &written);
+        needs_restart.retain(|key| T::needs_restart(key));
+        let mut keys = BTreeSet::from_iter(differences("", &self.latest, &written));
+        keys.retain(|key| !T::needs_restart(key));
+        keys.extend(changed.edited.drain(..));
+        self.latest = written;
+        tracing::info!(before, changed = ?keys, "reloaded log.level and the configuration");
         if !needs_restart.is_empty() {
             tracing::warn!(keys = needs_restart.join(", "), "only a restart applies these changes");
         }
-        Ok(changed)
+        let files = files.iter().flat_map(std::path::absolute);
+        Ok(Reply {
+            needs_restart,
+            files: files.map(|file| file.display().to_string()).collect(),
+            changed: Some(Vec::from_iter(keys)),
+            ..reply_for(changed)
+        })
     }
 
-    async fn pass(&self, change: Change<T::Config>) -> Outcome {
+    /// Has the daemon raise its condition.
+    async fn report(&self, failure: Failure) -> Failure {
+        let _ = self.pass(Change::Refused(failure.summary())).await;
+        failure
+    }
+
+    async fn pass(&self, change: Change<T::Config>) -> Result<Changed, Failure> {
         let (reply, outcome) = oneshot::channel();
         let _ = self.daemon.send((change, reply)).await;
-        outcome.await.unwrap_or_else(|_| Err("it is stopping".to_owned()))
+        outcome
+            .await
+            .map_err(|_| Failure::new("it is stopping"))?
+            .map_err(Failure::new)
+    }
+}
+
+fn reply_for(changed: Changed) -> Reply {
+    let own = (std::process::id(), env!("CARGO_PKG_VERSION").to_owned());
+    let (pid, version) = changed.successor.unwrap_or(own);
+    Reply {
+        pid,
+        version,
+        warnings: changed.warnings,
+        ..Reply::default()
     }
 }
 

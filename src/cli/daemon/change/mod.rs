@@ -1,7 +1,7 @@
 //! `reload` and `upgrade`: the commands, and the daemon's side of them.
 
 pub(super) mod listening;
-mod socket;
+pub(super) mod socket;
 mod supervisor;
 
 use std::path::PathBuf;
@@ -42,7 +42,8 @@ pub(super) fn ask(role: &str, request: &str, asked: RunningDaemon, console: Cons
     wait_for(async {
         let reply = socket::ask(role, asked.pid, file.as_deref(), request).await?;
         if let Some(error) = reply.error {
-            return Err(Failure::new(error).hint("nothing has changed"));
+            let hint = format!("nothing has changed; {}", reply.hint);
+            return Err(Failure::new(error).hint(hint.trim_end_matches("; ")));
         }
         for warning in &reply.warnings {
             console.note(&format!("warning: {warning}"));
@@ -59,10 +60,22 @@ pub(super) fn ask(role: &str, request: &str, asked: RunningDaemon, console: Cons
                 "version": reply.version,
                 "needs_restart": reply.needs_restart,
                 "warnings": reply.warnings,
+                "files": reply.files,
+                "changed": reply.changed,
             })),
-            (_, RELOAD) => format!("the {role} has reloaded its configuration\n"),
+            (_, RELOAD) => reloaded(role, &reply),
             _ => format!("process {} has taken over, with version {}\n", reply.pid, reply.version),
         })?;
         Ok(ExitStatus::Done)
     })
+}
+
+fn reloaded(role: &str, reply: &socket::Reply) -> String {
+    let files: String = reply.files.iter().map(|file| format!("read {file}\n")).collect();
+    let outcome = match reply.changed.as_deref() {
+        None => String::new(),
+        Some([]) => ": unchanged".to_owned(),
+        Some(keys) => format!(": changed {}", keys.join(", ")),
+    };
+    format!("{files}the {role} has reloaded its configuration{outcome}\n")
 }

@@ -1,8 +1,10 @@
 //! How a command reaches a daemon of this host: a socket in the abstract namespace, one line in and one line out.
 //!
 //! Its name has the role, the process id and a hash of the configuration's path, so a command finds it without reading
-//! a file that may be broken. A random part keeps other users from taking the name first.
+//! a file that may be broken. A random part keeps other users from taking the name first. The last part is a hash of the
+//! identity in a router's certificate.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -18,6 +20,8 @@ use tokio::time::timeout;
 use crate::shell::output::failure::Failure;
 
 const SOCKETS: &str = "/proc/self/net/unix";
+/// The flags of a listener in that table. Its accepted sockets have the same name.
+const LISTENING: &str = "00010000";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than all steps of an upgrade.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
@@ -32,6 +36,11 @@ pub(super) struct Reply {
     pub(super) version: String,
     pub(super) needs_restart: Vec<String>,
     pub(super) warnings: Vec<String>,
+    pub(super) hint: String,
+    /// The configuration files that a reload has read.
+    pub(super) files: Vec<String>,
+    /// The keys that a reload has changed; `None` from release 0.7.
+    pub(super) changed: Option<Vec<String>>,
 }
 
 fn hash(file: Option<&Path>) -> String {
@@ -40,13 +49,40 @@ fn hash(file: Option<&Path>) -> String {
         let file = std::path::absolute(file).ok()?;
         Some(file.parent()?.canonicalize().ok()?.join(file.file_name()?))
     };
-    let hash = Sha256::digest(file.and_then(whole).unwrap_or_default().as_os_str().as_bytes());
-    format!("{:x}", u64::from_be_bytes(hash.as_chunks().0[0]))
+    digest(file.and_then(whole).unwrap_or_default().as_os_str().as_bytes())
 }
 
-pub(super) fn listen(role: &str, file: Option<&Path>) -> io::Result<UnixListener> {
-    let (pid, random) = (std::process::id(), rand::random::<u64>());
-    UnixListener::bind(format!("\0pilothouse/{role}/{pid}/{}/{random:x}", hash(file)))
+fn digest(bytes: &[u8]) -> String {
+    format!("{:x}", u64::from_be_bytes(Sha256::digest(bytes).as_chunks().0[0]))
+}
+
+pub(super) fn listen(role: &str, file: Option<&Path>, identity: &str) -> io::Result<UnixListener> {
+    let pid = std::process::id();
+    let random: u64 = rand::random();
+    let identity = digest(identity.as_bytes());
+    UnixListener::bind(format!(
+        "\0pilothouse/{role}/{pid}/{}/{random:x}/{identity}",
+        hash(file)
+    ))
+}
+
+/// The names at which the daemons of a role listen, from their process id on.
+fn names(role: &str) -> Result<BTreeSet<String>, Failure> {
+    let table = std::fs::read(SOCKETS).map_err(|why| Failure::new(format!("cannot read {SOCKETS}: {why}")))?;
+    let prefix = format!(" @pilothouse/{role}/");
+    let table = String::from_utf8_lossy(&table);
+    let listeners = table
+        .lines()
+        .filter(|row| row.split_whitespace().nth(3) == Some(LISTENING));
+    Ok(listeners
+        .filter_map(|row| Some(row.split_once(&prefix)?.1.to_owned()))
+        .collect())
+}
+
+/// Whether a daemon of this host has a certificate with this identity.
+pub(crate) fn is_running(role: &str, identity: &str) -> bool {
+    let ending = format!("/{}", digest(identity.as_bytes()));
+    names(role).is_ok_and(|names| names.iter().any(|name| name.ends_with(&ending)))
 }
 
 async fn line(stream: &mut UnixStream, within: Duration) -> io::Result<String> {
@@ -82,17 +118,13 @@ pub(super) async fn reply(stream: &mut UnixStream, reply: &Reply) {
 
 /// Asks the one daemon that has this role, and this process id and file if they are given.
 pub(super) async fn ask(role: &str, pid: Option<u32>, file: Option<&Path>, request: &str) -> Result<Reply, Failure> {
-    let table = std::fs::read(SOCKETS).map_err(|why| Failure::new(format!("cannot read {SOCKETS}: {why}")))?;
-    let prefix = format!(" @pilothouse/{role}/");
-    let table = String::from_utf8_lossy(&table);
     let is_wanted = |name: &&str| {
         let mut parts = name.split('/');
         let (own_pid, own_hash) = (parts.next().and_then(|pid| pid.parse().ok()), parts.next());
         pid.is_none_or(|pid| own_pid == Some(pid)) && (file.is_none() || own_hash == Some(&hash(file)))
     };
-    let names = table.lines().filter_map(|row| Some(row.split_once(&prefix)?.1));
-    let names = std::collections::BTreeSet::from_iter(names.filter(is_wanted));
-    let name = match Vec::from_iter(names)[..] {
+    let names = names(role)?;
+    let name = match Vec::from_iter(names.iter().map(String::as_str).filter(is_wanted))[..] {
         [name] => name,
         [] => {
             let such = if pid.is_some() || file.is_some() { "such " } else { "" };

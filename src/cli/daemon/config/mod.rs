@@ -20,7 +20,11 @@ use pilothouse_controller::config::ControllerFile;
 use pilothouse_router::config::RouterFile;
 
 pub(crate) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitStatus, Failure> {
-    let ConfigCommand::Show(show) = command;
+    let ConfigCommand::Show(mut show) = command;
+    // With --role alone, it shows the defaults.
+    if show.config.is_none() && show.role.is_none() {
+        show.config = crate::shell::homes::any_config();
+    }
     let role = match show.role {
         Some(role) => role,
         None => detect_role(show.config.as_deref())?,

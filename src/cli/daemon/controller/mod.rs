@@ -81,6 +81,7 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
         file: flags.file(),
         flags: flags.values(),
         exits_with_parent: flags.common.exit_with_parent,
+        identity: String::new(),
     };
     let read = sources.read::<ControllerFile>();
     let (written, config) = read.map_err(|why| process::without_settings(why, flags.file(), "--invitation FILE"))?;

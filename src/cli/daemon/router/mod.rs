@@ -64,7 +64,7 @@ pub(crate) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitS
         RouterCommand::Check(flags) => {
             return wait_for(async { report(&check(configured_router(&flags)?).await?, None, console) });
         }
-        RouterCommand::Enroll(asked) => return wait_for(enroll(&asked, console)),
+        RouterCommand::Enroll(asked) => return wait_for(enroll(*asked, console)),
         RouterCommand::Prepare(asked) => return prepare(&asked, console),
         RouterCommand::List { flags, output } => {
             let config = configured_router(&flags)?;
@@ -124,13 +124,15 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
     if flags.token_file.is_some() && predecessor.is_none() {
         wait_for(before_run(flags, console))?;
     }
-    let sources = Sources {
+    let mut sources = Sources {
         file: flags.file(),
         flags: flags.values(),
         exits_with_parent: flags.common.exit_with_parent,
+        identity: String::new(),
     };
     let read = sources.read::<RouterFile>();
     let (written, config) = read.map_err(|why| process::without_settings(why, flags.file(), "--token-file FILE"))?;
+    sources.identity = enroll::locations::identity(&config).unwrap_or_default();
     let log = config.log.clone();
     let daemon = |ready, stop, changes| async move {
         if let Some(warning) = homes::misplacement(homes::ROUTER, flags.file()) {
@@ -207,17 +209,7 @@ pub(crate) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
     for forward in &config.output.forward {
         findings.port("forwarder", forward.listen(), running_process(&config));
     }
-    let destinations = config.output.template.iter().map(|template| &template.destination);
-    let mut files = BTreeSet::new();
-    for path in destinations.chain(&config.output.json_file) {
-        if path.canonicalize().is_ok_and(|file| !files.insert(file)) {
-            findings.add(
-                "destination",
-                Err::<String, _>(format!("{} is the file of another output too", path.display())),
-            );
-        }
-        destination(path, &mut findings);
-    }
+    destinations(&config, &mut findings);
     if let Some(http) = config.http.as_ref().filter(|_| running_process(&config).is_some()) {
         for (at, why) in router_failures(http).await.unwrap_or_default() {
             findings.push(Grade::Warn, "sessions", &format!("{at}, last attempt: {why}"), "");
@@ -229,6 +221,20 @@ pub(crate) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
         findings.add("proxy", Ok::<_, String>(text));
     }
     Ok(findings)
+}
+
+fn destinations(config: &RouterConfig, findings: &mut Findings) {
+    let destinations = config.output.template.iter().map(|template| &template.destination);
+    let mut files = BTreeSet::new();
+    for path in destinations.chain(&config.output.json_file) {
+        if path.canonicalize().is_ok_and(|file| !files.insert(file)) {
+            findings.add(
+                "destination",
+                Err::<String, _>(format!("{} is the file of another output too", path.display())),
+            );
+        }
+        destination(path, findings);
+    }
 }
 
 fn destination(path: &Path, findings: &mut Findings) {
@@ -285,23 +291,8 @@ fn saved(inspection: &Inspection, config: &RouterConfig, findings: &mut Findings
         ),
     };
     findings.add("list", Ok::<_, String>(start));
-    for (template, held) in config
-        .output
-        .template
-        .iter()
-        .zip(inspection.in_use().into_iter().cycle())
-    {
-        // A router must start even so: its next list may have what the template lacks.
-        match render(&template.source, &held.for_data_plane(config.zone.as_ref())) {
-            Ok(_) => findings.push(Grade::Ok, "template", &format!("{} renders", template.source), ""),
-            Err(why) => findings.push(
-                Grade::Warn,
-                "template",
-                &why.to_string(),
-                "try it with `pilothouse router render`",
-            ),
-        }
-    }
+    // A router must start even so: its next list may have what a template lacks.
+    try_templates(inspection, config, Grade::Warn, findings);
     if let (Some(cluster), Some(configured)) = (inspection.cluster, config.cluster)
         && cluster != configured
     {
@@ -310,6 +301,21 @@ fn saved(inspection: &Inspection, config: &RouterConfig, findings: &mut Findings
              `pilothouse router trust --cluster {configured}`"
         );
         findings.add("cluster", Err::<String, _>(why));
+    }
+}
+
+fn try_templates(inspection: &Inspection, config: &RouterConfig, on_error: Grade, findings: &mut Findings) {
+    let Some(held) = inspection.in_use() else { return };
+    for template in &config.output.template {
+        match render(&template.source, &held.for_data_plane(config.zone.as_ref())) {
+            Ok(_) => findings.push(Grade::Ok, "template", &format!("{} renders", template.source), ""),
+            Err(why) => findings.push(
+                on_error,
+                "template",
+                &why.to_string(),
+                "try it with `pilothouse router render`",
+            ),
+        }
     }
 }
 
@@ -399,13 +405,15 @@ impl Reloadable for RouterFile {
     }
 
     async fn try_out(config: &RouterConfig) -> Result<(), Failure> {
-        // A forwarder may have to leave its port to an application. A start cannot refuse a template, but a change can.
-        let is_fatal = |line: &&Line| match line.check.as_str() {
-            "certificates" | "destination" => line.result == Grade::Fail,
-            "template" => line.result != Grade::Ok,
-            _ => false,
-        };
-        match check(config.clone()).await?.checks.iter().find(is_fatal) {
+        // The running agent tries the forwarders, because it holds their ports.
+        let mut findings = Findings::default();
+        findings.certificates(&config.tls);
+        destinations(config, &mut findings);
+        // A start cannot refuse a template, but a change can.
+        if let Ok(inspection) = inspect(&config.data_dir) {
+            try_templates(&inspection, config, Grade::Fail, &mut findings);
+        }
+        match findings.failures().next() {
             Some(line) => Err(Failure::new(format!("{}: {}", line.check, line.finding))),
             None => Ok(()),
         }

@@ -72,7 +72,7 @@ impl Findings {
     }
 
     /// Checks whether the certificates can be read, match each other and are valid.
-    fn certificates(&mut self, tls: &TlsConfig) {
+    pub(crate) fn certificates(&mut self, tls: &TlsConfig) {
         let finding = match tls.open() {
             Err(why) => Err(why.to_string()),
             Ok(security) => match security.store().map(|store| store.current()) {

@@ -39,6 +39,8 @@ pub enum LoadError {
         origin: Origin,
         reason: String,
     },
+    #[error("cannot read the included file {}", .path.display())]
+    Include { path: PathBuf, source: std::io::Error },
 }
 
 impl LoadError {
@@ -65,6 +67,10 @@ impl LoadError {
                 "give the file with --config; `pilothouse controller example-config` and `pilothouse router \
                  example-config` print examples, and `pilothouse help by-hand` shows an operator's file"
                     .into()
+            }
+            Self::Include { .. } => "let the daemon's user read it, or remove the key `include`".into(),
+            Self::UnknownKey { key, .. } if key == super::INCLUDE => {
+                "only the daemon's own file can include another, as in include = \"fleet.toml\"".into()
             }
             Self::TooLarge { .. } | Self::TooManyKeys { .. } => "check that this is a configuration file".into(),
             Self::NotToml { .. } => "correct that line; strings need quotes, as in name = \"controller-1\"".into(),

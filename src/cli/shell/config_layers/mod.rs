@@ -14,6 +14,7 @@ mod short_forms;
 mod tidy;
 pub mod value;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -21,14 +22,18 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use toml_edit::Document;
 use toml_edit::de::from_document;
+use toml_edit::{Document, Item};
+
+use pilothouse_ops::files::open_regular;
 
 pub use environment::{parse_value, variables};
 pub use error::LoadError;
 pub use origins::{Origin, Origins};
 pub(crate) use tidy::without_enrolled_http;
 
+/// The key with which a file names one other file, whose values lie below its own.
+const INCLUDE: &str = "include";
 pub const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Largest total length of the full keys in a file or value, as in `members[0].name`; 64 founding members need 6 KiB.
 /// Each key repeats those around it, so this also limits the nesting.
@@ -102,16 +107,30 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
     let mut origins = Origins::default();
     if let Some(path) = &layers.file {
         let document = read(path)?;
-        origins
-            .add_file(path, &document)
-            .ok_or_else(|| LoadError::TooManyKeys { path: path.clone() })?;
-        // serde_json reserves some keys for itself.
-        let mut values = from_document(document).map_err(|why| LoadError::NotToml {
-            path: path.clone(),
-            why: why.to_string(),
-        })?;
-        short_forms::expand(&mut values);
-        tidy::paths(&mut values, path);
+        let included = document
+            .get(INCLUDE)
+            .and_then(Item::as_str)
+            .map(|name| path.with_file_name(name));
+        if let Some(included) = &included {
+            // A pipe would block a reload.
+            open_regular(included).map_err(|source| LoadError::Include {
+                path: included.clone(),
+                source,
+            })?;
+            overlay(&mut merged, values_of(included, read(included)?, &mut origins)?);
+            if merged.get(INCLUDE).is_some() {
+                return Err(LoadError::UnknownKey {
+                    key: INCLUDE.to_owned(),
+                    origin: origins.of(INCLUDE),
+                    nearest: None,
+                    allowed: Vec::new(),
+                });
+            }
+        }
+        let mut values = values_of(path, document, &mut origins)?;
+        if let Some(table) = values.as_object_mut().filter(|_| included.is_some()) {
+            table.remove(INCLUDE);
+        }
         overlay(&mut merged, values);
     }
     let mut overrides = overrides(layers);
@@ -150,15 +169,31 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
     }
 }
 
-/// Describes each value of the file that has no effect, because a flag or a variable replaces it.
-pub(crate) fn hidden_keys<T: RawConfig>(file: Option<PathBuf>, effective: &MergedConfig<T>) -> Vec<String> {
-    let alone = load::<T>(&Layers {
-        file,
-        ..Layers::default()
+fn values_of(path: &Path, document: Document<String>, origins: &mut Origins) -> Result<Value, LoadError> {
+    origins
+        .add_file(path, &document)
+        .ok_or_else(|| LoadError::TooManyKeys { path: path.into() })?;
+    // serde_json reserves some keys for itself.
+    let mut values = from_document(document).map_err(|why| LoadError::NotToml {
+        path: path.into(),
+        why: why.to_string(),
+    })?;
+    short_forms::expand(&mut values);
+    tidy::paths(&mut values, path);
+    Ok(values)
+}
+
+/// Describes each value of a file that has no effect, because a higher layer replaces it.
+pub(crate) fn hidden_keys<T: RawConfig>(effective: &MergedConfig<T>) -> Vec<String> {
+    let alone = effective.origins.files().iter().map(|file| {
+        load::<T>(&Layers {
+            file: Some(file.clone()),
+            ..Layers::default()
+        })
     });
     let defaults = flatten("", &json!(T::defaults()));
-    let mut hidden = Vec::new();
-    for Setting { key, value, origin } in alone.into_iter().flat_map(|alone| alone.settings) {
+    let mut hidden = BTreeSet::new();
+    for Setting { key, value, origin } in alone.flatten().flat_map(|alone| alone.settings) {
         // The key of a short form has no line of its own, and no default.
         let is_written = origin != Origin::Default || defaults.iter().all(|(known, _)| *known != key);
         let Some(used) = effective.settings.iter().find(|used| is_written && used.key == key) else {
@@ -168,11 +203,14 @@ pub(crate) fn hidden_keys<T: RawConfig>(file: Option<PathBuf>, effective: &Merge
             Some((written, used)) => written.iter().all(|element| used.contains(element)),
             None => value == used.value,
         };
-        if let Some(by) = effective.origins.overriding(&key).filter(|_| !is_kept) {
-            hidden.push(format!("{key} of the file is hidden by the {by}"));
+        if !is_kept {
+            hidden.insert(match effective.origins.overriding(&key) {
+                Some(by) => format!("{key} of the file is hidden by the {by}"),
+                None => format!("{key} of the included file is hidden by {}", used.origin),
+            });
         }
     }
-    hidden
+    Vec::from_iter(hidden)
 }
 
 /// A variable or a flag.

@@ -38,7 +38,10 @@ impl Serialize for Origin {
 
 /// All keys that are set, with their sources: lower layers first, and tables and lists before what is in them.
 #[derive(Debug, Clone, Default)]
-pub struct Origins(Vec<(String, Origin)>);
+pub struct Origins {
+    keys: Vec<(String, Origin)>,
+    files: Vec<PathBuf>,
+}
 
 impl Origins {
     /// Returns `None` if the keys exceed their limit.
@@ -46,25 +49,31 @@ impl Origins {
         let ends: Vec<_> = document.raw().match_indices('\n').map(|(end, _)| end).collect();
         let line = |at: usize| 1 + ends.partition_point(|end| *end < at);
         let found = positions(document.as_item())?.into_iter();
-        self.0
+        self.keys
             .extend(found.map(|(key, at)| (key, Origin::File(path.into(), line(at)))));
+        self.files.push(path.into());
         Some(())
     }
 
+    /// The files that were read, the lowest layer first.
+    pub(crate) fn files(&self) -> &[PathBuf] {
+        &self.files
+    }
+
     pub(super) fn add(&mut self, values: &Value, origin: &Origin) {
-        self.0
+        self.keys
             .extend(flatten("", values).into_iter().map(|(key, _)| (key, origin.clone())));
     }
 
     /// Finds the source of exactly this key.
     pub(super) fn exact(&self, key: &str) -> Origin {
-        let found = self.0.iter().rfind(|(set, _)| set == key);
+        let found = self.keys.iter().rfind(|(set, _)| set == key);
         found.map_or(Origin::Default, |(_, origin)| origin.clone())
     }
 
     /// The flag or variable that sets this key, or a part of it.
     pub(crate) fn overriding(&self, key: &str) -> Option<&Origin> {
-        let (_, origin) = self.0.iter().rfind(|(set, _)| contains(key, set))?;
+        let (_, origin) = self.keys.iter().rfind(|(set, _)| contains(key, set))?;
         matches!(origin, Origin::Flag(_) | Origin::Environment(_)).then_some(origin)
     }
 
@@ -72,8 +81,8 @@ impl Origins {
     /// is the source of its table, or of a key in it.
     #[must_use]
     pub fn of(&self, key: &str) -> Origin {
-        let around = self.0.iter().rfind(|(set, _)| contains(set, key));
-        let found = around.or_else(|| self.0.iter().find(|(set, _)| contains(key, set)));
+        let around = self.keys.iter().rfind(|(set, _)| contains(set, key));
+        let found = around.or_else(|| self.keys.iter().find(|(set, _)| contains(key, set)));
         found.map_or(Origin::Default, |(_, origin)| origin.clone())
     }
 }

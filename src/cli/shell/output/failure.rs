@@ -80,6 +80,19 @@ impl Failure {
         (format!("{:#}", self.error), self.hint.unwrap_or_default())
     }
 
+    pub(crate) fn is_syntax_error(&self) -> bool {
+        matches!(self.error.downcast_ref(), Some(LoadError::NotToml { .. }))
+    }
+
+    /// The message for logs and alerts. A syntax error quotes the file below its first line, and that may be a secret.
+    pub(crate) fn summary(&self) -> String {
+        let message = format!("{:#}", self.error);
+        match message.split_once('\n') {
+            Some((first, _)) if self.is_syntax_error() => first.to_owned(),
+            _ => message,
+        }
+    }
+
     pub fn status(&self) -> ExitStatus {
         self.status
     }

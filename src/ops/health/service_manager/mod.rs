@@ -28,6 +28,8 @@ use crate::{Check, LogThrottle};
 
 /// Time that a starting daemon asks for, in microseconds. It asks again well before it ends.
 const START_EXTENSION_US: u32 = 30_000_000;
+/// Time for a first start to reach its cluster, so that `systemctl start` usually returns with an enrolled daemon.
+const FIRST_START_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the end of the process may wait for the last notification.
 const LAST_NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -132,15 +134,17 @@ impl ServiceManager {
             .await;
     }
 
-    /// Asks for time without a limit, while a first start waits for its cluster. Never returns.
+    /// Runs while a first start waits for its cluster. It soon reports the daemon as ready, because the host's boot waits
+    /// for that, and the network may come later. Never returns.
     #[doc(hidden)]
     pub async fn keep_waiting(&self) {
-        let mut ticks = ticks(self.intervals.extend_interval);
+        tokio::time::sleep(FIRST_START_TIMEOUT).await;
+        self.send(&[NotifyState::Ready, NotifyState::Status("waiting for the cluster")])
+            .await;
+        let mut ticks = ticks(self.watchdog.map_or(self.intervals.extend_interval, watchdog_interval));
         loop {
             ticks.tick().await;
-            let status = NotifyState::Status("waiting for the cluster");
-            self.send(&[NotifyState::ExtendTimeoutUsec(START_EXTENSION_US), status])
-                .await;
+            self.send(&[NotifyState::Watchdog]).await;
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -60,6 +60,21 @@ pub fn create_durably(path: &Path) -> io::Result<()> {
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     path.ancestors().take(missing).try_for_each(sync_parent)
+}
+
+/// Gives a file that root has created at `path` to the owner of its directory, whose daemon must still read it.
+#[doc(hidden)]
+pub fn inherit_owner(file: &File, path: &Path) {
+    // That user may have planted a link to another file.
+    if nix::unistd::geteuid().is_root()
+        && let Ok(directory) = fs::metadata(path.with_file_name("."))
+        && directory.uid() != 0
+        && new_file::is_at(file, path)
+        && file.metadata().is_ok_and(|opened| opened.nlink() == 1)
+    {
+        // Root may lack the capability, and then runs the daemon itself.
+        let _ = fchown(file, Some(directory.uid()), Some(directory.gid()));
+    }
 }
 
 /// Makes the directory entry of `path` durable.

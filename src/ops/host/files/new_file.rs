@@ -116,7 +116,7 @@ fn holds(file: &File, path: &Path) -> bool {
     !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) && is_at(file, path)
 }
 
-fn is_at(file: &File, path: &Path) -> bool {
+pub(super) fn is_at(file: &File, path: &Path) -> bool {
     let identity = |found: fs::Metadata| (found.dev(), found.ino());
     let named = fs::symlink_metadata(path).map(identity);
     named.is_ok_and(|named| file.metadata().map(identity).is_ok_and(|open| open == named))

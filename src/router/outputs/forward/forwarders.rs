@@ -12,8 +12,9 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::refusals::Refusal;
 use super::relay::Relay;
-use super::{ForwardMetrics, Forwarder, PAUSE_TIMEOUT, Shared, sockets};
+use super::{ForwardMetrics, Forwarder, PAUSE_TIMEOUT, Shared, preflight, sockets};
 use crate::config::{Forward, RouterConfig};
 use crate::outputs::Lists;
 use crate::outputs::forward::parked::{Connection, Listener, Parked, Socket};
@@ -32,11 +33,12 @@ use pilothouse_proto::router::ForwardedAddress;
 const RESERVED_DESCRIPTORS: u64 = 256;
 /// Longest wait for attempts to connect. A successor repeats the others.
 const CONNECTING_TIMEOUT: Duration = Duration::from_millis(50);
-/// How long a stop leaves a connection alone, unless it has been answered and idle for `IDLE_INTERVAL`.
-const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long it then waits for a pause between two requests.
-const STOP_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stop leaves connections alone. One that looks idle may be in the middle of a response.
+const STOP_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a stop then waits for a pause between two requests.
+const STOP_PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often the connections of removed forwarders are counted.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Dropping it resets all connections.
@@ -100,40 +102,37 @@ impl Forwarders {
         self.all().map(|one| one.connections.count()).sum()
     }
 
-    /// Returns why some of them do not listen.
-    pub(crate) fn start(&mut self, parked: Parked) -> Vec<String> {
-        self.shared.verdicts.inherit(parked.verdicts);
-        let (mut groups, mut waiting) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-        for (socket, descriptors) in parked.sockets {
-            let key = (socket.listen.clone(), socket.service.clone(), socket.grace_ms);
-            groups.entry(key).or_default().push((socket, descriptors));
-        }
-        for ((listen, service, grace_ms), sockets) in groups {
-            let (Ok(listen), Ok(service)) = (listen.parse::<SocketAddr>(), service.parse()) else {
-                continue;
-            };
-            let at_port = self.configured.iter().find(|(one, _)| one.config.listen == listen);
-            let at_port = at_port.map(|(forwarder, _)| forwarder.clone());
-            let same = at_port.clone().filter(|one| one.config.service == service);
-            let owner = same.unwrap_or_else(|| self.keep_removed(Forward::removed(service, listen), grace_ms));
-            for (socket, mut descriptors) in sockets {
-                match (socket.listener, socket.connection, &at_port) {
-                    (Some(listener), _, Some(heir)) => heir.inherit_listener(descriptors.pop(), &listener),
-                    (None, Some(connection), _) => owner.inherit(connection, descriptors).unwrap_or_default(),
-                    (None, None, Some(heir)) => waiting.extend(descriptors.pop().map(|client| (heir.clone(), client))),
-                    (_, _, None) => {}
-                }
+    /// Fails if `next` would take a working port away by mistake. Returns warnings for the operator.
+    pub(crate) fn preflight(&self, next: &[Forward]) -> Result<Vec<String>, String> {
+        let Some(held) = self.lists.borrow().clone() else {
+            return Ok(Vec::new());
+        };
+        let mut running = Vec::new();
+        let mut working = Vec::new();
+        for (forwarder, reporter) in &self.configured {
+            running.push(forwarder.config.clone());
+            if !reporter.has_failed() {
+                working.push(forwarder.config.clone());
             }
         }
-        let start = |(one, reporter): &(Arc<Forwarder>, Reporter)| {
-            let error = one.start(&self.lists, reporter).err()?;
-            Some(format!("the forwarder at {}: {error}", one.config.listen))
-        };
-        let warnings = self.configured.iter().filter_map(start).collect();
+        preflight::check(&running, &working, next, &held.list)
+    }
+
+    /// Starts the forwarders with the sockets of earlier ones. Returns why some do not work.
+    pub(crate) fn start(&mut self, parked: Parked) -> Vec<String> {
+        self.shared.verdicts.inherit(parked.verdicts);
+        let waiting = self.inherit(parked.sockets);
+        let mut warnings = Vec::new();
+        for (forwarder, reporter) in &self.configured {
+            if let Err(error) = forwarder.start(&self.lists, reporter) {
+                warnings.push(format!("the forwarder at {}: {error}", forwarder.config.listen));
+            }
+        }
         for (forwarder, client) in waiting {
-            sockets::adopt(client)
-                .into_iter()
-                .for_each(|client| forwarder.admit(client));
+            match sockets::adopt(client) {
+                Ok(client) => forwarder.admit(client),
+                Err(_) => forwarder.refusals.add(Refusal::Handover),
+            }
         }
         if !self.removed.is_empty() {
             let removed: Vec<_> = self.removed.iter().map(|(one, _)| one.clone()).collect();
@@ -143,6 +142,50 @@ impl Forwarders {
                 .spawn("forwarder", move || report_removed(removed.clone(), progress.clone()));
         }
         warnings
+    }
+
+    /// Gives each socket to its forwarder. Returns the clients that still need a server.
+    fn inherit(&mut self, sockets: Vec<(Socket, Vec<OwnedFd>)>) -> Vec<(Arc<Forwarder>, OwnedFd)> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (socket, descriptors) in sockets {
+            let key = (socket.listen.clone(), socket.service.clone(), socket.grace_ms);
+            groups.entry(key).or_default().push((socket, descriptors));
+        }
+        let mut waiting = Vec::new();
+        for ((listen, service, grace_ms), sockets) in groups {
+            let (Ok(listen), Ok(service)) = (listen.parse::<SocketAddr>(), service.parse()) else {
+                tracing::warn!(
+                    listen,
+                    service,
+                    sockets = sockets.len(),
+                    "cannot take over a malformed forwarder"
+                );
+                continue;
+            };
+            let heir = self.find(|config| config.listen == listen);
+            let same = heir.clone().filter(|heir| heir.config.service == service);
+            let owner = same
+                .or_else(|| self.find(|config| config.service == service && config.listen.port() == listen.port()))
+                .unwrap_or_else(|| self.keep_removed(Forward::removed(service, listen), grace_ms));
+            for (socket, mut descriptors) in sockets {
+                match (socket.listener, socket.connection, &heir) {
+                    (Some(listener), _, Some(heir)) => heir.inherit_listener(descriptors.pop(), &listener),
+                    (Some(_), _, None) => {}
+                    (None, Some(connection), _) => match owner.resume(connection, descriptors) {
+                        Some(relay) => drop(tokio::spawn(owner.connections.add(relay, owner.place()))),
+                        None => owner.refusals.add(Refusal::Handover),
+                    },
+                    (None, None, Some(heir)) => waiting.extend(descriptors.pop().map(|client| (heir.clone(), client))),
+                    (None, None, None) => owner.refusals.add(Refusal::Handover),
+                }
+            }
+        }
+        waiting
+    }
+
+    fn find(&self, is_wanted: impl Fn(&Forward) -> bool) -> Option<Arc<Forwarder>> {
+        let mut configured = self.configured.iter().map(|(forwarder, _)| forwarder);
+        configured.find(|forwarder| is_wanted(&forwarder.config)).cloned()
     }
 
     fn keep_removed(&mut self, config: Forward, grace_ms: u64) -> Arc<Forwarder> {
@@ -177,10 +220,9 @@ impl Forwarders {
         join_all(self.all().map(|one| one.close_port())).await;
         let is_open = || self.connections() > 0 || self.all().any(|one| !one.connecting.is_empty());
         while is_open() && began.elapsed() < STOP_TIMEOUT + STOP_PAUSE_TIMEOUT {
-            for one in self.all() {
-                let is_late = began.elapsed() >= STOP_TIMEOUT;
-                one.connections
-                    .reset_idle(if is_late { POLL_INTERVAL } else { IDLE_INTERVAL });
+            if began.elapsed() >= STOP_TIMEOUT {
+                self.all()
+                    .for_each(|forwarder| forwarder.connections.reset_idle(POLL_INTERVAL));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -212,7 +254,7 @@ async fn report_removed(forwarders: Vec<Arc<Forwarder>>, progress: Progress) {
         if is_over {
             return;
         }
-        sleep(IDLE_INTERVAL).await;
+        sleep(REPORT_INTERVAL).await;
     }
 }
 
@@ -266,8 +308,9 @@ impl Forwarder {
         let targets = self.targets.lock();
         for relay in relays {
             let backend = targets.backend_of(&relay.link.target);
-            if let Some((connection, descriptors)) = backend.and_then(|backend| relay.park(backend).ok()) {
-                add(None, Some(connection), descriptors.into());
+            match backend.and_then(|backend| relay.park(backend).ok()) {
+                Some((connection, descriptors)) => add(None, Some(connection), descriptors.into()),
+                None => self.refusals.add(Refusal::Handover),
             }
         }
     }
@@ -278,8 +321,8 @@ impl Forwarder {
         }
     }
 
-    /// A connection that is malformed, or that the system has no memory for, is reset.
-    fn inherit(&self, parked: Connection, descriptors: Vec<OwnedFd>) -> Option<()> {
+    /// Returns `None` if the record is malformed, or if the kernel has no memory for the sockets.
+    fn resume(&self, parked: Connection, descriptors: Vec<OwnedFd>) -> Option<Relay> {
         let [client, server] = <[OwnedFd; 2]>::try_from(descriptors).ok()?;
         let backend = Backend::new(
             parked.address.parse().ok()?,
@@ -291,8 +334,43 @@ impl Forwarder {
             .lock()
             .target_for(&backend)
             .resume(parked.peer.parse().ok()?);
-        let relay = Relay::resume(sockets::adopt(client).ok()?, sockets::adopt(server).ok()?, link, parked);
-        tokio::spawn(self.connections.add(relay, self.place()));
-        Some(())
+        Some(Relay::resume(
+            sockets::adopt(client).ok()?,
+            sockets::adopt(server).ok()?,
+            link,
+            parked,
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::RouterFile;
+    use crate::{Agent, AgentParts, TlsFile};
+
+    #[tokio::test]
+    async fn counts_a_connection_that_cannot_be_taken_over() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = RouterFile {
+            id: Some("edge".into()),
+            data_dir: Some(folder.path().into()),
+            seeds: vec!["http://127.0.0.1:1".into()],
+            tls: TlsFile::plain(),
+            ..RouterFile::default()
+        };
+        let mut agent = Agent::start(file.validate().unwrap(), AgentParts::default())
+            .await
+            .unwrap();
+        let malformed = Socket {
+            listen: "127.0.0.1:80".into(),
+            service: "api".into(),
+            connection: Some(Connection::default()),
+            ..Socket::default()
+        };
+        agent.forwarders.inherit(vec![(malformed, Vec::new())]);
+        let mut metrics = String::new();
+        prometheus_client::encoding::text::encode(&mut metrics, agent.registry()).unwrap();
+        assert!(metrics.contains(r#"reason="handover"} 1"#), "{metrics}");
     }
 }

@@ -5,7 +5,7 @@
 //! | module | content |
 //! |---|---|
 //! | `forwarders` | start, handover and stop of all |
-//! | `parked` | what a successor gets |
+//! | `preflight`, `parked` | whether a successor can work, and what it gets |
 //! | `port` | when the forwarder listens |
 //! | `targets`, `target` | the addresses, their order, and attempts to connect |
 //! | `relay` | the bytes of one connection |
@@ -20,6 +20,7 @@ mod forwarders;
 pub(crate) mod metrics;
 pub(crate) mod parked;
 mod port;
+mod preflight;
 mod refusals;
 mod relay;
 mod resets;

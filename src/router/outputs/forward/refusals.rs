@@ -16,6 +16,8 @@ const SHORTAGE_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Refusal {
     Unreachable,
+    /// A reload or an upgrade could not take the connection over.
+    Handover,
     Places,
     Descriptors,
     Ports,
@@ -42,7 +44,8 @@ impl Refusals {
 
     pub(super) fn add(&self, refusal: Refusal) {
         let (label, reason, hint) = match refusal {
-            Refusal::Unreachable => return self.unreachable(),
+            Refusal::Unreachable => return self.log("unreachable", "`pilothouse status` shows the addresses"),
+            Refusal::Handover => return self.log("handover", "it was reset, and its client has to reconnect"),
             Refusal::Places => ("limit", "places", "raise connections_max, or the limit of open files"),
             Refusal::Descriptors => ("descriptors", "descriptors", "raise the limit of open files"),
             Refusal::Ports => (
@@ -57,8 +60,7 @@ impl Refusals {
         self.events.raise(Event::ClientsRefused { at, reason, hint });
     }
 
-    fn unreachable(&self) {
-        let (reason, hint) = ("unreachable", "`pilothouse status` shows the addresses");
+    fn log(&self, reason: &'static str, hint: &str) {
         self.metrics.refused(reason);
         if let Some(count) = self.log_throttle.allow(reason) {
             tracing::warn!(listen = %self.listen, reason, count, hint, "cannot forward a connection");

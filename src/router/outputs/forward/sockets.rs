@@ -20,6 +20,8 @@ use pilothouse_domain::services::silence::Keepalive;
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKLOG: u32 = 4_096;
 const ESTABLISHED: u8 = 1;
+/// The state of a listener in `/proc/net/tcp`.
+const LISTENING: &str = "0A";
 
 /// The start of Linux's `struct tcp_info`, which only grows at its end.
 #[derive(Debug, Clone, Copy)]
@@ -49,7 +51,7 @@ fn socket(at: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-fn bind(at: SocketAddr) -> io::Result<TcpSocket> {
+pub(super) fn bind(at: SocketAddr) -> io::Result<TcpSocket> {
     let socket = socket(at)?;
     socket.set_reuseaddr(true)?;
     socket.bind(at)?;
@@ -66,6 +68,16 @@ pub(super) fn listen(at: SocketAddr, keepalive: Keepalive) -> io::Result<TcpList
 /// Whether a program listens at an address of this host. The program does not notice the question.
 pub(super) fn is_in_use(at: SocketAddr) -> bool {
     bind(at).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+}
+
+/// How many sockets of this host listen at a port, on any address.
+pub(super) fn listeners_at(port: u16) -> usize {
+    let ending = format!(":{port:04X}");
+    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].map(std::fs::read_to_string);
+    let rows = tables.iter().flatten().flat_map(|table| table.lines());
+    rows.map(|row| Vec::from_iter(row.split_whitespace()))
+        .filter(|columns| matches!(columns[..], [_, local, _, LISTENING, ..] if local.ends_with(&ending)))
+        .count()
 }
 
 pub(super) async fn connect(at: SocketAddr) -> io::Result<TcpStream> {

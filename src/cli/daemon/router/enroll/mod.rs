@@ -2,6 +2,7 @@
 //! `router::enrolling`.
 
 mod again;
+pub(super) mod locations;
 mod settings;
 
 use std::fs::File;
@@ -11,12 +12,13 @@ use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
+use self::locations::{RouterPaths, places};
 pub(crate) use self::settings::{before_run, foreign_token};
 use crate::daemon::enrolment_arguments::{RouterEnroll, SecretText};
 use crate::daemon::first_start;
 use crate::shell::config_layers::quoted;
 use crate::shell::flags::Output;
-use crate::shell::new_config::{absolute, beside, refuse_existing, toml_lines, write_new};
+use crate::shell::new_config::{refuse_existing, toml_lines, write_new};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -33,7 +35,7 @@ use pilothouse_router::list_store::OpenError;
 use pilothouse_router::status::HeldStatus;
 use pilothouse_rpc::join_token::{JOIN_TOKEN_CHARS_MAX, JoinToken};
 use pilothouse_tls::TlsFile;
-use pilothouse_tls::authority::{KeyAndRequest, describe, read_certificates};
+use pilothouse_tls::authority::{PrivateKey, describe, make_request_with_key, read_certificates};
 use pilothouse_tls::identity::{self, Enrolment};
 
 /// The result, as `-o json` prints it. Field names are stable.
@@ -52,14 +54,9 @@ struct EnrolmentReport {
     controllers: Vec<u64>,
 }
 
-/// Absolute paths of the router's directories and its configuration.
-struct RouterPaths {
-    data_dir: PathBuf,
-    tls_dir: PathBuf,
-    config: PathBuf,
-}
-
-pub(crate) async fn enroll(asked: &RouterEnroll, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) async fn enroll(mut asked: RouterEnroll, console: Console) -> Result<ExitStatus, Failure> {
+    locations::locate(&mut asked)?;
+    let asked = &asked;
     if asked.if_needed && enrolled_before(asked, console).await? {
         return Ok(ExitStatus::Done);
     }
@@ -95,31 +92,41 @@ async fn write_files(
     start: Start,
     console: Console,
 ) -> Result<(JoinToken, RouterPaths, RouterConfig), Failure> {
-    let mut token = token(asked.token.clone(), asked.token_file.clone())?;
     let places = places(asked)?;
-    let enrolled = identity::certificate_owner(&places.tls_dir).map_err(Failure::of)?;
-    let enrolled = enrolled.flatten().filter(|_| token.is_prefix);
-    match asked.id.as_ref().or(enrolled.as_ref().and_then(again::router_of)) {
-        Some(id) => token.router = id.clone(),
-        None if token.is_prefix => token.router = settings::id_of_host(&token.router)?,
-        None => {}
-    }
+    let owner = identity::certificate_owner(&places.tls_dir).map_err(Failure::of)?;
+    let mut token = token_for(asked, owner.clone().flatten())?;
     let principal = principal(&token).map_err(Failure::of)?;
+    if owner.is_none() {
+        locations::check_first(asked, &places, &principal)?;
+    }
     // Find configuration errors before the token is used up.
     router_file(&token, &places, &[]).validate().map_err(Failure::of)?;
     let more = toml_lines(&settings::values(asked, &places.data_dir)?);
     let within = Duration::from_secs(asked.timeout.get().into());
     let _alone = first_start::lock(&places.tls_dir)?;
     let enrolment = identity::prepare(&places.tls_dir, &principal).map_err(Failure::of)?;
-    let is_first = matches!(enrolment, Enrolment::Requested(_));
+    let is_first = owner.is_none() && asked.config.is_none();
     let seeds = match enrolment {
         Enrolment::Requested(made) => {
-            refuse_existing(&places.config)?;
-            let attempt = async || certified(&token, &places, &made, within, console).await;
-            match start {
+            if asked.config.is_none() {
+                refuse_existing(&places.config)?;
+            }
+            let attempt = async || {
+                // The operator may replace a token that does not work. A pipe can be read only once.
+                let is_file = asked.token_file.as_deref().is_some_and(Path::is_file);
+                let latest = is_file
+                    .then(|| token_for(asked, None).ok())
+                    .flatten()
+                    .unwrap_or_else(|| token.clone());
+                let seeds = certified(&latest, &places, &made.key, within, console).await?;
+                Ok((latest, seeds))
+            };
+            let (used, seeds) = match start {
                 Start::Command => attempt().await?,
                 Start::Daemon => first_start::patiently(console, attempt).await?,
-            }
+            };
+            token = used;
+            seeds
         }
         Enrolment::Complete if asked.again || until(&identity::certificate(&places.tls_dir))? <= now() => {
             again::replace(&token, &places.tls_dir, asked.again, within, console).await?
@@ -142,6 +149,18 @@ async fn write_files(
         write_new(&places.config, &text(&file, &more))?;
     }
     Ok((token, places, file.validate().map_err(Failure::of)?))
+}
+
+/// Reads the token, and sets the id that it is used for. `enrolled` owns the router's certificate.
+fn token_for(asked: &RouterEnroll, enrolled: Option<Principal>) -> Result<JoinToken, Failure> {
+    let mut token = token(asked.token.clone(), asked.token_file.clone())?;
+    let enrolled = enrolled.filter(|_| token.is_prefix);
+    match asked.id.as_ref().or(enrolled.as_ref().and_then(again::router_of)) {
+        Some(id) => token.router = id.clone(),
+        None if token.is_prefix => token.router = settings::id_of_host(&token.router)?,
+        None => {}
+    }
+    Ok(token)
 }
 
 /// Whether the router has a certificate, even an expired one, because the router can still start from its saved list.
@@ -192,10 +211,11 @@ async fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool,
 async fn certified(
     token: &JoinToken,
     places: &RouterPaths,
-    made: &KeyAndRequest,
+    key: &PrivateKey,
     within: Duration,
     console: Console,
 ) -> Result<Vec<Endpoint>, Failure> {
+    let made = make_request_with_key(&principal(token).map_err(Failure::of)?, key).map_err(Failure::of)?;
     let granted = ask(token, &made.request_der, within, rand::random)
         .await
         .map_err(refused)?;
@@ -252,26 +272,6 @@ fn read(from: impl Read) -> std::io::Result<String> {
     let mut bytes = Vec::new();
     from.take(4 * JOIN_TOKEN_CHARS_MAX as u64).read_to_end(&mut bytes)?;
     Ok(crate::shell::input::word(&bytes))
-}
-
-fn places(asked: &RouterEnroll) -> Result<RouterPaths, Failure> {
-    let data_dir = absolute(&asked.data_dir)?;
-    let tls_dir = asked
-        .tls_dir
-        .as_ref()
-        .map_or_else(|| beside(&data_dir, "tls"), |dir| absolute(dir))?;
-    if tls_dir == data_dir {
-        return Err(Failure::usage("--tls-dir and --data-dir are the same").hint("choose another --tls-dir"));
-    }
-    let config = asked
-        .config_out
-        .as_ref()
-        .map_or_else(|| beside(&tls_dir, "router.toml"), |file| absolute(file))?;
-    Ok(RouterPaths {
-        data_dir,
-        tls_dir,
-        config,
-    })
 }
 
 fn router_file(token: &JoinToken, places: &RouterPaths, seeds: &[Endpoint]) -> RouterFile {

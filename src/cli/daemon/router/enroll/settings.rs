@@ -33,6 +33,8 @@ pub(crate) async fn before_run(flags: &RouterFlags, console: Console) -> Result<
         token: None,
         token_file: flags.token_file.clone(),
         id: id.map_err(Failure::usage)?,
+        home: None,
+        config: None,
         data_dir: home.join("data"),
         tls_dir: Some(home.join("tls")),
         config_out: Some(config.clone()),

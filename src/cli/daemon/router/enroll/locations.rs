@@ -1,0 +1,103 @@
+//! Where an enrollment writes. A host that has a router must not get a second one by mistake.
+
+use std::path::{Path, PathBuf};
+
+use crate::daemon::change::socket;
+use crate::daemon::enrolment_arguments::RouterEnroll;
+use crate::shell::configured::configured;
+use crate::shell::homes::{self, ROUTER};
+use crate::shell::new_config::{absolute, beside};
+use crate::shell::output::failure::Failure;
+use pilothouse_domain::principal::Principal;
+use pilothouse_router::config::{RouterConfig, RouterFile};
+use pilothouse_router::enrolling::first_list::saved_list;
+use pilothouse_tls::TlsConfig;
+use pilothouse_tls::config::file_names::{CERTIFICATE, KEY};
+use pilothouse_tls::identity::certificate_owner;
+
+const NAME_THE_ROUTER: &str =
+    "name the router as it was started, with --home DIR or --config FILE; the token is not used";
+
+/// Absolute paths of the router's directories and its configuration.
+pub(super) struct RouterPaths {
+    pub(super) data_dir: PathBuf,
+    pub(super) tls_dir: PathBuf,
+    pub(super) config: PathBuf,
+}
+
+pub(super) fn places(asked: &RouterEnroll) -> Result<RouterPaths, Failure> {
+    let data_dir = absolute(&asked.data_dir)?;
+    let tls_dir = asked
+        .tls_dir
+        .as_ref()
+        .map_or_else(|| beside(&data_dir, "tls"), |dir| absolute(dir))?;
+    if tls_dir == data_dir {
+        return Err(Failure::usage("--tls-dir and --data-dir are the same").hint("choose another --tls-dir"));
+    }
+    let config = asked
+        .config_out
+        .as_ref()
+        .map_or_else(|| beside(&tls_dir, "router.toml"), |file| absolute(file))?;
+    Ok(RouterPaths {
+        data_dir,
+        tls_dir,
+        config,
+    })
+}
+
+/// Sets the directories of `asked` to those of the router that its flags name.
+pub(super) fn locate(asked: &mut RouterEnroll) -> Result<(), Failure> {
+    if let Some(home) = &asked.home {
+        asked.data_dir = home.join("data");
+        asked.config = Some(homes::config_in(home, ROUTER)).filter(|file| file.exists());
+    } else if asked.again && asked.config.is_none() && asked.tls_dir.is_none() && is_default(&asked.data_dir) {
+        asked.config = homes::config(ROUTER);
+    }
+    let Some(file) = &asked.config else { return Ok(()) };
+    let config = configured::<RouterFile>(Some(file.clone()), Vec::new())?;
+    let Some(tls_dir) = tls_dir(&config) else {
+        return Err(Failure::new(format!("{} has no tls.dir", file.display()))
+            .hint("set it, or name a directory with --tls-dir"));
+    };
+    asked.tls_dir = Some(tls_dir.to_owned());
+    asked.config_out = Some(file.clone());
+    asked.data_dir = config.data_dir;
+    asked.id.get_or_insert(config.id);
+    Ok(())
+}
+
+fn is_default(data_dir: &Path) -> bool {
+    data_dir == homes::of(ROUTER).join("data")
+}
+
+/// The directory of a router's key and certificate, if they have the names that an enrollment gives them.
+fn tls_dir(config: &RouterConfig) -> Option<&Path> {
+    let TlsConfig::Files(files) = &config.tls else {
+        return None;
+    };
+    files
+        .key
+        .parent()
+        .filter(|dir| files.key == dir.join(KEY) && files.certificate == dir.join(CERTIFICATE))
+}
+
+/// The identity in the certificate of a router.
+pub(crate) fn identity(config: &RouterConfig) -> Option<String> {
+    Some(certificate_owner(tls_dir(config)?).ok()???.to_string())
+}
+
+/// Fails if a directory without a certificate is probably not the one that the operator means.
+pub(super) fn check_first(asked: &RouterEnroll, paths: &RouterPaths, router: &Principal) -> Result<(), Failure> {
+    let tls_dir = paths.tls_dir.display();
+    if asked.again {
+        return Err(Failure::new(format!("{tls_dir} has no certificate to replace")).hint(NAME_THE_ROUTER));
+    }
+    let is_guessed = asked.tls_dir.is_none() && (is_default(&asked.data_dir) || saved_list(&paths.data_dir).is_some());
+    if is_guessed && socket::is_running(ROUTER, &router.to_string()) {
+        return Err(Failure::new(format!(
+            "{router} already runs on this host, and does not use {tls_dir}"
+        ))
+        .hint(NAME_THE_ROUTER));
+    }
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! Tries the forwarders of a changed configuration before any running forwarder gives up its port.
+
+use std::io::ErrorKind;
+
+use super::sockets;
+use crate::config::Forward;
+use pilothouse_domain::controller_list::{Catalog, ControllerList};
+
+/// Returns a warning for each `working` forwarder that `next` removes.
+///
+/// # Errors
+/// If it also adds one that cannot work, which is how a typo looks. A forwarder that replaces none may wait for its
+/// service or its port.
+pub(super) fn check(
+    running: &[Forward],
+    working: &[Forward],
+    next: &[Forward],
+    list: &ControllerList,
+) -> Result<Vec<String>, String> {
+    let removed = Vec::from_iter(working.iter().filter(|old| !contains(next, old)));
+    let Some(lost) = removed.first() else {
+        return Ok(Vec::new());
+    };
+    for added in next.iter().filter(|new| !contains(running, new)) {
+        if let Some(reason) = obstacle(added, &removed, list) {
+            return Err(format!(
+                "the working forwarder {} would end, and {} cannot work: {reason}; correct it, or remove the old \
+                 forwarder in a reload of its own",
+                lost.name(),
+                added.name()
+            ));
+        }
+    }
+    Ok(removed
+        .iter()
+        .map(|old| format!("the forwarder {} is removed", old.name()))
+        .collect())
+}
+
+fn contains(all: &[Forward], wanted: &Forward) -> bool {
+    all.iter()
+        .any(|other| other.service == wanted.service && other.listen == wanted.listen)
+}
+
+fn obstacle(added: &Forward, removed: &[&Forward], list: &ControllerList) -> Option<String> {
+    let catalog = Catalog::of(list);
+    let Some(backends) = catalog.get(&added.service) else {
+        return Some(format!("the list has no such service, only {}", catalog.names()));
+    };
+    let error = sockets::bind(added.listen).err()?;
+    if error.kind() == ErrorKind::AddrInUse {
+        let port = added.listen.port();
+        let is_inherited = removed.iter().any(|old| old.listen == added.listen);
+        let freed = removed.iter().filter(|old| old.listen.port() == port).count();
+        let is_freed = freed > 0 && sockets::listeners_at(port) <= freed;
+        let mut servers = backends.iter().map(|backend| backend.address.endpoint());
+        let is_left_to_application = servers.any(|at| at.port() == port && at.address().is_some_and(sockets::is_own));
+        if is_inherited || is_freed || is_left_to_application {
+            return None;
+        }
+    }
+    Some(format!("cannot listen: {error}"))
+}
