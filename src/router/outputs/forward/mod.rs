@@ -37,7 +37,7 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -338,13 +338,9 @@ impl Forwarder {
 
     /// Gives up a slow attempt if the client has left without a byte: its server would count an aborted connection.
     async fn connect_for(&self, client: &TcpStream) -> Option<Result<(TcpStream, Link), Refusal>> {
-        let slow_from = Instant::now() + ATTEMPTS.interval;
         let has_left = async {
-            let has_left = !matches!(client.peek(&mut [0]).await, Ok(1..));
-            if has_left {
-                sleep_until(slow_from).await;
-            }
-            has_left
+            sleep(ATTEMPTS.interval).await;
+            !matches!(client.peek(&mut [0]).await, Ok(1..))
         };
         tokio::select! {
             biased;

@@ -20,6 +20,8 @@ use pilothouse_domain::controller_list::Backend;
 const BUFFER_BYTES: usize = 64 * 1024;
 /// Most reads in one direction before the other gets its turn.
 const READS_PER_TURN_MAX: usize = 16;
+/// A first write of this size fits into one segment on every path.
+const SEGMENT_BYTES_MIN: usize = 536;
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; BUFFER_BYTES]);
@@ -35,6 +37,8 @@ struct Pipe {
     is_done: bool,
     /// Why its reader has stopped accepting bytes.
     broken: Option<ErrorKind>,
+    /// Nagle's algorithm is still on. It cannot delay a first segment, and many connections send no second.
+    has_nagle: bool,
 }
 
 /// Dropping it resets both sides, unless both have ended in order.
@@ -55,7 +59,10 @@ impl Relay {
             client,
             server,
             link,
-            up: Pipe::default(),
+            up: Pipe {
+                has_nagle: true,
+                ..Pipe::default()
+            },
             down: Pipe::default(),
             awaits_server: false,
             moved_at: Instant::now(),
@@ -71,7 +78,8 @@ impl Relay {
         }
     }
 
-    pub(super) fn park(self, backend: &Backend) -> io::Result<(Connection, [OwnedFd; 2])> {
+    pub(super) fn park(mut self, backend: &Backend) -> io::Result<(Connection, [OwnedFd; 2])> {
+        self.up.turn_nagle_off(&self.server);
         let parked = Connection {
             address: backend.address.to_string(),
             controller: backend.controller.get(),
@@ -155,6 +163,7 @@ impl From<Direction> for Pipe {
             read_bytes: parked.read_bytes,
             is_done: parked.is_done,
             broken: parked.broke_after_end.map(error),
+            has_nagle: false,
         }
     }
 }
@@ -188,8 +197,11 @@ impl Pipe {
             if let Some(error) = reverse.broken.filter(|error| *error != ErrorKind::BrokenPipe) {
                 return Poll::Ready(Err(error.into()));
             }
-            // If `to` is gone, the other pipe notices it.
-            let _ = ready!(Pin::new(&mut *to).poll_shutdown(cx));
+            // After the last direction, closing the socket sends the FIN.
+            if !reverse.is_done || reverse.broken.is_some() {
+                // If `to` is gone, the other pipe notices it.
+                let _ = ready!(Pin::new(&mut *to).poll_shutdown(cx));
+            }
             self.is_done = true;
         }
         cx.waker().wake_by_ref();
@@ -205,17 +217,31 @@ impl Pipe {
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         let mut read = ReadBuf::new(buffer);
-        ready!(Pin::new(from).poll_read(cx, &mut read))?;
+        ready!(Pin::new(&mut *from).poll_read(cx, &mut read))?;
         let bytes = read.filled();
         if !bytes.is_empty() {
+            if self.read_bytes > 0 || bytes.len() > SEGMENT_BYTES_MIN {
+                self.turn_nagle_off(to);
+            }
             self.read_bytes += bytes.len() as u64;
-            let written = match Pin::new(to).poll_write(cx, bytes) {
+            let write = match sockets::has_fin(from) {
+                true => Poll::Ready(sockets::write_before_fin(to, bytes)),
+                false => Pin::new(to).poll_write(cx, bytes),
+            };
+            let written = match write {
                 Poll::Ready(written) => self.count(written),
                 Poll::Pending => 0,
             };
             self.unsent.extend_from_slice(&bytes[written..]);
         }
         Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn turn_nagle_off(&mut self, to: &TcpStream) {
+        if std::mem::take(&mut self.has_nagle) {
+            // It cannot fail on an open socket.
+            let _ = to.set_nodelay(true);
+        }
     }
 
     /// The bytes that a write has taken. A failed one ends this direction.

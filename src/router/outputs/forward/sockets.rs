@@ -8,9 +8,12 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use nix::sys::socket::getsockopt;
 use nix::{getsockopt_impl, libc, sockopt_impl};
-use rustix::net::sockopt;
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, socket_with, sockopt};
+use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
@@ -40,19 +43,24 @@ pub struct TcpInfo {
 
 sockopt_impl!(Info, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, TcpInfo);
 
-fn socket(at: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = if at.is_ipv4() {
-        TcpSocket::new_v4()
+fn socket(at: SocketAddr) -> io::Result<OwnedFd> {
+    let family = if at.is_ipv4() {
+        AddressFamily::INET
     } else {
-        TcpSocket::new_v6()
-    }?;
-    socket.set_zero_linger()?;
-    socket.set_nodelay(true)?;
+        AddressFamily::INET6
+    };
+    let socket = socket_with(
+        family,
+        SocketType::STREAM,
+        SocketFlags::NONBLOCK | SocketFlags::CLOEXEC,
+        None,
+    )?;
+    sockopt::set_socket_linger(&socket, Some(Duration::ZERO))?;
     Ok(socket)
 }
 
 pub(super) fn bind(at: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = socket(at)?;
+    let socket = TcpSocket::from_std_stream(socket(at)?.into());
     socket.set_reuseaddr(true)?;
     socket.bind(at)?;
     Ok(socket)
@@ -61,6 +69,7 @@ pub(super) fn bind(at: SocketAddr) -> io::Result<TcpSocket> {
 /// Accepted connections inherit the options.
 pub(super) fn listen(at: SocketAddr, keepalive: Keepalive) -> io::Result<TcpListener> {
     let socket = bind(at)?;
+    socket.set_nodelay(true)?;
     keep_alive(&socket, keepalive)?;
     socket.listen(BACKLOG)
 }
@@ -80,11 +89,36 @@ pub(super) fn listeners_at(port: u16) -> usize {
         .count()
 }
 
+/// Unlike tokio's, it asks for the socket's error only if there is one. The relay turns Nagle's algorithm off.
 pub(super) async fn connect(at: SocketAddr) -> io::Result<TcpStream> {
-    timeout(CONNECT_TIMEOUT, socket(at)?.connect(at)).await?
+    let socket = socket(at)?;
+    match rustix::net::connect(&socket, &at) {
+        Ok(()) | Err(Errno::INPROGRESS) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let stream = adopt(socket)?;
+    let ready = timeout(CONNECT_TIMEOUT, stream.ready(Interest::WRITABLE)).await??;
+    if ready.is_write_closed() {
+        return Err(stream.take_error()?.unwrap_or(ErrorKind::ConnectionReset.into()));
+    }
+    Ok(stream)
 }
 
-/// Takes up a connection of an earlier forwarder. It has its options already.
+/// Whether the runtime has seen the peer's FIN, and no reset. It takes no system call.
+pub(super) fn has_fin(stream: &TcpStream) -> bool {
+    let ready = stream.ready(Interest::READABLE | Interest::WRITABLE).now_or_never();
+    matches!(ready, Some(Ok(ready)) if ready.is_read_closed() && !ready.is_write_closed())
+}
+
+/// Writes what fits, and lets the last segment wait for the FIN that must follow.
+pub(super) fn write_before_fin(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
+    match rustix::net::send(stream, bytes, SendFlags::MORE | SendFlags::NOSIGNAL) {
+        Err(Errno::AGAIN) => Ok(0),
+        written => Ok(written?),
+    }
+}
+
+/// Registers a non-blocking socket with the runtime.
 pub(super) fn adopt(descriptor: OwnedFd) -> io::Result<TcpStream> {
     TcpStream::from_std(descriptor.into())
 }
