@@ -1,25 +1,31 @@
 """The forwarder of the router agent beside HAProxy in TCP mode: wrk as client, nginx as server, the same threads."""
 
+import collections
+import functools
 import json
 import os
 import re
 import signal
 import socket
 import statistics
+import subprocess
 import threading
 import time
 
 from clusters import READY_S_MAX, free_ports, output, start, wait_until
 from measurements import result
-from meters import memory_kib
+from meters import memory_kib, processor_s
 
-PROGRAMS = ("nginx", "haproxy", "wrk")
+PROGRAMS = ("nginx", "haproxy", "wrk", "strace")
 IDLE_CONNECTIONS = 4000
 HANDED_OVER = 8000
 LARGE_MIB = 8
 CHANGES = 5
 ROUNDS = 3
 REQUEST = b"GET / HTTP/1.1\r\nHost: bench\r\n\r\n"
+CLOSING = ("/", "-H", "Connection: close")
+
+Run = collections.namedtuple("Run", "requests rate median_us")
 
 
 def forwarding(cluster, seconds):
@@ -35,22 +41,61 @@ def forwarding(cluster, seconds):
     for name, (port, process) in proxies.items():
         wait_until(lambda port=port: answers(port), name)
         yield result(f"{name}: memory for an idle connection", idle_kib(port, process.pid), "KiB")
-    measures = [
-        ("throughput", "MiB/s", lambda port: wrk(port, seconds, 8, "/large")[0] * LARGE_MIB),
-        ("requests on 64 connections", "/s", lambda port: wrk(port, seconds, 64)[0]),
-        ("new connections", "/s", lambda port: wrk(port, seconds, 32, "/", "-H", "Connection: close")[0]),
-        ("added latency", "µs", lambda port: wrk(port, seconds, 1)[1] - wrk(server, 1, 1)[1]),
-    ]
-    for what, unit, measure in measures:
-        rounds = [[measure(port) for port, _ in proxies.values()] for _ in range(ROUNDS)]
-        medians = [statistics.median(values) for values in zip(*rounds, strict=True)]
-        for name, median in zip(proxies, medians, strict=True):
-            yield result(f"{name}: {what}", median, unit)
-        yield result(f"forwarder to HAProxy: {what}", medians[0] / medians[1], "")
+    for load in throughput, requests, new_connections, latency, system_calls:
+        yield from compare(proxies, functools.partial(load, seconds=seconds, server=server))
     changes = [change_ms(cluster, ours) for _ in range(CHANGES)]
     yield result("forwarder: from the start of a command until a new address answers", statistics.median(changes), "ms")
     stalls = stalls_ms(cluster, ours, proxies["forwarder"][1].pid)
     yield result(f"forwarder: longest stall while {HANDED_OVER} connections are handed over", statistics.median(stalls), "ms", all_ms=stalls)
+
+
+def compare(proxies, load):
+    """`load` yields a name, a unit and a value for each figure of one proxy. The ratio is the median of all rounds' own."""
+    figures = collections.defaultdict(lambda: {name: [] for name in proxies})
+    for turn in range(ROUNDS):
+        for name in sorted(proxies, reverse=turn % 2 == 1):
+            port, process = proxies[name]
+            for what, unit, value in load(port, process.pid):
+                figures[what, unit][name].append(value)
+    for (what, unit), rounds in figures.items():
+        for name, values in rounds.items():
+            yield result(f"{name}: {what}", statistics.median(values), unit)
+        ratios = [ours / theirs for ours, theirs in zip(*rounds.values(), strict=True)]
+        yield result(f"forwarder to HAProxy: {what}", statistics.median(ratios), "")
+
+
+def throughput(port, _pid, seconds, **_):
+    yield "throughput", "MiB/s", wrk(port, seconds, 8, "/large").rate * LARGE_MIB
+
+
+def requests(port, pid, seconds, **_):
+    before_s = processor_s(pid)
+    run = wrk(port, seconds, 64)
+    yield "requests on 64 connections", "/s", run.rate
+    yield "CPU time for a request", "µs", (processor_s(pid) - before_s) / run.requests * 1e6
+    yield "requests on 640 connections", "/s", wrk(port, seconds, 640).rate
+
+
+def new_connections(port, pid, seconds, **_):
+    before_s = processor_s(pid)
+    run = wrk(port, seconds, 32, *CLOSING)
+    yield "new connections", "/s", run.rate
+    yield "CPU time for a connection", "µs", (processor_s(pid) - before_s) / run.requests * 1e6
+    yield "new connections, 320 at a time", "/s", wrk(port, seconds, 320, *CLOSING).rate
+
+
+def latency(port, _pid, seconds, server):
+    yield "added latency", "µs", wrk(port, seconds, 1).median_us - wrk(server, 1, 1).median_us
+
+
+def system_calls(port, pid, **_):
+    strace = start(["strace", "-f", "-c", "-U", "calls", "-p", pid], stderr=subprocess.PIPE, text=True)
+    if "attached" not in (first := strace.stderr.readline()):
+        raise ValueError(first)
+    run = wrk(port, 1, 32, *CLOSING)
+    strace.send_signal(signal.SIGINT)
+    calls = int(re.search(r"(\d+) total", strace.communicate(timeout=READY_S_MAX)[1])[1])
+    yield "system calls for a connection", "", calls / run.requests
 
 
 def serve(cluster, port):
@@ -134,14 +179,15 @@ def stalls_ms(cluster, port, pid):
 
 
 def wrk(port, seconds, connections, path="/", *options):
-    """Returns requests per second, and the median latency in microseconds."""
     duration = max(1, round(seconds))
     command = ["wrk", "--latency", "-t1", f"-c{connections}", f"-d{duration}", *options, f"http://127.0.0.1:{port}{path}"]
     text = output(command, duration + READY_S_MAX)
     if "Socket errors" in text or "Non-2xx" in text:
         raise ValueError(text)
     median, unit = re.search(r"50%\s+([\d.]+)(us|ms|s)", text).groups()
-    return float(re.search(r"Requests/sec:\s+([\d.]+)", text)[1]), float(median) * {"us": 1, "ms": 1e3, "s": 1e6}[unit]
+    count = int(re.search(r"(\d+) requests in", text)[1])
+    rate = float(re.search(r"Requests/sec:\s+([\d.]+)", text)[1])
+    return Run(count, rate, float(median) * {"us": 1, "ms": 1e3, "s": 1e6}[unit])
 
 
 def change_ms(cluster, port):

@@ -136,7 +136,7 @@ fn sleeping_test(_: &Source, code: &Code) -> Vec<Finding> {
 
 /// Tests outside of `cargo test` may measure. `SOON` is the deadline of a wait, and a `while` only lets time pass.
 fn timed_test(source: &Source, code: &Code) -> Vec<Finding> {
-    let measuring = ["bench", "chaos", "compat", "costs", "sim", "timing"];
+    let measuring = ["bench", "chaos", "compat", "sim", "timing"];
     if measuring
         .iter()
         .any(|folder| source.path.starts_with(&format!("tests/{folder}/")))
