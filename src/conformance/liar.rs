@@ -193,7 +193,7 @@ impl Lie {
 }
 
 /// The refusal code with which a router refused a forged list, or what it did wrong.
-type Verdict = Result<String, &'static str>;
+type Reaction = Result<String, &'static str>;
 
 /// A session, and the offer that awaits an answer.
 struct Session {
@@ -208,7 +208,7 @@ struct Liar<'a> {
     me: (u64, Vec<String>),
     sessions: BTreeMap<u64, Session>,
     /// By router, and then by index into [`LIES`].
-    verdicts: BTreeMap<String, BTreeMap<usize, Verdict>>,
+    verdicts: BTreeMap<String, BTreeMap<usize, Reaction>>,
     last_nonce: u64,
 }
 

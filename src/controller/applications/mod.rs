@@ -35,9 +35,9 @@ const SUMS_LAST_PER_SESSION: Duration = Duration::from_micros(100);
 
 pub(crate) struct Applications {
     pub(crate) checker: Arc<Checker>,
-    /// As configured; the leader copies them into the list.
+    /// The configured services. The leader copies them into the list.
     services: Mutex<ServiceAddresses>,
-    /// As of the leader's last look; empty on other controllers.
+    /// What the leader saw at its last look; empty on other controllers.
     pub(crate) overview: Mutex<Overview>,
     publisher: Arc<ListPublisher>,
     /// The sums of the routers' reports, with the list that they are for and the time of their count.
@@ -112,7 +112,7 @@ impl Applications {
         found
     }
 
-    /// A fleet at rest costs nothing.
+    /// The sums are cached, so a fleet at rest costs nothing.
     fn sums(&self) -> relay::Applications {
         let Some(newest) = self.publisher.newest() else {
             return relay::Applications::default();

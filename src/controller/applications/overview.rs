@@ -48,7 +48,7 @@ pub(crate) struct Service {
 #[derive(Debug)]
 pub(crate) struct Listed {
     pub(crate) address: Address,
-    /// The members that list it.
+    /// The members that list the address.
     pub(crate) members: BTreeSet<ControllerId>,
     pub(crate) state: AddressState,
     pub(crate) evidence: Evidence,
@@ -306,7 +306,7 @@ impl Listed {
             .iter()
             .flat_map(|view| &view.verdicts)
             .filter(|one| one.address == text);
-        // As routers do.
+        // Routers use the same rule.
         let latest = verdicts.clone().min_by_key(|one| one.age_ms);
         // A controller that has just started knows it for the shortest time.
         let agreeing = verdicts.filter(|one| Some(one.passing) == latest.map(|latest| latest.passing));
@@ -339,7 +339,7 @@ impl Listed {
         }
     }
 
-    /// Why it does not work.
+    /// Why the address does not work.
     pub(crate) fn fault(&self) -> String {
         match self.state {
             AddressState::Unreachable => format!("it is down for {} of {} routers", self.evidence.down, self.routers),

@@ -16,13 +16,13 @@ use rustix::net::{
 use crate::outputs::forward::parked::{Parked, Socket};
 use pilothouse_proto::router::Verdicts;
 
-/// Each has up to two descriptors, and Linux passes 253 at once.
+/// Most sockets in a frame. Each has up to two descriptors, and Linux passes 253 at once.
 const SOCKETS_PER_FRAME: usize = 125;
 const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(2 * SOCKETS_PER_FRAME));
-/// More than the unsent bytes of all its sockets.
+/// A frame has room for the unsent bytes of all its sockets.
 const FRAME_BYTES_MAX: usize = 32 << 20;
 
-/// In the order of a handover.
+/// The steps of a handover, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Enumeration)]
 pub(super) enum Step {
     /// From the successor, at any time; `text` says why.
@@ -73,7 +73,7 @@ impl From<Step> for Frame {
     }
 }
 
-/// Its methods block.
+/// The socket between the two processes. Its methods block.
 #[derive(Debug)]
 pub(super) struct Channel(pub(super) UnixStream);
 
@@ -91,7 +91,7 @@ impl Channel {
         let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(descriptors));
-        // In one call, so that a short frame arrives whole or not at all.
+        // One call sends it, so that a short frame arrives whole or not at all.
         let parts = [IoSlice::new(&length), IoSlice::new(&body)];
         let sent = rustix::io::retry_on_intr(|| sendmsg(&self.0, &parts, &mut control, SendFlags::NOSIGNAL))?;
         (&self.0).write_all(&body[sent.checked_sub(length.len()).ok_or(ErrorKind::WriteZero)?..])

@@ -18,7 +18,7 @@ const FORMAT: u32 = 1;
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait of a successor, whose predecessor first lets its outputs finish.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Longest silence of the successor while they stand still.
+/// Longest silence of the successor while the connections are paused.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Descriptors that a successor may need beside those that it receives.
 const SPARE_DESCRIPTORS: u32 = 1_024;
@@ -51,8 +51,8 @@ impl Successor {
         spawn().map_err(|error| format!("cannot start {program}: {error}"))
     }
 
-    /// Waits until it has accepted its configuration.
-    pub(super) async fn ready(&mut self, place: &str) -> io::Result<()> {
+    /// Waits until the successor has accepted its configuration.
+    pub(super) async fn ready(&mut self, id_and_directory: &str) -> io::Result<()> {
         let ready = blocking(&self.channel, |channel| {
             channel.within(STEP_TIMEOUT)?.expect(Step::Ready)
         })
@@ -60,7 +60,7 @@ impl Successor {
         self.version = ready.version;
         if ready.format < FORMAT {
             Err(io::Error::other("it is too old to take connections from this release"))
-        } else if ready.text != place {
+        } else if ready.text != id_and_directory {
             Err(io::Error::other("id or data_dir has changed, which needs a restart"))
         } else if Some(ready.pid) != self.process.id() {
             Err(io::Error::other("a script has started it, which has to use exec"))
@@ -69,7 +69,7 @@ impl Successor {
         }
     }
 
-    /// Lets it take the data directory, and waits until it runs.
+    /// Lets the successor take the data directory, and waits until it runs.
     pub(super) async fn started(&self, connections: usize) -> io::Result<()> {
         let released = Frame {
             descriptors: u32::try_from(2 * connections).unwrap_or(u32::MAX),
@@ -82,7 +82,7 @@ impl Successor {
         blocking(&self.channel, exchange).await
     }
 
-    /// After an error, it has not touched the sockets, and never will.
+    /// Sends the sockets. After an error, the successor has not touched them, and never will.
     pub(super) async fn give(&self, parked: Parked) -> Result<(), (Parked, io::Error)> {
         let exchange = |channel: &Channel| {
             let sent = channel
@@ -102,12 +102,12 @@ impl Successor {
         blocking(&self.channel, exchange).await
     }
 
-    /// Its process id and version.
+    /// The successor's process id and version.
     pub(super) fn identity(&self) -> (u32, String) {
         (self.process.id().unwrap_or_default(), self.version.clone())
     }
 
-    /// Ends it, and returns the reason for the operator.
+    /// Kills the successor, and returns the reason for the operator.
     pub(super) async fn dismiss(mut self, error: &io::Error) -> String {
         let _ = self.process.start_kill();
         let status = tokio::time::timeout(HANDOVER_TIMEOUT, self.process.wait()).await;
@@ -130,14 +130,14 @@ impl Predecessor {
     /// Takes standard input as the channel.
     ///
     /// # Errors
-    /// If it is not a socket.
+    /// If standard input is not a socket.
     pub fn at_standard_input() -> io::Result<Self> {
         let channel = Channel(io::stdin().as_fd().try_clone_to_owned()?.into());
         channel.within(RELEASE_TIMEOUT)?;
         Ok(Self(Arc::new(channel)))
     }
 
-    /// Tells it why this process cannot take over. It may be gone.
+    /// Tells the predecessor, if it still runs, why this process cannot take over.
     pub fn report(&self, reason: String) {
         let failed = Frame {
             text: reason,
@@ -147,9 +147,9 @@ impl Predecessor {
     }
 
     /// Waits until the data directory is free.
-    pub(super) async fn released(&self, place: String) -> io::Result<()> {
+    pub(super) async fn released(&self, id_and_directory: String) -> io::Result<()> {
         let ready = Frame {
-            text: place,
+            text: id_and_directory,
             pid: std::process::id(),
             format: FORMAT,
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -178,7 +178,7 @@ impl Predecessor {
         blocking(&self.0, exchange).await
     }
 
-    /// Waits for its exit. It tells the service manager of this process before.
+    /// Waits until the predecessor has named this process to the service manager, and exited.
     pub(super) async fn ended(self) {
         let wait = |channel: &Channel| channel.within(HANDOVER_TIMEOUT)?.expect(Step::Failed);
         let _ = blocking(&self.0, wait).await;

@@ -42,7 +42,7 @@ struct Running {
     agent: Agent,
     http: HttpServer,
     config: RouterConfig,
-    /// Those of its templates, at its start.
+    /// The content of each template when the agent started.
     sources: Vec<Option<Vec<u8>>>,
     /// What its forwarders could not do at their start.
     warnings: Vec<String>,
@@ -127,7 +127,7 @@ fn latest(status: &Arc<Mutex<ServiceStatus>>) -> ServiceStatus {
 
 impl Running {
     async fn take_over(config: RouterConfig, predecessor: Predecessor) -> Result<Self, RunError> {
-        predecessor.released(place(&config)).await?;
+        predecessor.released(id_and_directory(&config)).await?;
         let agent = start(&config).await?;
         let running = Self::begin(agent, config, predecessor.take().await?).await;
         predecessor.ended().await;
@@ -216,7 +216,7 @@ impl Running {
             Ok(successor) => successor,
             Err(reason) => return Ok(self.refuse(reason)),
         };
-        if let Err(error) = successor.ready(&place(&self.config)).await {
+        if let Err(error) = successor.ready(&id_and_directory(&self.config)).await {
             return Ok(self.refuse(successor.dismiss(&error).await));
         }
         let config = self.config.clone();
@@ -254,7 +254,7 @@ async fn start_again(config: &RouterConfig) -> Result<Agent, AgentError> {
 }
 
 /// What a successor must have in common with this process.
-fn place(config: &RouterConfig) -> String {
+fn id_and_directory(config: &RouterConfig) -> String {
     format!("{} in {}", config.id, config.data_dir.display())
 }
 

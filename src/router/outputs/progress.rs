@@ -35,7 +35,7 @@ struct Tracked {
 #[derive(Clone)]
 pub(super) struct Reporter {
     progress: Progress,
-    place: usize,
+    index: usize,
 }
 
 impl Progress {
@@ -81,7 +81,7 @@ impl Progress {
         self.publish(&outputs);
         Reporter {
             progress: self.clone(),
-            place: outputs.len() - 1,
+            index: outputs.len() - 1,
         }
     }
 
@@ -140,7 +140,7 @@ impl Progress {
 
 impl Reporter {
     pub(super) fn has_failed(&self) -> bool {
-        self.progress.outputs.lock()[self.place].status.error.is_some()
+        self.progress.outputs.lock()[self.index].status.error.is_some()
     }
 
     /// Reports the list that the output now uses, or why it still uses an older one.
@@ -155,13 +155,13 @@ impl Reporter {
 
     fn record(&self, outcome: Result<Arc<ControllerList>, String>, idle: Option<Arc<ControllerList>>) {
         let mut outputs = self.progress.outputs.lock();
-        let other_fails = (0..outputs.len()).any(|other| other != self.place && outputs[other].status.error.is_some());
+        let other_fails = (0..outputs.len()).any(|other| other != self.index && outputs[other].status.error.is_some());
         let Tracked {
             status,
             applied,
             idle_at,
             ..
-        } = &mut outputs[self.place];
+        } = &mut outputs[self.index];
         *idle_at = idle;
         match outcome {
             Ok(list) => (status.applied, status.error, *applied) = (Some(list.version().to_string()), None, Some(list)),
@@ -185,12 +185,12 @@ impl Reporter {
     /// Reports the addresses of a forwarder.
     pub(super) fn addresses(&self, addresses: Vec<AddressStatus>) {
         let mut outputs = self.progress.outputs.lock();
-        if outputs[self.place].status.addresses != addresses {
-            outputs[self.place].status.addresses.clone_from(&addresses);
+        if outputs[self.index].status.addresses != addresses {
+            outputs[self.index].status.addresses.clone_from(&addresses);
             self.progress.report_connections(&outputs);
             self.progress
                 .telemetry
-                .update(|status| status.outputs[self.place].addresses = addresses);
+                .update(|status| status.outputs[self.index].addresses = addresses);
         }
     }
 }

@@ -59,12 +59,12 @@ impl End {
     };
 }
 
-type Verdict = BoxFuture<'static, (u64, Result<Answer, oneshot::error::RecvError>)>;
+type PendingAnswer = BoxFuture<'static, (u64, Result<Answer, oneshot::error::RecvError>)>;
 
 struct Session {
     context: Arc<Context>,
     live: OpenSession,
-    verdicts: FuturesOrdered<Verdict>,
+    verdicts: FuturesOrdered<PendingAnswer>,
     heartbeat: Interval,
     last_message: Instant,
     /// When the controller last was a member with leader contact, or else when the session began.

@@ -96,16 +96,18 @@ pub(crate) fn start<T: Reloadable>(
         daemon,
     };
     tokio::spawn(async move {
-        let (reply, mut asker) = loop {
-            let (request, mut asker) = tokio::select! {
+        let (reply, mut command_stream) = loop {
+            let (request, mut command_stream) = tokio::select! {
                 _ = hangup.recv() => (RELOAD.to_owned(), None),
                 (request, stream) = next(listener.as_ref().ok()) => (request, Some(stream)),
             };
-            let caller = asker.as_ref().and_then(|stream| stream.peer_cred().ok()?.pid());
+            let caller = command_stream
+                .as_ref()
+                .and_then(|stream| stream.peer_cred().ok()?.pid());
             let reply = this.carry_out(&request, caller).await;
             if reply.pid != std::process::id() {
-                break (reply, asker);
-            } else if let Some(stream) = &mut asker {
+                break (reply, command_stream);
+            } else if let Some(stream) = &mut command_stream {
                 socket::reply(stream, &reply).await;
             }
         };
@@ -114,7 +116,7 @@ pub(crate) fn start<T: Reloadable>(
         if stop.is_cancelled() {
             let _ = kill(Pid::from_raw(reply.pid.cast_signed()), Signal::SIGTERM);
         }
-        if let Some(stream) = &mut asker {
+        if let Some(stream) = &mut command_stream {
             socket::reply(stream, &reply).await;
         }
         tracing::info!(pid = reply.pid, version = reply.version, "a new process has taken over");
@@ -254,7 +256,7 @@ fn reply_for(changed: Changed) -> Reply {
 fn successor() -> Command {
     let mut arguments = std::env::args_os().filter(|argument| argument != TAKE_OVER);
     let mut command = Command::new(arguments.next().unwrap_or_default());
-    // Without it, the watchdog is for whichever process has the variables.
+    // Without WATCHDOG_PID, the watchdog is for whichever process has the variables.
     command.args(arguments).arg(TAKE_OVER).env_remove("WATCHDOG_PID");
     command
 }

@@ -23,7 +23,7 @@ const SOCKETS: &str = "/proc/self/net/unix";
 /// The flags of a listener in that table. Its accepted sockets have the same name.
 const LISTENING: &str = "00010000";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than all steps of an upgrade.
+/// A command waits longer than all steps of an upgrade.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 
@@ -110,7 +110,7 @@ pub(super) async fn accept(listener: &UnixListener) -> io::Result<(String, UnixS
     }
 }
 
-/// The command may be gone.
+/// Sends the reply, unless the command is gone.
 pub(super) async fn reply(stream: &mut UnixStream, reply: &Reply) {
     let line = serde_json::to_string(reply).unwrap_or_default() + "\n";
     let _ = timeout(REQUEST_TIMEOUT, stream.write_all(line.as_bytes())).await;

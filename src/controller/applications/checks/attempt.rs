@@ -25,7 +25,7 @@ use pilothouse_tls::check_tls::CheckConnector;
 
 /// Time after which the certificates of a check are read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
-/// It leaves room for one lost SYN. A look-up gets as long.
+/// The timeout of a probe leaves room for one lost SYN. A look-up gets as long.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How the IP addresses of a name are tried, as by a forwarder.
 const ADDRESSES: Schedule = Schedule {

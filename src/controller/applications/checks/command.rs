@@ -24,7 +24,7 @@ const OUTPUT_CHARS_MAX: usize = 120;
 /// A word of a command or the name of a variable with one of these announces a secret.
 const SECRET_MARKS: [&str; 6] = ["pass", "pwd", "token", "secret", "auth", "bearer"];
 
-/// It belongs to the process, as the CPU does.
+/// The limit belongs to the process, as the CPU does.
 static STARTING: Semaphore = Semaphore::const_new(STARTING_MAX);
 
 /// The wait for a turn does not count towards `within`.

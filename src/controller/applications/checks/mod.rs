@@ -57,7 +57,7 @@ pub(crate) struct Checker {
     began: Instant,
     file: SideFile,
     panel: Mutex<Panel>,
-    /// Of the last report of each controller.
+    /// The sequence number of the last report of each controller.
     sequences: Mutex<BTreeMap<ControllerId, u64>>,
     /// Notified when there is something new to decide on.
     news: Arc<Notify>,

@@ -19,7 +19,7 @@ use pilothouse_domain::timing::millis;
 /// A result that differs is checked again after this part of the interval.
 const CONFIRMATION_DIVISOR: u32 = 4;
 
-/// Dropping it ends the checks.
+/// Dropping a monitor ends the checks.
 pub(super) struct Monitor {
     shared: Arc<Shared>,
     _task: AbortOnDropHandle<()>,

@@ -34,11 +34,11 @@ pub(super) struct Connections {
     half_closed: Mutex<Option<(Instant, Vec<Slot>)>>,
 }
 
-/// It is empty once the connection has ended.
+/// A slot is empty once its connection has ended.
 type Slot = Arc<Mutex<Option<Connection>>>;
 
-/// The right to one connection: of its forwarder, and of all.
-pub(super) type Place = [OwnedSemaphorePermit; 2];
+/// Counts a connection against the limit of its forwarder, and against that of the process.
+pub(super) type Permit = [OwnedSemaphorePermit; 2];
 
 struct Connection {
     relay: Relay,
@@ -47,7 +47,7 @@ struct Connection {
     is_closing: bool,
     stall: Stall,
     /// A connection from an earlier forwarder is kept even if the connection limit is reached.
-    _place: Option<Place>,
+    _permit: Option<Permit>,
 }
 
 /// Wakes the task of a connection that is gone.
@@ -69,14 +69,14 @@ fn reset_if(slot: &Slot, reason: ResetReason, condition: impl FnOnce(&mut Connec
 
 impl Connections {
     /// Adds a connection, and returns the future that passes its bytes until it ends.
-    pub(super) fn add(self: &Arc<Self>, relay: Relay, place: Option<Place>) -> impl Future<Output = ()> + use<> {
+    pub(super) fn add(self: &Arc<Self>, relay: Relay, permit: Option<Permit>) -> impl Future<Output = ()> + use<> {
         let slot = Arc::new(Mutex::new(Some(Connection {
             relay,
             task: Task(Waker::noop().clone()),
             has_keepalive: false,
             is_closing: false,
             stall: Stall::default(),
-            _place: place,
+            _permit: permit,
         })));
         let (key, this) = (self.all.lock().insert(slot.clone()), self.clone());
         poll_fn(move |cx| {
@@ -102,17 +102,17 @@ impl Connections {
         self.all.lock().iter().map(|(_, slot)| slot.clone()).collect()
     }
 
-    /// Ends their tasks between two turns.
+    /// Takes every connection away from its task, between two turns.
     pub(super) fn take_all(&self) -> Vec<Relay> {
         let taken = self.slots().into_iter().filter_map(|slot| slot.lock().take());
         taken.map(|connection| connection.relay).collect()
     }
 
-    /// Resets those whose server has sent the last bytes at least `idle` ago.
+    /// Resets the connections whose server has sent the last bytes at least `idle` ago.
     pub(super) fn reset_idle(&self, idle: Duration) {
         for slot in self.slots() {
-            reset_if(&slot, ResetReason::Shutdown, |one| {
-                one.relay.is_answered() && one.relay.moved_at.elapsed() >= idle
+            reset_if(&slot, ResetReason::Shutdown, |connection| {
+                connection.relay.is_answered() && connection.relay.moved_at.elapsed() >= idle
             });
         }
     }
@@ -142,7 +142,9 @@ impl Connections {
         patience: Duration,
         random: &dyn Fn() -> u32,
     ) {
-        let slots = self.to(target, |one| !std::mem::replace(&mut one.is_closing, true));
+        let slots = self.to(target, |connection| {
+            !std::mem::replace(&mut connection.is_closing, true)
+        });
         Self::close_these(slots, reason, patience, random);
     }
 
@@ -162,8 +164,8 @@ impl Connections {
                 let now = Instant::now();
                 closing.retain(|(slot, from)| {
                     let is_quiet = |relay: &Relay| relay.is_answered() && now >= relay.moved_at + QUIET_INTERVAL;
-                    reset_if(slot, reason, |one| {
-                        now >= *from + patience || now >= *from && is_quiet(&one.relay)
+                    reset_if(slot, reason, |connection| {
+                        now >= *from + patience || now >= *from && is_quiet(&connection.relay)
                     });
                     slot.lock().is_some()
                 });
@@ -184,8 +186,11 @@ impl Connections {
             found.sort_by_key(|(since, _)| std::cmp::Reverse(*since));
             (Instant::now(), found.into_iter().map(|(_, slot)| slot).collect())
         });
-        std::iter::from_fn(|| slots.pop())
-            .any(|slot| reset_if(&slot, ResetReason::Evicted, |one| silent_since(one).is_some()))
+        std::iter::from_fn(|| slots.pop()).any(|slot| {
+            reset_if(&slot, ResetReason::Evicted, |connection| {
+                silent_since(connection).is_some()
+            })
+        })
     }
 
     /// Resets the connections whose bytes have been ignored for `lost_after`. Returns the servers that ignore some.
@@ -194,7 +199,7 @@ impl Connections {
         for slot in self.slots() {
             tokio::task::consume_budget().await;
             reset_if(&slot, ResetReason::Lost, |connection| {
-                // Most connections end before they need it.
+                // Most connections end before they need keepalives.
                 if !connection.has_keepalive {
                     connection.has_keepalive = sockets::keep_alive(&connection.relay.server, keepalive).is_ok();
                 }

@@ -41,13 +41,13 @@ const STOP_PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Dropping it resets all connections.
+/// The forwarders of one agent. Dropping them resets all connections.
 pub(crate) struct Forwarders {
     shared: Shared,
     lists: Lists,
     progress: Progress,
     configured: Vec<(Arc<Forwarder>, Reporter)>,
-    /// Those that the configuration has lost, each with the end of its grace.
+    /// Forwarders that have left the configuration, each with the end of its grace.
     removed: Vec<(Arc<Forwarder>, Instant)>,
     _stop: DropGuard,
 }
@@ -68,13 +68,13 @@ impl Forwarders {
     ) -> Self {
         let limit = descriptors::limit();
         let room = usize::try_from((limit - RESERVED_DESCRIPTORS.min(limit / 2)) / 2).unwrap_or(usize::MAX);
-        if router.output.forward.iter().any(|one| one.connections_max > room) {
+        if router.output.forward.iter().any(|config| config.connections_max > room) {
             tracing::info!(places = room, "the limit of open files lowers connections_max");
         }
         let stop = CancellationToken::new();
         let shared = Shared {
             zone: router.zone.clone(),
-            places: Arc::new(Semaphore::new(room.min(Semaphore::MAX_PERMITS))),
+            limit: Arc::new(Semaphore::new(room.min(Semaphore::MAX_PERMITS))),
             metrics,
             verdicts: verdicts.clone(),
             tasks: SideTasks {
@@ -99,7 +99,7 @@ impl Forwarders {
     }
 
     pub(crate) fn connections(&self) -> usize {
-        self.all().map(|one| one.connections.count()).sum()
+        self.all().map(|forwarder| forwarder.connections.count()).sum()
     }
 
     /// Fails if `next` would take a working port away by mistake. Returns warnings for the operator.
@@ -135,7 +135,7 @@ impl Forwarders {
             }
         }
         if !self.removed.is_empty() {
-            let removed: Vec<_> = self.removed.iter().map(|(one, _)| one.clone()).collect();
+            let removed: Vec<_> = self.removed.iter().map(|(forwarder, _)| forwarder.clone()).collect();
             let progress = self.progress.clone();
             self.shared
                 .tasks
@@ -172,7 +172,7 @@ impl Forwarders {
                     (Some(listener), _, Some(heir)) => heir.inherit_listener(descriptors.pop(), &listener),
                     (Some(_), _, None) => {}
                     (None, Some(connection), _) => match owner.resume(connection, descriptors) {
-                        Some(relay) => drop(tokio::spawn(owner.connections.add(relay, owner.place()))),
+                        Some(relay) => drop(tokio::spawn(owner.connections.add(relay, owner.permit()))),
                         None => owner.refusals.add(Refusal::Handover),
                     },
                     (None, None, Some(heir)) => waiting.extend(descriptors.pop().map(|client| (heir.clone(), client))),
@@ -200,12 +200,15 @@ impl Forwarders {
         forwarder
     }
 
-    /// Stops them, and leaves each connection where it is.
+    /// Stops the forwarders, and leaves each connection where it is.
     pub(crate) async fn park(&self) -> Parked {
-        join_all(self.all().map(|one| one.halt(CONNECTING_TIMEOUT))).await;
-        let configured = self.configured.iter().map(|(one, _)| (one, one.config.grace));
+        join_all(self.all().map(|forwarder| forwarder.halt(CONNECTING_TIMEOUT))).await;
+        let configured = self
+            .configured
+            .iter()
+            .map(|(forwarder, _)| (forwarder, forwarder.config.grace));
         let now = Instant::now();
-        let removed = self.removed.iter().map(|(one, until)| (one, *until - now));
+        let removed = self.removed.iter().map(|(forwarder, until)| (forwarder, *until - now));
         let mut sockets = Vec::new();
         for (forwarder, grace) in configured.chain(removed) {
             forwarder.park(grace, &mut sockets).await;
@@ -217,8 +220,8 @@ impl Forwarders {
     /// Stops accepting, gives requests in flight a few seconds, and resets the rest.
     pub(crate) async fn stop(&self) {
         let began = Instant::now();
-        join_all(self.all().map(|one| one.close_port())).await;
-        let is_open = || self.connections() > 0 || self.all().any(|one| !one.connecting.is_empty());
+        join_all(self.all().map(|forwarder| forwarder.close_port())).await;
+        let is_open = || self.connections() > 0 || self.all().any(|forwarder| !forwarder.connecting.is_empty());
         while is_open() && began.elapsed() < STOP_TIMEOUT + STOP_PAUSE_TIMEOUT {
             if began.elapsed() >= STOP_TIMEOUT {
                 self.all()
@@ -226,11 +229,11 @@ impl Forwarders {
             }
             sleep(POLL_INTERVAL).await;
         }
-        join_all(self.all().map(|one| one.end())).await;
+        join_all(self.all().map(|forwarder| forwarder.end())).await;
     }
 }
 
-/// A drain has to count their connections too.
+/// A drain has to count the connections of removed forwarders too.
 async fn report_removed(forwarders: Vec<Arc<Forwarder>>, progress: Progress) {
     loop {
         let mut open = Vec::new();
@@ -241,11 +244,11 @@ async fn report_removed(forwarders: Vec<Arc<Forwarder>>, progress: Progress) {
                 .lock()
                 .status()
                 .into_iter()
-                .filter(|one| one.connections > 0);
-            open.extend(used.map(|one| ForwardedAddress {
+                .filter(|status| status.connections > 0);
+            open.extend(used.map(|status| ForwardedAddress {
                 service: forwarder.config.service.to_string(),
-                address: one.address.to_string(),
-                connections: one.connections,
+                address: status.address.to_string(),
+                connections: status.connections,
                 ..ForwardedAddress::default()
             }));
         }

@@ -9,7 +9,7 @@ use pilothouse_domain::services::steering::ResetReason;
 use pilothouse_ops::table::{Counter, Gauge, Registry};
 
 pilothouse_ops::metrics! {
-    /// Those of all forwarders.
+    /// The metrics of all forwarders.
     pub(crate) struct Families {
         up: Gauge[service, listen, address] = "pilothouse_router_forward_up",
             "1 if the forwarder has found no fault with the address";

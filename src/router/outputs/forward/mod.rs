@@ -42,7 +42,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use self::connections::{Connections, Place};
+use self::connections::{Connections, Permit};
 pub(crate) use self::forwarders::Forwarders;
 pub(super) use self::metrics::ForwardMetrics;
 use self::port::Port;
@@ -75,7 +75,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 struct Shared {
     zone: Option<Zone>,
     /// The connections that the limit of open files allows.
-    places: Arc<Semaphore>,
+    limit: Arc<Semaphore>,
     metrics: ForwardMetrics,
     verdicts: Arc<Verdicts>,
     tasks: SideTasks,
@@ -83,12 +83,12 @@ struct Shared {
 
 struct Forwarder {
     config: Forward,
-    /// Locked for as long as it accepts.
+    /// The accepting task holds this lock.
     port: tokio::sync::Mutex<Port>,
     targets: Mutex<Targets>,
     connections: Arc<Connections>,
-    /// Its own, and those of all forwarders.
-    places: [Arc<Semaphore>; 2],
+    own_limit: Arc<Semaphore>,
+    shared_limit: Arc<Semaphore>,
     /// The clients that have no server yet. After `gives_up`, they go to `unserved`.
     connecting: TaskTracker,
     gives_up: CancellationToken,
@@ -97,21 +97,32 @@ struct Forwarder {
     verdicts: Arc<Verdicts>,
     /// Until when new clients wait for a primary; `None` while there is one, or none is needed.
     vacancy: watch::Sender<Option<Instant>>,
-    /// Clients that are still dialing start again when it changes.
+    /// Clients that are still dialing start again when the mode changes.
     mode: watch::Sender<Mode>,
     tasks: SideTasks,
 }
 
+/// How the search for a client's server has ended.
+enum Dialed {
+    Connected(TcpStream, Link),
+    Refused(Refusal),
+    ClientLeft,
+    /// The forwarder is stopping. A successor may try again.
+    Interrupted,
+}
+
 impl Forwarder {
     fn new(config: &Forward, shared: &Shared) -> Arc<Self> {
-        let (metrics, tasks) = (shared.metrics.of(config), &shared.tasks);
+        let metrics = shared.metrics.of(config);
+        let tasks = &shared.tasks;
         let targets = Targets::new(config, shared.zone.clone(), metrics.clone(), (tasks.random)() as usize);
         let forwarder = Arc::new(Self {
             config: config.clone(),
             port: Port::new(config.listen, Keepalive::within(config.lost_after)).into(),
             targets: Mutex::new(targets),
             connections: Arc::default(),
-            places: [Arc::new(Semaphore::new(config.connections_max)), shared.places.clone()],
+            own_limit: Arc::new(Semaphore::new(config.connections_max)),
+            shared_limit: shared.limit.clone(),
             connecting: TaskTracker::new(),
             gives_up: CancellationToken::new(),
             unserved: Mutex::default(),
@@ -147,7 +158,7 @@ impl Forwarder {
         listening.and(saved.map_or(Ok(()), |held| self.fits(&held.list)))
     }
 
-    /// It outlasts the list's sender, until a successor takes over.
+    /// Follows the list and accepts clients. The task outlasts the list's sender, until a successor takes over.
     async fn run(self: Arc<Self>, mut lists: Lists, reporter: Reporter) {
         let mut port = self.port.lock().await;
         let (mut list, mut reported) = (None, None);
@@ -306,46 +317,60 @@ impl Forwarder {
         }
     }
 
-    fn place(&self) -> Option<Place> {
-        let take = |places: &Arc<Semaphore>| places.clone().try_acquire_owned().ok();
-        Some([take(&self.places[0])?, take(&self.places[1])?])
+    fn permit(&self) -> Option<Permit> {
+        let own = self.own_limit.clone().try_acquire_owned().ok()?;
+        let shared = self.shared_limit.clone().try_acquire_owned().ok()?;
+        Some([own, shared])
     }
 
     fn admit(self: &Arc<Self>, client: TcpStream) {
-        match self.place().or_else(|| self.connections.evict().then(|| self.place())?) {
-            Some(place) => drop(tokio::spawn(self.clone().serve(client, place, self.connecting.token()))),
-            None => self.refusals.add(Refusal::Places),
+        let mut permit = self.permit();
+        if permit.is_none() && self.connections.evict() {
+            permit = self.permit();
+        }
+        match permit {
+            Some(permit) => drop(tokio::spawn(self.clone().serve(
+                client,
+                permit,
+                self.connecting.token(),
+            ))),
+            None => self.refusals.add(Refusal::Limit),
         }
     }
 
-    async fn serve(self: Arc<Self>, client: TcpStream, place: Place, connecting: TaskTrackerToken) {
-        // Boxed, so that an idle connection does not keep its memory.
-        let (server, link) = match Box::pin(self.gives_up.run_until_cancelled(self.connect_for(&client))).await {
-            Some(Some(Ok(connected))) => connected,
-            Some(Some(Err(refusal))) => return self.refusals.add(refusal),
-            Some(None) => return,
-            None => return self.unserved.lock().push(client),
+    async fn serve(self: Arc<Self>, client: TcpStream, permit: Permit, connecting: TaskTrackerToken) {
+        // The attempt is boxed, so that an idle connection does not keep its memory.
+        let (server, link) = match Box::pin(self.connect_for(&client)).await {
+            Dialed::Connected(server, link) => (server, link),
+            Dialed::Refused(refusal) => return self.refusals.add(refusal),
+            Dialed::ClientLeft => return,
+            Dialed::Interrupted => return self.unserved.lock().push(client),
         };
         let target = link.target.clone();
-        let relaying = self.connections.add(Relay::new(client, server, link), Some(place));
-        // The router may have ended the others while this one connected.
+        let relaying = self.connections.add(Relay::new(client, server, link), Some(permit));
+        // The primary may have changed while this client connected.
         if self.targets.lock().is_bypassed(&target) {
             self.connections.reset(&target, ResetReason::NotPrimary);
         }
-        drop((target, connecting));
+        drop(target);
+        drop(connecting);
         relaying.await;
     }
 
     /// Gives up a slow attempt if the client has left without a byte: its server would count an aborted connection.
-    async fn connect_for(&self, client: &TcpStream) -> Option<Result<(TcpStream, Link), Refusal>> {
+    async fn connect_for(&self, client: &TcpStream) -> Dialed {
         let has_left = async {
             sleep(ATTEMPTS.interval).await;
             !matches!(client.peek(&mut [0]).await, Ok(1..))
         };
         tokio::select! {
             biased;
-            connected = self.connect() => Some(connected),
-            true = has_left => None,
+            connected = self.connect() => match connected {
+                Ok((server, link)) => Dialed::Connected(server, link),
+                Err(refusal) => Dialed::Refused(refusal),
+            },
+            () = self.gives_up.cancelled() => Dialed::Interrupted,
+            true = has_left => Dialed::ClientLeft,
         }
     }
 
@@ -380,7 +405,7 @@ impl Forwarder {
         let order = self.targets.lock().order();
         let mut refusal = Refusal::Unreachable;
         for group in order.chunk_by(|(_, round), (_, next)| round == next) {
-            let attempts = (0..group.len()).map(|place| Target::connect(group[place].0.clone()));
+            let attempts = (0..group.len()).map(|index| Target::connect(group[index].0.clone()));
             match stagger::first(futures::stream::iter(attempts), ATTEMPTS).await {
                 Ok(((server, link), others)) => {
                     // Later connections need not wait for an address that hangs. A probe brings it back.
@@ -395,7 +420,7 @@ impl Forwarder {
                 Err(all) => {
                     refusal = all
                         .into_iter()
-                        .find(|one| *one != Refusal::Unreachable)
+                        .find(|failure| *failure != Refusal::Unreachable)
                         .unwrap_or(refusal)
                 }
             }

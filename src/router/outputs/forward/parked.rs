@@ -10,18 +10,18 @@ use pilothouse_proto::router::Verdicts;
 #[derive(Debug, Default)]
 pub(crate) struct Parked {
     pub(crate) sockets: Vec<(Socket, Vec<OwnedFd>)>,
-    /// They last until a session brings new ones.
+    /// The verdicts last until a session brings new ones.
     pub(crate) verdicts: Option<Verdicts>,
 }
 
-/// By its descriptors: a listener, a client without a server yet, or a client and its server.
+/// A listener, a client without a server yet, or a client and its server.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Socket {
     #[prost(string, tag = "1")]
     pub(crate) listen: String,
     #[prost(string, tag = "2")]
     pub(crate) service: String,
-    /// What is left to it if the successor has no such forwarder.
+    /// The remaining grace of its connections, if the successor has no such forwarder.
     #[prost(uint64, tag = "3")]
     pub(crate) grace_ms: u64,
     #[prost(uint32, tag = "4")]
@@ -63,12 +63,12 @@ pub(crate) struct Connection {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Direction {
-    /// Read, but not written yet.
+    /// Bytes that were read, but not written yet.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) unsent: Vec<u8>,
     #[prost(uint64, tag = "2")]
     pub(crate) read_bytes: u64,
-    /// Its end is passed on, or its reader is gone.
+    /// The FIN is passed on, or the receiver is gone.
     #[prost(bool, tag = "3")]
     pub(crate) is_done: bool,
     /// Present if a write has failed: whether the reader had ended in order before.

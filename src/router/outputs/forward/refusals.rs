@@ -18,7 +18,7 @@ pub(super) enum Refusal {
     Unreachable,
     /// A reload or an upgrade could not take the connection over.
     Handover,
-    Places,
+    Limit,
     Descriptors,
     Ports,
 }
@@ -46,7 +46,7 @@ impl Refusals {
         let (label, reason, hint) = match refusal {
             Refusal::Unreachable => return self.log("unreachable", "`pilothouse status` shows the addresses"),
             Refusal::Handover => return self.log("handover", "it was reset, and its client has to reconnect"),
-            Refusal::Places => ("limit", "places", "raise connections_max, or the limit of open files"),
+            Refusal::Limit => ("limit", "places", "raise connections_max, or the limit of open files"),
             Refusal::Descriptors => ("descriptors", "descriptors", "raise the limit of open files"),
             Refusal::Ports => (
                 "ports",
@@ -67,7 +67,7 @@ impl Refusals {
         }
     }
 
-    /// Ends the condition when it is over.
+    /// Resolves the condition once the shortage is over.
     pub(super) fn check(&self) {
         let mut last = self.last_shortage.lock();
         if last.take_if(|at| at.elapsed() >= SHORTAGE_INTERVAL).is_some() {

@@ -35,13 +35,13 @@ struct Pipe {
     offset: usize,
     read_bytes: u64,
     is_done: bool,
-    /// Why its reader has stopped accepting bytes.
+    /// Why the receiver has stopped accepting bytes.
     broken: Option<ErrorKind>,
     /// Nagle's algorithm is still on. It cannot delay a first segment, and many connections send no second.
     has_nagle: bool,
 }
 
-/// Dropping it resets both sides, unless both have ended in order.
+/// A client and its server. Dropping the relay resets both sides, unless both have ended in order.
 pub(super) struct Relay {
     client: TcpStream,
     pub(super) server: TcpStream,

@@ -34,7 +34,7 @@ const AWAITED: u8 = 2;
 /// An address, shared with its connections.
 pub(super) struct Target {
     pub(super) address: Address,
-    /// `None` for an IP address.
+    /// The host name; `None` for an IP address.
     name: Option<CachedName>,
     /// Where the forwarder listens.
     listen: SocketAddr,
@@ -42,7 +42,7 @@ pub(super) struct Target {
     /// What connections have noticed since the last check.
     signs: AtomicU8,
     created: Instant,
-    /// When it last sent bytes to any connection, since `created`.
+    /// When the server last sent bytes to any connection, since `created`.
     received_ms: AtomicU64,
     open: AtomicU64,
     pub(super) metrics: AddressMetrics,
@@ -51,7 +51,7 @@ pub(super) struct Target {
 /// One connection to a target, counted until it is dropped.
 pub(super) struct Link {
     pub(super) target: Arc<Target>,
-    /// Where it leads, even if the name has moved since.
+    /// The server's address, even if the name has moved since.
     pub(super) peer: SocketAddr,
 }
 
@@ -80,14 +80,14 @@ impl Target {
         self.open.load(Relaxed)
     }
 
-    /// The time since it last sent bytes to any connection.
+    /// The time since the server last sent bytes to any connection.
     pub(super) fn silence(&self) -> Duration {
         self.created
             .elapsed()
             .saturating_sub(Duration::from_millis(self.received_ms.load(Relaxed)))
     }
 
-    /// Its health check passes again, so what the forwarder saw during the fault is out of date.
+    /// The health check passes again, so what the forwarder saw during the fault is out of date.
     pub(super) fn recovered(self: &Arc<Self>) {
         self.signs.fetch_and(!AWAITED, Relaxed);
         self.observations.lock().stop_waiting();
@@ -96,7 +96,7 @@ impl Target {
         }
     }
 
-    /// Where it was last known to lead.
+    /// Where the address was last known to lead.
     pub(super) fn known(&self) -> Vec<SocketAddr> {
         let at = self.address.endpoint();
         let ips = self.name.as_ref().map(CachedName::known).unwrap_or_default();
@@ -104,12 +104,12 @@ impl Target {
         ips.map(|ip| SocketAddr::new(ip, at.port())).collect()
     }
 
-    /// Whether it is a name that the operator has pointed at the forwarder, so that clients can verify certificates.
+    /// Whether the address is a name that the operator has pointed at the forwarder, so that clients can verify certificates.
     pub(super) fn is_alias(&self) -> bool {
         self.name.is_some() && self.listen.ip().is_loopback() && self.known().contains(&self.listen)
     }
 
-    /// Where it leads now, except to the forwarder: one connection there would open all the others.
+    /// Where the address leads now, except to the forwarder: one connection there would open all the others.
     pub(super) async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         if let Some(name) = &self.name {
             Box::pin(name.addresses()).await.map_err(io::Error::other)?;
@@ -149,11 +149,11 @@ impl Target {
         F: Future<Output = io::Result<T>>,
     {
         let all = self.resolve().await?;
-        let one = async |at| io::Result::Ok((attempt(at).await?, at));
+        let attempt_at = async |at| io::Result::Ok((attempt(at).await?, at));
         let (result, at) = match all[..] {
-            [only] => one(only).await?,
+            [only] => attempt_at(only).await?,
             _ => {
-                let attempts = stream::iter((0..all.len()).map(|place| one(all[place])));
+                let attempts = stream::iter((0..all.len()).map(|index| attempt_at(all[index])));
                 let won = Box::pin(stagger::first(attempts, ATTEMPTS)).await;
                 won.map_err(|mut errors| errors.pop().unwrap_or_else(|| ErrorKind::NotFound.into()))?
                     .0
@@ -174,7 +174,7 @@ impl Target {
         }
     }
 
-    /// Returns the health before.
+    /// Records an attempt, and returns the previous health.
     fn record(&self, attempt: Attempt) -> Health {
         let mut observations = self.observations.lock();
         let before = observations.health();

@@ -29,7 +29,7 @@ pub(super) struct Targets {
     grace: Duration,
     zone: Option<Zone>,
     metrics: ForwardMetrics,
-    /// It starts at random, because each router of a fleet may open only one connection.
+    /// The position in the round robin. It starts at random, because each router of a fleet may open only one connection.
     turn: usize,
     pub(super) mode: Mode,
     began: Instant,
@@ -42,7 +42,7 @@ struct Entry {
     standing: Standing,
     status: Option<CheckStatus>,
     failure: Failure,
-    /// When it last was in service.
+    /// When the address was last in service.
     since: Instant,
 }
 
@@ -87,8 +87,8 @@ impl Targets {
             };
         }
         // The listed addresses come first, in their order.
-        let place = |entry: &Entry| backends.iter().position(|backend| *backend == entry.backend);
-        self.entries.sort_by_key(|entry| place(entry).unwrap_or(usize::MAX));
+        let index = |entry: &Entry| backends.iter().position(|backend| *backend == entry.backend);
+        self.entries.sort_by_key(|entry| index(entry).unwrap_or(usize::MAX));
         added
     }
 
@@ -97,7 +97,7 @@ impl Targets {
             .entries
             .iter()
             .position(|entry| entry.backend.address == backend.address);
-        let place = known.unwrap_or(self.entries.len());
+        let index = known.unwrap_or(self.entries.len());
         if known.is_none() {
             self.former.retain(|former| *former != backend.address);
             self.entries.push(Entry {
@@ -109,7 +109,7 @@ impl Targets {
                 since: Instant::now(),
             });
         }
-        &mut self.entries[place]
+        &mut self.entries[index]
     }
 
     /// The target of an inherited connection. The next list tells whether it is still in service.
@@ -134,7 +134,11 @@ impl Targets {
 
     /// Follows the verdicts. Returns whether new clients should wait for a primary.
     pub(super) fn judge(&mut self, service: &ServiceName, verdicts: &Verdicts) -> bool {
-        let listed: Vec<_> = self.candidates().iter().map(|one| &one.backend.address).collect();
+        let listed: Vec<_> = self
+            .candidates()
+            .iter()
+            .map(|candidate| &candidate.backend.address)
+            .collect();
         // Before the first list, a saved primary must stay.
         if listed.is_empty() {
             return false;
@@ -167,7 +171,7 @@ impl Targets {
             .order(&self.candidates(), self.zone.as_ref(), self.turn)
             .into_iter();
         order
-            .map(|(place, round)| (self.entries[place].target.clone(), round))
+            .map(|(index, round)| (self.entries[index].target.clone(), round))
             .collect()
     }
 
@@ -256,7 +260,7 @@ impl Targets {
         }
     }
 
-    /// It also sets the gauges.
+    /// Returns the status of each address, and sets its gauge.
     pub(super) fn status(&self) -> Vec<AddressStatus> {
         let status = |entry: &Entry| {
             let health = entry.target.health();

@@ -70,22 +70,22 @@ impl Mode {
         Self::Primary(passing.or(named).or(held).cloned())
     }
 
-    fn place(&self, candidates: &[Candidate<'_>]) -> Option<usize> {
+    fn primary_index(&self, candidates: &[Candidate<'_>]) -> Option<usize> {
         let Self::Primary(Some(primary)) = self else {
             return None;
         };
         candidates.iter().position(|one| one.backend.address == *primary)
     }
 
-    /// The places of the candidates that a new connection tries, in this order, each with its round. The attempts of a
+    /// The indexes of the candidates that a new connection tries, in this order, each with its round. The attempts of a
     /// round overlap. A worse kind of address gets a round of its own, because a better one may only be far away.
     #[must_use]
     pub fn order(&self, candidates: &[Candidate<'_>], zone: Option<&Zone>, turn: usize) -> Vec<(usize, usize)> {
-        if let Some(place) = self.place(candidates) {
-            return vec![(place, 0)];
+        if let Some(index) = self.primary_index(candidates) {
+            return vec![(index, 0)];
         }
         let keyed = candidates.iter().enumerate();
-        let mut order = in_turn(keyed.map(|(place, one)| ((place, 0), one.preference(zone))), turn);
+        let mut order = in_turn(keyed.map(|(index, one)| ((index, 0), one.preference(zone))), turn);
         let kind = |one: &Candidate<'_>| (one.fails(), one.backend.drained);
         for at in 1..order.len() {
             let (before, next) = (&candidates[order[at - 1].0], &candidates[order[at].0]);
@@ -98,7 +98,10 @@ impl Mode {
     /// Whether the primary has failed, or is unknown, and none has taken over yet.
     #[must_use]
     pub fn awaits_successor(&self, candidates: &[Candidate<'_>]) -> bool {
-        *self != Self::Balanced && self.place(candidates).is_none_or(|place| candidates[place].fails())
+        *self != Self::Balanced
+            && self
+                .primary_index(candidates)
+                .is_none_or(|index| candidates[index].fails())
     }
 }
 
