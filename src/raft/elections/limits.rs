@@ -43,7 +43,7 @@ pub(crate) struct Limits {
     pub(super) retry: Duration,
     /// 3 s: a transfer of leadership, without its syncs.
     transfer: Duration,
-    /// 3 s: openraft counts the answer to a heartbeat.
+    /// 3 s: openraft's own heartbeat interval, which it passes to the network as a time limit.
     pub(crate) heartbeat_answer: Duration,
     /// 4 s: openraft accepts writes after a majority's answer, and waits for a pre-vote.
     pub(crate) writable: Duration,

@@ -1,9 +1,7 @@
 //! The client side of log replication: one long-lived stream that serves many sessions of openraft.
 //!
-//! openraft opens a session for each heartbeat and for each change of what it replicates, and drops a heartbeat that
-//! takes too long. Opening a stream can take longer than that, so the stream outlives the sessions. A new session first
-//! waits for the responses that earlier ones requested: a member that hangs then gets one request and not ten a second,
-//! and each response is matched with its own request. openraft enforces no deadline on streams, so this module does.
+//! openraft opens a session for each heartbeat and for each change of what it replicates. Opening a stream can take longer
+//! than a heartbeat, so the stream outlives the sessions. openraft enforces no deadline on streams, so this module does.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -129,8 +127,6 @@ pub(super) struct AppendSession<'s, S> {
     input: S,
     input_ended: bool,
     unsent: VecDeque<AppendRequest>,
-    /// How many pending requests belong to earlier sessions.
-    inherited: usize,
 }
 
 enum Event {
@@ -153,7 +149,8 @@ where
         stream: &'s mut Option<AppendStream>,
         input: S,
     ) -> BoxStream<'s, SessionResult> {
-        let inherited = stream.as_ref().map_or(0, |stream| stream.pending.len());
+        // openraft reads each session to its end. If it ever did not, a late response must not confirm a newer request.
+        stream.take_if(|stream| !stream.pending.is_empty());
         let session = Self {
             pool,
             channel,
@@ -161,7 +158,6 @@ where
             input,
             input_ended: false,
             unsent: VecDeque::new(),
-            inherited,
         };
         Box::pin(futures::stream::unfold(Some(session), |session| async {
             session?.step().await
@@ -186,13 +182,12 @@ where
                 Event::Sent => {}
                 Event::NotConnected => {
                     self.channel.backoff.wait().await.defer();
-                    (*self.stream, self.inherited) = (Some(AppendStream::open(self.channel)), 0);
+                    *self.stream = Some(AppendStream::open(self.channel));
                 }
                 // The member has closed an idle stream. The next request opens another one.
                 Event::Response(Ok(None)) if self.pending() == 0 => *self.stream = None,
                 Event::Response(response) => match self.receive(response) {
-                    Ok(None) => {}
-                    Ok(Some(result)) => {
+                    Ok(result) => {
                         let continues = result.is_ok();
                         return Some((Ok(result), continues.then_some(self)));
                     }
@@ -219,7 +214,6 @@ where
             input,
             input_ended,
             unsent,
-            inherited,
             ..
         } = self;
         let Some(AppendStream {
@@ -239,7 +233,7 @@ where
         let in_flight = in_flight_bytes(pending);
         // A message larger than the window is sent alone.
         let fits = |next: &AppendRequest| in_flight == 0 || in_flight + entry_bytes(next) <= window.bytes();
-        let may_send = *inherited == 0 && pending.len() < APPENDS_UNANSWERED_MAX && unsent.front().is_some_and(fits);
+        let may_send = pending.len() < APPENDS_UNANSWERED_MAX && unsent.front().is_some_and(fits);
         let deadline = pending.front().map(|request| request.deadline);
         let is_open = matches!(responses, Responses::Open(_));
         tokio::select! {
@@ -266,12 +260,11 @@ where
         self.stream.as_ref().map_or(0, |stream| stream.pending.len())
     }
 
-    /// Returns the result for this session; `None` if the response belongs to an earlier one. A result that ends the
-    /// session also closes the stream, because the server has ended it or its state is unknown.
+    /// A result that ends the session also closes the stream, because the server has ended it or its state is unknown.
     fn receive(
         &mut self,
         response: Result<Option<AppendResponse>, Status>,
-    ) -> Result<Option<AppendResult<TypeConfig>>, Status> {
+    ) -> Result<AppendResult<TypeConfig>, Status> {
         let response = response?.ok_or_else(|| Status::unavailable("it ended the stream"))?;
         let result = self.channel.append_result(&response)?;
         self.channel.backoff.succeeded();
@@ -281,9 +274,7 @@ where
         } else {
             self.pool.context.links.record_answer(self.channel.member());
         }
-        let own = self.inherited == 0;
-        self.inherited = self.inherited.saturating_sub(1);
-        Ok(own.then_some(result))
+        Ok(result)
     }
 
     /// Updates the measurements of the link and of the member's clock.
