@@ -117,7 +117,7 @@ pub enum Command {
     Demo(DemoArguments),
     /// Print a page of the guide, or the help of a command
     ///
-    /// Without a topic, it lists the pages.
+    /// Without a topic, it lists the pages. For other words, it lists the pages that mention them.
     Help {
         /// A page, as in `help recovery`, or a command, as in `help cluster add`
         topic: Vec<String>,

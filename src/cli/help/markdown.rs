@@ -43,7 +43,7 @@ fn plain(line: &str) -> String {
     while let Some((before, words, target, after)) = link(&line) {
         let page = target
             .split_once(".md")
-            .map(|(name, _)| name.replace("events", "alerts"));
+            .map(|(name, _)| name.replace("events", "alerts").replace("health-checks", "checks"));
         line = match page.filter(|name| PAGES.iter().any(|page| page.topic == name)) {
             Some(topic) => format!("{before}{words} (`pilothouse help {topic}`){after}"),
             None if target.starts_with('#') => format!("{before}{words}{after}"),

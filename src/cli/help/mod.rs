@@ -4,6 +4,7 @@ pub(crate) mod groups;
 pub(crate) mod man;
 mod markdown;
 pub mod render;
+mod search;
 
 use clap::CommandFactory as _;
 
@@ -39,13 +40,23 @@ fn help_of(path: &[String]) -> Result<String, Failure> {
     command.build();
     let mut found = &mut command;
     for name in path {
-        let unknown = || {
-            Failure::usage(format!("no guide page or command is called {:?}", path.join(" ")))
-                .hint("`pilothouse help` lists all pages and commands")
-        };
-        found = found.find_subcommand_mut(name).ok_or_else(unknown)?;
+        found = found
+            .find_subcommand_mut(name)
+            .ok_or_else(|| unknown(&path.join(" ")))?;
     }
     Ok(found.render_long_help().to_string())
+}
+
+fn unknown(topic: &str) -> Failure {
+    let failure = Failure::usage(format!("no guide page or command is called {topic:?}"));
+    let found = search::pages_about(topic);
+    if found.is_empty() {
+        return failure.hint("`pilothouse help` lists all pages and commands");
+    }
+    let lines = found
+        .iter()
+        .map(|page| format!("\n  pilothouse help {:<16} {}", page.topic, page.about));
+    failure.hint(format!("these pages mention it:{}", String::from_iter(lines)))
 }
 
 #[cfg(test)]
