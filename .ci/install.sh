@@ -8,8 +8,8 @@ source "$(dirname "$0")/stages.sh"
 url=file://$PWD
 install=$(readme_command install)
 work=$(mktemp -d)
-demo=
-trap '[[ -z $demo ]] || { kill "$demo"; wait "$demo"; }; rm -rf "$work"' EXIT
+controller=
+trap '[[ -z $controller ]] || { kill "$controller"; wait "$controller"; }; rm -rf "$work"' EXIT
 mkdir -p "$work/follow/src"
 cp src/router/example.rs "$work/follow/src/main.rs"
 cd "$work"
@@ -39,14 +39,13 @@ pilothouse-router = { git = "$url" }
 tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 END
 quietly "cargo build --manifest-path follow/Cargo.toml"
-installed/bin/pilothouse demo --insecure --routers 0 --data-dir demo >demo.log &
-demo=$!
-end=$((SECONDS + 60))
-until grep -q 'is the leader' demo.log; do
-    ((SECONDS < end)) || fail "the demo has no leader: $(cat demo.log)"
-    sleep 0.2
-done
-seed=http://$(sed -n 's/^router = "\(.*\)"/\1/p' demo/controller-1/config.toml | sed -n 1p)
+export XDG_CONFIG_HOME=$work/config
+seed=https://127.0.0.1:17602
+invitation=$(installed/bin/pilothouse cluster init 127.0.0.1:17601)
+installed/bin/pilothouse controller run --home controller --invitation "$invitation" &
+controller=$!
+installed/bin/pilothouse check --wait --timeout 60
+installed/bin/pilothouse token create --role router --id edge-1 | installed/bin/pilothouse router enroll --token - --home edge-1
 read -r -a list < <(timeout 20 build/debug/follow edge-1 edge-1 "$seed") || fail "the embedded router got no list"
-[[ ${#list[@]} == 3 && " ${list[*]} " == *" $seed "* ]] || fail "the embedded router holds ${list[*]}"
+[[ ${list[*]} == "$seed" ]] || fail "the embedded router holds ${list[*]}"
 echo "==> the embedded router holds ${list[*]}"

@@ -1,10 +1,26 @@
-//! A data plane that follows the controllers of its cluster: `follow ID DATA_DIR SEED…`
+//! A data plane that follows the controllers of its cluster: `follow ID HOME SEED…`
 
 use std::error::Error;
 use std::io::{self, Write};
+use std::path::Path;
 
 use pilothouse_router::config::RouterFile;
 use pilothouse_router::{Agent, AgentParts, TlsFile};
+
+/// The settings for the files that `pilothouse router enroll --home HOME` has written.
+pub fn enrolled(id: &str, home: &Path, seeds: &[String]) -> RouterFile {
+    RouterFile {
+        id: Some(id.to_owned()),
+        data_dir: Some(home.join("data")),
+        seeds: seeds.to_vec(),
+        renew_certificate: Some(true),
+        tls: TlsFile {
+            dir: Some(home.join("tls")),
+            ..TlsFile::default()
+        },
+        ..RouterFile::default()
+    }
+}
 
 /// Starts a router agent, and applies each list of controllers that it accepts.
 pub async fn follow(config: RouterFile, mut apply: impl FnMut(Vec<String>)) -> Result<(), Box<dyn Error>> {
@@ -27,14 +43,11 @@ pub async fn follow(config: RouterFile, mut apply: impl FnMut(Vec<String>)) -> R
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let mut arguments = std::env::args().skip(1);
-    let config = RouterFile {
-        id: arguments.next(),
-        data_dir: arguments.next().map(Into::into),
-        seeds: arguments.collect(),
-        tls: TlsFile::plain(),
-        ..RouterFile::default()
+    let arguments: Vec<String> = std::env::args().collect();
+    let [_, id, home, seeds @ ..] = &arguments[..] else {
+        return Err("usage: follow ID HOME SEED…".into());
     };
+    let config = enrolled(id, home.as_ref(), seeds);
     let apply = |endpoints: Vec<String>| _ = writeln!(io::stdout(), "{}", endpoints.join(" "));
     follow(config, apply).await
 }

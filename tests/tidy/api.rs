@@ -128,6 +128,9 @@ fn each_public_name_was_chosen() {
 #[test]
 fn the_page_on_embedding_quotes_the_example() {
     let page = document("src/guide/embedding.md");
-    let code = page.split("```").nth(1).unwrap().trim_start_matches("rust,ignore");
+    let code = page
+        .split("```")
+        .find_map(|block| block.strip_prefix("rust,ignore"))
+        .unwrap();
     assert!(document("src/router/example.rs").contains(code));
 }

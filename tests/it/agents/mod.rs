@@ -1,8 +1,7 @@
 //! The router agent, as a library, against scripted controllers.
 
 mod bad_offers;
-pub(crate) mod embedding;
-mod event_reports;
+pub(crate) mod event_reports;
 mod faults;
 mod leaderless;
 mod lying_controller;

@@ -1,6 +1,7 @@
 //! `cluster init`, invitations, `router run --token-file` and `dashboard`, with real processes.
 
 mod dashboard;
+mod embedding;
 mod first_start;
 mod homes;
 mod invitations;

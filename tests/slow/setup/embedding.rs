@@ -2,10 +2,7 @@
 
 use std::cell::RefCell;
 
-use pilothouse::router::TlsFile;
-use pilothouse::router::config::RouterFile;
-
-use crate::support::fleet::Fleet;
+use super::Site;
 use crate::support::{SOON, eventually, expect};
 
 #[allow(dead_code, unreachable_pub, reason = "it is a program of its own")]
@@ -14,15 +11,15 @@ mod example;
 
 #[tokio::test]
 async fn embedded_router_follows_the_list() {
-    let (fleet, folder) = (Fleet::found(1).await, tempfile::tempdir().unwrap());
-    let seed = format!("http://127.0.0.1:{}", fleet.router_ports()[0]);
-    let config = RouterFile {
-        id: Some("edge-1".to_owned()),
-        data_dir: Some(folder.path().join("edge-1")),
-        seeds: vec![seed.clone()],
-        tls: TlsFile::plain(),
-        ..RouterFile::default()
-    };
+    let (site, _founder) = Site::running().await;
+    site.share_token().await;
+    site.run("router enroll --token-file token --id edge-1 --home edge")
+        .await
+        .is(0, "");
+    // The list must come over TLS, not from the disk.
+    std::fs::remove_dir_all(site.at("edge/data")).unwrap();
+    let seed = format!("https://{}", site.host(1).replace(":7601", ":7602"));
+    let config = example::enrolled("edge-1", &site.at("edge"), std::slice::from_ref(&seed));
     let applied = RefCell::new(Vec::new());
     let arrived = eventually("the list is applied", SOON, || async {
         expect(*applied.borrow() == [seed.clone()], || {
