@@ -5,15 +5,19 @@ on:
     tags: ["v*"]
 
 permissions:
-  contents: write
-  packages: write
+  contents: read
 
 jobs:
-  release:
-    runs-on: ubuntu-24.04
+  build:
+    strategy:
+      matrix:
+        include:
+          - { arch: amd64, runner: ubuntu-24.04 }
+          - { arch: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     env:
-      GH_TOKEN: ${{ github.token }}
+      PILOTHOUSE_IMAGE: pilothouse:${{ matrix.arch }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -24,18 +28,51 @@ jobs:
           binary=$(docker/packages/binary.sh)
           [[ $("$binary" --version) == "pilothouse ${GITHUB_REF_NAME#v}" ]] || { echo "the tag is not the version"; exit 1; }
           echo "BINARY=$binary" >>"$GITHUB_ENV"
-          echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}" >>"$GITHUB_ENV"
+      - name: Run the tour
+        run: |
+          "$BINARY" demo --tour
       - name: Build the archive, the package and the image
         run: |
           cargo install --locked --no-default-features "cargo-deb@$(sed -n 's/^CARGO_DEB=//p' .ci/packages.sh)"
           docker/packages/archive.sh target/packages
           docker/packages/deb.sh "$BINARY" target/packages
-          (cd target/packages && sha256sum -- *.tar.gz *.deb >SHA256SUMS)
-          docker/build.sh "$IMAGE"
+          rm target/packages/SHA256SUMS
+          docker/build.sh "$PILOTHOUSE_IMAGE"
+          docker save --output target/packages/${{ matrix.arch }}.image "$PILOTHOUSE_IMAGE"
       - name: Test the image
-        run: PILOTHOUSE_IMAGE=$IMAGE docker/demos/three-node
-      - name: Publish them
+        run: docker/demos/three-node
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.arch }}
+          path: target/packages
+
+  publish:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          path: packages
+          merge-multiple: true
+      - name: Publish both architectures
+        working-directory: packages
         run: |
+          image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          docker push "$IMAGE"
-          gh release create "$GITHUB_REF_NAME" --draft --notes-file src/guide/release.md target/packages/*
+          for arch in amd64 arm64; do
+            docker load --input "$arch.image"
+            docker tag "pilothouse:$arch" "$image-$arch"
+            docker push "$image-$arch"
+          done
+          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+          sha256sum -- *.tar.gz *.deb >SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --draft --notes-file ../src/guide/release.md ./*.tar.gz ./*.deb SHA256SUMS
