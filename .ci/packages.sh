@@ -232,11 +232,12 @@ inside bash -e -c "
     cp ../debs/*-1_*.deb .
     $(grep '^dpkg --install' docker/README.md | sed "s/_amd64/_$architecture/")
     pilothouse cluster init 127.0.0.1
-    $(grep -A 2 '^install -o pilothouse-controller' docker/README.md | sed 's/10\.0\.0\.1:6443/127.0.0.1:7004/; s/10\.0\.0\.1/127.0.0.1/')
+    $(grep -A 2 '^install -o pilothouse-controller' docker/README.md | sed 's/10\.0\.0\.1/127.0.0.1/')
 " >"$work/readme.log" 2>&1 || { cat "$work/readme.log"; fail "the README's controller does not start"; }
 until_so "the invited controller leads" status_is controller 'leader, *'
 inside bash -e -c "
     cd /root/readme
+    pilothouse cluster services set api 127.0.0.1:7004
     pilothouse token create --role router --prefix edge- --uses 300 >token
     rm -r /root/.config/pilothouse
     $(grep -A 2 '^install -o pilothouse-router' docker/README.md)
@@ -254,6 +255,37 @@ at_home() {
 both_work
 at_home
 say "the README's lines start both daemons in their own directories"
+
+# The guide's rollout. Its ssh and scp lead to this host.
+rollout=$(awk '/ci: rollout/ { getline; inside = 1; next } /^```/ { inside = 0 } inside' src/guide/changes.md)
+roll_out() {
+    inside bash -c 'cd /root/readme; echo edge >edges; echo "$1" >fleet.toml
+        scp() { cp "$1" "${2#*:}"; }; ssh() { "${@:2}"; }; eval "$0"' "$rollout" "$1"
+}
+roll_out 'output.forward = [{ service = "api", listen = "16443" }]' || fail "the rollout fails"
+roll_out 'output.forward = [{ service = "apii", listen = "16443" }]' && fail "the rollout accepts a mistyped service"
+inside bash -c ': </dev/tcp/127.0.0.1/16443' || fail "the forwarder of the rollout does not listen"
+roll_out '' >/dev/null
+say "the guide's rollout reaches an enrolled router, and stops at a typo"
+
+inside bash -e -c '
+    systemctl stop pilothouse-router
+    rm /var/lib/pilothouse/router/data/{list.*,lock}
+    id=$(sed -n "s/^id = .\(.*\).$/\1/p" /var/lib/pilothouse/router/router.toml)
+    pilothouse token create --role router --id "$id" | pilothouse router enroll --again --token -
+    ! find /var/lib/pilothouse/router -user root | grep .
+' >"$work/again.log" 2>&1 || { cat "$work/again.log"; fail "root's enrollment fails, or takes the router's files"; }
+for start in '' exec; do
+    inside systemd-run --quiet --unit plain --uid pilothouse-router \
+        sh -c "unset SYSTEMD_EXEC_PID; $start pilothouse router run --home /var/lib/pilothouse/router; exit"
+    until_so "the router runs in a plain unit" inside pilothouse router reload
+    [[ $(inside pilothouse router upgrade 2>&1) == *"lacks Type=notify"* ]] || fail "an upgrade ends a plain unit"
+    inside systemctl stop plain
+done
+inside systemctl start pilothouse-router
+inside systemctl kill --kill-who main pilothouse-router
+until_so "the unit restarts a router that has exited with 0" restarted router 1
+say "root's enrollment keeps the owner, and no upgrade can end the service"
 
 inside bash -e -c '
     cd /var/lib/pilothouse

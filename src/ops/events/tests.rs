@@ -54,8 +54,8 @@ fn an_event_that_names_a_controller_or_a_router_is_about_it() {
 #[test]
 fn reference_has_every_kind() {
     use super::kinds::{Nature, Reporter, row};
-    let mut page = "# Kinds of events\n\nWhat does an event mean, and when does a condition end? \
-                    [Events and alerts](events.md) explains how to get them.\n\n\
+    let mut page = "# Kinds of events\n\n\
+                    [Events and alerts](events.md) explains how to get events.\n\n\
                     <!-- Generated from src/ops/events/kinds.rs. -->\n"
         .to_owned();
     for (reporter, title) in [

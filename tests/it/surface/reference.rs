@@ -41,7 +41,7 @@ fn command_rows(path: &str, command: &clap::Command) -> String {
 fn has_every_command() {
     is_page(
         "commands.md",
-        "# Commands\n\nWhich command does what? `pilothouse help COMMAND` shows its flags.",
+        "# Commands\n\n`pilothouse help COMMAND` shows a command's flags.",
         &format!(
             "\n| command | what it does |\n|---|---|\n{}",
             command_rows("", &Arguments::command())
@@ -103,7 +103,7 @@ fn has_every_port_and_setting() {
     }
     is_page(
         "settings.md",
-        "# Ports and settings\n\nWhich ports must be open, and which keys are there? [Configuration](configuration.md) \
+        "# Ports and settings\n\n[Configuration](configuration.md) \
          says where values come from.",
         &body,
     );
@@ -146,7 +146,7 @@ fn has_every_metric() {
     }
     is_page(
         "metrics.md",
-        "# Metrics\n\nWhat does `/metrics` show? A metric with labels is absent until it has counted something. \
+        "# Metrics\n\nA metric with labels is absent until it has counted something. \
          [Monitoring](monitoring.md) says\nwhich ones to watch.",
         &body,
     );
