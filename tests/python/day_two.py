@@ -11,7 +11,7 @@ import time
 import hosts
 import servers
 from fronts import ROUTER, Router, done, report
-from hosts import BINARY, sh, start, until
+from hosts import BINARY, pilothouse, sh, start, until
 from loads import Load, Postgres, fetch, plain
 from recipes import assert_stays_green
 from servers import NUMBERS, get, host
@@ -37,7 +37,7 @@ class Site:
 
     def start_controller(self, number, invitation):
         command = [BINARY, "controller", "run", "--home", f"c{number}", "--invitation", invitation]
-        self.controllers[number] = self.network.far(start, f"controller-{number}", *command)
+        self.controllers[number] = self.network.on(number).far(start, f"controller-{number}", *command)
 
     def addresses(self, service):
         return [f"{host(number)}:{PORTS[service]}" for number in self.controllers]
@@ -64,14 +64,19 @@ class Site:
                 until("the end of its connections", lambda: not sh(f"ss -Htn state established dst {host(number)}:2379"))
 
     def replace(self, old, new):
-        until("a new etcd member", lambda: etcdctl(old, f"member add e{new} --peer-urls http://{host(new)}:2380"))
-        self.etcds[new] = servers.start_etcd(self.network, new, [*self.etcds, new], "existing")
-        self.patroni.nodes[new] = servers.start_patroni(self.network, new)
-        pathlib.Path("invitation").write_text(done("cluster", "invite", peer(new)))
-        self.start_controller(new, "invitation")
+        self.add_host(old, new)
         self.move_primary_from(old)
         done("cluster", "replace", str(old), "--peer", f"https://{peer(new)}", "--yes")
+        self.remove_host(old, new)
 
+    def add_host(self, old, new, **tags):
+        until("a new etcd member", lambda: etcdctl(old, f"member add e{new} --peer-urls http://{host(new)}:2380"))
+        self.etcds[new] = servers.start_etcd(self.network, new, [*self.etcds, new], "existing")
+        self.patroni.nodes[new] = servers.start_patroni(self.network, new, **tags)
+        pathlib.Path("invitation").write_text(until("an invitation", lambda: pilothouse("cluster", "invite", peer(new)).stdout))
+        self.start_controller(new, "invitation")
+
+    def remove_host(self, old, new):
         _, member, _, _, leads, *_ = etcdctl(old, "endpoint status").split(", ")
         if leads == "true":
             with self.switchover("etcd"):

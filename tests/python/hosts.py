@@ -84,6 +84,10 @@ class Network:
         """Calls a function on the far host."""
         return self.far_thread.submit(work, *arguments).result()
 
+    def on(self, _number):
+        """Where the programs of a far host run. Here all share one namespace."""
+        return self
+
     def receive(self, device, packets):
         while True:
             packet, now = os.read(device, 2048), time.monotonic()
@@ -112,6 +116,38 @@ class KernelNetwork(Network):
 
     def create_wire(self):
         self.far(sh, f"ip link add wire type veth peer name wire netns {os.getpid()}")
+
+
+class Switch:
+    """A namespace for each far host, on a bridge of the edge host."""
+
+    def __init__(self):
+        self.hosts = {}
+        sh(f"ip link set lo up && ip link add switch address 02:00:00:00:00:01 up type bridge && ip address add {EDGE}/16 dev switch")
+
+    def on(self, number):
+        if number not in self.hosts:
+            self.hosts[number] = Host(number)
+        return self.hosts[number]
+
+
+class Host:
+    def __init__(self, number):
+        self.thread = concurrent.futures.ThreadPoolExecutor(1)
+        assert self.far(ctypes.CDLL(None).unshare, CLONE_NEWNET) == 0
+        self.far(sh, f"ip link add wire type veth peer name port{number} netns {os.getpid()}")
+        self.far(sh, f"ip link set lo up && ip link set wire up && ip address add 10.9.2.{number}/16 dev wire")
+        sh(f"ip link set port{number} master switch up")
+
+    def far(self, work, *arguments):
+        return self.thread.submit(work, *arguments).result()
+
+    def processes(self):
+        namespace = self.far(os.readlink, "/proc/thread-self/ns/net")
+        for folder in pathlib.Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                if os.readlink(folder / "ns/net") == namespace:
+                    yield int(folder.name)
 
 
 class Nameserver:

@@ -87,7 +87,7 @@ def start_etcd(network, number, members=None, state="new"):
     flags += [f"--election-timeout={5000 if members else 1250}"]
     flags += [f"--listen-{kind}-urls={url}" for kind, url in urls.items()]
     flags += [f"--advertise-client-urls={urls['client']}", f"--initial-advertise-peer-urls={urls['peer']}"]
-    return network.far(start, f"etcd-{number}", "etcd", *flags)
+    return network.on(number).far(start, f"etcd-{number}", "etcd", *flags)
 
 
 def start_api_server(network, number, etcd_number):
@@ -100,7 +100,7 @@ def start_api_server(network, number, etcd_number):
     return network.far(start, f"api-{number}", "kube-apiserver", *flags.split())
 
 
-def start_patroni(network, number):
+def start_patroni(network, number, **tags):
     folder = pathlib.Path(f"patroni-{number}").absolute()
     folder.mkdir(exist_ok=True)
     shutil.chown(folder, "postgres")
@@ -108,6 +108,7 @@ def start_patroni(network, number):
     settings = {
         "scope": "test",
         "name": f"p{number}",
+        "tags": tags,
         "etcd3": {"host": f"{host(9)}:2379"},
         "restapi": {"listen": f"{host(number)}:8008", "connect_address": f"{host(number)}:8008"},
         "bootstrap": {
@@ -122,12 +123,19 @@ def start_patroni(network, number):
             "bin_dir": max(glob.glob("/usr/lib/postgresql/*/bin")),
             "basebackup": ["no-sync", {"checkpoint": "fast"}],
             "authentication": accounts,
+            "remove_data_directory_on_rewind_failure": True,
             "parameters": {"unix_socket_directories": str(folder)},
             "pg_hba": [f"host {database} all 10.9.0.0/16 trust" for database in ("all", "replication")],
         },
     }
     (folder / "patroni.yml").write_text(json.dumps(settings))
-    return network.far(start, f"patroni-{number}", *as_host("postgres"), "patroni", folder / "patroni.yml")
+    return network.on(number).far(start, f"patroni-{number}", *as_host("postgres"), "patroni", folder / "patroni.yml")
+
+
+def tag_patroni(number, **tags):
+    config = pathlib.Path(f"patroni-{number}/patroni.yml")
+    config.write_text(json.dumps(json.loads(config.read_text()) | {"tags": tags}))
+    urllib.request.urlopen(f"http://{host(number)}:8008/reload", b"", timeout=30).close()
 
 
 def query(address, port, text):

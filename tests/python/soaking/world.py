@@ -1,0 +1,128 @@
+"""Three hosts with a controller, Patroni and etcd each, and the routers with their clients."""
+
+import functools
+import itertools
+import os
+import pathlib
+import signal
+import threading
+import time
+
+import servers
+from day_two import Site
+from hosts import BINARY, pilothouse, start, until
+from servers import get, host
+
+from soaking.clients import KEPT_INTERVAL_S, SLOW_S, Database, Etcd, Record, repeat
+
+ROUTERS = 20
+# These routers keep their process, so that a leak adds up.
+LASTING = 5
+GRACE_S = 10
+PORTS = {"db": 5432, "db-ro": 5432, "etcd": 2379}
+CHECKS = {
+    "db": ["http://{host}:8008/primary", "http://{host}:8008/read-write"],
+    "db-ro": ["http://{host}:8008/read-only", "http://{host}:8008/read-only?lag=1GB"],
+    "etcd": ["http://{address}/version", "http://{address}/version?again"],
+}
+COMMAND_S_MAX = 150
+
+
+class Router:
+    def __init__(self, world, number):
+        self.number = number
+        self.name = f"edge-{number}"
+        self.ports = {service: 10_000 + 10 * number + index for index, service in enumerate([*PORTS, "http"])}
+        # Held by whatever changes or stops its process.
+        self.lock = threading.Lock()
+        self.is_over = threading.Event()
+        self.clients = []
+        pathlib.Path("token").write_text(world.insist(f"token create --role router --id {self.name}"))
+        world.insist(f"router enroll --token-file token --home {self.name} --http 127.0.0.1:{self.ports['http']}")
+        config = pathlib.Path(self.name, "router.toml")
+        tables = (f"[[output.forward]]\nservice = '{name}'\nlisten = {self.ports[name]}\ngrace_s = {GRACE_S}\n" for name in PORTS)
+        config.write_text(f"include = '../fleet.toml'\n{config.read_text()}{''.join(tables)}")
+        self.start()
+
+    def start(self):
+        start(self.name, BINARY, "router", "run", "--home", self.name)
+        until(f"{self.name} to be ready", lambda: pilothouse("health", "--home", self.name).returncode == 0)
+
+    def pid(self):
+        return int(pathlib.Path(self.name, "data/lock").read_text().split()[1])
+
+    def primary(self):
+        addresses = get(f"http://127.0.0.1:{self.ports['http']}/api/v1/status")["outputs"][0]["addresses"]
+        return [address["address"] for address in addresses if address.get("primary")]
+
+    def start_clients(self, record):
+        plan = [("db-ro", "slow", Database("127.0.0.1", self.ports["db-ro"], f"select pg_sleep({SLOW_S})", 2 * SLOW_S + 1), 6)]
+        for kind, interval_s in ("kept", KEPT_INTERVAL_S), ("new", 8):
+            plan += [
+                ("db", kind, Database("127.0.0.1", self.ports["db"], "insert into writes values (now())"), interval_s),
+                ("db-ro", kind, Database("127.0.0.1", self.ports["db-ro"], "select 1"), interval_s),
+                ("etcd", kind, Etcd("127.0.0.1", self.ports["etcd"]), interval_s),
+            ]
+        for service, kind, client, interval_s in plan:
+            self.clients.append(repeat(functools.partial(record.send, self.number, service, kind, client), self.is_over, interval_s))
+
+    def stop(self):
+        self.is_over.set()
+        for client in self.clients:
+            client.join()
+        os.kill(self.pid(), signal.SIGTERM)
+
+
+class World(Site):
+    def __init__(self, network):
+        self.began = time.monotonic()
+        self.steps = []
+        super().__init__(network)
+        self.record = Record()
+        self.controls = {}
+        self.locks = {}
+        # Host 9 has Patroni's own etcd.
+        self.new_hosts = itertools.count(10)
+        self.new_routers = itertools.count()
+        servers.query(host(self.patroni.primary()), 5432, "create table writes (at timestamptz)")
+        for number in self.controllers:
+            self.watch(number)
+        for service in PORTS:
+            self.insist(self.definition(service, self.controllers) + f" --check {CHECKS[service][0]}" + " --primary" * (service == "db"))
+        pathlib.Path("fleet.toml").touch()
+        self.routers = [self.add_router() for _ in range(ROUTERS)]
+
+    def watch(self, number):
+        self.locks[number] = threading.Lock()
+        self.controls[number] = threading.Event()
+        self.record.watch(number, self.controls[number])
+
+    def add_router(self):
+        router = Router(self, next(self.new_routers))
+        router.start_clients(self.record)
+        return router
+
+    def definition(self, service, numbers):
+        return f"cluster services set {service} " + " ".join(f"{host(number)}:{PORTS[service]}" for number in numbers)
+
+    def restart_controller(self, number):
+        self.controllers[number].wait(30)
+        self.start_controller(number, "invitation")
+
+    def note(self, step):
+        self.steps.append(f"{time.strftime('%T', time.gmtime())} {time.monotonic() - self.began:6.1f} s  {step}")
+
+    def attempt(self, line):
+        """Runs a command, which a guard or a fault may make fail."""
+        result = pilothouse(*line.split())
+        if result.returncode:
+            self.note(f"    {line}: {' '.join(result.stderr.split('error: ')[-1].split())[:200]}")
+        return result
+
+    def insist(self, line):
+        """Repeats a command until it succeeds, as it must once the faults are over."""
+        deadline = time.monotonic() + COMMAND_S_MAX
+        while (result := self.attempt(line)).returncode:
+            assert time.monotonic() < deadline, result
+            time.sleep(3)
+        return result.stdout
