@@ -1,5 +1,9 @@
 //! The generated messages and services of `proto/`. Only the codec and its limits are written by hand.
-#![allow(missing_docs, reason = "generated; the .proto files carry the documentation")]
+#![allow(
+    clippy::too_many_lines,
+    missing_docs,
+    reason = "generated; the .proto files carry the documentation"
+)]
 #![allow(
     clippy::all,
     clippy::allow_attributes_without_reason,

@@ -12,7 +12,6 @@ mod limits;
 mod manifests;
 mod rules;
 mod samples;
-mod scripts;
 mod source;
 mod wire;
 

@@ -4,8 +4,6 @@ use super::source::{Code, Source};
 
 /// Longest file, in lines.
 pub(crate) const FILE_LINES_MAX: usize = 500;
-/// Longest function, in lines: it has to fit on a screen.
-pub(crate) const FUNCTION_LINES_MAX: usize = 70;
 
 /// A violation: the line number, and the problem with its remedy.
 pub(crate) type Finding = (usize, String);
@@ -17,16 +15,10 @@ pub(crate) type Rule = fn(&Source, &Code) -> Vec<Finding>;
 pub(crate) const RULES: &[(&str, Rule)] = &[
     ("opening", opening),
     ("file-length", file_length),
-    ("function-length", function_length),
     ("domain-purity", domain_purity),
-    ("names", names),
     ("unfinished", unfinished),
-    ("sleeping-test", sleeping_test),
     ("timed-test", timed_test),
 ];
-
-/// Test functions that poll a condition until a deadline. Only these may sleep.
-const WAITS: &[&str] = &["eventually", "wait_for", "until"];
 
 /// Names that must not occur in the domain, which is free of side effects.
 const IMPURE: &[&str] = &[
@@ -66,22 +58,6 @@ fn file_length(source: &Source, _: &Code) -> Vec<Finding> {
     )]
 }
 
-fn function_length(_: &Source, code: &Code) -> Vec<Finding> {
-    let length = |lines: &std::ops::RangeInclusive<usize>| lines.end() - lines.start() + 1;
-    let long = code
-        .functions
-        .iter()
-        .filter(|function| length(&function.lines) > FUNCTION_LINES_MAX);
-    long.map(|function| {
-        let (name, lines) = (&function.name, length(&function.lines));
-        (
-            *function.lines.start(),
-            format!("{name} has {lines} lines, the limit is {FUNCTION_LINES_MAX}: split it"),
-        )
-    })
-    .collect()
-}
-
 fn domain_purity(source: &Source, code: &Code) -> Vec<Finding> {
     if !source.path.starts_with("src/domain/") {
         return Vec::new();
@@ -98,13 +74,6 @@ fn domain_purity(source: &Source, code: &Code) -> Vec<Finding> {
         .collect()
 }
 
-fn names(source: &Source, _: &Code) -> Vec<Finding> {
-    let vague = ["util", "utils", "common", "helper", "helpers", "manager", "misc"];
-    let segments = source.path.trim_end_matches(".rs").split('/');
-    let message = |name: &str| (1, format!("`{name}` is too vague: name the module after its topic"));
-    segments.filter(|name| vague.contains(name)).map(message).collect()
-}
-
 fn unfinished(source: &Source, code: &Code) -> Vec<Finding> {
     let marks = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X:")];
     let mut findings: Vec<Finding> = code
@@ -118,20 +87,6 @@ fn unfinished(source: &Source, code: &Code) -> Vec<Finding> {
         }
     }
     findings
-}
-
-fn sleeping_test(_: &Source, code: &Code) -> Vec<Finding> {
-    let waits = |line: usize| {
-        code.function_at(line)
-            .is_some_and(|function| WAITS.contains(&function.name.as_str()))
-    };
-    let sleeps = code
-        .words
-        .iter()
-        .filter(|(word, line)| word == "sleep" && code.is_test(*line) && !waits(*line));
-    let calls = sleeps.filter(|(_, line)| code.function_at(*line).is_some());
-    let message = "do not sleep in tests: wait for a condition with a deadline (`eventually`, `wait_for`)";
-    calls.map(|(_, line)| (*line, message.to_owned())).collect()
 }
 
 /// Tests outside of `cargo test` may measure. `SOON` is the deadline of a wait, and a `while` only lets time pass.

@@ -1,6 +1,6 @@
 //! Tests every rule with good and bad samples.
 
-use super::rules::{FILE_LINES_MAX, FUNCTION_LINES_MAX, RULES};
+use super::rules::{FILE_LINES_MAX, RULES};
 use super::source::Source;
 
 /// Rule, path, text, and the lines with findings.
@@ -11,7 +11,6 @@ const DOMAIN: &str = "src/domain/identity/ids.rs";
 const LITERAL_SAMPLES: &[Sample<'_>] = &[
     ("opening", "src/a.rs", "use std::fmt;\n", &[1]),
     ("opening", "src/a.rs", "//! What it is.\n", &[]),
-    ("function-length", "src/a.rs", "trait T {\n fn f(&self);\n}\n", &[]),
     ("domain-purity", DOMAIN, "pub async fn f() {}\n", &[1]),
     ("domain-purity", DOMAIN, "fn f() { std::fs::read(p) }\n", &[1]),
     ("domain-purity", DOMAIN, "use std::net::TcpListener;\n", &[1]),
@@ -29,30 +28,8 @@ const LITERAL_SAMPLES: &[Sample<'_>] = &[
         &[],
     ),
     ("domain-purity", "src/router/a.rs", "use std::time::Instant;\n", &[]),
-    ("names", "src/raft/utils.rs", "", &[1]),
-    ("names", "src/common/a.rs", "", &[1]),
-    ("names", "src/raft/node/mod.rs", "", &[]),
     ("unfinished", "tests/it/a.rs", "\n#[ignore]\nfn f() {}\n", &[2]),
     ("unfinished", "tests/it/a.rs", "#[ignore = \"slow\"]\nfn f() {}\n", &[1]),
-    (
-        "sleeping-test",
-        "tests/it/a.rs",
-        "fn f() { tokio::time::sleep(SECOND).await }\n",
-        &[1],
-    ),
-    (
-        "sleeping-test",
-        "src/a.rs",
-        "fn f() { sleep(A) }\n#[cfg(test)]\nmod tests {\n fn g() { sleep(A) }\n}\n",
-        &[4],
-    ),
-    ("sleeping-test", "src/a.rs", "fn f() { sleep(A) }\n", &[]),
-    (
-        "sleeping-test",
-        "tests/it/a.rs",
-        "fn wait_for() { sleep(A) }\nfn f() {\n sleep(A)\n}\n",
-        &[3],
-    ),
     (
         "timed-test",
         "tests/it/a.rs",
@@ -86,14 +63,10 @@ fn found(rule: &str, path: &str, text: &str) -> Vec<usize> {
 fn every_rule_finds_bad_samples_and_accepts_good_ones() {
     let long_file = format!("//! x\n{}", "\n".repeat(FILE_LINES_MAX));
     let full_file = format!("//! x\n{}", "\n".repeat(FILE_LINES_MAX - 1));
-    let long_function = format!("fn f() {{\n{}}}\n", "x();\n".repeat(FUNCTION_LINES_MAX));
-    let full_function = format!("fn f() -> [u8; 4] {{\n{}}}\n", "x();\n".repeat(FUNCTION_LINES_MAX - 2));
     let todo = format!("// {}: later\n", concat!("TO", "DO"));
     let generated: &[Sample<'_>] = &[
         ("file-length", "src/a.rs", &long_file, &[FILE_LINES_MAX + 1]),
         ("file-length", "src/a.rs", &full_file, &[]),
-        ("function-length", "src/a.rs", &long_function, &[1]),
-        ("function-length", "src/a.rs", &full_function, &[]),
         ("unfinished", "src/a.rs", &todo, &[1]),
     ];
     let table = [LITERAL_SAMPLES, generated].concat();

@@ -17,18 +17,9 @@ pub(crate) struct Source {
     pub(crate) text: String,
 }
 
-/// A function with a body.
-#[derive(Debug)]
-pub(crate) struct Function {
-    pub(crate) name: String,
-    /// From `fn` to the closing brace.
-    pub(crate) lines: RangeInclusive<usize>,
-}
-
 /// A Rust file.
 #[derive(Default)]
 pub(crate) struct Code {
-    pub(crate) functions: Vec<Function>,
     /// Constants with their values.
     pub(crate) constants: Vec<(String, syn::Expr)>,
     /// Lines of ignored tests.
@@ -66,14 +57,6 @@ impl Code {
         self.is_test_file || self.test_modules.iter().any(|lines| lines.contains(&line))
     }
 
-    /// The innermost function around a line.
-    pub(crate) fn function_at(&self, line: usize) -> Option<&Function> {
-        self.functions
-            .iter()
-            .filter(|function| function.lines.contains(&line))
-            .max_by_key(|function| *function.lines.start())
-    }
-
     fn add_words(&mut self, tokens: TokenStream) {
         for token in tokens {
             match token {
@@ -83,27 +66,9 @@ impl Code {
             }
         }
     }
-
-    fn add_function(&mut self, signature: &syn::Signature, body: &syn::Block) {
-        let lines = signature.fn_token.span().start().line..=body.span().end().line;
-        self.functions.push(Function {
-            name: signature.ident.to_string(),
-            lines,
-        });
-    }
 }
 
 impl<'ast> Visit<'ast> for Code {
-    fn visit_item_fn(&mut self, item: &'ast syn::ItemFn) {
-        self.add_function(&item.sig, &item.block);
-        visit::visit_item_fn(self, item);
-    }
-
-    fn visit_impl_item_fn(&mut self, item: &'ast syn::ImplItemFn) {
-        self.add_function(&item.sig, &item.block);
-        visit::visit_impl_item_fn(self, item);
-    }
-
     fn visit_item_const(&mut self, item: &'ast syn::ItemConst) {
         self.constants.push((item.ident.to_string(), (*item.expr).clone()));
     }

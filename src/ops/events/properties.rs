@@ -211,6 +211,7 @@ impl Event {
 
     /// The facts as names and values in a fixed order, at most [`FACTS_MAX`]. They are for programs.
     #[must_use]
+    #[allow(clippy::too_many_lines, reason = "it is a table, with a row for each event")]
     pub fn facts(&self) -> Vec<(&'static str, String)> {
         match_facts! {
             self;

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::{Anchors, InstallError, Statement, Update};
 use crate::authority::{Issuer, LeafSpec, Request, ValidityPeriod, make_request, write_certificates, write_key};
 use crate::trust::verify::INTERMEDIATES_MAX;
-use crate::{CredentialFiles, CredentialStore, Credentials, files::pem};
+use crate::{CredentialFiles, CredentialStore, Credentials, pem};
 use pilothouse_domain::principal::{Principal, RoleKind};
 
 fn since(days: u32) -> ValidityPeriod {

@@ -77,6 +77,7 @@ fn is_repetition((first, then): (i32, Instant), (second, now): (i32, Instant)) -
 ///
 /// # Errors
 /// If the handler cannot be installed.
+#[deprecated(note = "the daemons reload their whole configuration on SIGHUP")]
 pub fn reload_log_filter(configured: impl Fn() -> Result<String, String> + Send + 'static) -> io::Result<()> {
     let mut hangup = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
