@@ -61,7 +61,12 @@ async fn a_leader_with_a_slow_disk_hands_over() {
     let nodes = Nodes::found(3).await;
     let slow = nodes.leader().await;
     nodes.controllers[slow].disk.slow_down(Duration::from_secs(3));
-    writes_without(&nodes, &[]).await;
+    // If a busy machine delays the commit of one entry too, that entry shows no difference between the disks.
+    eventually("it hands over", SOON, async || {
+        writes_without(&nodes, &[]).await;
+        expect(!nodes.controllers[slow].status().leads(), String::new)
+    })
+    .await;
     writes_without(&nodes, &[slow]).await;
 }
 
