@@ -73,8 +73,8 @@ class Site:
         until("a new etcd member", lambda: etcdctl(old, f"member add e{new} --peer-urls http://{host(new)}:2380"))
         self.etcds[new] = servers.start_etcd(self.network, new, [*self.etcds, new], "existing")
         self.patroni.nodes[new] = servers.start_patroni(self.network, new, **tags)
-        pathlib.Path("invitation").write_text(until("an invitation", lambda: pilothouse("cluster", "invite", peer(new)).stdout))
-        self.start_controller(new, "invitation")
+        pathlib.Path(f"{new}.invitation").write_text(until("an invitation", lambda: pilothouse("cluster", "invite", peer(new)).stdout))
+        self.start_controller(new, f"{new}.invitation")
 
     def remove_host(self, old, new):
         _, member, _, _, leads, *_ = etcdctl(old, "endpoint status").split(", ")

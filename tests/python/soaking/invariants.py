@@ -84,7 +84,7 @@ class Invariants:
         self.nothing_keeps_growing()
 
     def routers_agree(self):
-        wanted = [f"{host(self.world.patroni.primary())}:5432"]
+        wanted = [f"{host(self.world.primary())}:5432"]
         others = {router.name: primary for router in self.world.routers if (primary := router.primary()) != wanted}
         return not others, (wanted, others)
 

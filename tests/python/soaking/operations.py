@@ -50,7 +50,7 @@ def replace(world, draw):
 
     def is_replaced():
         if old in world.record.primaries:
-            world.move_primary_from(old)
+            switchover(world, draw)
         with contextlib.suppress(OSError):
             tag_patroni(old, nofailover=True)
         return world.attempt(line).returncode == 0 or member_id(old) is None

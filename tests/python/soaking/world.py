@@ -89,7 +89,7 @@ class World(Site):
             self.watch(number)
         for service in PORTS:
             self.insist(self.definition(service, self.controllers) + f" --check {CHECKS[service][0]}" + " --primary" * (service == "db"))
-        pathlib.Path("fleet.toml").touch()
+        pathlib.Path("fleet.toml").write_text("labels.rollout = 'first'")
         self.routers = [self.add_router() for _ in range(ROUTERS)]
 
     def watch(self, number):
@@ -105,9 +105,20 @@ class World(Site):
     def definition(self, service, numbers):
         return f"cluster services set {service} " + " ".join(f"{host(number)}:{PORTS[service]}" for number in numbers)
 
+    def primary(self):
+        """Waits until all replicas stream. It asks PostgreSQL, because Patroni's list of members can stay stale."""
+
+        def with_replicas():
+            time.sleep(0.2)
+            (number,) = self.record.primaries
+            streaming = servers.query(host(number), 5432, "select count(*) from pg_stat_replication where state = 'streaming'")
+            return int(streaming) == len(self.controllers) - 1 and number
+
+        return until("a primary with its replicas", with_replicas, 180)
+
     def restart_controller(self, number):
         self.controllers[number].wait(30)
-        self.start_controller(number, "invitation")
+        self.start_controller(number, self.controllers[number].args[-1])
 
     def note(self, step):
         self.steps.append(f"{time.strftime('%T', time.gmtime())} {time.monotonic() - self.began:6.1f} s  {step}")
