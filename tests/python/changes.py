@@ -382,7 +382,12 @@ def a_forwarder_moves_to_another_address_only_if_that_is_free(_):
 def a_reload_follows_an_upgrade_at_once(_):
     controller(SERVICES)
     router(forward("api", 7100))
-    for _ in range(5):
+    # A predecessor that is about to exit has only the accepted socket of its last command.
+    with socket.create_server("\0pilothouse/router/1/0/0", family=socket.AF_UNIX) as listener:
+        command = socket.socket(socket.AF_UNIX)
+        command.connect(listener.getsockname())
+        accepted, _ = listener.accept()
+    with accepted:
         change("router upgrade")
         change("router reload")
 

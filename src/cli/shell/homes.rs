@@ -111,15 +111,17 @@ pub(crate) fn any_config() -> Option<PathBuf> {
 pub(crate) fn or_home(config: Arg) -> Arg {
     config
         .visible_alias("home")
-        .value_parser(PathBufValueParser::new().try_map(config_at))
+        .value_parser(PathBufValueParser::new().map(config_at))
 }
 
-fn config_at(path: PathBuf) -> Result<PathBuf, &'static str> {
+fn config_at(path: PathBuf) -> PathBuf {
     if !path.is_dir() {
-        return Ok(path);
+        return path;
     }
-    let mut files = [CONTROLLER, ROUTER].into_iter().map(|role| config_in(&path, role));
-    files
-        .find(|file| file.exists())
-        .ok_or("this directory has no controller.toml or router.toml")
+    let of_controller = config_in(&path, CONTROLLER);
+    if of_controller.exists() {
+        of_controller
+    } else {
+        config_in(&path, ROUTER)
+    }
 }

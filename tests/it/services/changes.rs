@@ -78,6 +78,7 @@ async fn a_mistyped_forwarder_takes_no_working_port_away() {
     for (mistyped, reason) in [
         (working.replace("'api'", "'apii'"), "no such service"),
         (working.replace(&listen, &format!("'{taken}'")), "in use"),
+        (working.replace(&listen, &format!("'{at}'")), "left to the server"),
     ] {
         fs::write(config, mistyped).unwrap();
         on_router(&fleet, "router reload").await.is(1, reason);
@@ -126,6 +127,8 @@ async fn a_reload_applies_an_included_file_and_names_hidden_keys() {
     assert_eq!(reloaded["changed"], json!(["output.forward"]));
     assert_eq!(answering(port).await, [1]);
 
+    fs::write(&shared, "").unwrap();
+    on_router(&fleet, "router reload").await.is(1, "is empty");
     fs::write(&shared, "include = 'fleet.toml'").unwrap();
     on_router(&fleet, "router reload").await.is(1, "fleet.toml:1");
 }

@@ -127,9 +127,7 @@ async fn enrolling_again_renews_the_named_router_and_makes_no_second_one() {
     for command in ["status", "health", "config show", "router list", "router reload"] {
         site.run(&format!("{command} --home edge")).await.is(0, "");
     }
-    site.shows("check --pre --home edge", "edge-1").await;
+    site.shows("check --home edge", "edge-1").await;
     site.run("status --home home-1").await.is(0, "leader");
-    site.run("status --home keys")
-        .await
-        .is(2, "no controller.toml or router.toml");
+    site.run("status --home keys").await.is(1, "keys/router.toml");
 }

@@ -175,6 +175,9 @@ async fn the_steps_after_a_theft_fit_a_cluster_of_init() {
         site.has_voters(&[1]).await;
         site.run("pki rotate").await.is(0, "nothing is due");
     }
+    site.run("pki rotate --dir thief/ca --issuer routers")
+        .await
+        .is(1, "does not trust this authority");
     site.run("cluster status --tls-dir thief/tls")
         .await
         .is(1, "rejects your certificate");

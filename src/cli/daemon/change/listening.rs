@@ -30,7 +30,7 @@ const TAKE_OVER: &str = "--take-over";
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A daemon whose configuration can change while it runs.
-pub(crate) trait Reloadable: Daemon<Config: Send + 'static> + Serialize + 'static {
+pub(crate) trait Reloadable: Daemon<Config: Send + 'static> + Serialize + Send + 'static {
     const ROLE: &str;
 
     fn log_level(config: &Self::Config) -> &str;
@@ -162,8 +162,11 @@ impl<T: Reloadable> Listening<T> {
         if !is_successor && let Some(objection) = supervisor::objection(self.sources.exits_with_parent, caller) {
             return Err(Failure::new(objection));
         }
-        let config = match block_in_place(|| self.sources.read::<T>()) {
-            Ok((_, config)) => Some(config),
+        let config = match block_in_place(|| layered::<T>(self.sources.file.clone(), self.sources.flags.clone())) {
+            Ok(loaded) => {
+                refuse_empty_include(loaded.origins.files())?;
+                validated(loaded).ok()
+            }
             Err(failure) if failure.is_syntax_error() => return Err(self.report(failure).await),
             Err(_) => None,
         };
@@ -174,6 +177,7 @@ impl<T: Reloadable> Listening<T> {
     /// Reads the configuration, and tries its files. It blocks.
     fn read(&self) -> Result<Reading<T>, Failure> {
         let loaded = layered::<T>(self.sources.file.clone(), self.sources.flags.clone())?;
+        refuse_empty_include(loaded.origins.files())?;
         let reading = Reading::<T> {
             written: serde_json::to_value(&loaded.written).map_err(Failure::of)?,
             files: loaded.origins.files().to_vec(),
@@ -238,6 +242,17 @@ impl<T: Reloadable> Listening<T> {
             .await
             .map_err(|_| Failure::new("it is stopping"))?
             .map_err(Failure::new)
+    }
+}
+
+/// A failed copy must not take the forwarders of a fleet away.
+fn refuse_empty_include(files: &[PathBuf]) -> Result<(), Failure> {
+    match files {
+        [included, _] if included.metadata().is_ok_and(|file| file.len() == 0) => {
+            Err(Failure::new(format!("{} is empty", included.display()))
+                .hint("if that is intended, write a comment into it"))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -37,6 +37,11 @@ impl Process {
         })
     }
 
+    fn lineage(id: impl std::fmt::Display) -> Vec<Self> {
+        let all = std::iter::successors(Self::read(id), |child| Self::read(child.parent));
+        all.take(ANCESTORS_MAX).collect()
+    }
+
     fn is_supervisor(&self) -> bool {
         SUPERVISORS.split(' ').any(|name| name == self.name)
     }
@@ -46,23 +51,22 @@ impl Process {
 struct Surroundings {
     /// This process, then its ancestors.
     lineage: Vec<Process>,
-    /// The session of the command that asks for the upgrade.
-    caller_session: Option<u32>,
+    /// The command that asks for the upgrade, then its ancestors.
+    callers: Vec<Process>,
     /// This process belongs to a systemd service, and cannot name a new main process.
     is_in_plain_unit: bool,
 }
 
 impl Surroundings {
     fn observe(caller: Option<i32>) -> Self {
-        let lineage = std::iter::successors(Process::read("self"), |child| Process::read(child.parent));
         let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
         let mut of_systemd = groups
             .lines()
             .filter(|line| line.starts_with("0::") || line.contains(":name=systemd:"));
         let is_in_unit = of_systemd.any(|line| line.ends_with(".service"));
         Self {
-            lineage: lineage.take(ANCESTORS_MAX).collect(),
-            caller_session: caller.and_then(Process::read).map(|caller| caller.session),
+            lineage: Process::lineage("self"),
+            callers: caller.map(Process::lineage).unwrap_or_default(),
             is_in_plain_unit: is_in_unit && std::env::var_os("NOTIFY_SOCKET").is_none(),
         }
     }
@@ -82,7 +86,8 @@ impl Surroundings {
         }
         // The shell that has started the router outlives it if it has job control, or if it runs the upgrade too.
         let is_job = own.has_terminal && own.group != first.group && !first.is_supervisor();
-        if is_job || self.caller_session == Some(own.session) {
+        let mut callers = self.callers.iter().take_while(|caller| caller.session == own.session);
+        if is_job || callers.any(|caller| caller.id == first.id) {
             return None;
         }
         let is_started_by_systemd = first.parent == 1 || starter.is_some_and(|starter| starter.name == "systemd");
@@ -146,39 +151,70 @@ mod tests {
 
     #[test]
     fn refuses_only_where_the_service_ends_with_this_process() {
-        for (what, processes, is_in_plain_unit, caller_session, is_refused) in [
-            ("entry script", "r:9:1:1 sh:1:1:1", false, 20, true),
+        for (what, processes, is_in_plain_unit, callers, is_refused) in [
+            ("entry script", "r:9:1:1 sh:1:1:1", false, "c:20:20:20", true),
             (
                 "entry script under tini",
                 "r:9:5:1 sh:5:5:1 tini:1:1:1",
                 false,
-                20,
+                "c:20:20:20",
                 true,
             ),
             (
                 "script under runit",
                 "r:9:3:3 sh:5:3:3 runsv:3:3:3 init:1:1:1",
                 false,
-                20,
+                "c:20:20:20",
                 true,
             ),
-            ("plain unit", "r:9:9:9 systemd:1:1:1", true, 20, true),
+            ("plain unit", "r:9:9:9 systemd:1:1:1", true, "c:20:20:20", true),
             (
                 "script in a user's unit",
                 "r:9:5:5 sh:5:5:5 systemd:3:3:3 systemd:1:1:1",
                 true,
-                20,
+                "c:20:20:20",
                 true,
             ),
-            ("unit that notifies", "r:9:9:9 systemd:1:1:1", false, 20, false),
-            ("terminal", "r:9:9:7 bash:7:7:7 systemd:1:1:1", true, 20, false),
-            ("nohup", "r:9:5:5 systemd:1:1:1", true, 20, false),
-            ("cron", "r:9:5:5 sh:5:5:5 cron:3:3:3 systemd:1:1:1", true, 20, false),
-            ("script that upgrades it too", "r:9:1:1 sh:1:1:1", false, 1, false),
+            (
+                "unit that notifies",
+                "r:9:9:9 systemd:1:1:1",
+                false,
+                "c:20:20:20",
+                false,
+            ),
+            (
+                "terminal",
+                "r:9:9:7 bash:7:7:7 systemd:1:1:1",
+                true,
+                "c:20:20:20",
+                false,
+            ),
+            ("nohup", "r:9:5:5 systemd:1:1:1", true, "c:20:20:20", false),
+            (
+                "cron",
+                "r:9:5:5 sh:5:5:5 cron:3:3:3 systemd:1:1:1",
+                true,
+                "c:20:20:20",
+                false,
+            ),
+            (
+                "script that upgrades it too",
+                "r:9:1:1 sh:1:1:1",
+                false,
+                "c:20:1:1 sh:1:1:1",
+                false,
+            ),
+            (
+                "sessions outside the namespace",
+                "r:9:0:0 sh:1:0:0",
+                false,
+                "c:20:0:0",
+                true,
+            ),
         ] {
             let surroundings = Surroundings {
                 lineage: lineage(processes),
-                caller_session: Some(caller_session),
+                callers: lineage(callers),
                 is_in_plain_unit,
             };
             assert_eq!(surroundings.supervisor().is_some(), is_refused, "{what}");

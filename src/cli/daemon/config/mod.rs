@@ -27,6 +27,8 @@ pub(crate) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitS
     }
     let role = match show.role {
         Some(role) => role,
+        // Loading a missing file as either role names it.
+        None if show.config.as_ref().is_some_and(|file| !file.exists()) => Role::Router,
         None => detect_role(show.config.as_deref())?,
     };
     let settings = match role {

@@ -32,7 +32,10 @@ use pilothouse_tls::store::unix_now;
 /// Default time limit of `--wait`.
 const PASSES_WITHIN: Duration = Duration::from_secs(300);
 
-pub(crate) async fn dispatch(asked: Check, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitStatus, Failure> {
+    // A router's file cannot say how to reach a controller. A pipe can be read only once.
+    let file = asked.reach.config.as_deref().filter(|file| file.is_file());
+    asked.pre |= !asked.routers && matches!(detect_role(file), Ok(Role::Router));
     let deadline = Instant::now() + asked.reach.deadline_or(PASSES_WITHIN);
     let progress = Progress::begin(console, "checking …");
     loop {

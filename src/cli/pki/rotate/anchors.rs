@@ -57,9 +57,9 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    /// A controller that lacks a current issuer still trusts its predecessor, which may be stolen.
+    /// If a controller lacks a current issuer, either it or this authority has a predecessor, which may be stolen.
     fn check_issuers_are_trusted(&self, host: &Host) -> Result<(), Failure> {
-        for kind in RoleKind::VARIANTS.iter().filter(|_| self.asked.issuer.is_none()) {
+        for kind in RoleKind::VARIANTS {
             let current = anchor_names(*kind, self.authority.current(*kind)?.as_bytes());
             if !current.iter().all(|name| host.files.trusted.contains(name)) {
                 let message = format!(

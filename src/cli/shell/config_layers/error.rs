@@ -69,8 +69,8 @@ impl LoadError {
                     .into()
             }
             Self::Include { .. } => "let the daemon's user read it, or remove the key `include`".into(),
-            Self::UnknownKey { key, .. } if key == super::INCLUDE => {
-                "only the daemon's own file can include another, as in include = \"fleet.toml\"".into()
+            Self::UnknownKey { key, .. } if key.rsplit('.').next() == Some(super::INCLUDE) => {
+                "only the daemon's own file can include another, above its first table: include = \"fleet.toml\"".into()
             }
             Self::TooLarge { .. } | Self::TooManyKeys { .. } => "check that this is a configuration file".into(),
             Self::NotToml { .. } => "correct that line; strings need quotes, as in name = \"controller-1\"".into(),

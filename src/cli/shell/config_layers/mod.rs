@@ -203,11 +203,12 @@ pub(crate) fn hidden_keys<T: RawConfig>(effective: &MergedConfig<T>) -> Vec<Stri
             Some((written, used)) => written.iter().all(|element| used.contains(element)),
             None => value == used.value,
         };
-        if !is_kept {
-            hidden.insert(match effective.origins.overriding(&key) {
-                Some(by) => format!("{key} of the file is hidden by the {by}"),
-                None => format!("{key} of the included file is hidden by {}", used.origin),
-            });
+        if is_kept {
+            continue;
+        } else if matches!(used.origin, Origin::File(..)) && used.origin != origin {
+            hidden.insert(format!("{key} of the included file is hidden by {}", used.origin));
+        } else if let Some(by) = effective.origins.overriding(&key) {
+            hidden.insert(format!("{key} of the file is hidden by the {by}"));
         }
     }
     Vec::from_iter(hidden)

@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 
+use super::port::covers;
 use super::sockets;
 use crate::config::Forward;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
@@ -47,15 +48,26 @@ fn obstacle(added: &Forward, removed: &[&Forward], list: &ControllerList) -> Opt
     let Some(backends) = catalog.get(&added.service) else {
         return Some(format!("the list has no such service, only {}", catalog.names()));
     };
+    let port = added.listen.port();
+    for server in backends
+        .iter()
+        .map(|backend| backend.address.endpoint())
+        .filter(|server| server.port() == port)
+    {
+        let own = server
+            .address()
+            .filter(|ip| sockets::is_own(*ip))
+            .map(|ip| (ip, port).into());
+        if let Some(at) = own.filter(|at| covers(added.listen, *at) || !sockets::is_in_use(*at)) {
+            return Some(format!("its port is left to the server on this host, at {at}"));
+        }
+    }
     let error = sockets::bind(added.listen).err()?;
     if error.kind() == ErrorKind::AddrInUse {
-        let port = added.listen.port();
         let is_inherited = removed.iter().any(|old| old.listen == added.listen);
         let freed = removed.iter().filter(|old| old.listen.port() == port).count();
         let is_freed = freed > 0 && sockets::listeners_at(port) <= freed;
-        let mut servers = backends.iter().map(|backend| backend.address.endpoint());
-        let is_left_to_application = servers.any(|at| at.port() == port && at.address().is_some_and(sockets::is_own));
-        if is_inherited || is_freed || is_left_to_application {
+        if is_inherited || is_freed {
             return None;
         }
     }

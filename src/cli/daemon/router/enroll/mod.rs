@@ -142,7 +142,7 @@ async fn write_files(
     let file = router_file(&token, &places, &seeds);
     if !is_first && places.config.exists() {
         console.note(&format!(
-            "{} already exists and stays unchanged",
+            "{} already exists and stays unchanged, whatever settings the flags give",
             places.config.display()
         ));
     } else {
