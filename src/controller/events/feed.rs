@@ -43,6 +43,8 @@ const ROUTER: &str = "router ";
 pub(crate) struct EventFeed {
     kept: Mutex<FeedState>,
     reported: Notify,
+    /// Held while the events are saved.
+    pub(super) saving: Mutex<()>,
     began: Instant,
     /// One for each Alertmanager.
     alerts: Vec<AlertSource>,
@@ -66,6 +68,7 @@ impl EventFeed {
         });
         Self {
             kept,
+            saving: Mutex::default(),
             reported: Notify::new(),
             began: Instant::now(),
             alerts,

@@ -213,6 +213,13 @@ impl EventSaver {
     }
 
     pub(crate) async fn save(&self) {
+        let saver = self.clone();
+        if let Err(error) = blocking(move || save_in_turn(&saver.feed, &saver.file, || saver.payload())).await {
+            warn_unsaved(self.file.path(), &error);
+        }
+    }
+
+    fn payload(&self) -> Vec<u8> {
         let (instance, source) = (self.own.instance(), own_source(&self.node));
         let own = self.own.kept();
         let own = own.iter().map(|event| EventRecord::of(event, instance, &source));
@@ -233,15 +240,20 @@ impl EventSaver {
             .cloned()
             .chain(reported.into_iter().rev())
             .collect();
-        let (file, payload) = (self.file.clone(), encode(records, self.node.me().id));
-        if let Err(error) = blocking(move || file.save(&payload)).await {
-            warn_unsaved(self.file.path(), &error);
-        }
+        encode(records, self.node.me().id)
     }
+}
+
+/// The last save of a stopping controller can meet a periodic one. They share a temporary file, and the newer must win.
+fn save_in_turn(feed: &EventFeed, file: &SideFile, payload: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
+    let _turn = feed.saving.lock();
+    file.save(&payload())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
+
     use super::*;
     use pilothouse_ops::events::{Finding, NumberedEvent};
 
@@ -257,6 +269,20 @@ mod tests {
             7,
             "controller 1",
         )
+    }
+
+    #[tokio::test]
+    async fn the_newest_of_overlapping_saves_stays() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = SideFile::events(folder.path());
+        let feed = EventFeed::new(Archive::default(), Vec::new());
+        let saves = AtomicU8::new(0);
+        std::thread::scope(|threads| {
+            for _ in 0..16 {
+                threads.spawn(|| save_in_turn(&feed, &file, || vec![saves.fetch_add(1, SeqCst)]).unwrap());
+            }
+        });
+        assert_eq!(file.load().unwrap(), Some(vec![15]));
     }
 
     #[test]
