@@ -21,7 +21,8 @@ IDLE_CONNECTIONS = 4000
 HANDED_OVER = 8000
 LARGE_MIB = 8
 CHANGES = 5
-ROUNDS = 3
+# Many short rounds, because the speed of a shared machine changes within seconds.
+ROUNDS = 7
 REQUEST = b"GET / HTTP/1.1\r\nHost: bench\r\n\r\n"
 CLOSING = ("/", "-H", "Connection: close")
 
@@ -42,7 +43,7 @@ def forwarding(cluster, seconds):
         wait_until(lambda port=port: answers(port), name)
         yield result(f"{name}: memory for an idle connection", idle_kib(port, process.pid), "KiB")
     for load in throughput, requests, new_connections, latency, system_calls:
-        yield from compare(proxies, functools.partial(load, seconds=seconds, server=server))
+        yield from compare(proxies, functools.partial(load, seconds=seconds / 2, server=server))
     changes = [change_ms(cluster, ours) for _ in range(CHANGES)]
     yield result("forwarder: from the start of a command until a new address answers", statistics.median(changes), "ms")
     stalls = stalls_ms(cluster, ours, proxies["forwarder"][1].pid)
