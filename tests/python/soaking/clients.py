@@ -9,6 +9,7 @@ import math
 import random
 import threading
 import time
+import urllib.request
 
 from loads import Postgres, exchange
 from servers import host
@@ -89,7 +90,7 @@ class Record:
     def __init__(self):
         self.requests = collections.Counter()
         self.losses = []
-        # By ("router", number), (application, host number), ("withdrawn", host number) and "primary".
+        # By "primary", or by what was wrong and the number of the router or host.
         self.periods = collections.defaultdict(list)
         # Host numbers, by the name that a server gives itself.
         self.hosts = {}
@@ -143,3 +144,14 @@ class Record:
             if client.application == "postgres":
                 self.primaries = self.primaries | {number} if response == "f" else self.primaries - {number}
                 self.mark("primary", len(self.primaries) != 1, began)
+        if client.application == "postgres" and client.server is None and passes_check(number):
+            self.periods["postgres reported healthy", number].append(Period(began))
+
+
+def passes_check(number):
+    """After a partition, Patroni can report a server as healthy that is shutting down."""
+    try:
+        urllib.request.urlopen(f"http://{host(number)}:8008/read-only", timeout=0.5).close()
+    except ERRORS:
+        return False
+    return True

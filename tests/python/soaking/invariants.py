@@ -40,7 +40,8 @@ def cause(record, loss):
         is_out = any(overlaps(loss, out.began - CONTROL_LAG_S, out.ended + FAILOVER_S) for out in record.periods["primary"])
         return "no primary" if is_out else None
     for number in [record.hosts.get(loss.server)] if loss.server else set(record.hosts.values()):
-        if any(overlaps(loss, out.began - CONTROL_LAG_S, out.began + FAILOVER_S) for out in record.periods[loss.application, number]):
+        outages = record.periods[loss.application, number] + record.periods[f"{loss.application} reported healthy", number]
+        if any(overlaps(loss, out.began - CONTROL_LAG_S, out.began + FAILOVER_S) for out in outages):
             return "its server"
         withdrawals = record.periods["withdrawn", number] if loss.kind == "kept" and loss.server else []
         if any(overlaps(loss, out.began + GRACE_S, out.ended + FAILOVER_S) for out in withdrawals):
