@@ -30,8 +30,8 @@ pub(crate) async fn dispatch(command: AdminsCommand, console: Console) -> Result
             format!("admin {id} is no longer banned; certificates with this name are accepted again\n")
         }
         Output::Table => format!(
-            "admin {id} is banned: all controllers refuse certificates with this name; issue the operator one \
-             with another name\n"
+            "admin {id} is banned: controllers in contact with the leader refuse certificates with this name; \
+             issue the operator one with another name\n"
         ),
     })?;
     Ok(ExitStatus::Done)

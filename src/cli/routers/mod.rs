@@ -200,7 +200,7 @@ async fn ban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatu
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({ "banned": id.to_string(), "was_registered": existed })),
         Output::Table => format!(
-            "router {id} is banned: its sessions are closed, and all controllers refuse it; \
+            "router {id} is banned: controllers in contact with the leader close its sessions and refuse it; \
              to enroll it again use `pilothouse token create`; to lift the ban run `pilothouse routers unban {id}`\n"
         ),
     })?;
