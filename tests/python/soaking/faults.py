@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pathlib
+import shutil
 import signal
 import time
 
@@ -41,6 +42,9 @@ def kill_servers(world, number, seconds):
     world.etcds[number].kill()
     world.patroni.nodes[number].kill()
     time.sleep(seconds)
+    # A server that dies during its promotion has a timeline with the same number as its successor's, and never follows.
+    if world.record.primaries - {number}:
+        shutil.rmtree(f"patroni-{number}/data", ignore_errors=True)
     pathlib.Path(f"patroni-{number}/data/postmaster.pid").unlink(missing_ok=True)
     world.etcds[number] = servers.start_etcd(world.network, number, list(world.etcds), "existing")
     world.patroni.nodes[number] = servers.start_patroni(world.network, number)
