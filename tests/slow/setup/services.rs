@@ -4,37 +4,37 @@ use super::Site;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_moves_stored_addresses_and_a_removal_keeps_them() {
-    let site = Site::prepared(2).await;
-    let _founders = [1, 2].map(|n| site.controller(n));
-    site.has_voters(&[1, 2]).await;
+    let site = Site::prepared(3).await;
+    let _founders = [1, 2, 3].map(|n| site.controller(n));
+    site.has_voters(&[1, 2, 3]).await;
     // The controllers' own HTTP ports stand in for an application.
-    let [first, second, third] = [1, 2, 3].map(|n| site.host(n).replace("7601", "7604"));
+    let [first, second, fourth] = [1, 2, 4].map(|n| site.host(n).replace("7601", "7604"));
     let check = "{url=https://{address}/livez,ca=config/pilothouse/tls/ca-controllers.pem,timeout_s=20}";
     site.run(&format!("cluster services set web {first} {second} --check {check}"))
         .await
         .is(0, "passes");
 
     let invitation = site
-        .run(&format!("cluster invite {}", site.host(3)))
+        .run(&format!("cluster invite {}", site.host(4)))
         .await
         .is(0, "")
         .out;
-    std::fs::write(site.at("3"), invitation).unwrap();
-    let _newcomer = site.controller(3);
+    std::fs::write(site.at("4"), invitation).unwrap();
+    let _newcomer = site.controller(4);
     let replaced = site
-        .run(&format!("cluster replace 1 --peer https://{} --yes", site.host(3)))
+        .run(&format!("cluster replace 1 --peer https://{} --yes", site.host(4)))
         .await;
-    replaced.is(0, &format!("services set web {second} {third} --check"));
+    replaced.is(0, &format!("services set web {second} {fourth} --check"));
 
     // Only the leader reports changed services, in the order of the lists.
-    site.run("cluster transfer --to 3").await.is(0, "");
+    site.run("cluster transfer --to 4").await.is(0, "");
     site.run("cluster remove 2 --yes")
         .await
         .is(0, &format!("{second} on its host stays"));
-    site.run(&format!("cluster services set marker {third}"))
+    site.run(&format!("cluster services set marker {fourth}"))
         .await
         .is(0, "");
     let events = site.shows("events", "marker").await;
     assert!(!events.out.contains(&format!("loses {second}")), "{events:?}");
-    site.shows("cluster services", &format!("{second}  3 ")).await;
+    site.shows("cluster services", &format!("{second}  3, 4 ")).await;
 }
