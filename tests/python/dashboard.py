@@ -150,6 +150,8 @@ def with_services(cluster):
     servers = [http.server.ThreadingHTTPServer((f"127.0.0.{n}", 0), Application) for n in (1, 2, 3)]
     for place, server in enumerate(servers):
         server.is_ready = True
+        # The default backlog of 5 overflows, and the router then prefers another address.
+        server.socket.listen(64)
         # The router resets the connections to a failing address.
         server.handle_error = lambda *_: None
         threading.Thread(target=server.serve_forever, daemon=True).start()
