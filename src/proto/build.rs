@@ -12,6 +12,12 @@ const AS_JSON: &str = "admin.v1.StatusResponse admin.v1.View admin.v1.VoterSet a
 /// Messages that a release could hash, and those in them. prost stops deriving that once a repeated message is added.
 const AS_KEYS: &str = "router.v1.Hello router.v1.Outputs router.v1.ReportedEvent relay.v1.LiveSession \
     router.v1.Forwarding";
+/// Calls that were added after a release, by package. Servers that were written against that release must still compile.
+const OPTIONAL_CALLS: [(&str, &str); 3] = [
+    ("admin", "define_service install_certificates retire_service"),
+    ("enrolment", "accept"),
+    ("relay", "dial exchange_checks try_service"),
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `schemas` links to `proto/`, so that the packaged crate contains these files.
@@ -49,7 +55,24 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".pilothouse.admin.v1.InstallCertificatesRequest",
         ])
         .compile_fds(descriptors)?;
+    for (package, calls) in OPTIONAL_CALLS {
+        let file = out.join(format!("pilothouse.{package}.v1.rs"));
+        let mut code = std::fs::read_to_string(&file)?;
+        for call in calls.split_whitespace() {
+            add_default_body(&mut code, call).ok_or_else(|| format!("the {package} service has no call {call}"))?;
+        }
+        std::fs::write(file, code)?;
+    }
     Ok(())
+}
+
+/// Makes a method of a server trait optional. tonic's `generate_default_stubs` would also remove the trait's stream types.
+fn add_default_body(code: &mut String, call: &str) -> Option<()> {
+    // The client's method of the same name comes first.
+    let start = code.rfind(&format!("async fn {call}("))?;
+    let end = start + code[start..].find(';')?;
+    code.replace_range(end..=end, &format!("{{ Err(tonic::Status::unimplemented({call:?})) }}"));
+    Some(())
 }
 
 /// Implements `elements::Schema` for a message.

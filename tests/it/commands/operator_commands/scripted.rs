@@ -8,15 +8,13 @@ use pilothouse::proto::admin::admin_server::{Admin, AdminServer};
 use pilothouse::proto::admin::change_request::Change;
 use pilothouse::proto::admin::{
     AllowRouterRequest, AllowRouterResponse, BanAdminRequest, BanAdminResponse, Blocker, ChangePlan, ChangeProgress,
-    ChangeRequest, CreateTokenRequest, CreateTokenResponse, DefineServiceRequest, DefineServiceResponse,
-    DiagnoseRouterRequest, DrainRequest, Event, EventsRequest, EventsResponse, FinalizeUpgradeRequest,
-    FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse, ForgetRoutersRequest, ForgetRoutersResponse,
-    InspectRequest, Inspection, InstallCertificatesRequest, InstalledCertificates, ListRoutersRequest,
-    ListRoutersResponse, ListTokensRequest, ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, NotAsked,
-    ResetTimeRequest, ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RetireServiceRequest,
-    RetireServiceResponse, RevokeTokenRequest, RevokeTokenResponse, RouterFilter, RouterStatus, RouterSummary,
-    SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece, StatusRequest, StatusResponse,
-    TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
+    ChangeRequest, CreateTokenRequest, CreateTokenResponse, DiagnoseRouterRequest, DrainRequest, Event, EventsRequest,
+    EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse,
+    ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, ListRoutersRequest, ListRoutersResponse,
+    ListTokensRequest, ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, NotAsked, ResetTimeRequest,
+    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RevokeTokenRequest, RevokeTokenResponse, RouterFilter,
+    RouterStatus, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece,
+    StatusRequest, StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
 };
 use pilothouse::proto::router::{Diagnosis, ReportedEvent};
 use pilothouse::rpc::status::refusal;
@@ -25,7 +23,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::support::fleet::{Answer, cli};
 
-/// Answers from a script and records the requests.
+/// Answers from a script and records the requests. It has only the calls of 0.5, so that later ones must be optional.
 #[derive(Clone, Default)]
 pub(super) struct Scripted {
     pub(super) refuse: bool,
@@ -166,27 +164,6 @@ impl Admin for Scripted {
 
     async fn plan_change(&self, _: Request<ChangeRequest>) -> Result<Response<ChangePlan>, Status> {
         Ok(Response::new(ChangePlan::default()))
-    }
-
-    async fn define_service(
-        &self,
-        _: Request<DefineServiceRequest>,
-    ) -> Result<Response<DefineServiceResponse>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn retire_service(
-        &self,
-        _: Request<RetireServiceRequest>,
-    ) -> Result<Response<RetireServiceResponse>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn install_certificates(
-        &self,
-        _: Request<InstallCertificatesRequest>,
-    ) -> Result<Response<InstalledCertificates>, Status> {
-        Err(Status::unimplemented("not in the script"))
     }
 
     async fn drain(&self, _: Request<DrainRequest>) -> Result<Response<ChangePlan>, Status> {
