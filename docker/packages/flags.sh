@@ -14,6 +14,8 @@ _flags=(
     "--remap-path-prefix=${CARGO_TARGET_DIR:-$PWD/target}=./target"
     "--remap-path-prefix=$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')"
 )
+# Rust links this target with lld, which can merge identical functions.
+[[ $CARGO_BUILD_TARGET != x86_64-unknown-linux-gnu ]] || _flags+=(-C "link-arg=-Wl,--icf=all")
 # There is one folder per registry, and a mirror has its own.
 for _folder in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*; do
     _flags+=("--remap-path-prefix=$_folder=/crates")
