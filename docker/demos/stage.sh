@@ -148,7 +148,9 @@ cleanup() {
     touch "$SCRATCH/end"
     wait
     docker ps -aq --filter "label=pilothouse.demo=$PROJECT" | xargs docker rm --force >/dev/null 2>&1 || true
-    compose --profile hostile down --volumes --remove-orphans --timeout 10 >/dev/null 2>&1 || true
+    # One at a time: Docker can miscount the endpoints of containers that stop together, and then keeps their network.
+    docker ps -aq --filter "label=com.docker.compose.project=$PROJECT" | xargs -n 1 docker rm --force >/dev/null 2>&1 || true
+    compose --profile hostile down --volumes --remove-orphans >"$SCRATCH/down" 2>&1 || cat "$SCRATCH/down" >&2
     rm -rf "$SCRATCH"
     local left
     left=$(docker ps -aq --filter "label=com.docker.compose.project=$PROJECT"
