@@ -79,10 +79,16 @@ fn names(role: &str) -> Result<BTreeSet<String>, Failure> {
         .collect())
 }
 
-/// Whether a daemon of this host has a certificate with this identity.
-pub(crate) fn is_running(role: &str, identity: &str) -> bool {
+/// The process ids of this host's daemons that have a certificate with this identity.
+pub(crate) fn processes_of(role: &str, identity: &str) -> Vec<u32> {
     let ending = format!("/{}", digest(identity.as_bytes()));
-    names(role).is_ok_and(|names| names.iter().any(|name| name.ends_with(&ending)))
+    let names = names(role).unwrap_or_default();
+    let matching = names.iter().filter(|name| name.ends_with(&ending));
+    matching.filter_map(|name| process_in(name)).collect()
+}
+
+fn process_in(name: &str) -> Option<u32> {
+    name.split('/').next()?.parse().ok()
 }
 
 async fn line(stream: &mut UnixStream, within: Duration) -> io::Result<String> {
@@ -119,9 +125,8 @@ pub(super) async fn reply(stream: &mut UnixStream, reply: &Reply) {
 /// Asks the one daemon that has this role, and this process id and file if they are given.
 pub(super) async fn ask(role: &str, pid: Option<u32>, file: Option<&Path>, request: &str) -> Result<Reply, Failure> {
     let is_wanted = |name: &&str| {
-        let mut parts = name.split('/');
-        let (own_pid, own_hash) = (parts.next().and_then(|pid| pid.parse().ok()), parts.next());
-        pid.is_none_or(|pid| own_pid == Some(pid)) && (file.is_none() || own_hash == Some(&hash(file)))
+        let own_hash = name.split('/').nth(1);
+        (pid.is_none() || process_in(name) == pid) && (file.is_none() || own_hash == Some(&hash(file)))
     };
     let names = names(role)?;
     let name = match Vec::from_iter(names.iter().map(String::as_str).filter(is_wanted))[..] {

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use self::enroll::locations::last_lock_holder;
 use self::enroll::{before_run, enroll, foreign_token};
 use self::prepare::prepare;
 use super::arguments::{RouterCommand, RouterFlags};
@@ -35,11 +36,10 @@ use pilothouse_domain::text::counted;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::config::{AlertsFile, InvalidConfig, LogFile};
 use pilothouse_ops::events::Severity;
-use pilothouse_ops::files;
 use pilothouse_router::NO_CONTROLLER_AFTER;
 use pilothouse_router::config::{ForwardFile, HttpListen, RouterConfig, RouterFile, SESSIONS_DEFAULT};
 use pilothouse_router::handover::{Predecessor, RunError, run_with_changes};
-use pilothouse_router::list_store::{FileState, FloorPolicy, Inspection, LOCK, inspect, trust};
+use pilothouse_router::list_store::{FileState, FloorPolicy, Inspection, inspect, trust};
 use pilothouse_router::outputs::{check_destination, render};
 use pilothouse_tls::TlsFile;
 
@@ -203,14 +203,15 @@ pub(crate) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
     } else {
         findings.creatable("data directory", &config.data_dir);
     }
+    let process = last_lock_holder(&config.data_dir);
     if let Some(HttpListen::Tcp(address)) = config.http {
-        findings.port("http port", address, running_process(&config));
+        findings.port("http port", address, process);
     }
     for forward in &config.output.forward {
-        findings.port("forwarder", forward.listen(), running_process(&config));
+        findings.port("forwarder", forward.listen(), process);
     }
     destinations(&config, &mut findings);
-    if let Some(http) = config.http.as_ref().filter(|_| running_process(&config).is_some()) {
+    if let Some(http) = config.http.as_ref().filter(|_| process.is_some()) {
         for (at, why) in router_failures(http).await.unwrap_or_default() {
             findings.push(Grade::Warn, "sessions", &format!("{at}, last attempt: {why}"), "");
         }
@@ -248,14 +249,6 @@ fn destination(path: &Path, findings: &mut Findings) {
         Err(why) => (Grade::Fail, format!("cannot be replaced: {why}")),
     };
     findings.push(grade, "destination", &format!("{} {finding}", path.display()), "");
-}
-
-/// The process that last locked the data directory.
-fn running_process(config: &RouterConfig) -> Option<u32> {
-    files::lock_holder(&config.data_dir.join(LOCK))?
-        .strip_prefix("process ")?
-        .parse()
-        .ok()
 }
 
 /// Reports which saved files are usable, and which list the next start uses.

@@ -250,6 +250,30 @@ async fn token_works_again_after_a_lost_answer_but_for_no_other_host() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn namesake_in_another_cluster_does_not_block_an_enrolment() {
+    let other_cluster = Cluster::secure(1).await;
+    let namesake = Host::new();
+    let other_token = token(&other_cluster, 0, "edge-7").await;
+    namesake.enroll(&other_token, &[]).await.is(0, "");
+    let _running = Process::run("router", &namesake.config(), &namesake.at("log"));
+    let config = namesake.config().display().to_string();
+    eventually("the namesake takes commands", async || {
+        let reloaded = run(&["router", "reload", "--config", &config], &[]).await;
+        (reloaded.code == 0).then_some(())
+    })
+    .await;
+
+    let cluster = Cluster::secure(1).await;
+    let token = token(&cluster, 0, "edge-7").await;
+    let host = Host::new();
+    host.enroll(&token, &[]).await.is(0, "");
+    for lost in ["tls/certificate.pem", "tls/ca-controllers.pem", "router.toml"] {
+        fs::remove_file(host.at(lost)).unwrap();
+    }
+    host.enroll(&token, &[]).await.is(0, "issued a certificate");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn enrolment_without_a_list_can_be_repeated() {
     let cluster = Cluster::secure(1).await;
     let token = token(&cluster, 0, "edge-7").await;

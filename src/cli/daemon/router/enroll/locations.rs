@@ -9,8 +9,9 @@ use crate::shell::homes::{self, ROUTER};
 use crate::shell::new_config::{absolute, beside};
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::principal::Principal;
+use pilothouse_ops::files;
 use pilothouse_router::config::{RouterConfig, RouterFile};
-use pilothouse_router::enrolling::first_list::saved_list;
+use pilothouse_router::list_store::LOCK;
 use pilothouse_tls::TlsConfig;
 use pilothouse_tls::config::file_names::{CERTIFICATE, KEY};
 use pilothouse_tls::identity::certificate_owner;
@@ -86,14 +87,25 @@ pub(crate) fn identity(config: &RouterConfig) -> Option<String> {
     Some(certificate_owner(tls_dir(config)?).ok()???.to_string())
 }
 
+/// The process that last locked a router's data directory.
+pub(crate) fn last_lock_holder(data_dir: &Path) -> Option<u32> {
+    let holder = files::lock_holder(&data_dir.join(LOCK))?;
+    holder.strip_prefix("process ")?.parse().ok()
+}
+
 /// Fails if a directory without a certificate is probably not the one that the operator means.
 pub(super) fn check_first(asked: &RouterEnroll, paths: &RouterPaths, router: &Principal) -> Result<(), Failure> {
     let tls_dir = paths.tls_dir.display();
     if asked.again {
         return Err(Failure::new(format!("{tls_dir} has no certificate to replace")).hint(NAME_THE_ROUTER));
     }
-    let is_guessed = asked.tls_dir.is_none() && (is_default(&asked.data_dir) || saved_list(&paths.data_dir).is_some());
-    if is_guessed && socket::is_running(ROUTER, &router.to_string()) {
+    let mut running = socket::processes_of(ROUTER, &router.to_string());
+    if !is_default(&asked.data_dir) {
+        // A router of another cluster may have the same identity.
+        let holder = last_lock_holder(&paths.data_dir);
+        running.retain(|process| Some(*process) == holder);
+    }
+    if asked.tls_dir.is_none() && !running.is_empty() {
         return Err(Failure::new(format!(
             "{router} already runs on this host, and does not use {tls_dir}"
         ))
