@@ -120,9 +120,9 @@ async fn enrolling_again_renews_the_named_router_and_makes_no_second_one() {
             .await
             .is(1, "--home DIR or --config FILE");
     }
-    site.run("router enroll --token-file token --again --home edge")
-        .await
-        .is(0, "the router runs");
+    let enrolled = site.run("router enroll --token-file token --again --home edge").await;
+    let enrolled = enrolled.is(0, "the router runs");
+    assert!(!enrolled.err.contains("next:"), "{}", enrolled.err);
     assert_ne!(fs::read(site.at("keys/key.pem")).unwrap(), key);
     for command in ["status", "health", "config show", "router list", "router reload"] {
         site.run(&format!("{command} --home edge")).await.is(0, "");

@@ -68,6 +68,7 @@ pub(crate) async fn enroll(mut asked: RouterEnroll, console: Console) -> Result<
         console,
     )
     .await?;
+    let next_step = format!("next: pilothouse router run --config {}", places.config.display());
     report(
         &token,
         &principal(&token).map_err(Failure::of)?,
@@ -76,6 +77,9 @@ pub(crate) async fn enroll(mut asked: RouterEnroll, console: Console) -> Result<
         asked.output.output,
         console,
     )?;
+    if !asked.again {
+        console.note(&next_step);
+    }
     Ok(ExitStatus::Done)
 }
 
@@ -362,10 +366,6 @@ fn report(
             enrolled.data_dir.display()
         ),
     })?;
-    console.note(&format!(
-        "next: pilothouse router run --config {}",
-        enrolled.config.display()
-    ));
     Ok(())
 }
 
