@@ -18,7 +18,10 @@ use pilothouse_guide::{PAGES, Page};
 pub(crate) fn print(topic: &[String], console: Console) -> Result<ExitStatus, Failure> {
     let text = match topic {
         [] => groups::program(console.style()).render_help().to_string() + &pages(console.style()),
-        [name] if let Some(page) = page(name) => markdown::readable(page.text, console.style()),
+        [name] => match page(name) {
+            Some(page) => markdown::readable(page.text, console.style()),
+            None => help_of(topic)?,
+        },
         path => help_of(path)?,
     };
     console.data(&text)?;
