@@ -34,7 +34,7 @@ pub struct ClusterInit {
     /// Your name in the certificate and in the audit trail
     #[arg(long, value_name = "NAME", default_value = "admin")]
     pub admin: AdminId,
-    /// Trust domain of all identities [default: a random one]
+    /// Trust domain of all identities; give each cluster its own [default: a random one]
     #[arg(long, value_name = "TRUST-DOMAIN")]
     pub trust_domain: Option<TrustDomain>,
     /// Time within which each host must have started once, as in 12h or 30d

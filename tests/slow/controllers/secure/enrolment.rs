@@ -274,6 +274,21 @@ async fn namesake_in_another_cluster_does_not_block_an_enrolment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn enrolling_again_warns_if_it_replaces_every_trusted_issuer() {
+    let cluster = Cluster::secure(1).await;
+    let host = Host::new();
+    host.enroll(&token(&cluster, 0, "edge-7").await, &[]).await.is(0, "");
+    // As while the router runs.
+    let _locked = ListStore::open(&host.data_dir(), Arc::new(HostDisk)).unwrap();
+    let answer = host.enroll(&token(&cluster, 0, "edge-7").await, &["--again"]).await;
+    assert!(answer.code == 0 && !answer.err.contains("warning"), "{answer:?}");
+
+    let other_cluster = Cluster::secure(1).await;
+    let other_token = token(&other_cluster, 0, "edge-7").await;
+    host.enroll(&other_token, &["--again"]).await.is(0, "replaced every CA");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn enrolment_without_a_list_can_be_repeated() {
     let cluster = Cluster::secure(1).await;
     let token = token(&cluster, 0, "edge-7").await;

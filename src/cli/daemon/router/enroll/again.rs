@@ -12,6 +12,8 @@ use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::principal::{Principal, Role};
 use pilothouse_router::enrolling::{enroll, principal};
 use pilothouse_rpc::join_token::JoinToken;
+use pilothouse_tls::authority::{describe, read_certificates};
+use pilothouse_tls::config::file_names::CA_CONTROLLERS;
 use pilothouse_tls::identity::Replacement;
 
 /// Longest delay of a start by an expired certificate.
@@ -37,13 +39,30 @@ pub(super) async fn replace(
     let granted = enroll(token, next.request_der(), within, rand::random)
         .await
         .map_err(refused)?;
+    let keeps_an_issuer = shares_an_issuer(tls_dir, &granted.ca_controllers);
     next.complete(&granted.certificate, &granted.ca_controllers)
         .map_err(Failure::of)?;
     console.note(&format!(
         "{} issued a new certificate to router {}",
         granted.from, token.router
     ));
+    if !keeps_an_issuer {
+        console.note(
+            "warning: the token replaced every CA that this router trusted. That is expected after `pki rotate \
+             --issuer controllers`; if the token is of another cluster, repeat this with one of the router's own",
+        );
+    }
     Ok(granted.controllers)
+}
+
+/// Whether `tls_dir` trusts one of these issuers. Two clusters with the same trust domain differ only in them.
+fn shares_an_issuer(tls_dir: &Path, issuers_pem: &str) -> bool {
+    let trusted_pem = read_certificates(&tls_dir.join(CA_CONTROLLERS)).unwrap_or_default();
+    let trusted = describe(&trusted_pem).unwrap_or_default();
+    let issuers = describe(issuers_pem).unwrap_or_default();
+    issuers
+        .iter()
+        .any(|issuer| trusted.iter().any(|known| known.sha256 == issuer.sha256))
 }
 
 /// The same for `--if-needed`. A stdin that never ends must not hold up the router's start either.

@@ -109,7 +109,9 @@ pub(super) fn check_first(asked: &RouterEnroll, paths: &RouterPaths, router: &Pr
         return Err(Failure::new(format!(
             "{router} already runs on this host, and does not use {tls_dir}"
         ))
-        .hint(NAME_THE_ROUTER));
+        .hint(format!(
+            "{NAME_THE_ROUTER}; a router of another cluster needs its own --home"
+        )));
     }
     Ok(())
 }
