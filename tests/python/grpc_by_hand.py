@@ -1,10 +1,16 @@
 #!/usr/bin/env python3
-"""Runs the grpcurl lines that `pilothouse demo` prints, with and without TLS. Usage: grpc_by_hand.py BINARY"""
+"""grpc_by_hand.py BINARY: runs the grpcurl lines of `pilothouse demo`, with and without TLS, and that of the guide."""
 
 import itertools
+import os
+import pathlib
+import random
 import re
 import subprocess
 import sys
+import tempfile
+
+GUIDE = pathlib.Path(__file__).parents[2] / "src/guide/lab.md"
 
 
 def first_update(line):
@@ -29,6 +35,31 @@ def run(demo):
         assert update.count("://127.0.0.1:") == 3, update
         assert ("controller-1" in update) == (protocol == 2), update
 
+
+def run_guide(folder):
+    """The guide uses the default ports, so its cluster gets a loopback address of its own."""
+    host = f"127.76.{random.randrange(256)}.1"
+    section = GUIDE.read_text().split("## Register a router over gRPC")[1]
+    commands = section.split("```sh\n")[1].split("```")[0].replace("10.0.0.1", host)
+    os.symlink(os.path.abspath(sys.argv[1]), f"{folder}/pilothouse")
+    variables = os.environ | {"XDG_CONFIG_HOME": f"{folder}/config", "PATH": f"{folder}:{os.environ['PATH']}"}
+
+    def shell(script):
+        return subprocess.check_output(["sh", "-ec", script], cwd=folder, env=variables, text=True)
+
+    invitation = shell(f"pilothouse cluster init {host}").strip()
+    command = ["./pilothouse", "controller", "run", "--home", "controller", "--invitation", invitation]
+    with subprocess.Popen(command, cwd=folder, env=variables, stderr=subprocess.DEVNULL) as controller:
+        try:
+            shell("pilothouse check --wait --timeout 60")
+            assert "EFFECT_NEW" in shell(commands)
+        finally:
+            controller.terminate()
+
+
+with tempfile.TemporaryDirectory() as temporary:
+    run_guide(temporary)
+print("ok: guide")
 
 for flags in ([], ["--insecure"]):
     with subprocess.Popen([sys.argv[1], "demo", *flags], stdout=subprocess.PIPE, text=True) as demo:
