@@ -95,8 +95,9 @@ impl Candidacy {
     /// Whether to grant a pre-vote that Raft allows. `is_ahead`: the candidate's log is newer than this one.
     pub(crate) fn backs(&mut self, seen: &Seen, now: Instant, candidate: u64, is_ahead: bool) -> bool {
         self.observe(seen);
-        // Its vote is on the way to a candidate, whose disk may be as slow. A new term would depose that one as it wins.
-        let holds = |(at, sync): (Instant, Duration)| now < at + self.limits.timeout_min + sync;
+        // Its vote is on the way to a candidate, whose disk may be as slow. A new term would depose that one as it wins,
+        // so this voter backs no other before it could stand itself.
+        let holds = |(at, sync): (Instant, Duration)| now < at + self.limits.timeout_min + sync * SYNCS_PER_ELECTION;
         let is_electing = !seen.is_decided && seen.voted.is_some_and(holds);
         !is_electing && self.favours(now, candidate, is_ahead)
     }
@@ -204,8 +205,8 @@ mod tests {
         for (sync_ms, after_ms, backs) in [
             (0, 399, false),
             (0, 400, true),
-            (3_000, 3_399, false),
-            (3_000, 3_400, true),
+            (1_000, 3_399, false),
+            (1_000, 3_400, true),
         ] {
             let (mut own, seen) = voter(start, 6, sync_ms);
             assert_eq!(own.backs(&seen, start + ms(after_ms), 1, true), backs);
