@@ -84,6 +84,11 @@ impl Entry {
     fn may_reach_a_member(&self, unreachable: &BTreeSet<Endpoint>) -> bool {
         self.answered.is_none() && self.candidate.tier == Tier::Held && !unreachable.contains(&self.candidate.endpoint)
     }
+
+    /// Whether this is an attempt at an address whose controller is unknown, as that of a seed is.
+    const fn may_reach_any_controller(&self) -> bool {
+        self.answered.is_none() && self.candidate.controller.is_none()
+    }
 }
 
 impl SessionRegistry {
@@ -324,6 +329,14 @@ impl Reservation {
     #[must_use]
     pub fn is_displaced(&self) -> bool {
         self.displaced.is_cancelled()
+    }
+
+    /// Whether that is so, or may be about to show: an attempt waits for its welcome at an address that may be another
+    /// name of this controller.
+    pub(crate) fn may_be_displaced(&self) -> bool {
+        let inner = self.registry.inner.lock();
+        let mut entries = inner.entries.values();
+        self.is_displaced() || entries.any(Entry::may_reach_any_controller)
     }
 }
 

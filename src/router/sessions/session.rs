@@ -332,7 +332,8 @@ impl Session {
         tracing::info!(%endpoint, reason = excerpt(reason, TEXT_CHARS_MAX), hint, "the controller announced the end of the session");
         self.context.registry.failed(&endpoint);
         match reason {
-            "superseded" if self.live.reservation.is_displaced() => Some(End::OVER),
+            // The controller says this before it welcomes the newer session, which may be this router's own.
+            "superseded" if self.live.reservation.may_be_displaced() => Some(End::OVER),
             "superseded" => {
                 let router = self.context.router.to_string();
                 self.context.telemetry.events.raise(Event::SessionSuperseded { router });

@@ -132,6 +132,42 @@ async fn superseded_router_waits_long_before_it_reconnects() {
     );
 }
 
+/// A controller ends the older session before it welcomes the newer one. The mute seed stands for its second name.
+#[tokio::test]
+async fn router_that_supersedes_its_own_session_reports_no_clone() {
+    let dir = tempfile::tempdir().unwrap();
+    let controller = Controller::start(1, Manner::Proper).await;
+    controller.offers(offer(1, CLUSTER, 5, &[(1, &controller.endpoint)]));
+    let alias = Controller::start(1, Manner::Mute).await;
+    let parts = AgentParts {
+        timing: Timing {
+            welcome: SOON * 2,
+            ..TIMING
+        },
+        ..parts()
+    };
+    let seeds = [&controller.endpoint, &alias.endpoint];
+    let agent = Agent::start(config(dir.path(), &seeds, 1), parts).await.unwrap();
+    becomes(&agent, "it holds the list", |status| holds(status, "1.5")).await;
+
+    controller.loses_its_leader(0);
+    becomes(&agent, "it looks for a controller with a leader", |status| {
+        let dials_alias = status.sessions.iter().any(|session| session.endpoint == alias.endpoint);
+        dials_alias && open(status) == [1]
+    })
+    .await;
+    let dials = controller.dials();
+    controller.says_once(Kind::Goodbye(Goodbye {
+        reason: "superseded".into(),
+        ..Goodbye::default()
+    }));
+    becomes(&agent, "it comes back", |_| controller.dials() > dials).await;
+
+    let mut alarms = agent.events().kept();
+    alarms.retain(|one| matches!(one.event, Event::SessionSuperseded { .. } | Event::RouterTwice { .. }));
+    assert!(alarms.is_empty(), "{alarms:?}");
+}
+
 #[tokio::test]
 async fn falls_back_to_a_seed_when_all_listed_controllers_are_dead() {
     let dir = tempfile::tempdir().unwrap();
