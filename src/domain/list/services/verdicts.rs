@@ -75,20 +75,29 @@ impl ServiceView {
     pub fn verdict(&self, address: &Address) -> Option<Verdict> {
         self.status(address).map(CheckStatus::verdict)
     }
+
+    fn term(&self) -> Option<u64> {
+        self.named.as_ref().map(|named| named.term)
+    }
 }
 
 /// The verdicts of one controller, by service.
 pub type View = BTreeMap<ServiceName, ServiceView>;
 
 /// Joins the views of several controllers; `None` without any. The verdict that changed last wins, because the view of a
-/// lost controller lingers until its session times out.
+/// lost controller lingers until its session times out. A controller that has not heard of the latest primary has no say.
 pub fn merged<'a>(views: impl Iterator<Item = &'a View>) -> Option<View> {
+    let views: Vec<_> = views.collect();
     let mut merged = None;
-    for view in views {
+    for &view in &views {
         let merged: &mut View = merged.get_or_insert_default();
         for (name, service) in view {
             let known = merged.entry(name.clone()).or_default();
             known.primary |= service.primary;
+            let latest_term = views.iter().filter_map(|view| view.get(name)?.term()).max();
+            if service.term().is_some_and(|term| Some(term) < latest_term) {
+                continue;
+            }
             known.named = known.named.take().max(service.named.clone());
             for (address, dated) in &service.verdicts {
                 let latest = known.verdicts.entry(address.clone()).or_insert(*dated);
@@ -122,5 +131,28 @@ mod tests {
         assert_eq!(merged(views.iter()), Some(view(true, (Failing, 7))));
         assert_eq!(merged(views.iter().rev()), Some(view(true, (Failing, 7))));
         assert_eq!(merged(views.iter().take(0)), None);
+    }
+
+    #[test]
+    fn a_view_from_before_the_last_change_of_the_primary_does_not_count() {
+        let name: ServiceName = "db".parse().unwrap();
+        let address: Address = "h:1".parse().unwrap();
+        let view = |term: Option<u64>, dated| {
+            let service = ServiceView {
+                primary: true,
+                named: term.map(|term| Primary {
+                    term,
+                    address: format!("h:{term}").parse().unwrap(),
+                }),
+                verdicts: [(address.clone(), dated)].into(),
+            };
+            View::from([(name.clone(), service)])
+        };
+        let views = [view(Some(1), (Passing, 9)), view(Some(2), (Failing, 7))];
+        assert_eq!(merged(views.iter()), Some(views[1].clone()));
+        assert_eq!(merged(views.iter().rev()), Some(views[1].clone()));
+        // A controller of 0.7 names no primary, so it is never behind.
+        let views = [view(None, (Passing, 9)), view(Some(2), (Failing, 7))];
+        assert_eq!(merged(views.iter()), Some(view(Some(2), (Passing, 9))));
     }
 }

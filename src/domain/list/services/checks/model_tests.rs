@@ -1,7 +1,8 @@
 //! Promise 15 under random schedules: the real rules of controllers and routers, with made-up servers and delays.
 //!
 //! A minority of the controllers is odd. The servers change once. Before that, and from some seconds after it, each router
-//! must be right at every step. `PILOTHOUSE_SEEDS` sets the number of schedules.
+//! must be right at every step. In between, none goes back from the new primary. `PILOTHOUSE_SEEDS` sets the number of
+//! schedules.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -26,6 +27,8 @@ enum Oddity {
     Blind,
     RejectsAll,
     PassesAll,
+    /// It passes the servers that fail, and the reverse.
+    Inverted,
     Flapping,
     CannotRun,
     /// Its checks are late, and its messages take longer.
@@ -94,6 +97,8 @@ impl Controller {
                 Some(Oddity::Blind) => Outcome::Dead,
                 Some(Oddity::RejectsAll) => Rejected,
                 Some(Oddity::PassesAll) => Passed,
+                Some(Oddity::Inverted) if truth == Passed => Rejected,
+                Some(Oddity::Inverted) => Passed,
                 Some(Oddity::CannotRun) => Outcome::CannotRun,
                 Some(Oddity::Flapping) => *[Passed, Passed, Rejected, Unreachable].choose(random).unwrap(),
                 Some(Oddity::Slow) if random.random() => Unreachable,
@@ -255,9 +260,11 @@ impl World {
         let sound = 1 % self.controllers.len();
         for (other, is_old) in (0..self.controllers.len()).flat_map(|other| [(other, false), (other, true)]) {
             let sessions = [&self.controllers[sound], &self.controllers[other]];
-            let mut view = merged(sessions.iter().filter_map(|session| session.view.as_ref()))
-                .and_then(|mut view| view.remove(&name()));
-            view.iter_mut().filter(|_| is_old).for_each(|view| view.named = None);
+            let mut views: Vec<_> = sessions.iter().filter_map(|session| session.view.clone()).collect();
+            if is_old {
+                views.iter_mut().flatten().for_each(|(_, view)| view.named = None);
+            }
+            let view = merged(views.iter()).and_then(|mut view| view.remove(&name()));
             let mode = self.routers.entry((sound, other, is_old)).or_default();
             if is_settled
                 && !is_old
@@ -267,6 +274,7 @@ impl World {
                 // It restarts with any past.
                 *mode = Mode::Primary(addresses.choose(&mut self.random).cloned());
             }
+            let was_healthy = healthy.contains(mode);
             *mode = mode.next(&addresses.each_ref(), view.as_ref());
             let is_right = if !self.application.0 {
                 self.has_right_verdicts(&view.clone().unwrap_or_default(), is_settled, now_ms)
@@ -275,7 +283,8 @@ impl World {
             } else if is_settled {
                 healthy.contains(mode) && self.agreed.get_or_insert(mode.clone()) == mode
             } else {
-                self.agreed.as_ref().is_none_or(|agreed| agreed == mode)
+                let goes_back = !is_old && was_healthy && !healthy.contains(mode);
+                !goes_back && self.agreed.as_ref().is_none_or(|agreed| agreed == mode)
             };
             if !is_right {
                 return Err(format!(

@@ -140,7 +140,7 @@ impl Panel {
                 .recent(&members, now_ms)
                 .filter_map(|report| report.primaries.get(&name));
             for primary in named.filter(|primary| addresses.contains(&primary.address)) {
-                decision.succession.adopt(primary);
+                decision.succession.adopt(primary, now_ms);
             }
             let votes: Vec<_> = addresses
                 .iter()

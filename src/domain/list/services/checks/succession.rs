@@ -8,7 +8,8 @@ use super::{Outcome, Policy};
 use crate::services::Address;
 use crate::services::verdicts::Primary;
 
-/// Intervals for which a primary must fail before an address that has passed all along succeeds it.
+/// Intervals for which a primary must fail before an address that has passed all along succeeds it. A former primary
+/// waits as long for its return.
 const PATIENCE_INTERVALS: u64 = 3;
 /// Intervals by which the checks may see a promotion earlier than the demotion that belongs to it.
 const SLACK_INTERVALS: u64 = 2;
@@ -29,23 +30,29 @@ struct Candidate {
     passes: usize,
     /// When it went from a bad status to passing, under the current primary.
     promoted_ms: Option<u64>,
+    /// When it last ceased to be the primary.
+    left_ms: Option<u64>,
 }
 
 impl Succession {
     /// Follows another controller's choice, if it is later than this one's.
-    pub(super) fn adopt(&mut self, theirs: &Primary) {
+    pub(super) fn adopt(&mut self, theirs: &Primary, now_ms: u64) {
         if self.primary.as_ref().is_none_or(|own| theirs > own) {
             let own_term = self.primary.as_ref().map_or(0, |own| own.term);
-            self.name(&theirs.address, theirs.term.min(own_term.saturating_add(TERM_STEP_MAX)));
+            let term = theirs.term.min(own_term.saturating_add(TERM_STEP_MAX));
+            self.name(&theirs.address, term, now_ms);
         }
     }
 
     /// What was seen before counts no more: the results that justify another controller's choice may still be under way.
-    fn name(&mut self, address: &Address, term: u64) {
-        self.primary = Some(Primary {
+    fn name(&mut self, address: &Address, term: u64, now_ms: u64) {
+        let former = self.primary.replace(Primary {
             term,
             address: address.clone(),
         });
+        if let Some(former) = former {
+            self.candidates.entry(former.address).or_default().left_ms = Some(now_ms);
+        }
         self.in_doubt_since_ms = None;
         self.failing_since_ms = None;
         for candidate in self.candidates.values_mut() {
@@ -69,22 +76,31 @@ impl Succession {
             if let Some((first, votes)) = passing.min_by_key(|(_, votes)| Reverse(votes.passes())) {
                 // A controller that starts while it is cut off must give way to the choice of the others.
                 let is_provisional = self.primary.is_none() && !votes.has_majority;
-                self.name(first, if is_provisional { 0 } else { next_term });
+                self.name(first, if is_provisional { 0 } else { next_term }, now_ms);
             }
             return;
         };
         if next_term == 1 && own.has_majority && own.is_passing() {
-            return self.name(address, next_term);
+            return self.name(address, next_term, now_ms);
         }
         self.in_doubt_since_ms = own.is_in_doubt().then(|| self.in_doubt_since_ms.unwrap_or(now_ms));
         self.failing_since_ms = own.is_surely_failing().then(|| self.failing_since_ms.unwrap_or(now_ms));
-        let successors = passing.filter(|(other, votes)| {
+        let eligible = passing.filter(|(other, _)| !self.was_just_left(other, policy, now_ms));
+        let successors = eligible.filter(|(other, votes)| {
             let relieves = own.is_drained && has_choice && votes.has_majority && !votes.is_in_doubt();
             relieves || votes.passes() > own.passes() && self.may_succeed(other, policy, now_ms)
         });
         if let Some((successor, _)) = successors.min_by_key(|(_, votes)| Reverse(votes.passes())) {
-            self.name(successor, next_term);
+            self.name(successor, next_term, now_ms);
         }
+    }
+
+    /// Controllers see a switchover one after another. Meanwhile a wrong one and a late one are a majority for the former
+    /// primary.
+    fn was_just_left(&self, address: &Address, policy: Policy, now_ms: u64) -> bool {
+        let patience_ms = PATIENCE_INTERVALS * u64::from(policy.interval_ms);
+        let left_ms = self.candidates[address].left_ms;
+        left_ms.is_some_and(|left_ms| now_ms < left_ms + patience_ms)
     }
 
     fn may_succeed(&self, address: &Address, policy: Policy, now_ms: u64) -> bool {

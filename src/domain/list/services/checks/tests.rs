@@ -115,6 +115,21 @@ fn the_primary_moves_only_for_a_reason() {
             Some(2),
             "a tie, and a promotion",
         ),
+        (
+            &[REPLICAS, (1, "rpp rrp prr"), (2, "ppr rrp prr")],
+            Some(2),
+            "a wrong controller sides with one that has not seen the switchover",
+        ),
+        (
+            &[REPLICAS, (1, "rrp rrp rrp"), (3, "prr prr prr")],
+            Some(0),
+            "a switchover back",
+        ),
+        (
+            &[REPLICAS, (1, "rrp rrp rrp"), (1, "rpr rpr rpr")],
+            Some(1),
+            "two switchovers",
+        ),
         (&[EQUALS, (3, "upp upp upp")], Some(0), "a short fault"),
         (&[EQUALS, (4, "upp upp upp"), EQUALS], Some(1), "a long fault"),
         (&[EQUALS, (9, "uup - -")], Some(0), "this controller is cut off"),
