@@ -99,6 +99,11 @@ def healths():
     return [address["health"] for address in status()["outputs"][0]["addresses"]]
 
 
+def has_blamed_an_address():
+    """The status shows a health up to a second late, and a probe may have changed it again."""
+    return "cannot connect to an address" in pathlib.Path("router.log").read_text()
+
+
 def every_cut_is_a_reset(network):
     server, router = serve(network, False, "grace_s = 0")
     tables = pathlib.Path("r.toml").read_text().split("insecure = true")[1]
@@ -235,6 +240,7 @@ def server_does_not_see_the_probe_that_brings_it_back(network):
     until("the failure", lambda: healths() == ["down", "up"])
     server = Server(network, ONE)
     until("the probe", lambda: healths() == ["up", "up"])
+    assert has_blamed_an_address()
     assert not server.accepted
 
 
@@ -307,8 +313,9 @@ def names_what_it_lacks(network):
             clients.append(socket.create_connection(FORWARDER, source_address=("127.0.0.1", port)))
     until("no ports", lambda: 'reason="ports"' in metrics())
     sh("echo 32768 60999 >/proc/sys/net/ipv4/ip_local_port_range")
-    assert "lack of ports" in str(status()["conditions"]) and healths() == ["up"]
+    assert "lack of ports" in str(status()["conditions"])
     until("the end", lambda: "lack of" not in str(status()["conditions"]))
+    assert healths() == ["up"] and not has_blamed_an_address()
     with contextlib.suppress(OSError):
         while True:
             clients.append(ask())
