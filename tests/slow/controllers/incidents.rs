@@ -145,31 +145,35 @@ async fn remaining_controllers_report_a_lost_quorum() {
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let third = 3 - leader - follower;
     let id = cluster.controllers[leader].id().unwrap();
-    let codes = ["quorum_lost", "no_leader", "member_down"];
+    // On a busy machine, the leader can miss its majority for a moment at the start, so only the latest event counts.
+    let quorum_is = async |cluster: &Cluster, phase: Option<&str>| {
+        eventually("the latest report on the quorum", async || {
+            let events = shown(cluster, leader, &[]).await;
+            let latest = events.into_iter().rfind(|event| event["code"] == "quorum_lost");
+            let latest = latest.unwrap_or_default();
+            let is_expected = match phase {
+                Some(phase) => latest["phase"] == phase,
+                None => latest["phase"] != "began",
+            };
+            is_expected.then_some(latest)
+        })
+        .await
+    };
+    quorum_is(&cluster, None).await;
     drop(cluster.take(follower));
     drop(cluster.take(third));
-    let lost = format!("quorum_lost began controller {id}");
-    let events = eventually("it lost its followers", async || {
-        let events = shown(&cluster, leader, &["--severity", "error"]).await;
-        summaries(&events, &codes).contains(&lost).then_some(events)
-    })
-    .await;
+    let lost = quorum_is(&cluster, Some("began")).await;
+    assert_eq!(lost["severity"], "error");
+    assert_eq!(lost["subject"], format!("controller {id}"));
     let others: Vec<_> = (1..=3)
         .filter(|other| *other != id.get())
         .map(|other| other.to_string())
         .collect();
-    let lost = events.iter().find(|event| event["code"] == "quorum_lost").unwrap();
     assert_eq!(lost["facts"]["silent"], others.join(", "), "{lost}");
     // A single follower has no contact to any other controller.
     cluster.restart(follower).await;
     cluster.serves(follower).await;
-    eventually("it ends", async || {
-        let events = shown(&cluster, leader, &[]).await;
-        summaries(&events, &codes)
-            .contains(&format!("quorum_lost over controller {id}"))
-            .then_some(())
-    })
-    .await;
+    quorum_is(&cluster, Some("over")).await;
     let leader = cluster.leader().await;
     let left = if leader == follower {
         3 - follower - third
