@@ -20,6 +20,7 @@ use crate::shell::output::progress::Progress;
 use crate::shell::reach::{REPEAT_EVERY, request};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::retry::Backoff;
 use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::change_request::Change as Wire;
 use pilothouse_proto::admin::{AddMember, ChangeRequest, DrainRequest, ListTokensRequest, MemberStatus};
@@ -72,6 +73,7 @@ pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<E
     } else if old.role == "voter" {
         this.promote(new.id).await?;
     }
+    this.until_reached(drain).await?;
     if !old.services.is_empty() {
         this.drain(drain).await?;
     }
@@ -160,11 +162,13 @@ impl Replacement {
         let deadline = Instant::now() + self.reach().deadline_or(NEWCOMER_TIMEOUT);
         let (mut failure, mut is_waiting) = (None, false);
         loop {
+            // Asked first, because the addition ends the invitation.
+            let may_come = failure.is_some() && self.is_invited().await;
             if let Some(added) = self.added().await? {
                 return Ok(added);
             }
             if let Some(failure) = failure {
-                if Instant::now() >= deadline || !self.is_invited().await {
+                if Instant::now() >= deadline || !may_come {
                     return Err(failure);
                 }
                 if !std::mem::replace(&mut is_waiting, true) {
@@ -220,7 +224,7 @@ impl Replacement {
             client.list_tokens(ListTokensRequest {}).await
         })
         .await;
-        let ending = format!(" at {}", self.asked.peer);
+        let ending = format!(" at {}", self.asked.peer.authority());
         tokens.is_ok_and(|all| all.tokens.iter().any(|token| token.routers.ends_with(&ending)))
     }
 
@@ -249,6 +253,23 @@ impl Replacement {
             }
             sleep(REPEAT_EVERY).await;
         }
+    }
+
+    /// A router that dialed the newcomer before it served pauses before its next attempt. A refusal that outlasts this
+    /// pause is left to the next step.
+    async fn until_reached(&self, drain: DrainRequest) -> Result<(), Failure> {
+        let deadline = Instant::now() + Backoff::DIAL.cap;
+        let dry_run = DrainRequest { dry_run: true, ..drain };
+        while Instant::now() < deadline {
+            match request(self.reach(), async |mut client| Ok(client.drain(dry_run).await)).await? {
+                Err(refusal) if has_reason(&refusal, "strands_routers") => {
+                    self.console.note("waiting for routers to reach the new controller");
+                }
+                _ => break,
+            }
+            sleep(REPEAT_EVERY).await;
+        }
+        Ok(())
     }
 
     /// Two invited controllers vote at once, and the cluster can spare one of five voters. It cannot spare one of three.

@@ -1,5 +1,7 @@
 //! A cluster of one that has had two voters, as each has during a replacement.
 
+use nix::sys::signal::Signal;
+
 use super::Site;
 use crate::support::process::Process;
 
@@ -27,6 +29,25 @@ async fn restore(site: &Site, mut lost: Process) -> (Process, String) {
     site.run(&format!("{line} --yes")).await.is(0, "continues alone");
     let restored = Process::of(&mut site.command("controller run --home home-2"), &site.at("50.log"));
     (restored, unconfirmed.err)
+}
+
+#[tokio::test]
+async fn a_replacement_waits_for_the_invited_controller_and_for_routers() {
+    let (site, _founder) = Site::running().await;
+    site.share_token().await;
+    let mut router = site.router("edge");
+    site.shows("routers convergence", "1 of 1").await;
+    site.invite(2, "").await;
+    let line = format!("cluster replace 1 --peer https://{} --yes", site.host(2));
+    let mut replacement = Process::of(&mut site.command(&line), &site.at("replace.log"));
+    site.logs("replace.log", "waiting for the invited controller").await;
+
+    router.signal(Signal::SIGSTOP);
+    let _successor = site.controller(2);
+    site.logs("replace.log", "waiting for routers").await;
+    router.signal(Signal::SIGCONT);
+    assert!(replacement.exited().await.success(), "{}", replacement.tail());
+    site.has_voters(&[2]).await;
 }
 
 #[tokio::test]
