@@ -30,6 +30,10 @@ use pilothouse_rpc::status::NO_WORKING_ADDRESS;
 const GRACE: Duration = Duration::from_secs(30);
 /// Default time limit for the newcomer to join, and for its applications to work.
 const NEWCOMER_TIMEOUT: Duration = Duration::from_secs(300);
+const STILL_INVITED: &str = "gave up waiting; the invitation is still valid: run `pilothouse controller run --invitation \
+                             FILE` on that host, and repeat this command";
+const NO_LONGER_INVITED: &str =
+    "gave up waiting; the cluster no longer shows the invitation: see `pilothouse token list`";
 
 struct Replacement {
     asked: ClusterReplace,
@@ -168,7 +172,13 @@ impl Replacement {
                 return Ok(added);
             }
             if let Some(failure) = failure {
-                if Instant::now() >= deadline || !may_come {
+                if !may_come {
+                    if is_waiting {
+                        self.console.note(NO_LONGER_INVITED);
+                    }
+                    return Err(failure);
+                } else if Instant::now() >= deadline {
+                    self.console.note(STILL_INVITED);
                     return Err(failure);
                 }
                 if !std::mem::replace(&mut is_waiting, true) {

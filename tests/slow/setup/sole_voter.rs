@@ -39,6 +39,8 @@ async fn a_replacement_waits_for_the_invited_controller_and_for_routers() {
     site.shows("routers convergence", "1 of 1").await;
     site.invite(2, "").await;
     let line = format!("cluster replace 1 --peer https://{} --yes", site.host(2));
+    let impatient = site.run(&format!("{line} --timeout 5")).await;
+    impatient.is(1, "the invitation is still valid");
     let mut replacement = Process::of(&mut site.command(&line), &site.at("replace.log"));
     site.logs("replace.log", "waiting for the invited controller").await;
 
