@@ -10,6 +10,7 @@ use tokio::net::TcpListener;
 use super::scripted::{CLUSTER, Controller, Manner, offer};
 use super::{becomes, config, holds, parts};
 use crate::support::SOON;
+use crate::support::ports::free_port;
 
 async fn lists_are_judged_at_once(alerts: AlertsConfig) {
     let dir = tempfile::tempdir().unwrap();
@@ -55,6 +56,6 @@ async fn hanging_webhook_delays_no_list() {
 
 #[tokio::test]
 async fn failing_webhook_delays_no_list() {
-    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    lists_are_judged_at_once(AlertsConfig::to(format!("http://{gone}").parse().unwrap())).await;
+    let gone = format!("http://127.0.0.1:{}", free_port());
+    lists_are_judged_at_once(AlertsConfig::to(gone.parse().unwrap())).await;
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::support::cli::{passes_but_for_disk_speed, pilothouse, with_environment};
+use crate::support::ports::free_port;
 
 fn written(folder: &Path, name: &str, text: &str) -> String {
     let path = folder.join(name);
@@ -68,13 +69,7 @@ fn help_and_version_are_answers() {
 
 #[test]
 fn unreachable_endpoint_is_named_on_stderr_with_a_hint() {
-    // Nothing listens on a port that was bound and released.
-    let port = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .port();
-    let endpoint = format!("http://127.0.0.1:{port}");
+    let endpoint = format!("http://127.0.0.1:{}", free_port());
     for command in [
         &["cluster", "status"][..],
         &["cluster", "promote", "2", "--wait"],

@@ -18,6 +18,7 @@ use super::super::cluster::{Cluster, eventually};
 use crate::controllers::audit_trail::entries;
 use crate::support::cli::pilothouse;
 use crate::support::fleet::{Answer, run};
+use crate::support::ports::free_port;
 use crate::support::process::Process;
 
 /// A host that is to become a router.
@@ -92,14 +93,8 @@ pub(super) async fn token(cluster: &Cluster, controller: usize, router: &str) ->
     made.token.parse().unwrap()
 }
 
-/// Nothing listens on a port that was bound and released.
 fn dead() -> Endpoint {
-    let port = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .port();
-    format!("https://127.0.0.1:{port}").parse().unwrap()
+    format!("https://127.0.0.1:{}", free_port()).parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
