@@ -42,15 +42,19 @@ async fn snapshot_over_a_slow_link_resumes_after_an_interruption() {
     let names: Vec<_> = (0..3 * SNAPSHOT_EVERY)
         .map(|number| format!("small-{number}"))
         .collect();
-    try_join_all(names.iter().map(|name| write(&nodes, name, 1, 0)))
-        .await
-        .unwrap();
-    // The log starts at the older of two snapshots.
-    let further = Cell::new(0);
-    eventually("the large entry is only in a snapshot", SOON, async || {
-        write(&nodes, &format!("further-{}", further.replace(further.get() + 1)), 1, 0)
+    // The log starts at the older of two snapshots. One burst of all writes may cause only one.
+    let snapshot = || nodes.controllers[0].status().snapshot;
+    for burst in names.chunks(SNAPSHOT_EVERY as usize) {
+        let before = snapshot();
+        try_join_all(burst.iter().map(|name| write(&nodes, name, 1, 0)))
             .await
             .unwrap();
+        eventually("another snapshot", SOON, async || {
+            expect(snapshot() != before, || format!("{before:?}"))
+        })
+        .await;
+    }
+    eventually("the large entry is only in a snapshot", SOON, async || {
         let status = nodes.controllers[0].status();
         expect(status.purged.is_some(), || format!("{:?}", status.snapshot))
     })
