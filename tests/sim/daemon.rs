@@ -75,6 +75,12 @@ impl Daemon {
         }
     }
 
+    /// Asks it to stop, and keeps it down until [`Daemon::release`].
+    pub(crate) fn stop(&self) {
+        self.holds.update(|holds| holds + 1);
+        self.signal(Signal::SIGTERM);
+    }
+
     pub(crate) fn release(&self) {
         self.holds.update(|holds| holds - 1);
         self.start();

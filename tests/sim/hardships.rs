@@ -1,4 +1,4 @@
-//! Faults that last while a majority can talk. Writes must go on during them.
+//! Faults that last. Writes must go on while a majority can talk, and resume soon after each fault.
 
 use std::time::Duration;
 
@@ -10,8 +10,10 @@ use tokio::time::Instant;
 use crate::clock::{pause, until};
 use crate::daemon::Daemon;
 use crate::host::{DISK_BYTES, Host, Setting};
+use crate::invariants::writes_resume::{self, AFTER_RECOVERY};
 use crate::network::between;
 use crate::plan::{Hardship, pick};
+use crate::stalls::{self, hosts};
 use crate::world::{SYNC_US, World};
 use crate::{clients, operator};
 
@@ -30,10 +32,12 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
         .copied()
         .filter(|one| one.number != leader.number)
         .collect();
-    let hosts = |daemons: &[&Daemon]| -> Vec<Host> { daemons.iter().map(|one| one.host.get()).collect() };
     let (all, head, rest) = (hosts(&voters), [leader.host.get()], hosts(&others));
     eprintln!("HARDSHIP {hardship}");
     world.record().count(format!("hardship: {hardship}"), 1);
+    world
+        .record()
+        .count(format!("hardships with {} voters", voters.len()), 1);
     let writes = |within_s| demand_writes(world, &others, within_s);
     match hardship {
         Hardship::SlowLeaderLinks => {
@@ -83,8 +87,12 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
             pick(rng, &all).set(Setting::UsedBytes, DISK_BYTES - (100 << 20));
             writes(5).await;
         }
+        Hardship::StalledElection => stalls::in_election(world, leader, &others, rng).await,
+        Hardship::StalledHandover => stalls::in_handover(world, leader, &voters, rng).await,
+        Hardship::SuccessorDies => stalls::kill_successor(world, &status, &voters, rng).await,
     }
     repair(world, &voters, rng);
+    writes_resume::demand(world, &voters, AFTER_RECOVERY).await;
 }
 
 fn voters_min(hardship: Hardship, rng: &mut StdRng) -> usize {
@@ -93,6 +101,7 @@ fn voters_min(hardship: Hardship, rng: &mut StdRng) -> usize {
         Hardship::LeaderReachesOne => 4,
         Hardship::LeaderReachesLaggard => 5,
         Hardship::UnevenDisksAndKill | Hardship::UnevenLinksAndKill => pick(rng, &[3, 5]),
+        Hardship::StalledElection | Hardship::StalledHandover | Hardship::SuccessorDies => pick(rng, &[3, 3, 3, 5]),
         _ => 3,
     }
 }

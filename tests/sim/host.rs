@@ -21,6 +21,7 @@ pub(crate) enum Setting {
     ClockOffsetMs,
     SyncUs,
     UsedBytes,
+    StallAtSync,
 }
 
 impl Host {
@@ -46,8 +47,22 @@ impl Host {
             .open("kernel")
             .unwrap();
         kernel
-            .write_all_at(&value.to_ne_bytes(), 8 * (3 * u64::from(self.0) + setting as u64))
+            .write_all_at(&value.to_ne_bytes(), self.offset_of(setting))
             .unwrap();
+    }
+
+    /// Whether its disk has reached the sync of [`Setting::StallAtSync`].
+    pub(crate) fn is_stalled(self) -> bool {
+        let mut value = [0; 8];
+        let kernel = File::open("kernel").unwrap();
+        kernel
+            .read_exact_at(&mut value, self.offset_of(Setting::StallAtSync))
+            .unwrap();
+        i64::from_ne_bytes(value) < 0
+    }
+
+    fn offset_of(self, setting: Setting) -> u64 {
+        8 * (4 * u64::from(self.0) + setting as u64)
     }
 }
 

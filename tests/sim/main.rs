@@ -25,6 +25,7 @@ mod plan;
 mod record;
 mod runner;
 mod scenario;
+mod stalls;
 mod world;
 
 use std::process::ExitCode;

@@ -73,7 +73,7 @@ pub(crate) enum Episode {
     ChangeVersion,
 }
 
-/// A fault that lasts, and during which writes must go on.
+/// A fault that lasts. Writes must go on if a majority can talk, and otherwise resume soon after it.
 #[derive(Debug, Clone, Copy, PartialEq, Display, VariantArray, strum::VariantNames)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum Hardship {
@@ -88,6 +88,9 @@ pub(crate) enum Hardship {
     UnevenLinksAndKill,
     LeaderIsWalledIn,
     LeaderReachesLaggard,
+    StalledElection,
+    StalledHandover,
+    SuccessorDies,
 }
 
 fn names() -> Vec<&'static str> {
@@ -180,6 +183,16 @@ impl Plan {
             rounds,
             episode,
         }
+    }
+
+    /// Whether some daemons start with the previous version.
+    pub(crate) fn is_mixed(&self) -> bool {
+        let has_stall = matches!(
+            self.hardship,
+            Some(Hardship::StalledElection | Hardship::StalledHandover)
+        );
+        let is_drawn = has_stall && self.choices.older.is_some() && self.seed.is_multiple_of(8);
+        is_drawn || self.episode == Some(Episode::ChangeVersion)
     }
 }
 

@@ -74,7 +74,7 @@ async fn form(world: &'static World, rng: &mut StdRng) {
         .collect();
     daemons.extend([1, 2].map(|number| world.new_router(number, rng)));
     for daemon in daemons {
-        if *episode == Some(Episode::ChangeVersion) && (daemon.number == 2 || rng.random_bool(0.3)) {
+        if world.plan.is_mixed() && (daemon.number == 2 || rng.random_bool(0.3)) {
             daemon.binary.set(choices.older.as_deref().unwrap());
         }
         launch(world, daemon);

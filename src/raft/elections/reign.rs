@@ -165,6 +165,7 @@ mod tests {
             (3_000, &|_| (), ABANDONED),
             (6_999, &|seen| seen.sync = Duration::from_secs(1), Stay),
             (7_000, &|_| (), ABANDONED),
+            (7_001, &|seen| seen.sync = Duration::from_secs(17), ABANDONED),
         ];
         play(start, rows);
     }

@@ -13,7 +13,7 @@ use crate::elections::reign::{Decision, Followers, Log, Reign, Seen};
 use crate::network::peer_channel::Traffic;
 use crate::node::Node;
 use crate::node::inner::RaftHandle;
-use crate::types::{LogId, Vote};
+use crate::types::{LogId, NO_CANDIDATE, Vote};
 use pilothouse_proto::peer::IdentifyRequest;
 
 /// How often the disk and the quorum are checked.
@@ -102,11 +102,11 @@ async fn hand_over(node: &Node, reason: &str) {
     }
 }
 
-/// Ends the leadership in `term`. openraft has no call for that, so this controller votes for the unused id 0 in the next term.
+/// Ends the leadership in `term`. openraft has no call for that, so this controller votes for no candidate in the next term.
 async fn step_down(node: &Node, raft: &RaftHandle, term: u64, reason: &str) {
     tracing::warn!(term, reason, "stepping down");
     let request = VoteRequest {
-        vote: Vote::new(term.saturating_add(1), 0),
+        vote: Vote::new(term.saturating_add(1), NO_CANDIDATE),
         last_log_id: Some(LogId::new_term_index(term, u64::MAX)),
         leadership_transfer_from: Some(Vote::new_committed(term, *raft.node_id())),
     };

@@ -55,3 +55,6 @@ pub type Vote = openraft::alias::VoteOf<TypeConfig>;
 /// Term and index of a log entry.
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
+
+/// The id in a vote or a transfer that only ends a leadership. No controller has it.
+pub(crate) const NO_CANDIDATE: u64 = 0;

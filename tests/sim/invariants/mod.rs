@@ -13,6 +13,7 @@ mod no_silent_refusal;
 mod old_routers_served;
 pub(crate) mod one_truth;
 mod upgrades_stay_writable;
+pub(crate) mod writes_resume;
 
 use crate::record::Record;
 

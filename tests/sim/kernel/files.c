@@ -61,6 +61,9 @@ int fsync(int descriptor) {
     if (fstat(descriptor, &file)) return -1;
     int log = open(undo_path(&file), O_WRONLY | O_CREAT | O_APPEND, 0600);
     struct undo synced = {.offset = lseek(log, 0, SEEK_END)};
+    int64_t *stall = &kernel->hosts[host].stall_at_sync;
+    if (*stall > 0 && --*stall == 0) *stall = STALLED;
+    while (*stall == STALLED) pass(20 * MS);
     int64_t mean_us = kernel->hosts[host].sync_us;
     pass((mean_us / 2 + next_random() % (mean_us + 1)) * US);
     if (REAL(write)(log, &synced, sizeof synced) < 0) abort();

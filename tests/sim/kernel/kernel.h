@@ -17,6 +17,7 @@
 #define MS (1000 * US)
 #define SECOND (1000 * MS)
 #define NEVER INT64_MAX
+#define STALLED -1
 
 // The function of libc that one of this library replaces.
 #define REAL(name) ({ static typeof(&name) found; found ?: (found = dlsym(RTLD_NEXT, #name)); })
@@ -24,6 +25,8 @@
 // Written by host.rs.
 struct host {
     int64_t clock_offset_ms, sync_us, used_bytes;
+    // Counts the syncs down to the one that stalls. From then on it is STALLED, until the test sets it to 0.
+    int64_t stall_at_sync;
 };
 
 struct thread {

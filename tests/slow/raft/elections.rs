@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use pilothouse::domain::command::Change;
 use pilothouse::domain::ids::ControllerId;
+use pilothouse::proto::peer::VoteRequest;
+use pilothouse::proto::store::{LogId, Vote};
 use pilothouse::raft::{ChangeError, ProposeError, RaftRole};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::nodes::{Nodes, brisk, registrations, without_elections};
 use crate::support::{SOON, STEADY, eventually, expect, hands_over};
@@ -101,18 +103,55 @@ async fn transfer_is_repeated_until_the_successor_receives_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hand_over_turns_to_the_next_voter_if_the_best_one_is_lost() {
+async fn hand_over_asks_one_successor_while_disks_stall() {
     let nodes = Nodes::tuned(3, without_elections).await;
-    let (leader, followers) = (nodes.leader().await, nodes.followers().await);
-    let (node, last) = (nodes.controllers[leader].node(), nodes.controllers[followers[1]].id());
-    let drain = Change::Drain {
-        controller: last,
-        lift: false,
-    };
-    node.propose(drain).await.unwrap();
+    let node = nodes.controllers[nodes.leader().await].node();
+    let followers = nodes.followers().await;
     nodes.heard_by_the_leader().await;
-    nodes.cut(followers[0]);
-    assert_eq!(timeout(SOON, node.hand_over([].into())).await, Ok(Ok(last)));
+    let term = node.status().term;
+    followers.iter().for_each(|at| nodes.controllers[*at].disk.hang());
+    let stall = async {
+        hands_over(node).await;
+        sleep(Duration::from_millis(10 * STEADY.heartbeat_ms)).await;
+        let is_saving = |at: &&usize| nodes.controllers[**at].node().sync_times().in_progress.is_some();
+        let candidates = followers.iter().filter(is_saving).count();
+        followers.iter().for_each(|at| nodes.controllers[*at].disk.release());
+        candidates
+    };
+    let (successor, candidates) = tokio::join!(timeout(SOON, node.hand_over([].into())), stall);
+    assert!(candidates <= 1, "two candidates can split the votes");
+    successor.unwrap().unwrap();
+    assert_eq!(nodes.controllers[nodes.leader().await].status().term, term + 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_protects_its_leader_after_a_missed_contact() {
+    let nodes = Nodes::found(3).await;
+    let leader = nodes.leader().await;
+    let followers = nodes.followers().await;
+    let (voter, candidate) = (followers[0], followers[1]);
+    let term = nodes.controllers[leader].status().term;
+    let grants = async || {
+        let request = VoteRequest {
+            header: Some(nodes.header(candidate, voter)),
+            vote: Some(Vote {
+                term: term + 1,
+                voted_for: nodes.controllers[candidate].id().get(),
+                committed: false,
+            }),
+            last_log_id: Some(LogId { term, index: 1_000 }),
+            leadership_transfer: false,
+        };
+        let mut client = nodes.controllers[voter].peer_client().await;
+        client.pre_vote(request).await.unwrap().into_inner().granted
+    };
+    nodes.cut(voter);
+    eventually("its lease ends", SOON, async || expect(grants().await, String::new)).await;
+    nodes.heal(voter);
+    let node = nodes.controllers[leader].node();
+    eventually("a write", SOON, || node.propose(registrations("edge", 1, 0))).await;
+    nodes.caught_up(voter, leader).await;
+    eventually("it refuses again", SOON, async || expect(!grants().await, String::new)).await;
 }
 
 /// A reader that held the lock of the status and read it again froze the whole controller, once Raft wrote in between.

@@ -161,11 +161,8 @@ async fn member_rejoins_after_a_forged_vote_for_its_leader() {
     let (leader, misled) = (nodes.leader().await, nodes.followers().await[0]);
     // With a complete log, it could end this by winning an election.
     nodes.cut(misled);
-    nodes.controllers[leader]
-        .node()
-        .propose(registrations("edge", 1, 0))
-        .await
-        .unwrap();
+    let node = nodes.controllers[leader].node();
+    eventually("a write", SOON, || node.propose(registrations("edge", 1, 0))).await;
     let (status, voted_for) = (nodes.controllers[leader].status(), nodes.controllers[leader].id().get());
     let request = VoteRequest {
         header: Some(nodes.header(leader, misled)),
@@ -183,6 +180,21 @@ async fn member_rejoins_after_a_forged_vote_for_its_leader() {
     let mut client = nodes.controllers[misled].peer_client().await;
     assert!(client.vote(request).await.unwrap().into_inner().granted);
     nodes.heal(misled);
+    // A vote for the misled member would be the next forgery, which that member would repair in the same way.
+    let deposed = node.await_status(|now| now.term > status.term);
+    tokio::time::timeout(SOON, deposed).await.unwrap();
+    let outdated = VoteRequest {
+        header: Some(nodes.header(misled, leader)),
+        vote: Some(Vote {
+            term: status.term,
+            voted_for: nodes.controllers[misled].id().get(),
+            committed: false,
+        }),
+        ..VoteRequest::default()
+    };
+    let response = nodes.controllers[leader].peer_client().await.pre_vote(outdated).await;
+    let repair = response.unwrap().into_inner().vote.unwrap();
+    assert!(repair.voted_for == 0 || repair.term > status.term + 10, "{repair:?}");
     nodes.caught_up(misled, leader).await;
     // With debug assertions, openraft would end the leader instead of ignoring the vote.
     let term = || nodes.controllers[leader].status().term;
