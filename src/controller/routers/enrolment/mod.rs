@@ -50,8 +50,6 @@ pub const ENROLMENT_MESSAGE_BYTES_MAX: usize = 16 * 1024;
 pub const REDEMPTION_WITHIN: Duration = Duration::from_secs(10);
 /// Most times that a redemption is forwarded: once to the leader, and once more if leadership moved meanwhile.
 pub const REDEMPTION_HOPS_MAX: u32 = 2;
-/// Longest wait for one response of the leader.
-const FORWARD_WITHIN: Duration = Duration::from_secs(3);
 
 /// The cluster's decision about a token.
 type Judgement = Result<RedemptionKind, TokenRefusal>;
@@ -268,7 +266,7 @@ impl Enroller {
                     .is_some_and(|known| known.key_of(router) == Some(&key))
             })
         };
-        let applied = tokio::time::timeout(FORWARD_WITHIN, self.node().await_status(|_| redeemed())).await;
+        let applied = tokio::time::timeout(REDEMPTION_WITHIN, self.node().await_status(|_| redeemed())).await;
         applied.map(drop).map_err(|_| NotServing::NotReady.into())
     }
 
@@ -304,9 +302,11 @@ impl Enroller {
     pub(crate) async fn redeem(&self, redemption: &Redemption, hops: u32) -> Option<Judgement> {
         match self.leader.locate() {
             Location::Here => self.redeem_here(redemption).await,
-            Location::At(leader) if hops < REDEMPTION_HOPS_MAX => {
-                peers::redeem_token(self.node(), leader, redemption, hops + 1, FORWARD_WITHIN).await
-            }
+            Location::At(leader) if hops < REDEMPTION_HOPS_MAX => tokio::select! {
+                judgement = peers::redeem_token(self.node(), leader, redemption, hops + 1, REDEMPTION_WITHIN) => judgement,
+                // The old leader may hang.
+                () = self.leader.moved_from(Some(leader)) => None,
+            },
             _ => None,
         }
     }

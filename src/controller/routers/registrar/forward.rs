@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tonic::{Code, Status};
 
-use super::{Decision, FORWARD_WITHIN, FORWARDED_MAX, decision};
+use super::{Decision, FORWARDED_MAX, REGISTRATION_WITHIN, decision};
 use crate::cluster::leader::{Leader, Location};
 use crate::transport::peers;
 use pilothouse_domain::command::Registration;
@@ -68,7 +68,7 @@ async fn forward(node: &Node, leader: ControllerId, batch: Vec<RegistrationToFor
         [_] => Ok(vec![None]),
         _ => {
             let registrations = batch.iter().map(|waiting| &*waiting.registration);
-            peers::register_many(node, leader, registrations, FORWARD_WITHIN).await
+            peers::register_many(node, leader, registrations, REGISTRATION_WITHIN).await
         }
     };
     let answers = match answers {
@@ -81,7 +81,16 @@ async fn forward(node: &Node, leader: ControllerId, batch: Vec<RegistrationToFor
         let decided = match answer {
             Some(registered) => Some(Ok(registered)),
             // The leader explains a rejection only to a call for this registration alone.
-            None => decision(Box::pin(peers::register(node, leader, &waiting.registration, 1, FORWARD_WITHIN)).await),
+            None => decision(
+                Box::pin(peers::register(
+                    node,
+                    leader,
+                    &waiting.registration,
+                    1,
+                    REGISTRATION_WITHIN,
+                ))
+                .await,
+            ),
         };
         // The receiver is gone if the client has given up.
         let _ = waiting.answer.send(decided);

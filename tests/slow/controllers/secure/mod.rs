@@ -12,6 +12,7 @@ mod renewal;
 mod revocation;
 mod roles;
 mod rotation;
+mod slow_leader;
 mod startup;
 mod tokens;
 
