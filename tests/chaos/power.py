@@ -49,8 +49,14 @@ def registered(controller):
     return {router["id"] for router in found["routers"]}
 
 
+def wait_until_in_sled(controller, router):
+    """A quiet log moves from the journal to sled after some seconds."""
+    database = controller.data / "log/db"
+    wait_for("the hand-over to sled", lambda: (router.encode() in database.read_bytes(), router))
+
+
 def record_controller(controller):
-    """Its founding, a recovery from the journal, snapshots, a purge, and orderly stops."""
+    """Its founding, a recovery from the journal, snapshots, a purge, quiet hand-overs to sled, and orderly stops."""
     recorded, acknowledged = [], []
     for orderly, writes in [(False, 20), (True, 210), (True, 5)]:
         with traced(controller, recorded, orderly):
@@ -61,6 +67,9 @@ def record_controller(controller):
                     acknowledged.append((time.time(), router))
             # The log is purged, and events are saved, once a second.
             time.sleep(1.5)
+            # A kill must find the writes only in the journal.
+            if orderly:
+                wait_until_in_sled(controller, acknowledged[-1][1])
     return recorded, acknowledged
 
 
