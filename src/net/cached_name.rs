@@ -1,15 +1,17 @@
-//! The addresses of a name that is needed often, such as that of a service. They are looked up again when their TTL has
-//! ended, and stay in use while that fails.
+//! The addresses of a name in a template. They are looked up again only when their TTL has ended, because each change
+//! reloads a program, and stay in use while that fails.
 
 use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::connect::{LATE_AFTER, choose};
-use super::resolver::{ADDRESSES_MAX, Progress, Resolver};
+use super::connect::LATE_AFTER;
+use super::resolver::{Progress, Resolver};
+use super::server_name::ServerName;
 
 /// Shortest life of an answer, and that of a failure or of a line in the hosts file.
 const TTL_MIN: Duration = Duration::from_secs(1);
@@ -19,9 +21,8 @@ const TTL_MAX: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub struct CachedName {
     name: String,
-    /// Its key among the last good addresses. A connection to a controller of that name has its own, which only change
-    /// once a controller answers there. These sort first, so they are dropped first.
-    key: String,
+    /// Has the last good addresses, which outlast a restart.
+    server: ServerName,
     resolver: Resolver,
     latest: Mutex<Option<LookUp>>,
 }
@@ -32,13 +33,15 @@ struct LookUp {
     began: Instant,
     /// When callers stop waiting for it, if they have earlier addresses.
     late: Instant,
+    /// Its addresses, once it has succeeded. A forwarder of the same name may know newer ones.
+    found: Arc<OnceLock<Vec<IpAddr>>>,
 }
 
 impl CachedName {
     #[must_use]
     pub fn new(resolver: &Resolver, name: String) -> Self {
         Self {
-            key: format!("!{name}"),
+            server: ServerName::new(resolver, name.clone()),
             name,
             resolver: resolver.clone(),
             latest: Mutex::default(),
@@ -50,38 +53,17 @@ impl CachedName {
     /// # Errors
     /// The reason, if the name has never resolved.
     pub async fn addresses(&self) -> Result<Vec<IpAddr>, String> {
-        let LookUp { mut progress, late, .. } = self.look_up();
+        let mut look_up = self.look_up();
         let has_ended = |progress: &Progress| progress.outcome.is_some();
-        let _ = timeout_at(late, progress.wait_for(has_ended)).await;
-        if self.known().is_empty() {
-            let _ = progress.wait_for(has_ended).await;
+        let _ = timeout_at(look_up.late, look_up.progress.wait_for(has_ended)).await;
+        if self.server.known().is_empty() {
+            let _ = look_up.progress.wait_for(has_ended).await;
         }
-        let progress = progress.borrow().clone();
-        self.remember(&progress);
-        match self.known() {
-            known if known.is_empty() => {
-                let reason = progress.outcome.and_then(Result::err).unwrap_or_default();
-                Err(format!("cannot resolve {}: {reason}", self.name))
-            }
-            known => Ok(known),
+        let outcome = look_up.progress.borrow().outcome.clone();
+        match outcome {
+            Some(Ok(())) => Ok(self.found_by(&look_up)),
+            _ => self.server.known_or(outcome),
         }
-    }
-
-    /// The addresses of the last successful look-up, however old it is.
-    #[must_use]
-    pub fn known(&self) -> Vec<IpAddr> {
-        if super::host_files::is_localhost(&self.name) {
-            return self.resolver.resolve(&self.name).borrow().addresses.clone();
-        }
-        match self.resolver.last_good(&self.key) {
-            known if known.is_empty() => self.resolver.last_good(&self.name),
-            known => known,
-        }
-    }
-
-    /// Puts an address first, because it has accepted a connection.
-    pub fn prefer(&self, address: IpAddr) {
-        self.resolver.answered(&self.key, address, &self.known());
     }
 
     /// The latest look-up, or a new one if that has expired.
@@ -94,7 +76,7 @@ impl CachedName {
             match progress.outcome {
                 None => return before.clone(),
                 Some(_) if before.began.elapsed() < ttl => return before.clone(),
-                Some(Ok(())) => self.remember(&progress),
+                Some(Ok(())) => drop(self.found_by(before)),
                 // A silent nameserver must not delay every caller.
                 Some(Err(_)) => patience = Duration::ZERO,
             }
@@ -104,33 +86,23 @@ impl CachedName {
             progress: self.resolver.resolve(&self.name),
             began,
             late: began + patience,
+            found: Arc::default(),
         };
         latest.insert(next).clone()
     }
 
-    /// Keeps the result of a successful look-up. The preferred address stays first.
-    fn remember(&self, progress: &Progress) {
-        if progress.outcome != Some(Ok(())) {
-            return;
-        }
-        // Nameservers rotate their answers.
-        let mut found = progress.addresses.clone();
-        found.sort_unstable();
-        let mut ordered = Vec::new();
-        ordered.extend(self.known().first().filter(|first| found.contains(first)));
-        while let Some(next) = choose(&found, &ordered).filter(|_| ordered.len() < ADDRESSES_MAX) {
-            ordered.push(next);
-        }
-        if let Some(first) = ordered.first() {
-            self.resolver.answered(&self.key, *first, &ordered);
-        }
+    /// The addresses of a successful look-up. The first call remembers them.
+    fn found_by(&self, look_up: &LookUp) -> Vec<IpAddr> {
+        let found = look_up.found.get_or_init(|| {
+            self.server.remember(&look_up.progress.borrow().addresses);
+            self.server.known()
+        });
+        found.clone()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use futures::future::BoxFuture;
     use tokio::time::advance;
 

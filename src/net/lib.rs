@@ -9,7 +9,8 @@
 //! | module | what it is |
 //! |---|---|
 //! | [`resolver`] | resolves names, with a deadline, and remembers the last good addresses |
-//! | `cached_name` | the addresses of a name that is needed often, for as long as their TTL lasts |
+//! | `cached_name` | the addresses of a name in a template, for as long as their TTL lasts |
+//! | `server_name` | the addresses of a name that checks and forwarders dial, refreshed every few seconds |
 //! | [`mod@connect`] | tries all addresses of an endpoint, staggered, each with a timeout |
 //! | `probe` | tests an address without its application noticing |
 //! | [`stagger`] | runs attempts in parallel, started one after the other |
@@ -27,6 +28,7 @@ mod host_files;
 mod nameservers;
 mod probe;
 pub mod resolver;
+mod server_name;
 pub mod stagger;
 #[cfg(test)]
 mod tests;
@@ -38,3 +40,5 @@ pub use error::{DialError, Failure, Stage};
 #[doc(hidden)]
 pub use probe::probe;
 pub use resolver::{AddressSink, Lookup, Resolver};
+#[doc(hidden)]
+pub use server_name::ServerName;

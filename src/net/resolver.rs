@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::Instant;
 
 use super::host_files::is_localhost;
 
@@ -64,6 +65,27 @@ pub(super) struct Progress {
     pub(super) ttl: Option<Duration>,
 }
 
+/// What the users of a server's name share with the task that refreshes it.
+#[derive(Debug)]
+pub(super) struct NameInUse {
+    pub(super) began: Instant,
+    pub(super) used: Mutex<Instant>,
+    pub(super) doubts: Notify,
+    /// That of the last look-up; `None` during the first.
+    pub(super) outcome: watch::Sender<Option<Result<(), String>>>,
+}
+
+impl NameInUse {
+    pub(super) fn new() -> Self {
+        Self {
+            began: Instant::now(),
+            used: Instant::now().into(),
+            doubts: Notify::new(),
+            outcome: watch::Sender::default(),
+        }
+    }
+}
+
 /// Resolves names. Clones share their look-ups and remembered addresses.
 #[derive(Debug, Clone)]
 pub struct Resolver(Arc<Inner>);
@@ -72,6 +94,7 @@ pub struct Resolver(Arc<Inner>);
 struct Inner {
     lookup: Arc<dyn Lookup>,
     running: Mutex<HashMap<String, watch::Receiver<Progress>>>,
+    in_use: Mutex<HashMap<String, Weak<NameInUse>>>,
     slots: Arc<Semaphore>,
     remembered: watch::Sender<LastGoodAddresses>,
     within: Duration,
@@ -85,6 +108,7 @@ impl Resolver {
         Self(Arc::new(Inner {
             lookup,
             running: Mutex::default(),
+            in_use: Mutex::default(),
             slots,
             remembered: watch::Sender::default(),
             within,
@@ -187,6 +211,10 @@ impl Resolver {
         self.0
             .remembered
             .send_if_modified(|known| known.remove(&key(name)).is_some());
+    }
+
+    pub(super) fn names_in_use(&self) -> MutexGuard<'_, HashMap<String, Weak<NameInUse>>> {
+        self.0.in_use.lock()
     }
 
     fn running(&self) -> MutexGuard<'_, HashMap<String, watch::Receiver<Progress>>> {

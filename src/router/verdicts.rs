@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::list_store::Modes;
+use pilothouse_domain::controller_list::Digest;
 use pilothouse_domain::services::steering::Mode;
 use pilothouse_domain::services::verdicts::{ServiceView, View, merged};
 use pilothouse_domain::services::{Address, ServiceName};
@@ -24,8 +25,7 @@ const INHERITED_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(crate) struct Verdicts {
     began: Instant,
-    /// `None` until the session's controller has sent one.
-    views: Mutex<Slab<Option<View>>>,
+    views: Mutex<Slab<Received>>,
     /// That of an earlier agent, until a session has one.
     inherited: Mutex<Option<View>>,
     /// The sessions end for a successor, so their views stay in use.
@@ -38,6 +38,14 @@ pub(crate) struct Verdicts {
     /// `None` without outputs. Receivers are notified only if the number of copies changes; the rest can wait for a
     /// heartbeat.
     report: watch::Sender<Option<Forwarding>>,
+}
+
+/// What the controller of a session has sent so far.
+#[derive(Debug, Default)]
+struct Received {
+    view: Option<View>,
+    /// The list that it publishes.
+    list: Option<Digest>,
 }
 
 /// The view of one session.
@@ -63,7 +71,7 @@ impl Verdicts {
     }
 
     pub(crate) fn open(self: &Arc<Self>) -> SessionView {
-        let key = self.change(|views| views.insert(None));
+        let key = self.change(|views| views.insert(Received::default()));
         SessionView {
             all: self.clone(),
             key,
@@ -71,10 +79,10 @@ impl Verdicts {
         }
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut Slab<Option<View>>) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut Slab<Received>) -> T) -> T {
         let mut views = self.views.lock();
         let (copies, changed) = (views.len(), change(&mut views));
-        let merged = merged(views.iter().filter_map(|(_, view)| view.as_ref()));
+        let merged = merged(views.iter().filter_map(|(_, received)| received.view.as_ref()));
         let mut inherited = self.inherited.lock();
         inherited.take_if(|_| merged.is_some());
         if !self.is_frozen.load(Relaxed) {
@@ -109,8 +117,16 @@ impl Verdicts {
     }
 
     /// The verdicts on a service, and its mode after them. The forwarders of one service agree on its primary.
-    pub(crate) fn of(&self, service: &ServiceName, listed: &[&Address]) -> (ServiceView, Mode) {
-        let view = self
+    ///
+    /// Only a controller that publishes `listed_in` can end a primary. A restored one may not know the service.
+    pub(crate) fn of(
+        &self,
+        service: &ServiceName,
+        listed: &[&Address],
+        listed_in: Option<Digest>,
+    ) -> (ServiceView, Mode) {
+        let may_end_primary = listed_in.is_some_and(|list| self.has_view_for(list));
+        let mut view = self
             .merged
             .borrow()
             .as_ref()
@@ -118,6 +134,7 @@ impl Verdicts {
         let mut mode = Mode::Balanced;
         self.modes.send_if_modified(|modes| {
             let before = modes.remove(service).unwrap_or_default();
+            view.take_if(|view| before != Mode::Balanced && !view.primary && !may_end_primary);
             mode = before.next(listed, view.as_ref());
             if mode != Mode::Balanced {
                 modes.insert(service.clone(), mode.clone());
@@ -125,6 +142,13 @@ impl Verdicts {
             mode != before
         });
         (view.unwrap_or_default(), mode)
+    }
+
+    fn has_view_for(&self, list: Digest) -> bool {
+        let views = self.views.lock();
+        views
+            .iter()
+            .any(|(_, received)| received.view.is_some() && received.list == Some(list))
     }
 
     /// Changes when the sessions should send the report at once.
@@ -143,7 +167,11 @@ impl Verdicts {
 impl SessionView {
     pub(crate) fn replace(&self, verdicts: &wire::Verdicts) {
         let view = from_wire(verdicts, millis(self.all.began.elapsed()).cast_signed());
-        self.all.change(|views| views[self.key] = Some(view));
+        self.all.change(|views| views[self.key].view = Some(view));
+    }
+
+    pub(crate) fn publishes(&self, list: Option<Digest>) {
+        self.all.views.lock()[self.key].list = list;
     }
 
     /// The report, if this session has not sent it yet.
@@ -160,5 +188,37 @@ impl SessionView {
 impl Drop for SessionView {
     fn drop(&mut self) {
         self.all.change(|views| views.remove(self.key));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pilothouse_domain::controller_list::DigestScheme;
+
+    #[test]
+    fn only_a_controller_with_the_routers_list_ends_a_primary() {
+        let name: ServiceName = "db".parse().unwrap();
+        let address: Address = "h:1".parse().unwrap();
+        let primary = Mode::Primary(Some(address.clone()));
+        let [held, other] = [1, 2].map(|byte| {
+            Some(Digest {
+                scheme: DigestScheme(1),
+                bytes: [byte; 32],
+            })
+        });
+        for (published, listed_in, expected, why) in [
+            (held, held, &Mode::Balanced, "the operator has ended it"),
+            (None, held, &primary, "the controller's list is not known yet"),
+            (other, held, &primary, "the router refuses that list"),
+            (held, None, &primary, "the router only keeps the service"),
+        ] {
+            let verdicts = Verdicts::new();
+            verdicts.modes.send_replace([(name.clone(), primary.clone())].into());
+            let session = verdicts.open();
+            session.replace(&wire::Verdicts::default());
+            session.publishes(published);
+            assert_eq!(verdicts.of(&name, &[&address], listed_in).1, *expected, "{why}");
+        }
     }
 }

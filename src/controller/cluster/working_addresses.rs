@@ -3,7 +3,7 @@
 use futures::future::join_all;
 
 use super::all_sessions::Sessions;
-use crate::applications::checks::attempt::Dialer;
+use crate::applications::checks::dial;
 use crate::applications::overview::{Listed, Overview, Service};
 use crate::transport::peers::count_request;
 use pilothouse_domain::ids::ControllerId;
@@ -78,6 +78,6 @@ async fn overview(sessions: &Sessions) -> Overview {
 async fn probed(listed: &Listed) -> Probed {
     Probed {
         evidence: listed.evidence,
-        connects: Dialer::default().connects(&listed.address).await,
+        connects: dial::connects(&listed.address).await,
     }
 }

@@ -24,6 +24,7 @@ use crate::candidates::Tier;
 use crate::keeper::Answer;
 use crate::verdicts::SessionView;
 use pilothouse_domain::acceptance::Refusal;
+use pilothouse_domain::controller_list::Digest;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry;
 use pilothouse_domain::session_pacing::ACK_AFTER_MS_MAX;
@@ -293,8 +294,13 @@ impl Session {
             self.searches = 0;
         }
         self.adjust_intervals(heartbeat);
+        let theirs = heartbeat
+            .digest
+            .as_ref()
+            .and_then(|digest| digest_from_wire(digest).ok().flatten());
+        self.view.iter().for_each(|view| view.publishes(theirs));
         // An update was lost. The router's heartbeat states the held version, so the controller sends the list again.
-        if self.missed_update(heartbeat) && self.verdicts.is_empty() || heartbeat.diagnose {
+        if self.missed_update(theirs) && self.verdicts.is_empty() || heartbeat.diagnose {
             self.send_heartbeat(heartbeat.diagnose).await
         } else {
             None
@@ -315,11 +321,7 @@ impl Session {
         }
     }
 
-    fn missed_update(&self, heartbeat: &ControllerHeartbeat) -> bool {
-        let theirs = heartbeat
-            .digest
-            .as_ref()
-            .and_then(|digest| digest_from_wire(digest).ok().flatten());
+    fn missed_update(&self, theirs: Option<Digest>) -> bool {
         let ours = self.context.lists.borrow().as_ref().map(|held| held.digest);
         let structured = self.live.peer.protocol.has_versioned_lists();
         structured && theirs.is_some_and(|theirs| ours.is_none_or(|ours| ours.same_content(&theirs) == Some(false)))

@@ -1,6 +1,9 @@
 //! `cluster services set`, `unset`, `show`, `drain` and `undrain`.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 
 use super::check_flag;
 use crate::cluster::arguments::{DefinitionFlags, SetService};
@@ -10,10 +13,15 @@ use crate::shell::flags::{Output, Reach};
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::json;
-use crate::shell::reach::request;
+use crate::shell::reach::{REPEAT_EVERY, request};
+use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::admin::define_service_request::Change;
-use pilothouse_proto::admin::{self, DefineServiceRequest, DefineServiceResponse, Definition};
+use pilothouse_proto::admin::{self, AddressStatus, DefineServiceRequest, DefineServiceResponse, Definition};
+use pilothouse_rpc::convert::verdicts;
+
+/// Longest wait of `set` for a primary. A new check has its first verdict within two timeouts.
+const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Failure> {
     let name = asked.name.to_string();
@@ -26,12 +34,26 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
         no_check: asked.no_check,
         primary: (primary || asked.no_primary).then_some(primary),
     };
-    let response = send(Change::Set(given), &asked.flags, console).await?;
+    let mut response = send(Change::Set(given), &asked.flags, console).await?;
     let definition = response
         .definitions
         .iter()
         .flat_map(|all| &all.services)
         .find(|stored| stored.name == name);
+    let mut warnings: Vec<_> = asked.addresses.iter().filter_map(lost_dot).collect();
+    let needs_primary = definition.is_some_and(|definition| definition.primary) && !asked.flags.dry_run;
+    if needs_primary
+        && timeout(PRIMARY_TIMEOUT, until_primary(&name, &asked.flags.reach))
+            .await
+            .is_err()
+    {
+        warnings.push(format!(
+            "the service {name} has no primary after {} s, so clients may reach a replica; `pilothouse cluster services` shows why",
+            PRIMARY_TIMEOUT.as_secs()
+        ));
+    }
+    warn(&warnings, console);
+    response.warnings.extend(warnings);
     let line = outcome(&response, &asked.flags, &format!("the service {name}"), "set");
     print(
         &response,
@@ -40,6 +62,38 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
         &asked.flags,
         console,
     )
+}
+
+/// Lists have one spelling for each name, on which their digests and signatures rest.
+fn lost_dot(address: &Address) -> Option<String> {
+    let name = address.endpoint().name_to_resolve();
+    name.ends_with('.').then(|| {
+        format!("the list cannot carry the final dot of {name}, so search domains apply; if one could match, use an IP address")
+    })
+}
+
+/// Waits until the service has a primary that passes. A retired service gets none.
+async fn until_primary(name: &str, reach: &Reach) {
+    loop {
+        // The definition is stored, so a failed request is no reason to fail.
+        let cluster = status::ask(reach).await.unwrap_or_default();
+        let own = cluster.services.iter().filter(|service| service.name == name);
+        let mut servers = own.flat_map(|service| &service.addresses);
+        if servers.any(is_passing_primary) || cluster.retired_services.iter().any(|retired| retired == name) {
+            return;
+        }
+        sleep(REPEAT_EVERY).await;
+    }
+}
+
+fn is_passing_primary(server: &AddressStatus) -> bool {
+    server.primary && verdicts::named(&server.verdict) == Some(Verdict::Passing)
+}
+
+fn warn(warnings: &[String], console: Console) {
+    for warning in warnings {
+        console.note(&format!("warning: {warning}"));
+    }
 }
 
 pub(super) async fn unset(name: &ServiceName, flags: &DefinitionFlags, console: Console) -> Result<(), Failure> {
@@ -63,7 +117,7 @@ pub(super) async fn drain(address: &Address, flags: &DefinitionFlags, console: C
     let cluster = status::ask(&flags.reach).await?;
     let all = cluster.services.iter().flat_map(|service| &service.addresses);
     let own: Vec<_> = all.filter(|seen| seen.address == address).collect();
-    let is_primary = own.iter().any(|seen| seen.primary && seen.verdict == "passing");
+    let is_primary = own.iter().copied().any(is_passing_primary);
     if is_primary && !flags.dry_run {
         let message = format!("{address} is marked as drained, but gets connections for as long as it is the primary");
         if flags.accept_risk.is_none() {
@@ -133,9 +187,7 @@ pub(super) async fn send(
         accept_risk: flags.accept_risk.is_some(),
     };
     let response = request(&flags.reach, async |mut client| client.define_service(asked).await).await?;
-    for warning in &response.warnings {
-        console.note(&format!("warning: {warning}"));
-    }
+    warn(&response.warnings, console);
     Ok(response)
 }
 

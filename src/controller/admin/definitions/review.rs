@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::request::{Edit, Request, invalid};
-use crate::applications::checks::attempt::Dialer;
+use crate::applications::checks::dial;
 use crate::applications::overview::{Listed, Overview};
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::maintenance::membership;
@@ -16,6 +16,7 @@ use pilothouse_domain::services::definitions::{Configured, Definition, Definitio
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::{counted, excerpt};
+use pilothouse_net::ServerName;
 use pilothouse_proto::admin::{AddressTrial, DefineServiceResponse};
 use pilothouse_proto::relay::{TryServiceRequest, TryServiceResponse};
 use pilothouse_raft::codec::definitions::encode_service;
@@ -126,7 +127,7 @@ impl Review<'_> {
     }
 
     fn side_effects(&self, name: &ServiceName, definition: &Definition, file_has_check: bool) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let mut warnings: Vec<_> = definition.addresses.iter().filter_map(several_servers).collect();
         let before = self.before.services.get(name);
         if before.is_none() && !self.addresses_in_files(name).is_empty() {
             warnings.push(format!(
@@ -191,8 +192,7 @@ impl Review<'_> {
         let stored = self.before.services.get(name);
         now.has_check = service.checked || stored.is_some_and(|stored| stored.check.is_some());
         now.has_primary = stored.map_or(service.primary, |stored| stored.primary);
-        let dialer = Dialer::default();
-        let probes = join_all(service.addresses.iter().map(|listed| dialer.connects(&listed.address))).await;
+        let probes = join_all(service.addresses.iter().map(|listed| dial::connects(&listed.address))).await;
         for (
             Listed {
                 address,
@@ -260,6 +260,20 @@ impl Review<'_> {
             .node()
             .read(|state| state.services().retired().contains(name))
     }
+}
+
+/// A warning if the trial has found several addresses of one family for a name.
+fn several_servers(address: &Address) -> Option<String> {
+    let ips = ServerName::of(address.endpoint())?.known();
+    let ipv4 = ips.iter().filter(|ip| ip.is_ipv4()).count();
+    if ipv4 <= 1 && ips.len() - ipv4 <= 1 {
+        return None;
+    }
+    let ips: Vec<_> = ips.iter().map(ToString::to_string).collect();
+    Some(format!(
+        "{address} has several addresses ({}), but a name is one server: list each server, to balance and check them",
+        ips.join(", ")
+    ))
 }
 
 /// The median of the controllers' trials. A tie passes, as for running checks.

@@ -1,37 +1,25 @@
 //! Runs a check once: an HTTP request or a command.
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::command;
 use super::response::Response;
+use super::{command, dial};
 use crate::config::checks::{Check, Method, request_of};
 use crate::transport::tasks::blocking;
-use pilothouse_domain::endpoint::{Endpoint, Scheme};
+use pilothouse_domain::endpoint::Scheme;
 use pilothouse_domain::services::checks::{CheckResult, Outcome, TIMEOUTS_UNTIL_DEAD};
 use pilothouse_domain::services::{Address, ServiceName};
-use pilothouse_net::stagger::{self, Schedule};
-use pilothouse_net::{CachedName, Resolver, connect_to, probe};
+use pilothouse_net::connect_to;
 use pilothouse_ops::descriptors;
 use pilothouse_ops::http::client;
 use pilothouse_tls::check_tls::CheckConnector;
 
 /// Time after which the certificates of a check are read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
-/// The timeout of a probe leaves room for one lost SYN. A look-up gets as long.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How the IP addresses of a name are tried, as by a forwarder.
-const ADDRESSES: Schedule = Schedule {
-    interval: Duration::from_millis(250),
-    concurrent_max: 4,
-};
 
 /// Runs one check again and again.
 #[derive(Debug)]
@@ -39,7 +27,6 @@ pub struct Attempts {
     pub(super) service: ServiceName,
     pub(super) check: Check,
     connector: Mutex<Option<(Instant, CheckConnector)>>,
-    dialer: Dialer,
 }
 
 impl Attempts {
@@ -49,7 +36,6 @@ impl Attempts {
             service,
             check,
             connector: Mutex::default(),
-            dialer: Dialer::default(),
         }
     }
 
@@ -107,7 +93,7 @@ impl Attempts {
             Response::Result(CheckResult {
                 outcome: Outcome::Rejected,
                 reason,
-            }) if !self.dialer.connects(address).await => {
+            }) if !dial::connects(address).await => {
                 Response::of(if_closed, format!("it accepts no connections; {reason}"))
             }
             _ => response,
@@ -144,45 +130,10 @@ impl Attempts {
             CheckConnector::default()
         };
         let name = self.check.server_name.as_deref();
-        let stream = self.dialer.first(&server, connect_to).await?;
+        let stream = dial::first(&server, connect_to).await?;
         let stream = connector.handshake(stream, name.unwrap_or(server.host())).await?;
         let (status, body) = client::status(stream, name.unwrap_or(&host), &path).await?;
         tokio::spawn(timeout(self.check.timeout, body));
         Ok(status)
-    }
-}
-
-/// Resolves names as a forwarder does, so that a check tests what routers dial.
-#[derive(Debug, Default)]
-pub(crate) struct Dialer(Mutex<BTreeMap<String, Arc<CachedName>>>);
-
-impl Dialer {
-    /// Whether the address accepts connections. The application does not see this probe.
-    pub(crate) async fn connects(&self, address: &Address) -> bool {
-        let probing = self.first(address.endpoint(), |at| probe(at, PROBE_TIMEOUT));
-        matches!(timeout(2 * PROBE_TIMEOUT, probing).await, Ok(Ok(())))
-    }
-
-    async fn first<T, F>(&self, to: &Endpoint, attempt: impl Fn(SocketAddr) -> F) -> io::Result<T>
-    where
-        F: Future<Output = io::Result<T>>,
-    {
-        let ips = match to.address() {
-            Some(ip) => vec![ip],
-            None => self.name(to).addresses().await.map_err(io::Error::other)?,
-        };
-        let attempts: Vec<_> = ips.into_iter().map(|ip| attempt((ip, to.port()).into())).collect();
-        match stagger::first(stream::iter(attempts), ADDRESSES).await {
-            Ok((first, _)) => Ok(first),
-            Err(mut errors) => Err(errors.pop().unwrap_or_else(|| ErrorKind::NotFound.into())),
-        }
-    }
-
-    fn name(&self, to: &Endpoint) -> Arc<CachedName> {
-        let mut names = self.0.lock();
-        let entry = names.entry(to.name_to_resolve());
-        entry
-            .or_insert_with_key(|name| Arc::new(CachedName::new(Resolver::system(), name.clone())))
-            .clone()
     }
 }

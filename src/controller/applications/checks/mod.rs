@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `attempt`, `command`, `response` | one attempt |
+//! | `attempt`, `command`, `dial`, `response` | one attempt |
 //! | `monitor` | the attempts at one address |
 //! | `deciding` | the task that follows the list, and decides |
 //! | `exchange` | sends the results to the other controllers |
@@ -12,6 +12,7 @@
 pub(crate) mod attempt;
 mod command;
 pub(crate) mod deciding;
+pub(crate) mod dial;
 mod exchange;
 mod monitor;
 mod response;

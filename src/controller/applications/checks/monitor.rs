@@ -15,9 +15,12 @@ use crate::config::checks::{Check, Method};
 use pilothouse_domain::services::Address;
 use pilothouse_domain::services::checks::{CheckResult, History, Outcome};
 use pilothouse_domain::timing::millis;
+use pilothouse_net::ServerName;
 
 /// A result that differs is checked again after this part of the interval.
 const CONFIRMATION_DIVISOR: u32 = 4;
+/// Time between the first two attempts, whatever the interval.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
 
 /// Dropping a monitor ends the checks.
 pub(super) struct Monitor {
@@ -34,7 +37,8 @@ struct Shared {
 }
 
 impl Monitor {
-    /// The first attempt is after `phase`. `changed` is notified of each new result.
+    /// The first two attempts come at once, because clients may be waiting for a primary. The regular ones begin `phase`
+    /// later. `changed` is notified of each new result.
     pub(super) fn start(attempts: Attempts, address: Address, phase: Duration, changed: Arc<Notify>) -> Self {
         let shared = Arc::new(Shared {
             attempts,
@@ -61,7 +65,8 @@ impl Monitor {
 impl Shared {
     async fn run(self: Arc<Self>, phase: Duration) {
         let check = &self.attempts.check;
-        let mut due = self.began + phase;
+        let mut due = self.began;
+        let mut first_pauses = [FIRST_PAUSE, phase].into_iter();
         // Requests that still listen after their timeout, and those for liveness. Each ends within three timeouts.
         let mut listening = JoinSet::new();
         loop {
@@ -91,12 +96,15 @@ impl Shared {
             if let Some(url) = check.liveness_url.clone().filter(|_| !passed) {
                 listening.spawn(self.clone().check_liveness(url));
             }
-            due = began
-                + if needs_confirmation {
-                    check.interval / CONFIRMATION_DIVISOR
-                } else {
-                    check.interval
-                };
+            let mut pause = first_pauses.next().unwrap_or(check.interval);
+            if needs_confirmation {
+                pause = pause.min(check.interval / CONFIRMATION_DIVISOR);
+                // The result may be that of another server, which has got the address.
+                ServerName::of(self.address.endpoint())
+                    .iter()
+                    .for_each(ServerName::doubt);
+            }
+            due = began + pause;
         }
     }
 

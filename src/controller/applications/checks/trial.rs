@@ -6,7 +6,8 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::Checker;
-use super::attempt::{Attempts, Dialer};
+use super::attempt::Attempts;
+use super::dial;
 use crate::config::stored_checks::effective;
 use pilothouse_domain::services::checks::{CheckResult, Outcome};
 use pilothouse_domain::services::definitions::Definition;
@@ -37,8 +38,7 @@ async fn try_address(address: &Address, attempts: Option<&Attempts>) -> Option<A
         let result = timeout(TRIAL_TIMEOUT, attempts?.run(address)).await;
         Some(result.unwrap_or_else(|_| CheckResult::new(Outcome::Unreachable, "no response in time")))
     };
-    let dialer = Dialer::default();
-    let (connects, result) = tokio::join!(dialer.connects(address), checking);
+    let (connects, result) = tokio::join!(dial::connects(address), checking);
     let finding = match &result {
         Some(result) if result.outcome == Outcome::CannotRun => return None,
         _ if !connects => "accepts no connections".to_owned(),

@@ -134,6 +134,20 @@ impl Connections {
         }
     }
 
+    /// Where the connections to a target have led.
+    pub(super) fn peers(&self, target: &Arc<Target>) -> BTreeSet<SocketAddr> {
+        let slots = self.to(target, |_| true).into_iter();
+        slots
+            .filter_map(|slot| Some(slot.lock().as_ref()?.relay.link.peer))
+            .collect()
+    }
+
+    pub(super) fn reset_at(&self, peer: SocketAddr, reason: ResetReason) {
+        for slot in self.slots() {
+            reset_if(&slot, reason, |connection| connection.relay.link.peer == peer);
+        }
+    }
+
     /// Resets the connections to a target, each at its next pause, or after `patience`.
     pub(super) fn close(
         &self,

@@ -10,6 +10,7 @@
 //! | `targets`, `target` | the addresses, their order, and attempts to connect |
 //! | `relay` | the bytes of one connection |
 //! | `connections` | all that ends a connection early |
+//! | `strays` | connections that the primary's name has led to another server |
 //! | `trace` | tells a lost host from a lost link |
 //! | `sockets` | options and probes |
 //! | `refusals`, `resets`, `metrics` | what the operator sees |
@@ -25,6 +26,7 @@ mod refusals;
 mod relay;
 mod resets;
 mod sockets;
+mod strays;
 mod target;
 mod targets;
 mod trace;
@@ -55,6 +57,7 @@ use super::progress::Reporter;
 use crate::config::Forward;
 use crate::side_tasks::SideTasks;
 use crate::verdicts::Verdicts;
+use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
 use pilothouse_domain::ids::Zone;
 use pilothouse_domain::retry;
@@ -146,7 +149,7 @@ impl Forwarder {
     /// Returns the outcome of the first attempt to listen. The task repeats a failure, and reports it.
     fn start(self: &Arc<Self>, lists: &Lists, reporter: &Reporter) -> Result<(), String> {
         let saved = lists.borrow().clone();
-        saved.iter().for_each(|held| self.follow(&held.list));
+        saved.iter().for_each(|held| self.follow(held));
         self.steer();
         let listening = self.port.try_lock().map_or(Ok(()), |mut port| self.listen(&mut port));
         let (running, watching) = (self.clone(), self.clone());
@@ -169,8 +172,9 @@ impl Forwarder {
                 // In this order, a connection finds the addresses of the newest list.
                 biased;
                 Ok(()) = lists.changed() => {
-                    list = lists.borrow_and_update().as_ref().map(|held| held.list.clone());
-                    list.iter().for_each(|list| self.follow(list));
+                    let held = lists.borrow_and_update().clone();
+                    held.iter().for_each(|held| self.follow(held));
+                    list = held.map(|held| held.list.clone());
                     reported = None;
                 }
                 _ = verdicts.changed() => {}
@@ -234,11 +238,9 @@ impl Forwarder {
         sleep(CHECK_INTERVAL + retry::spread(CHECK_INTERVAL / 4, (self.tasks.random)())).await;
     }
 
-    fn follow(&self, list: &ControllerList) {
-        let catalog = Catalog::of(list);
-        let backends = catalog.get(&self.config.service).unwrap_or_default();
+    fn follow(&self, held: &HeldList) {
         // The port may depend on where a name leads.
-        for target in self.targets.lock().update(backends, list) {
+        for target in self.targets.lock().update(&self.config.service, held) {
             tokio::spawn(async move { target.resolve().await.inspect_err(|error| target.failed(error)) });
         }
     }
@@ -275,11 +277,12 @@ impl Forwarder {
         self.refusals.check();
     }
 
-    /// Looks for connections whose bytes the server ignores.
+    /// Looks for connections that have the wrong server, or whose bytes the server ignores.
     async fn watch(self: Arc<Self>) {
         let (mut traces, mut traced) = (JoinSet::new(), BTreeSet::new());
         loop {
             self.pause().await;
+            strays::reset(&self.targets, &self.connections);
             while let Some(Ok((server, path))) = traces.try_join_next() {
                 traced.remove(&server);
                 self.connections.judge(server, path);

@@ -18,8 +18,8 @@ use super::{port, sockets};
 use pilothouse_domain::services::Address;
 use pilothouse_domain::services::forwarding::{Attempt, Health, Observations};
 use pilothouse_domain::timing::millis;
+use pilothouse_net::ServerName;
 use pilothouse_net::stagger::{self, Schedule};
-use pilothouse_net::{CachedName, Resolver};
 use pilothouse_ops::descriptors;
 
 /// The next address is tried beside one that has not answered within the interval, as RFC 8305 recommends.
@@ -35,7 +35,7 @@ const AWAITED: u8 = 2;
 pub(super) struct Target {
     pub(super) address: Address,
     /// The host name; `None` for an IP address.
-    name: Option<CachedName>,
+    pub(super) name: Option<ServerName>,
     /// Where the forwarder listens.
     listen: SocketAddr,
     pub(super) observations: Mutex<Observations>,
@@ -57,11 +57,9 @@ pub(super) struct Link {
 
 impl Target {
     pub(super) fn new(address: &Address, listen: SocketAddr, metrics: AddressMetrics) -> Arc<Self> {
-        let at = address.endpoint();
-        let name = || CachedName::new(Resolver::system(), at.name_to_resolve());
         Arc::new(Self {
             address: address.clone(),
-            name: at.address().is_none().then(name),
+            name: ServerName::of(address.endpoint()),
             listen,
             observations: Mutex::default(),
             signs: AtomicU8::new(0),
@@ -99,7 +97,7 @@ impl Target {
     /// Where the address was last known to lead.
     pub(super) fn known(&self) -> Vec<SocketAddr> {
         let at = self.address.endpoint();
-        let ips = self.name.as_ref().map(CachedName::known).unwrap_or_default();
+        let ips = self.name.as_ref().map(ServerName::known).unwrap_or_default();
         let ips = ips.into_iter().chain(at.address());
         ips.map(|ip| SocketAddr::new(ip, at.port())).collect()
     }
@@ -169,9 +167,15 @@ impl Target {
     }
 
     pub(super) fn failed(&self, reason: &dyn Display) {
+        self.doubt_name();
         if self.record(Attempt::Failed) != Health::Down {
             tracing::warn!(address = %self.address, %reason, "cannot connect to an address; preferring the others");
         }
+    }
+
+    /// Looks the name up again soon, because the server may have moved.
+    pub(super) fn doubt_name(&self) {
+        self.name.iter().for_each(ServerName::doubt);
     }
 
     /// Records an attempt, and returns the previous health.

@@ -12,7 +12,8 @@ use super::target::Target;
 use crate::config::Forward;
 use crate::reporting::status::AddressStatus;
 use crate::verdicts::Verdicts;
-use pilothouse_domain::controller_list::{Backend, ControllerList};
+use pilothouse_domain::acceptance::HeldList;
+use pilothouse_domain::controller_list::{Backend, Catalog, Digest};
 use pilothouse_domain::ids::Zone;
 use pilothouse_domain::services::forwarding::Standing;
 use pilothouse_domain::services::steering::{Candidate, Failure, Mode, ResetReason};
@@ -32,6 +33,8 @@ pub(super) struct Targets {
     /// The position in the round robin. It starts at random, because each router of a fleet may open only one connection.
     turn: usize,
     pub(super) mode: Mode,
+    /// The list that has the service; `None` while the router only keeps it.
+    listed_in: Option<Digest>,
     began: Instant,
     former: VecDeque<Address>,
 }
@@ -62,13 +65,18 @@ impl Targets {
             metrics,
             turn,
             mode: Mode::Balanced,
+            listed_in: None,
             began: Instant::now(),
             former: VecDeque::new(),
         }
     }
 
     /// Follows a new list. Returns the targets whose names have no addresses yet.
-    pub(super) fn update(&mut self, backends: &[Backend], list: &ControllerList) -> Vec<Arc<Target>> {
+    pub(super) fn update(&mut self, service: &ServiceName, held: &HeldList) -> Vec<Arc<Target>> {
+        let list = &held.list;
+        let catalog = Catalog::of(list);
+        let backends = catalog.get(service).unwrap_or_default();
+        self.listed_in = list.kept_services().get(service).is_none().then_some(held.digest);
         let mut added = Vec::new();
         for backend in backends {
             let entry = self.entry_for(backend);
@@ -143,7 +151,7 @@ impl Targets {
         if listed.is_empty() {
             return false;
         }
-        let (view, mode) = verdicts.of(service, &listed);
+        let (view, mode) = verdicts.of(service, &listed, self.listed_in);
         if mode != self.mode
             && let Mode::Primary(Some(address)) = &mode
         {
@@ -152,7 +160,11 @@ impl Targets {
         self.mode = mode;
         for entry in &mut self.entries {
             let before = std::mem::replace(&mut entry.status, view.status(&entry.backend.address));
-            if entry.status != before && entry.status == Some(CheckStatus::Passing) {
+            if entry.status == before {
+                continue;
+            }
+            entry.target.doubt_name();
+            if entry.status == Some(CheckStatus::Passing) {
                 entry.target.recovered();
             }
         }
@@ -224,8 +236,12 @@ impl Targets {
     }
 
     pub(super) fn has_passing_primary(&self) -> bool {
-        let passes = |entry: &Entry| self.is_primary(entry) && entry.verdict() == Some(Verdict::Passing);
-        self.entries.iter().any(passes)
+        self.passing_primary().is_some()
+    }
+
+    pub(super) fn passing_primary(&self) -> Option<Arc<Target>> {
+        let primary = self.entries.iter().find(|entry| self.is_primary(entry))?;
+        (primary.verdict() == Some(Verdict::Passing)).then(|| primary.target.clone())
     }
 
     fn is_primary(&self, entry: &Entry) -> bool {

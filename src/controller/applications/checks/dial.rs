@@ -1,0 +1,47 @@
+//! Reaches a server as a forwarder does, so that a check tests what routers dial.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures::stream;
+use tokio::time::timeout;
+
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::services::Address;
+use pilothouse_net::stagger::{self, Schedule};
+use pilothouse_net::{ServerName, probe};
+
+/// The timeout of a probe leaves room for one lost SYN. A look-up gets as long.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How the IP addresses of a name are tried.
+const ADDRESSES: Schedule = Schedule {
+    interval: Duration::from_millis(250),
+    concurrent_max: 4,
+};
+
+/// Whether the address accepts connections. The application does not see this probe.
+pub(crate) async fn connects(address: &Address) -> bool {
+    let probing = first(address.endpoint(), |at| probe(at, PROBE_TIMEOUT));
+    matches!(timeout(2 * PROBE_TIMEOUT, probing).await, Ok(Ok(())))
+}
+
+/// Tries the IP addresses of an endpoint until one succeeds.
+pub(super) async fn first<T, F>(to: &Endpoint, attempt: impl Fn(SocketAddr) -> F) -> io::Result<T>
+where
+    F: Future<Output = io::Result<T>>,
+{
+    let name = ServerName::of(to);
+    let ips = match &name {
+        Some(name) => name.addresses().await.map_err(io::Error::other)?,
+        None => Vec::from_iter(to.address()),
+    };
+    let attempts: Vec<_> = ips.into_iter().map(|ip| attempt((ip, to.port()).into())).collect();
+    match stagger::first(stream::iter(attempts), ADDRESSES).await {
+        Ok((first, _)) => Ok(first),
+        Err(mut errors) => {
+            name.iter().for_each(ServerName::doubt);
+            Err(errors.pop().unwrap_or_else(|| ErrorKind::NotFound.into()))
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! The name of a server that checks and forwarders dial. While it is in use, a task looks it up every few seconds.
+//!
+//! The TTL does not count: Docker answers with ten minutes, and gives the address to another container a second later. A
+//! verdict belongs to a name, so controllers and routers must agree on where it leads.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::connect::{LATE_AFTER, choose};
+use super::host_files::is_localhost;
+use super::resolver::{ADDRESSES_MAX, NameInUse, Resolver};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::retry::spread;
+
+/// Longest time between two look-ups. Up to an eighth is taken off, so that the routers of a fleet drift apart.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// Shortest time between two look-ups.
+const REFRESH_PAUSE: Duration = Duration::from_secs(1);
+/// Time without a use after which the look-ups end.
+const UNUSED_AFTER: Duration = Duration::from_secs(30);
+
+/// All values with the same name and resolver share their look-ups.
+#[derive(Debug, Clone)]
+pub struct ServerName {
+    name: String,
+    /// Its key among the last good addresses. A connection to a controller of that name has its own, which only change
+    /// once a controller answers there. These sort first, so they are dropped first.
+    key: String,
+    resolver: Resolver,
+}
+
+impl ServerName {
+    /// The host of an endpoint, with the resolver of this process; `None` for an IP address.
+    #[must_use]
+    pub fn of(endpoint: &Endpoint) -> Option<Self> {
+        let is_name = endpoint.address().is_none();
+        is_name.then(|| Self::new(Resolver::system(), endpoint.name_to_resolve()))
+    }
+
+    pub(super) fn new(resolver: &Resolver, name: String) -> Self {
+        Self {
+            key: format!("!{name}"),
+            name,
+            resolver: resolver.clone(),
+        }
+    }
+
+    /// The addresses, in the order in which to try them. After a pause, this waits briefly for a fresh answer.
+    ///
+    /// # Errors
+    /// The reason, if the name has never resolved.
+    pub async fn addresses(&self) -> Result<Vec<IpAddr>, String> {
+        let in_use = self.in_use();
+        let mut outcome = in_use.outcome.subscribe();
+        let _ = timeout_at(in_use.began + LATE_AFTER, outcome.wait_for(Option::is_some)).await;
+        // The wait below must end if the task does.
+        drop(in_use);
+        if self.known().is_empty() {
+            let _ = outcome.wait_for(Option::is_some).await;
+        }
+        self.known_or(outcome.borrow().clone())
+    }
+
+    /// The addresses of the last successful look-up, however old it is.
+    #[must_use]
+    pub fn known(&self) -> Vec<IpAddr> {
+        if is_localhost(&self.name) {
+            return self.resolver.resolve(&self.name).borrow().addresses.clone();
+        }
+        match self.resolver.last_good(&self.key) {
+            known if known.is_empty() => self.resolver.last_good(&self.name),
+            known => known,
+        }
+    }
+
+    /// Puts an address first, because it has accepted a connection.
+    pub fn prefer(&self, address: IpAddr) {
+        self.resolver.answered(&self.key, address, &self.known());
+    }
+
+    /// Counts as a use, without waiting for an answer.
+    pub fn keep_fresh(&self) {
+        self.in_use();
+    }
+
+    /// Brings the next look-up forward, because the server may have moved. A name that is not in use has none.
+    pub fn doubt(&self) {
+        let names = self.resolver.names_in_use();
+        if let Some(in_use) = names.get(&self.name).and_then(Weak::upgrade) {
+            in_use.doubts.notify_one();
+        }
+    }
+
+    /// Notes a use, and starts the look-ups unless they run.
+    fn in_use(&self) -> Arc<NameInUse> {
+        let mut names = self.resolver.names_in_use();
+        if let Some(in_use) = names.get(&self.name).and_then(Weak::upgrade) {
+            *in_use.used.lock() = Instant::now();
+            return in_use;
+        }
+        let in_use = Arc::new(NameInUse::new());
+        names.retain(|_, other| other.strong_count() > 0);
+        names.insert(self.name.clone(), Arc::downgrade(&in_use));
+        tokio::spawn(self.clone().refresh(in_use.clone()));
+        in_use
+    }
+
+    async fn refresh(self, in_use: Arc<NameInUse>) {
+        loop {
+            let began = Instant::now();
+            let mut look_up = self.resolver.resolve(&self.name);
+            let _ = look_up.wait_for(|progress| progress.outcome.is_some()).await;
+            let progress = look_up.borrow().clone();
+            self.remember(&progress.addresses);
+            in_use.outcome.send_replace(progress.outcome);
+            sleep_until(began + REFRESH_PAUSE).await;
+            if !progress.addresses.is_empty() {
+                let due = began + REFRESH_INTERVAL - spread(REFRESH_INTERVAL / 8, rand::random());
+                let _ = timeout_at(due, in_use.doubts.notified()).await;
+            }
+            if in_use.used.lock().elapsed() >= UNUSED_AFTER {
+                return;
+            }
+        }
+    }
+
+    /// Keeps the addresses of a look-up, if it found any. The preferred one stays first.
+    pub(super) fn remember(&self, found: &[IpAddr]) {
+        // Nameservers rotate their answers.
+        let mut found = found.to_vec();
+        found.sort_unstable();
+        let mut ordered = Vec::new();
+        ordered.extend(self.known().first().filter(|first| found.contains(first)));
+        while let Some(next) = choose(&found, &ordered).filter(|_| ordered.len() < ADDRESSES_MAX) {
+            ordered.push(next);
+        }
+        if let Some(first) = ordered.first() {
+            self.resolver.answered(&self.key, *first, &ordered);
+        }
+    }
+
+    /// The known addresses, or else why the last look-up found none.
+    pub(super) fn known_or(&self, outcome: Option<Result<(), String>>) -> Result<Vec<IpAddr>, String> {
+        let known = self.known();
+        if known.is_empty() {
+            let reason = outcome.and_then(Result::err).unwrap_or_default();
+            return Err(format!("cannot resolve {}: {reason}", self.name));
+        }
+        Ok(known)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::BoxFuture;
+    use parking_lot::Mutex;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::cached_name::CachedName;
+    use crate::resolver::{AddressSink, Lookup};
+
+    /// Answers the Nth query with 10.0.0.N and a TTL of ten minutes, after a delay.
+    #[derive(Debug, Default)]
+    struct Nameserver {
+        queries: Mutex<u8>,
+        delay_ms: Mutex<u64>,
+    }
+
+    impl Lookup for Nameserver {
+        fn resolve(&self, _: String, found: AddressSink) -> BoxFuture<'static, Result<(), String>> {
+            *self.queries.lock() += 1;
+            let address = IpAddr::from([10, 0, 0, *self.queries.lock()]);
+            let delay = Duration::from_millis(*self.delay_ms.lock());
+            Box::pin(async move {
+                sleep(delay).await;
+                found.limit(Duration::from_secs(600));
+                found.add(&[address]);
+                Ok(())
+            })
+        }
+    }
+
+    fn name_with(delay_ms: u64) -> (ServerName, Arc<Nameserver>) {
+        let nameserver = Arc::new(Nameserver::default());
+        *nameserver.delay_ms.lock() = delay_ms;
+        let resolver = Resolver::new(nameserver.clone(), Duration::from_secs(10));
+        (ServerName::new(&resolver, "db".to_owned()), nameserver)
+    }
+
+    /// The number of the answer that a client gets after a pause, and its wait in tenths of a second.
+    async fn ask_after(pause_ms: u64, name: &ServerName) -> (u8, u128) {
+        sleep(Duration::from_millis(pause_ms)).await;
+        let asked = Instant::now();
+        let [IpAddr::V4(address)] = name.addresses().await.unwrap()[..] else {
+            panic!("each answer has one address")
+        };
+        (address.octets()[3], asked.elapsed().as_millis() / 100)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_first_client_after_a_pause_waits_for_an_answer() {
+        let (name, nameserver) = name_with(300);
+        assert_eq!(ask_after(0, &name).await, (1, 3));
+        assert_eq!(ask_after(1_600, &name).await, (1, 0));
+        assert_eq!(ask_after(500, &name).await, (2, 0));
+        assert_eq!(ask_after(4_000, &name).await, (4, 0));
+        sleep(UNUSED_AFTER + REFRESH_INTERVAL).await;
+        let queries = *nameserver.queries.lock();
+        assert_eq!(ask_after(3_600_000, &name).await, (queries + 1, 3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_nameserver_costs_no_address_and_one_short_wait() {
+        let (name, nameserver) = name_with(0);
+        assert_eq!(ask_after(0, &name).await, (1, 0));
+        *nameserver.delay_ms.lock() = 3_600_000;
+        for _ in 0..100 {
+            assert_eq!(ask_after(300, &name).await, (1, 0));
+        }
+        assert_eq!(ask_after(60_000, &name).await, (1, 5));
+        assert_eq!(ask_after(0, &name).await, (1, 0));
+        let unknown = ServerName::new(&name.resolver, "other".to_owned());
+        assert!(
+            unknown
+                .addresses()
+                .await
+                .unwrap_err()
+                .contains("no nameserver answered")
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_doubts_of_all_users_cause_one_look_up_a_second() {
+        let (name, nameserver) = name_with(0);
+        for _ in 0..95 {
+            let other = ServerName::new(&name.resolver, name.name.clone());
+            ask_after(100, &other).await;
+            other.doubt();
+        }
+        assert_eq!(*nameserver.queries.lock(), 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_template_and_a_forwarder_keep_their_own_answers() {
+        let (name, _) = name_with(0);
+        let of_template = CachedName::new(&name.resolver, name.name.clone());
+        let first = of_template.addresses().await;
+        assert_eq!(ask_after(1_000, &name).await.0, 2);
+        assert_eq!(of_template.addresses().await, first);
+        assert_eq!(ask_after(0, &name).await.0, 2);
+    }
+}

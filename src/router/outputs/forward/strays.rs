@@ -1,0 +1,32 @@
+//! Ends the connections that an outdated answer for the primary's name has led to another server. Containers exchange
+//! their addresses when they restart, and a pool that reconnects in that moment would stay with a replica for good.
+
+use parking_lot::Mutex;
+
+use super::connections::Connections;
+use super::targets::Targets;
+use pilothouse_domain::services::steering::ResetReason;
+use pilothouse_net::ServerName;
+
+/// A name may also answer with changing addresses of one server. So an address must belong to another server by now.
+pub(super) fn reset(targets: &Mutex<Targets>, connections: &Connections) {
+    let primary = targets.lock().passing_primary();
+    let Some(primary) = primary.filter(|primary| primary.connections() > 0) else {
+        return;
+    };
+    let Some(name) = &primary.name else { return };
+    name.keep_fresh();
+    let own = primary.known();
+    let mut strays = connections.peers(&primary);
+    strays.retain(|peer| !own.contains(peer));
+    if strays.is_empty() {
+        return;
+    }
+    let listed = targets.lock().listed();
+    for other in listed.iter().filter(|other| other.address != primary.address) {
+        other.name.iter().for_each(ServerName::keep_fresh);
+        for peer in other.known().into_iter().filter(|peer| strays.contains(peer)) {
+            connections.reset_at(peer, ResetReason::NotPrimary);
+        }
+    }
+}
