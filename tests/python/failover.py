@@ -83,6 +83,19 @@ class Comparison:
         recipe.apply(self.cluster, self.router)
         self.router.wait_for(service, self.serving)
 
+    def switch_off(self, network, number):
+        """A dead host sends no resets, also for its controller."""
+        cut_link(network, number)
+        port = int(peer(number).split(":")[1])
+        firewall(f"tcp sport {port}-{port + 3} drop")
+        self.cluster.controllers[number].send_signal(signal.SIGSTOP)
+
+    def leave_one_controller(self):
+        for number in set(NUMBERS) - {self.router.active_controller()}:
+            self.cluster.controllers[number].kill()
+        # The results of the dead controllers expire after 3 s.
+        time.sleep(4)
+
     def on_victim(self, front):
         return connections(self.fronts[front].process, f"{host(self.victim)}:{self.port}")
 
@@ -210,6 +223,26 @@ def api_common_etcd(network):
     return api.end()
 
 
+@row("two of three hosts die")
+def api_two_hosts_die(network):
+    api = Kubernetes(network)
+    api.begin(25)
+    for number in 1, 2:
+        api.switch_off(network, number)
+    # Without a majority no server counts as dead, so each connection has to notice by itself. That takes about 10 s.
+    return api.end(kept_s=2 * 10)
+
+
+@row("an API server freezes with one controller left")
+def api_freezes_one_controller(network):
+    api = Kubernetes(network)
+    api.leave_one_controller()
+    api.begin(40)
+    api.servers[api.victim].send_signal(signal.SIGSTOP)
+    # An unconfirmed failure leaves open connections their grace of 30 s.
+    return api.end(kept_s=30 + 2)
+
+
 class Database(Comparison):
     def __init__(self, network):
         self.patroni = servers.Patroni(network)
@@ -248,11 +281,7 @@ def patroni_host_dies(network):
     victim = database.victim
     database.cluster.make_leader(victim)
     database.begin()
-    cut_link(network, victim)
-    # A dead host sends no resets, also for its controller.
-    port = int(peer(victim).split(":")[1])
-    firewall(f"tcp sport {port}-{port + 3} drop")
-    database.cluster.controllers[victim].send_signal(signal.SIGSTOP)
+    database.switch_off(network, victim)
     database.patroni.nodes[victim].kill()
     return database.end_after_failover()
 
@@ -261,10 +290,7 @@ def patroni_host_dies(network):
 def patroni_one_controller(network):
     database = Database(network)
     database.begin()
-    for number in set(NUMBERS) - {database.router.active_controller()}:
-        database.cluster.controllers[number].kill()
-    # The results of the dead controllers expire after 3 s.
-    time.sleep(4)
+    database.leave_one_controller()
     database.patroni.switch_over(database.victim)
     return database.end_after_failover()
 

@@ -1,0 +1,183 @@
+"""Hosts on a switch, each with a controller and a server whose role and faults a case controls."""
+
+import collections
+import contextlib
+import http.client
+import http.server
+import os
+import pathlib
+import shlex
+import sys
+import threading
+import time
+
+from fronts import done, report
+from hosts import BINARY, beside, pilothouse, sh, start, until
+from loads import exchange, plain
+from servers import NUMBERS, get, host
+
+PORT = 5432
+# The binary of `--older=FILE`. A case runs in another folder, so the path must be absolute.
+OLDER = next((word.split("=")[1] for word in sys.argv if word.startswith("--older=")), None)
+
+
+def addresses(numbers=NUMBERS):
+    return " ".join(f"{host(number)}:{PORT}" for number in numbers)
+
+
+def check(path, interval_s=1):
+    """On a busy machine, a health check must not time out by chance."""
+    return f"""--check '{{url="http://{{address}}/{path}", interval_s={interval_s}, timeout_s=3}}'"""
+
+
+def run(line):
+    return pilothouse(*shlex.split(line))
+
+
+def succeed(line):
+    answer = run(line)
+    assert answer.returncode == 0, answer
+    return answer
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    """Responds as Patroni does, with the server's number as the body. `/slow` takes 4 s."""
+
+    protocol_version = "HTTP/1.1"
+
+    def setup(self):
+        super().setup()
+        self.server.connections.append(self.connection)
+
+    def do_GET(self):
+        site, number = self.server.site, self.server.number
+        is_primary = number in site.primaries
+        passes = {"/primary": is_primary, "/replica": not is_primary, "/ready": number not in site.unready}
+        time.sleep(4 if self.path == "/slow" else 0)
+        self.send_response(200 if passes.get(self.path, True) else 503)
+        self.send_header("content-length", "1")
+        self.end_headers()
+        self.wfile.write(str(number).encode())
+
+    def log_message(self, *_):
+        pass
+
+
+class Server(http.server.ThreadingHTTPServer):
+    request_queue_size = 128
+
+    def __init__(self, site, number, address):
+        super().__init__(address, Handler)
+        self.site, self.number, self.connections = site, number, []
+        beside(self.serve_forever, 0.1)
+
+    def handle_error(self, *_):
+        pass
+
+    def stop(self):
+        self.shutdown()
+        self.server_close()
+        for connection in self.connections:
+            with contextlib.suppress(OSError):
+                connection.shutdown(2)
+
+
+class Site:
+    """The controllers in `older` run the previous release."""
+
+    def __init__(self, network, older=(), numbers=NUMBERS):
+        self.network, self.older = network, older
+        self.controllers, self.servers = {}, {}
+        self.primaries, self.unready = {1}, set()
+        done("cluster", "init", *map(host, numbers))
+        for number in numbers:
+            self.start_server(number)
+            self.start_controller(number)
+        until("the controllers", lambda: run("check --wait").returncode == 0)
+
+    def start_server(self, number):
+        self.servers[number] = self.network.on(number).far(Server, self, number, (host(number), PORT))
+
+    def start_controller(self, number, *flags):
+        binary = OLDER if number in self.older else BINARY
+        command = [binary, "controller", "run", "--home", f"c{number}", "--invitation", f"{host(number)}.invitation", *flags]
+        self.controllers[number] = self.network.on(number).far(start, f"controller-{number}", *command)
+
+    def kill_controller(self, number):
+        self.controllers[number].kill()
+        self.controllers[number].wait()
+
+    @contextlib.contextmanager
+    def cut_off(self, number):
+        """The host still reaches the routers. Its packets for the other hosts go to an address that none has."""
+        others = [host(other) for other in self.controllers if other != number]
+        for other in others:
+            self.network.on(number).far(sh, f"ip neighbour replace {other} lladdr 02:00:00:00:00:ff dev wire")
+        yield
+        for other in others:
+            self.network.on(number).far(sh, f"ip neighbour delete {other} dev wire")
+
+    def make_leader(self, number):
+        until(f"controller {number} leads", lambda: run(f"cluster transfer --to {number}").returncode == 0)
+
+    def verdicts(self, service):
+        return [server["verdict"] for server in report("cluster", "services")["services"][service]]
+
+
+class Edge:
+    """A router that forwards one service, and has a session with each controller."""
+
+    def __init__(self, number, service, binary=BINARY):
+        self.home, self.port, self.http = f"edge-{number}", 7100 + number, f"127.0.0.1:{7080 + number}"
+        pathlib.Path("token").write_text(done("token", "create", "--role", "router", "--id", self.home))
+        os.chmod("token", 0o600)
+        flags = ["--http", self.http, "--forward", f"{service}=127.0.0.1:{self.port}", "--set", "sessions=3"]
+        self.process = start(self.home, binary, "router", "run", "--home", self.home, "--token-file", "token", *flags)
+        until("a list", lambda: self.status()["held"] and self.status()["sessions"])
+
+    def status(self):
+        return get(f"http://{self.http}/api/v1/status")
+
+    def connect(self):
+        return plain(self.port, 15)
+
+    def reached(self, path="/"):
+        """The server of a new client."""
+        with contextlib.closing(self.connect()) as connection:
+            return server_of(connection, path)
+
+    def spread(self):
+        return {self.reached() for _ in range(6)}
+
+    def until_only(self, *numbers, within_s=60):
+        until(f"the clients of {self.home} reach {numbers}", lambda: self.spread() == set(numbers), within_s)
+
+
+def server_of(connection, path="/"):
+    """None if the request fails. The next one then reconnects."""
+    try:
+        return int(exchange(connection, path))
+    except (OSError, http.client.HTTPException):
+        connection.close()
+        return None
+
+
+@contextlib.contextmanager
+def clients(edges, path="/"):
+    """Five new clients a second at each router. Afterwards the counter has the servers that they reached."""
+    reached, threads, is_over, counter = [], [], threading.Event(), collections.Counter()
+
+    def arrive():
+        while not is_over.wait(0.2):
+            for edge in edges:
+                threads.append(threading.Thread(target=lambda edge=edge: reached.append(edge.reached(path))))
+                threads[-1].start()
+
+    arrivals = threading.Thread(target=arrive)
+    arrivals.start()
+    yield counter
+    is_over.set()
+    arrivals.join()
+    for thread in threads:
+        thread.join()
+    counter.update(reached)
