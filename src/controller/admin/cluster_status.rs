@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::applications::overview::{Answers, Overview};
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::LIVE_WITHIN;
 use crate::cluster::serving::Serving;
 use crate::cluster::view::View;
+use crate::services::overview::{Answers, Overview};
 use crate::transport::peers::count_request;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Membership;

@@ -8,12 +8,12 @@ use tokio::time::Instant;
 
 use super::membership::MembershipChanges;
 use super::membership::services::ServiceCopier;
-use crate::applications::overview::Answers;
 use crate::cluster::certificates::write_notes;
 use crate::cluster::dialing;
 use crate::cluster::maintenance::{membership, tolerance};
 use crate::health::services::ServiceWatch;
 use crate::list_publisher::send_away;
+use crate::services::overview::Answers;
 use crate::transport::peers::count_request;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;

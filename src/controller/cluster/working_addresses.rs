@@ -3,8 +3,8 @@
 use futures::future::join_all;
 
 use super::all_sessions::Sessions;
-use crate::applications::checks::dial;
-use crate::applications::overview::{Listed, Overview, Service};
+use crate::services::checks::dial;
+use crate::services::overview::{Listed, Overview, Service};
 use crate::transport::peers::count_request;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::working::{Probed, Shortfall};

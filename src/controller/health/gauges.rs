@@ -4,10 +4,10 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use super::findings::usage;
-use crate::applications::overview::Listed;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::Leader;
 use crate::cluster::maintenance::{membership, tolerance};
+use crate::services::overview::Listed;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::services::working::{AddressState, ServiceState};

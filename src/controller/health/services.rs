@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::findings::ActiveConditions;
-use crate::applications::overview::{Answers, Listed, Overview, Service};
 use crate::cluster::all_sessions::Sessions;
+use crate::services::overview::{Answers, Listed, Overview, Service};
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::working::ServiceState;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};

@@ -2,9 +2,9 @@
 
 use std::str::FromStr;
 
-use crate::applications::overview::Overview;
 use crate::config::stored_checks;
 use crate::events::audit::Action;
+use crate::services::overview::Overview;
 use pilothouse_domain::services::definitions::{Definition, Definitions, StoredCheck};
 use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, InvalidService, ServiceName};
 use pilothouse_domain::text::excerpt;

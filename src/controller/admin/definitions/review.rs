@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::request::{Edit, Request, invalid};
-use crate::applications::checks::dial;
-use crate::applications::overview::{Listed, Overview};
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::maintenance::membership;
+use crate::services::checks::dial;
+use crate::services::overview::{Listed, Overview};
 use crate::transport::peers;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::definitions::{Configured, Definition, Definitions, Situation, owner, risk};

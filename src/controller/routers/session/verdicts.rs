@@ -1,6 +1,6 @@
 //! Tracks which verdicts the router of a session has.
 
-use crate::applications::checks::Checker;
+use crate::services::checks::Checker;
 use pilothouse_proto::router::Verdicts;
 
 pub(super) enum SentVerdicts {
