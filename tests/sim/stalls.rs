@@ -1,6 +1,8 @@
 //! One stall or death at a chosen step of a change of leader. The steps are a voter's syncs: each message of an election
 //! follows one.
 
+use std::time::Duration;
+
 use nix::sys::signal::Signal;
 use pilothouse::proto::admin::StatusResponse;
 use rand::prelude::*;
@@ -19,6 +21,8 @@ use crate::world::World;
 const STEPS: i64 = 6;
 /// Longer than an election takes after a silent leader.
 const STEP_TIMEOUT_MS: u64 = 3_000;
+/// Longer than the command takes to reach the leader.
+const COMMAND_MS: u64 = 500;
 /// Around the timeouts of a transfer, a pre-vote, an append and a vote.
 const STALLS_MS: [u64; 6] = [2_000, 6_000, 10_000, 17_000, 17_000, 30_000];
 
@@ -63,14 +67,19 @@ pub(crate) async fn kill_successor(
     let successor = world.member(status, id).unwrap();
     spawn_local(async move { world.command(&format!("cluster transfer --to {id}")).await });
     let host = successor.host.get();
-    reach_step(&[host], rng.random_range(1..=STEPS)).await;
+    // Otherwise it dies before the request, while it still counts as live.
+    if rng.random() {
+        reach_step(&[host], rng.random_range(1..=STEPS)).await;
+    }
     // A host that loses its power closes no connection.
     if rng.random() {
         world.network.cut(&between(&[host], &hosts(voters)));
     }
     successor.hold();
     host.set(Setting::StallAtSync, 0);
-    writes_resume::demand(world, voters, AFTER_LOST_SUCCESSOR).await;
+    // A write before the handover would prove nothing.
+    pause(COMMAND_MS).await;
+    writes_resume::demand(world, voters, AFTER_LOST_SUCCESSOR - Duration::from_millis(COMMAND_MS)).await;
     successor.release();
 }
 

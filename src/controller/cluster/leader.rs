@@ -30,9 +30,9 @@ use pilothouse_tls::Security;
 const HOPS_MAX: u32 = 3;
 /// Longest wait for the confirmation that this controller leads and has applied everything.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(4);
-/// Longest wait for a leader that can write, before a change is rejected. An election takes less, and without a
-/// majority waiting does not help.
-pub(crate) const LEADER_WITHIN: Duration = Duration::from_secs(4);
+/// Longest wait for a leader that can write, before a change is rejected. A handover whose successor dies takes
+/// less, and without a majority waiting does not help.
+pub(crate) const LEADER_WITHIN: Duration = Duration::from_secs(5);
 /// A controller that receives a forwarded request but does not lead waits this long to become the leader, before it
 /// forwards the request further. A handover takes a fraction of this time.
 const LEADS_WITHIN: Duration = Duration::from_millis(500);

@@ -38,7 +38,9 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
 /// `None` if this controller does not lead.
 async fn observe(node: &Node, raft: &RaftHandle) -> Option<Seen> {
     let before = Some(node.status()).filter(|status| status.leads())?;
-    let is_timely = before.is_sole_voter || majority_is_timely(node, raft).await;
+    // A probe of a dead successor would only delay the step down.
+    let has_resigned = node.resigned(before.term).is_some();
+    let is_timely = before.is_sole_voter || has_resigned || majority_is_timely(node, raft).await;
     let status = Some(node.status()).filter(|now| now.leads() && now.term == before.term)?;
     let (voters, disk) = (node.voters(), node.sync_times());
     let mut live = status.live(node.limits().silence);
