@@ -33,7 +33,7 @@ tests:
         eval_time: 15m
         exp_alerts:
           - exp_labels: {job: pilothouse-bad, severity: warning}
-            exp_annotations: {summary: Writes stop if one more voter fails, hint: pilothouse check}
+            exp_annotations: {summary: The controllers accept no changes if one more voter fails, hint: pilothouse check}
   - interval: 1m
     input_series:
       - {series: 'pilothouse_raft_term{job="pilothouse-good"}', values: 3+0x20}
@@ -174,7 +174,7 @@ tests:
         eval_time: 15m
         exp_alerts:
           - exp_labels: {job: pilothouse-bad, severity: error, service: api}
-            exp_annotations: {summary: No address of a service works, hint: pilothouse cluster services}
+            exp_annotations: {summary: New clients of a service fail, hint: pilothouse cluster services}
       - alertname: PilothouseAddressFailing
         eval_time: 15m
         exp_alerts:

@@ -6,7 +6,7 @@ groups:
         expr: max by (job, service) (pilothouse_service_down) == 1
         for: 30s
         labels: {severity: error}
-        annotations: {summary: No address of a service works, hint: pilothouse cluster services}
+        annotations: {summary: New clients of a service fail, hint: pilothouse cluster services}
       - alert: PilothouseAddressFailing
         expr: max by (job, service, address) (pilothouse_service_address_failing) == 1 unless on (job, service) pilothouse_service_down == 1
         for: 2m
@@ -26,7 +26,7 @@ groups:
         expr: max by (job) (pilothouse_failure_tolerance) == 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: Writes stop if one more voter fails, hint: pilothouse check}
+        annotations: {summary: The controllers accept no changes if one more voter fails, hint: pilothouse check}
       - alert: PilothouseFrequentElections
         expr: max by (job) (changes(pilothouse_raft_term[15m])) > 5
         for: 1m

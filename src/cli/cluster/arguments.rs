@@ -118,11 +118,11 @@ pub enum ClusterCommand {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Show which addresses of the applications work, or end a service
+    /// Define a service with `set`, drain its servers, or show which work
     ///
     /// With `-o json`: `services`, which maps each name to its `address`, `controller`, `name`, `zone`, `drained`,
     /// `state` (working, failing, unreachable, standby, unknown), `verdict`, `verdict_age_ms`, `reason`, `routers`,
-    /// `routers_down` and `connections`; `retired`; and `view`.
+    /// `routers_down` and `connections`; `service_states`; `retired`; and `view`.
     Services(ClusterServices),
     /// Prepare a new cluster: an authority, your certificate and settings, and a file for each host
     ///
@@ -190,6 +190,7 @@ pub struct ClusterServices {
 #[non_exhaustive]
 pub enum ServicesCommand {
     /// End a service: routers give up its addresses, whatever the controllers' configurations say
+    #[command(display_order = 10)]
     Retire {
         /// Name of the service
         name: ServiceName,
@@ -200,7 +201,8 @@ pub enum ServicesCommand {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Publish a retired service again, with the addresses that the controllers have configured
+    /// Publish a retired service again, with the addresses of its definition or the controllers' files
+    #[command(display_order = 11)]
     Unretire {
         /// Name of the service
         name: ServiceName,
@@ -212,6 +214,7 @@ pub enum ServicesCommand {
     ///
     /// It replaces what it is given and keeps the rest. The controllers try the result first. With `-o json`: `changed`,
     /// `definition`, `trials`, `warnings`.
+    #[command(display_order = 0)]
     Set(Box<SetService>),
     /// Delete the definition of a service, so that the controllers' files apply again
     Unset {

@@ -194,7 +194,7 @@ fn print(outcome: &MembershipChange, change: &Change, console: Console) -> Resul
     if outcome.failure_tolerance == 0 {
         let warning = console.err_paint(Tone::Doubtful, "note:");
         console.note(&format!(
-            "{warning} the cluster now stops when one more voter fails; three voters tolerate one failure"
+            "{warning} the controllers now accept no changes if one more voter fails; three voters tolerate one failure"
         ));
     }
     Ok(())

@@ -8,8 +8,12 @@ use crate::events::render::rfc3339;
 use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::{Table, facts};
 use crate::shell::output::text::{known, listed, or_hyphen};
+use pilothouse_domain::services::forwarding::Health;
+use pilothouse_domain::services::judgement::{Checked, Drain, Evidence, Judgement, ServerState, ServiceState, judge};
+use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::text::{counted, is_unprintable};
 use pilothouse_proto::admin::Inspection;
+use pilothouse_rpc::convert::verdicts;
 
 /// An address or member, with its response or the reason why there is none.
 pub type InspectionResult = (String, Result<Inspection, String>);
@@ -64,6 +68,7 @@ pub fn router(own: &Value, style: Style) -> String {
         .as_object()
         .into_iter()
         .flatten()
+        .filter(|_| lacks_session(own))
         .map(|(at, why)| format!("{at}, last attempt: {}", text(why)));
     let mut lines = vec![
         (
@@ -106,58 +111,83 @@ fn output(own: &Value) -> Vec<(&'static str, String)> {
     let text = |value: &Value| value.as_str().unwrap_or("none").replace(is_unprintable, " ");
     let name = format!("{} {}", text(&own["output"]), text(&own["target"]));
     let failing = if own["error"].is_null() { "" } else { ", failing" };
-    let has_primary = own["addresses"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .any(|listed| listed["primary"] == true);
-    let address = |one: &Value| {
-        let zone = one["zone"]
+    let mut lines = vec![(
+        "output",
+        format!("{}: applied {}{failing}", name.trim_end(), text(&own["applied"])),
+    )];
+    let servers = servers(own);
+    let has_primary = servers.iter().any(|server| server["primary"] == true);
+    for (server, state) in servers.iter().zip(judgement(servers).servers) {
+        let zone = server["zone"]
             .as_str()
             .map(|zone| format!(" in {zone}"))
             .unwrap_or_default();
-        let [address, health, standing] = ["address", "health", "standing"].map(|key| text(&one[key]));
-        let connections = counted(&one["connections"], "connection");
-        let verdict = one["verdict"]
-            .as_str()
-            .map(|verdict| {
-                if has_primary && one["primary"] != true {
-                    "not the primary"
-                } else {
-                    verdict
-                }
-            })
-            .map(|verdict| format!(", {verdict}"))
-            .unwrap_or_default();
-        let primary = if one["primary"] == true { ", primary" } else { "" };
-        (
-            "",
-            format!(
-                "  {address} (controller {}{zone}): {health}, {standing}, {connections}{verdict}{primary}",
-                one["controller"]
-            ),
-        )
-    };
-    let first = (
-        "output",
-        format!("{}: applied {}{failing}", name.trim_end(), text(&own["applied"])),
-    );
-    [first]
-        .into_iter()
-        .chain(own["addresses"].as_array().into_iter().flatten().map(address))
-        .collect()
+        let word = match state {
+            // Routers do not learn whether the others are healthy.
+            _ if has_primary && server["primary"] != true => "not the primary".to_owned(),
+            _ if server["standing"] != "serving" => text(&server["standing"]),
+            ServerState::Working if server["health"] == "mute" => "mute".to_owned(),
+            ServerState::Working => "serving".to_owned(),
+            _ => <&str>::from(state).to_owned(),
+        };
+        let role = if server["primary"] == true { ", primary" } else { "" };
+        let connections = counted(&server["connections"], "connection");
+        let place = format!(
+            "{} (controller {}{zone})",
+            text(&server["address"]),
+            server["controller"]
+        );
+        lines.push(("", format!("  {place}: {word}{role}, {connections}")));
+    }
+    lines
 }
 
-/// The problem of a forwarder whose addresses all have a fault. It is no condition, or each router would raise an alert.
+fn servers(output: &Value) -> &[Value] {
+    output["addresses"].as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Judges a forwarder by what its router knows.
+fn judgement(servers: &[Value]) -> Judgement {
+    let evidence: Vec<_> = servers.iter().map(evidence).collect();
+    judge(&evidence, evidence.iter().any(|server| server.is_primary))
+}
+
+fn evidence(server: &Value) -> Evidence {
+    let health = server["health"].as_str().and_then(|health| health.parse().ok());
+    Evidence {
+        checked: match server["verdict"].as_str().and_then(verdicts::named) {
+            None => None,
+            Some(Verdict::Passing) => Some(Checked::Passes),
+            Some(_) => Some(Checked::NoResponse),
+        },
+        drain: match server["standing"].as_str() {
+            Some("serving") => None,
+            Some("drained") => Some(Drain::Host),
+            _ => Some(Drain::Address),
+        },
+        is_primary: server["primary"] == true,
+        is_primary_elsewhere: false,
+        up: matches!(health, Some(Health::Up | Health::Mute)).into(),
+        down: (health == Some(Health::Down)).into(),
+    }
+}
+
+/// The problem of a forwarder whose service is down. It is no condition, or each router would raise an alert.
 fn without_address(output: &Value) -> Option<String> {
-    let addresses = output["addresses"].as_array().filter(|all| !all.is_empty())?;
-    let has_fault = |one: &Value| one["health"] == "down" || one["verdict"] == "failing";
-    let (target, primary) = (
-        output["target"].as_str()?,
-        addresses.iter().find(|one| one["primary"] == true),
-    );
-    let is_lost = primary.map_or_else(|| addresses.iter().all(has_fault), has_fault);
-    is_lost.then(|| format!("{target} has no working address (hint: see `pilothouse cluster services`)"))
+    let target = output["target"].as_str()?;
+    let is_down = judgement(servers(output)).state == ServiceState::Down;
+    is_down.then(|| format!("{target} has no working address (hint: see `pilothouse cluster services`)"))
+}
+
+/// Failed attempts matter only while the router lacks a session.
+fn lacks_session(router: &Value) -> bool {
+    let sessions = router["sessions"].as_array().into_iter().flatten();
+    let open = sessions.filter(|session| session["state"] != "connecting").count();
+    let listed = router["held"]["controllers"].as_array().map_or(usize::MAX, Vec::len);
+    open < listed
+        && router["sessions_wanted"]
+            .as_u64()
+            .is_none_or(|wanted| (open as u64) < wanted)
 }
 
 fn with_problems(style: Style, mut lines: Vec<(&str, String)>, problems: Vec<String>) -> String {

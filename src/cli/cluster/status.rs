@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::arguments::Status;
-use super::render::{members, members_json, status, status_json, write_blocker};
+use super::render::{members, members_json, members_without, status, status_json, status_without, write_blocker};
 use super::render_daemon;
 use super::render_daemon::InspectionResult;
 use crate::shell::flags::{Output, Reach};
@@ -123,7 +123,7 @@ async fn show_status(reach: &Reach, console: Console) -> Result<ExitStatus, Fail
     console.data(&match reach.output.output {
         Output::Json => json(&status_json(&answer)),
         Output::Table if reach.output.wide => {
-            status(&answer, console.style()) + "\n" + &members(&answer, console.style())
+            status_without(&answer, console.style(), &[]) + "\n" + &members_without(&answer, console.style(), &[])
         }
         Output::Table => status(&answer, console.style()),
     })?;
@@ -144,6 +144,7 @@ pub(crate) async fn show_members(reach: &Reach, console: Console) -> Result<Exit
     staleness::warn(&view, console);
     console.data(&match reach.output.output {
         Output::Json => json(&members_json(&answer)),
+        Output::Table if reach.output.wide => members_without(&answer, console.style(), &[]),
         Output::Table => members(&answer, console.style()),
     })?;
     staleness::check(&view).map(|()| ExitStatus::Done)

@@ -1,10 +1,11 @@
 //! `status`: shows the router or controller of this host.
 
-use crate::cluster::status::of_cluster;
 use std::path::Path;
 
 use crate::cluster::arguments::Status;
+use crate::cluster::render::services;
 use crate::cluster::render_daemon;
+use crate::cluster::status::{self, of_cluster};
 use crate::daemon::config::arguments::Role;
 use crate::daemon::config::detect_role;
 use crate::daemon::health::router_api;
@@ -15,6 +16,7 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::json;
 use crate::shell::reach::{ANSWER_MAX, repeat, request, within};
+use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::InspectRequest;
 
 /// Runs `status`: shows the router or controller on this host, or the cluster if the arguments ask for it.
@@ -61,10 +63,19 @@ async fn show_router(file: &Path, reach: &Reach, console: Console) -> Result<Exi
 }
 
 async fn show_controller(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
-    let own = request(reach, async |mut client| {
+    let mut own = request(reach, async |mut client| {
         client.inspect(InspectRequest::default()).await
     })
     .await?;
+    // A follower has no conditions of services.
+    let cluster = status::ask(reach).await;
+    if let Ok(cluster) = &cluster {
+        own.conditions
+            .retain(|condition| !Kind::is_of_a_service(&condition.code));
+        own.conditions.splice(..0, services::conditions(cluster).cloned());
+    } else {
+        console.note("note: the state of the services is unknown; `pilothouse cluster status` shows why");
+    }
     console.data(&match reach.output.output {
         Output::Json => json(&own),
         Output::Table => render_daemon::controller(&own, console.style()),

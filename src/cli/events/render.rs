@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::shell::output::console::{Style, Tone, paint};
-use crate::shell::output::table::Table;
+use crate::shell::output::table::{Table, fold};
 use crate::shell::output::text::object;
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_ops::events::{AUDIT, CLUSTER, Phase, Severity};
@@ -170,7 +170,15 @@ pub fn table(events: &[Event], style: Style) -> String {
         ];
         table.row(event.tone(), cells.into());
     }
-    table.render(style)
+    if table.fits(style) {
+        return table.render(style);
+    }
+    // Blocks would take six lines for each event.
+    let folded = |event: &Event| fold(style, "", line(event, Style::PLAIN).trim_end());
+    events
+        .iter()
+        .map(|event| paint(style.colour, event.tone(), &folded(event)) + "\n")
+        .collect()
 }
 
 /// Formats one event of `--follow`. Its columns are not aligned, because later events are not known yet.

@@ -118,7 +118,10 @@ pub fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
 
 #[must_use]
 pub fn list(routers: &[RouterStatus], style: Style) -> String {
-    table(routers).render(style)
+    let table = table(routers);
+    let mut optional = vec!["SOURCE", "PROTOCOL", "VERSION"];
+    optional.extend(Some("LAST REFUSAL").filter(|column| !table.is_filled(column)));
+    table.fitted(style, &optional).render(style)
 }
 
 /// The same with all columns.

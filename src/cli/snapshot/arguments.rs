@@ -9,7 +9,7 @@ use crate::shell::flags::{OutputFlag, Reach};
 /// `snapshot …`
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save the state of the cluster to a file: members, routers, bans and tokens
+    /// Save the state of the cluster to a file: members, stored services, routers, bans and tokens
     ///
     /// Any controller can send it. Keep the file on another host, together with what a snapshot does not contain: the
     /// certificate authority, the issuer of routers, and the configurations.

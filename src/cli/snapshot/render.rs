@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::{Table, facts};
+use crate::shell::output::text::listed;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::text::counted;
@@ -17,6 +18,11 @@ fn members(state: &ClusterState) -> Vec<&pilothouse_domain::membership::Member> 
         .iter()
         .flat_map(|applied| applied.membership.members())
         .collect()
+}
+
+/// The stored services. Those of the controllers' files do not return with a restore.
+fn services(state: &ClusterState) -> Vec<&str> {
+    state.definitions.services.keys().map(|name| name.as_str()).collect()
 }
 
 fn position(state: &ClusterState) -> String {
@@ -52,8 +58,9 @@ pub fn summary(file: &SnapshotFile, state: &ClusterState) -> String {
         counted(state.routers.len(), "router"),
     );
     format!(
-        "complete; cluster {cluster}, epoch {epoch}, {}, {members}, {routers}, {} bytes",
+        "complete; cluster {cluster}, epoch {epoch}, {}, {members}, {routers}, {}, {} bytes",
         position(state),
+        counted(services(state).len(), "stored service"),
         file.length_bytes()
     )
 }
@@ -77,6 +84,7 @@ pub fn table(file: &SnapshotFile, state: &ClusterState, style: Style) -> String 
                 state.level.map_or_else(|| "none".to_owned(), |level| level.to_string()),
             ),
             ("members", names.join(", ")),
+            ("services", listed(&services(state))),
             ("routers", state.routers.len().to_string()),
             ("banned", state.banned.len().to_string()),
             ("tokens", state.tokens.len().to_string()),
@@ -99,6 +107,7 @@ pub fn as_json(file: &SnapshotFile, state: &ClusterState) -> Value {
         "members": members(state).iter().map(|member| json!({
             "id": member.id, "name": member.name, "peer": member.peer,
         })).collect::<Vec<_>>(),
+        "services": services(state),
         "routers": state.routers.len(),
         "banned": state.banned.len(),
         "tokens": state.tokens.len(),

@@ -16,7 +16,7 @@ use crate::transport::peers::count_request;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Membership;
 use pilothouse_domain::state::{AppliedMembership, ClusterState, LogPosition};
-use pilothouse_ops::events::since_1970;
+use pilothouse_ops::events::{Kind, since_1970};
 use pilothouse_proto::admin;
 use pilothouse_proto::relay::SessionsResponse;
 use pilothouse_proto::router::{Conditions, ReportedEvent};
@@ -63,7 +63,9 @@ impl ClusterStatus {
         });
         let membership = membership.map_or_else(Membership::default, |AppliedMembership { membership, .. }| membership);
         let health = |id| (id, self.health_of(id, (&view, began), &raft, &answers, &kept_out));
-        let healths: BTreeMap<_, _> = membership.members().map(|member| health(member.id)).collect();
+        let mut healths: BTreeMap<_, _> = membership.members().map(|member| health(member.id)).collect();
+        let now_ms = self.node().clock_ms();
+        renew_conditions(&mut healths, me.id, &overview, now_ms);
         // Without a leader nothing is written, so no further failure can be tolerated.
         let up = |id: &ControllerId| {
             healths
@@ -98,7 +100,11 @@ impl ClusterStatus {
             voter_sets: status::voter_sets(&membership),
             committed_index: index(raft.committed),
             routers_ahead: answers.values().flatten().map(|answer| answer.routers_ahead).sum(),
-            services: overview.to_wire(self.node().clock_ms()),
+            services: overview
+                .services
+                .iter()
+                .map(|service| service.to_wire(now_ms))
+                .collect(),
             definitions: self.node().read(super::definitions::for_viewers),
             unreporting: overview.unreporting,
             next_id: me
@@ -197,6 +203,36 @@ impl ClusterStatus {
             conditions: self.serving.conditions(),
             ..MemberHealth::default()
         }
+    }
+}
+
+/// Replaces the members' conditions of services, which begin late and may be on several, with the judgement of this moment.
+fn renew_conditions(
+    healths: &mut BTreeMap<ControllerId, MemberHealth>,
+    me: Option<ControllerId>,
+    overview: &Overview,
+    now_ms: u64,
+) {
+    let mut raised = Vec::new();
+    for health in healths.values_mut() {
+        raised.extend(
+            health
+                .conditions
+                .extract_if(.., |condition| Kind::is_of_a_service(&condition.code)),
+        );
+    }
+    let Some(own) = me.and_then(|me| healths.get_mut(&me)) else {
+        return;
+    };
+    for mut condition in overview.services.iter().flat_map(|service| service.conditions(now_ms)) {
+        if let Some(same) = raised
+            .iter()
+            .find(|same| same.code == condition.code && same.subject == condition.subject)
+        {
+            condition.at_ms = same.at_ms;
+            condition.number = same.number;
+        }
+        own.conditions.push(condition);
     }
 }
 

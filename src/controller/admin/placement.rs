@@ -8,12 +8,13 @@ use tokio::time::Instant;
 
 use super::membership::MembershipChanges;
 use super::membership::services::ServiceCopier;
+use crate::cluster::all_sessions::Sessions;
 use crate::cluster::certificates::write_notes;
 use crate::cluster::dialing;
 use crate::cluster::maintenance::{membership, tolerance};
-use crate::health::services::ServiceWatch;
 use crate::list_publisher::send_away;
-use crate::services::overview::Answers;
+use crate::services::overview::{Answers, Overview};
+use crate::services::watch::ServiceWatch;
 use crate::transport::peers::count_request;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
@@ -69,6 +70,28 @@ fn report(events: &Events, reported: &mut Option<ControllerId>, unsteady: Option
     }
 }
 
+fn overview_of(sessions: &Sessions, answers: &Answers) -> Overview {
+    sessions.serving.node().read(|state| Overview::of(state, answers))
+}
+
+/// Without a leader, each voter reports the services: that is when an outage is most likely.
+async fn watch_as_follower(watch: &mut ServiceWatch, sessions: &Sessions, events: &Events) {
+    let serving = &sessions.serving;
+    let node = serving.node();
+    let has_services = node.read(|state| !state.services().is_empty());
+    let votes = node
+        .me()
+        .id
+        .is_some_and(|me| node.read(membership).voters().contains(&me));
+    let is_in_charge = votes && has_services && serving.leader().leader.is_none();
+    let mut overview = Overview::default();
+    if (is_in_charge || watch.has_conditions()) && !serving.is_removed() {
+        overview = overview_of(sessions, &sessions.ask_all(count_request()).await);
+    }
+    watch.look(&overview, is_in_charge, events);
+    *sessions.applications.overview.lock() = if is_in_charge { overview } else { Overview::default() };
+}
+
 async fn place(
     changes: &MembershipChanges,
     steady: Duration,
@@ -89,11 +112,13 @@ async fn place(
             preference = LeaderPreference::default();
             report(events, &mut reported, None);
             services.report(None);
-            applications.look(sessions, None, events);
+            watch_as_follower(&mut applications, sessions, events).await;
             continue;
         };
         let answers = sessions.ask_all(count_request()).await;
-        applications.look(sessions, Some(&answers), events);
+        let overview = overview_of(sessions, &answers);
+        applications.look(&overview, true, events);
+        *sessions.applications.overview.lock() = overview;
         copy_zones(changes, &answers, &mut zones_changed).await;
         services.copy(changes, &answers).await;
         write_notes(&changes.leader, &answers).await;

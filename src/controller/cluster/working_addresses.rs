@@ -78,6 +78,8 @@ async fn overview(sessions: &Sessions) -> Overview {
 async fn probed(listed: &Listed) -> Probed {
     Probed {
         evidence: listed.evidence,
+        dependent: listed.dependent,
+        connections: listed.connections,
         connects: dial::connects(&listed.address).await,
     }
 }

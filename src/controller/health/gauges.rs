@@ -10,7 +10,7 @@ use crate::cluster::maintenance::{membership, tolerance};
 use crate::services::overview::Listed;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::negotiation::ProtocolRange;
-use pilothouse_domain::services::working::{AddressState, ServiceState};
+use pilothouse_domain::services::judgement::{ServerState, ServiceState};
 use pilothouse_domain::state::LogPosition;
 use pilothouse_ops::table::{Declared, Metric, Reading, Registry, Scraped, register_scraped};
 use pilothouse_ops::{declared, scraped};
@@ -33,7 +33,7 @@ const GAUGES: &[Scraped<Source>] = scraped! {
     Gauge "pilothouse_snapshots_without_room",
         "Snapshots of the log that were skipped since the start because the disk was too full"
         => |own| own.node().skipped_snapshots();
-    Gauge "pilothouse_failure_tolerance", "Voters that may fail before writes stop; only on the leader" => |own| own.tolerance();
+    Gauge "pilothouse_failure_tolerance", "Voters that may fail before the controllers accept no more changes; only on the leader" => |own| own.tolerance();
     Gauge "pilothouse_snapshot_age_seconds", "Age of the newest snapshot"
         => |own| own.node().snapshot_age().map(|age| age.as_secs_f64());
     Gauge "pilothouse_log_live_bytes", "Size of the log entries that are not purged" => |own| own.node().log_bytes() as f64;
@@ -50,19 +50,19 @@ const GAUGES: &[Scraped<Source>] = scraped! {
         => |own| Reading::series(usage(&own.sessions).into_iter().map(|(what, used, ..)| ([what], used)));
     Gauge[limit] "pilothouse_limit_max", "A named limit"
         => |own| Reading::series(usage(&own.sessions).into_iter().map(|(what, _, most, _)| ([what], most)));
-    Gauge[service] "pilothouse_service_down", "1 if no address of the service works; only on the leader"
+    Gauge[service] "pilothouse_service_down", "1 if a new client of the service would fail; on the leader, or on each voter without one"
         => |own| own.services_down();
     Gauge[service, address] "pilothouse_service_address_working",
-        "1 if the address of a service is known to work; only on the leader"
-        => |own| own.by_address(|one| (one.state == AddressState::Working).into());
+        "1 if the address of a service is known to work; on the same controllers"
+        => |own| own.by_address(|one| (one.state == ServerState::Working).into());
     Gauge[service, address] "pilothouse_service_address_failing",
-        "1 if the address is in service, and fails its check or is unreachable; only on the leader"
-        => |own| own.by_address(|one| (one.state.is_faulty() && !one.evidence.drained).into());
+        "1 if the address is in service, and fails its check or is unreachable; on the same controllers"
+        => |own| own.by_address(|one| (one.state.is_faulty() && one.evidence.drain.is_none()).into());
     Gauge[service, address] "pilothouse_service_address_routers_down",
-        "Routers that cannot connect to the address; only on the leader"
+        "Routers that cannot connect to the address; on the same controllers"
         => |own| own.by_address(|one| one.evidence.down);
-    Gauge[service, address] "pilothouse_service_address_connections", "Forwarded connections to the address; only on the leader"
-        => |own| own.by_address(|one| one.evidence.connections);
+    Gauge[service, address] "pilothouse_service_address_connections", "Forwarded connections to the address; on the same controllers"
+        => |own| own.by_address(|one| one.connections);
 };
 
 pub(crate) fn register(registry: &mut Registry, leader: Leader, sessions: Sessions) {
@@ -144,7 +144,7 @@ impl Source {
     fn services_down(&self) -> Reading {
         let overview = self.sessions.applications.overview.lock();
         let services = overview.services.iter();
-        Reading::series(services.map(|one| ([&one.name], u64::from(one.state == ServiceState::Down))))
+        Reading::series(services.map(|one| ([&one.name], u64::from(one.judgement.state == ServiceState::Down))))
     }
 
     fn by_address(&self, value: fn(&Listed) -> u64) -> Reading {

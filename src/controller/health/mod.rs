@@ -5,5 +5,4 @@ pub(crate) mod epochs;
 pub mod findings;
 pub(crate) mod gauges;
 pub(crate) mod inspection;
-pub(crate) mod services;
 pub(crate) mod status_line;

@@ -4,10 +4,14 @@
 //! list ── checks ─── verdicts ──> sessions ──> routers ── reports ──> sessions ── usage
 //!            └──────────────── overview, of all controllers ─────────────────────────┘
 //! ```
+//!
+//! The overview has the judgement of each service. `wording` puts it into words, and `watch` raises its conditions.
 
 pub(crate) mod checks;
 pub(crate) mod overview;
 mod usage;
+pub(crate) mod watch;
+mod wording;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +41,7 @@ pub(crate) struct Applications {
     pub(crate) checker: Arc<Checker>,
     /// The configured services. The leader copies them into the list.
     services: Mutex<ServiceAddresses>,
-    /// What the leader saw at its last look; empty on other controllers.
+    /// What this controller saw at its last look; empty while it follows a leader.
     pub(crate) overview: Mutex<Overview>,
     publisher: Arc<ListPublisher>,
     /// The sums of the routers' reports, with the list that they are for and the time of their count.

@@ -7,15 +7,13 @@ use super::usage::join;
 use crate::config::checks::CHECKS_MAX;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::services::definitions::Definitions;
-use pilothouse_domain::services::verdicts::Verdict;
-use pilothouse_domain::services::working::{AddressState, Evidence, ServiceState, states};
+use pilothouse_domain::services::judgement::{Checked, Drain, Evidence, Judgement, ServerState, judge};
 use pilothouse_domain::services::{Address, ServiceName, Services};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::text::excerpt;
-use pilothouse_proto::admin::{AddressStatus, RouterGroup, ServiceStatus};
+use pilothouse_proto::admin::RouterGroup;
 use pilothouse_proto::relay::{AddressUse, Applications, SessionsResponse};
-use pilothouse_proto::router::ServiceVerdicts;
-use pilothouse_rpc::convert::verdicts;
+use pilothouse_proto::router::{ServiceVerdicts, Verdict};
 
 /// The response of each member; `None` for one that did not respond.
 pub(crate) type Answers = BTreeMap<ControllerId, Option<SessionsResponse>>;
@@ -41,7 +39,9 @@ pub(crate) struct Service {
     pub(crate) checked: bool,
     pub(crate) checked_by: BTreeSet<ControllerId>,
     pub(crate) primary: bool,
-    pub(crate) state: ServiceState,
+    /// Its verdicts do not rest on a majority.
+    pub(super) is_unconfirmed: bool,
+    pub(crate) judgement: Judgement,
     pub(crate) addresses: Vec<Listed>,
 }
 
@@ -50,13 +50,15 @@ pub(crate) struct Listed {
     pub(crate) address: Address,
     /// The members that list the address.
     pub(crate) members: BTreeSet<ControllerId>,
-    pub(crate) state: AddressState,
+    pub(crate) state: ServerState,
     pub(crate) evidence: Evidence,
-    pub(crate) is_primary: bool,
-    drained_since_ms: Option<u64>,
-    routers: u64,
-    verdict_age_ms: u64,
-    reason: String,
+    /// Routers that connect to it, but to no other member in service.
+    pub(crate) dependent: u64,
+    pub(crate) connections: u64,
+    pub(super) drained_since_ms: Option<u64>,
+    pub(super) routers: u64,
+    pub(super) verdict_age_ms: u64,
+    pub(super) reason: String,
 }
 
 impl Overview {
@@ -155,31 +157,18 @@ impl Overview {
             .iter()
             .filter(|service| service.primary)
             .flat_map(|service| &service.addresses);
-        let passing = candidates.filter(|listed| listed.evidence.verdict == Some(Verdict::Passing));
+        let passing = candidates.filter(|listed| listed.evidence.passes());
         let primaries: BTreeSet<_> = passing.map(|listed| listed.address.clone()).collect();
         for service in &mut self.services {
             for listed in &mut service.addresses {
-                listed.evidence.is_primary_elsewhere = primaries.contains(&listed.address);
+                listed.evidence.is_primary_elsewhere = !service.primary && primaries.contains(&listed.address);
             }
             let evidence: Vec<_> = service.addresses.iter().map(|listed| listed.evidence).collect();
-            let (state, each) = states(&evidence, service.primary);
-            service.state = state;
-            for (listed, state) in service.addresses.iter_mut().zip(each) {
-                listed.state = state;
+            service.judgement = judge(&evidence, service.primary);
+            for (listed, state) in service.addresses.iter_mut().zip(&service.judgement.servers) {
+                listed.state = *state;
             }
         }
-    }
-
-    pub(crate) fn to_wire(&self, now_ms: u64) -> Vec<ServiceStatus> {
-        let service = |service: &Service| ServiceStatus {
-            name: service.name.to_string(),
-            checked: service.checked,
-            checked_by: service.checked_by.iter().map(|id| id.get()).collect(),
-            primary: service.primary,
-            state: <&str>::from(service.state).to_owned(),
-            addresses: service.addresses.iter().map(|listed| listed.to_wire(now_ms)).collect(),
-        };
-        self.services.iter().map(service).collect()
     }
 }
 
@@ -230,7 +219,11 @@ impl Service {
             if stored.contains(&listed.address) {
                 listed.drained_since_ms = definitions.drained.get(&listed.address).copied();
             }
-            listed.evidence.drained = listed.drained_since_ms.is_some() || listed.members.is_subset(services.drained());
+            if listed.drained_since_ms.is_some() {
+                listed.evidence.drain = Some(Drain::Address);
+            } else if listed.members.is_subset(services.drained()) {
+                listed.evidence.drain = Some(Drain::Host);
+            }
             addresses.push(listed);
         }
         addresses.sort_by_key(|one| {
@@ -240,22 +233,27 @@ impl Service {
             )
         });
         Self {
+            is_unconfirmed: !views.is_empty() && !known.iter().any(|own| has_majority(own, name.as_str())),
+            primary: definitions
+                .services
+                .get(&name)
+                .map_or_else(|| views.iter().any(|view| view.primary), |stored| stored.primary),
             name,
             checked_by: BTreeSet::new(),
             checked: !views.is_empty(),
-            primary: views.iter().any(|view| view.primary),
-            state: ServiceState::Unknown,
+            judgement: Judgement::default(),
             addresses,
         }
     }
 }
 
+fn has_majority(own: &Applications, name: &str) -> bool {
+    own.decided.iter().any(|decided| decided == name)
+}
+
 /// The verdicts on a service. Those that rest on a majority hide those of controllers that are cut off, or of 0.7.
 fn views_of<'a>(name: &str, known: &[&'a Applications]) -> Vec<&'a ServiceVerdicts> {
-    let mut sources: Vec<_> = known
-        .iter()
-        .filter(|own| own.decided.iter().any(|decided| decided == name))
-        .collect();
+    let mut sources: Vec<_> = known.iter().filter(|own| has_majority(own, name)).collect();
     if sources.is_empty() {
         sources.extend(known);
     }
@@ -291,6 +289,14 @@ fn whole(sum: f64) -> u64 {
     u64::from((sum.round() as u32).max((sum > 0.0).into()))
 }
 
+const fn checked(verdict: &Verdict) -> Checked {
+    match verdict {
+        Verdict { passing: true, .. } => Checked::Passes,
+        Verdict { standby: true, .. } => Checked::BadStatus,
+        _ => Checked::NoResponse,
+    }
+}
+
 impl Listed {
     /// What the controllers and their routers see of an address.
     fn of(
@@ -309,7 +315,7 @@ impl Listed {
         // Routers use the same rule.
         let latest = verdicts.clone().min_by_key(|one| one.age_ms);
         // A controller that has just started knows it for the shortest time.
-        let agreeing = verdicts.filter(|one| Some(one.passing) == latest.map(|latest| latest.passing));
+        let agreeing = verdicts.filter(|one| Some(checked(one)) == latest.map(checked));
         let uses = known.iter().flat_map(|one| &one.uses);
         let uses: Vec<_> = uses
             .filter(|one| one.service == name.as_str() && one.address == text)
@@ -318,51 +324,22 @@ impl Listed {
         Self {
             drained_since_ms: None,
             evidence: Evidence {
-                verdict: latest.map(|one| Verdict::of(one.passing)),
-                silent: latest.is_some_and(|one| !one.passing && !one.standby),
-                is_primary_elsewhere: false,
-                drained: false,
+                checked: latest.map(checked),
+                is_primary: named.is_some_and(|view| view.primary_address == text),
                 up: sum(|one| one.up),
                 down: sum(|one| one.down),
-                dependent: sum(|one| one.dependent),
-                connections: sum(|one| one.connections),
+                ..Evidence::default()
             },
-            is_primary: named.is_some_and(|view| view.primary_address == text),
+            dependent: sum(|one| one.dependent),
+            connections: sum(|one| one.connections),
             routers: sum(|one| one.routers),
             verdict_age_ms: agreeing.map(|one| one.age_ms).max().unwrap_or(0),
             reason: latest
                 .map(|one| excerpt(&one.reason, REASON_CHARS_MAX))
                 .unwrap_or_default(),
-            state: AddressState::Unknown,
+            state: ServerState::Unknown,
             address,
             members,
-        }
-    }
-
-    /// Why the address does not work.
-    pub(crate) fn fault(&self) -> String {
-        match self.state {
-            AddressState::Unreachable => format!("it is down for {} of {} routers", self.evidence.down, self.routers),
-            _ => self.reason.clone(),
-        }
-    }
-
-    fn to_wire(&self, now_ms: u64) -> AddressStatus {
-        AddressStatus {
-            address: self.address.to_string(),
-            controllers: self.members.iter().map(|id| id.get()).collect(),
-            drained: self.evidence.drained,
-            state: <&str>::from(self.state).to_owned(),
-            verdict: verdicts::name(self.evidence.verdict),
-            verdict_age_ms: self.verdict_age_ms,
-            reason: self.reason.clone(),
-            drained_for_ms: self.drained_since_ms.map(|since_ms| now_ms.saturating_sub(since_ms)),
-            primary: self.is_primary,
-            routers: self.routers,
-            routers_up: self.evidence.up,
-            routers_down: self.evidence.down,
-            routers_dependent: self.evidence.dependent,
-            connections: self.evidence.connections,
         }
     }
 }

@@ -1,15 +1,14 @@
-//! Reports the services that do not work. Runs on the leader.
+//! Raises the problems of services as conditions, and resolves each when its subject works or is gone.
+//!
+//! The controller that has raised a condition follows it to its end, so a change of leader resolves nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::findings::ActiveConditions;
-use crate::cluster::all_sessions::Sessions;
-use crate::services::overview::{Answers, Listed, Overview, Service};
-use pilothouse_domain::services::verdicts::Verdict;
-use pilothouse_domain::services::working::ServiceState;
+use super::overview::{Overview, Service};
+use pilothouse_domain::services::judgement::{ServerState, ServiceState};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 
 /// How long a finding must last. A switchover, or an address that one client has found slow, takes less.
@@ -18,35 +17,54 @@ const REPORTED_AFTER: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct ServiceWatch {
     found_since: BTreeMap<(Kind, Subject), Instant>,
-    reported: ActiveConditions,
+    reported: BTreeMap<(Kind, Subject), Event>,
 }
 
 impl ServiceWatch {
-    /// `answers` is `None` if this controller does not lead.
-    pub(crate) fn look(&mut self, sessions: &Sessions, answers: Option<&Answers>, events: &Events) {
-        let overview = answers
-            .map(|answers| sessions.serving.node().read(|state| Overview::of(state, answers)))
-            .unwrap_or_default();
-        let (mut found, before) = (findings(&overview), std::mem::take(&mut self.found_since));
-        let mut is_worsening = false;
-        found.retain(|finding| {
+    pub(crate) fn has_conditions(&self) -> bool {
+        !self.reported.is_empty()
+    }
+
+    /// Only a controller that `is_in_charge` raises new conditions.
+    pub(crate) fn look(&mut self, overview: &Overview, is_in_charge: bool, events: &Events) {
+        let before = std::mem::take(&mut self.found_since);
+        for finding in findings(overview) {
             let key = (finding.kind(), finding.subject());
             let since = before.get(&key).copied().unwrap_or_else(Instant::now);
-            self.found_since.insert(key, since);
-            let is_due = since.elapsed() >= REPORTED_AFTER;
-            is_worsening |= !is_due && finding.kind() == Kind::ServiceDown;
-            is_due
-        });
-        // The findings on its addresses must not end before the one that replaces them begins.
-        if !is_worsening {
-            self.reported.replace(found, events);
+            self.found_since.insert(key.clone(), since);
+            if is_in_charge && since.elapsed() >= REPORTED_AFTER || self.reported.contains_key(&key) {
+                self.reported.insert(key, finding.clone());
+                events.raise(finding);
+            }
         }
-        *sessions.applications.overview.lock() = overview;
+        self.reported.retain(|key, condition| {
+            let lasts =
+                self.found_since.contains_key(key) || overview.services.iter().any(|of| may_last(condition, of));
+            if !lasts {
+                events.resolve(key.0, &key.1);
+            }
+            lasts
+        });
+    }
+}
+
+/// Whether a condition that is no longer found is only hidden, by an outage or by a lack of evidence.
+fn may_last(condition: &Event, of: &Service) -> bool {
+    match condition {
+        Event::ServiceDown { service, .. } | Event::NoReplica { service, .. } if service == of.name.as_str() => {
+            of.checked && matches!(of.judgement.state, ServiceState::Down | ServiceState::Unknown)
+        }
+        Event::AddressFailing { service, address, .. } if service == of.name.as_str() => {
+            let mut in_service = of.addresses.iter().filter(|listed| listed.evidence.drain.is_none());
+            let own = in_service.find(|listed| listed.address.to_string() == *address);
+            own.is_some_and(|own| own.state.is_faulty() || of.checked && own.state == ServerState::Unknown)
+        }
+        _ => false,
     }
 }
 
 fn findings(overview: &Overview) -> Vec<Event> {
-    let mut found: Vec<_> = overview.services.iter().flat_map(of_service).collect();
+    let mut found: Vec<_> = overview.services.iter().flat_map(Service::events).collect();
     if !overview.differing.is_empty() {
         let services = Vec::from_iter(overview.differing.iter().map(ToString::to_string)).join(", ");
         found.push(Event::ChecksDiffer { services });
@@ -64,40 +82,6 @@ fn findings(overview: &Overview) -> Vec<Event> {
     if let Some(group) = overview.outdated.as_ref().filter(|_| has_primary) {
         let (routers, examples) = (group.count, group.examples.join(", "));
         found.push(Event::PrimaryIgnored { routers, examples });
-    }
-    found
-}
-
-fn of_service(of: &Service) -> Vec<Event> {
-    let service = || of.name.to_string();
-    if of.state == ServiceState::Down {
-        let first = &of.addresses[0];
-        let reason = format!("{}: {}", first.address, first.fault());
-        return vec![Event::ServiceDown {
-            service: service(),
-            reason,
-        }];
-    }
-    let failing = |one: &Listed| Event::AddressFailing {
-        service: service(),
-        address: one.address.to_string(),
-        reason: one.fault(),
-    };
-    let faulty = of
-        .addresses
-        .iter()
-        .filter(|one| one.state.is_faulty() && !one.evidence.drained);
-    let mut found: Vec<_> = faulty.map(failing).collect();
-    let passing = of
-        .addresses
-        .iter()
-        .filter(|one| one.evidence.verdict == Some(Verdict::Passing));
-    let passing: Vec<_> = passing.map(|one| one.address.to_string()).collect();
-    if of.primary && passing.len() > 1 {
-        found.push(Event::SeveralPrimaries {
-            service: service(),
-            addresses: passing.join(", "),
-        });
     }
     found
 }

@@ -42,6 +42,19 @@ pub fn xml_escaped(text: &str) -> String {
     escaped
 }
 
+/// A time span in its largest useful unit, as in `12 s`.
+#[doc(hidden)]
+#[must_use]
+pub fn time_span(ms: u64) -> String {
+    match ms {
+        0..1_000 => format!("{ms} ms"),
+        1_000..120_000 => format!("{} s", ms / 1_000),
+        120_000..7_200_000 => format!("{} min", ms / 60_000),
+        7_200_000..172_800_000 => format!("{} h", ms / 3_600_000),
+        _ => format!("{} days", ms / 86_400_000),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -507,13 +507,13 @@ pub enum Event {
     #[error("the templates lack addresses: {message}")]
     #[strum(message = "repair the name or the nameserver; the agent renders the templates again once it resolves")]
     NameUnresolved { message: String },
-    #[error("the service {service} has no working address: {reason}")]
+    #[error("the service {service} has {reason}")]
     #[strum(
-        message = "see `pilothouse cluster services`: repair the application, its check or the way from the routers"
+        message = "repair the server, its check or the way from the routers; `pilothouse cluster services` shows each server"
     )]
     ServiceDown { service: String, reason: String },
     #[error("the address {address} of the service {service} does not work: {reason}")]
-    #[strum(message = "routers prefer the others; repair the application or the way there, or drain the address")]
+    #[strum(message = "repair the server or the way there, or drain it")]
     AddressFailing {
         service: String,
         address: String,
@@ -568,4 +568,7 @@ pub enum Event {
         message = "add a second voter: `pilothouse cluster invite`, then `cluster promote`; they keep their old list until then"
     )]
     SecondVoterNeeded { routers: usize },
+    #[error("the service {service} has no working replica: its clients reach the primary {address}")]
+    #[strum(message = "repair or undrain a replica; `pilothouse cluster services` shows each server")]
+    NoReplica { service: String, address: String },
 }

@@ -213,10 +213,13 @@ kinds! {
         "The list does not follow `[services]` of the controllers: a service would lose its last address, or the \
          feature level is below 7. Ends when it does.";
     ServiceDown: Cluster, Measured, Error,
-        "Each address of a service fails its check, or is down for all routers that have tried it. Ends when one works.";
+        "Each server that a new client could get fails its check, or is down for all routers that have tried it. Ends \
+         when clients are served.";
+    NoReplica: Cluster, Lasting, Warning,
+        "The clients of a port for replicas reach nothing but the primary. Ends when a replica works.";
     AddressFailing: Cluster, Measured, Warning,
         "An address in service fails its check, or is down for a tenth of the routers that have tried it. Ends when it \
-         works, is drained, or the whole service is down.";
+         works, or is taken out of service.";
     SeveralPrimaries: Cluster, Lasting, Error,
         "More than one address of a service with `primary = true` passes its check. Ends when at most one does.";
     PrimaryIgnored: Cluster, Measured, Warning,

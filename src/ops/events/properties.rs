@@ -22,6 +22,19 @@ impl Kind {
         self.into()
     }
 
+    /// Whether the kind with this name is a result of the judgement of a service.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_a_service(code: &str) -> bool {
+        let all = [
+            Self::ServiceDown,
+            Self::SeveralPrimaries,
+            Self::NoReplica,
+            Self::AddressFailing,
+        ];
+        all.map(Self::as_str).contains(&code)
+    }
+
     /// Whether it is a condition, which lasts until the process that raised it resolves it.
     pub(super) fn is_condition(self) -> bool {
         row(self).nature != Nature::Once
@@ -83,6 +96,7 @@ impl Event {
             Self::LimitNear { what, .. } => Subject::Limit(what),
             Self::ServiceDown { service, .. }
             | Self::SeveralPrimaries { service, .. }
+            | Self::NoReplica { service, .. }
             | Self::PrimaryChanged { service, .. }
             | Self::CheckIneffective { service, .. } => Subject::Service(service.clone()),
             Self::AddressFailing { service, address, .. } => Subject::Service(format!("{service} at {address}")),
@@ -177,7 +191,7 @@ impl Event {
                  promote another voter"
             }
             Self::ServicesKept { .. } => {
-                "add them to [services] of a controller, or end them with `pilothouse cluster services retire NAME`"
+                "define them again with `pilothouse cluster services set`, or end them with `cluster services retire`"
             }
             Self::OutputStale { output: "forward", .. } => {
                 "its clients are not served: free the port, or correct `listen` or `service`; the router retries"
@@ -264,7 +278,7 @@ impl Event {
             ClientsRefused { at, reason },
             ServiceDown { service }, AddressFailing { service, address }, SeveralPrimaries { service, addresses },
             PrimaryChanged { service, address, before }, CheckDisagrees { controller }, CheckIneffective { service },
-            PrimaryIgnored { routers, examples },
+            PrimaryIgnored { routers, examples }, NoReplica { service, address },
             ChecksDiffer { services }, ServicesChanged { version },
             RouterCertificatesEnd { routers, examples },
             LimitNear { what, used, limit },

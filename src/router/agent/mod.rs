@@ -147,7 +147,9 @@ impl Agent {
         pilothouse_ops::process::register(&mut registry);
         let events = Events::new(&mut registry);
         let metrics = Metrics::new(&mut registry);
-        let telemetry = Telemetry::new(events.clone(), metrics, AgentStatus::blank(config.id.clone()));
+        let mut status = AgentStatus::blank(config.id.clone());
+        status.sessions_wanted = config.sessions;
+        let telemetry = Telemetry::new(events.clone(), metrics, status);
         if config.output != Output::default() {
             telemetry.applied(Default::default());
         }

@@ -175,7 +175,7 @@ impl Keeper {
                 }
                 let retired = self.state.trust.retired.len();
                 if self.state.contact(&from) {
-                    tracing::info!(endpoint = %from.endpoint, "the newest list is confirmed; cleared the reserve");
+                    tracing::info!(endpoint = %from.endpoint, "the newest list is confirmed; forgetting the former controllers");
                     if self.state.trust.retired.len() == retired {
                         self.save_reserve().await;
                     } else {

@@ -57,6 +57,8 @@ pub struct AgentStatus {
     pub sessions: Vec<SessionStatus>,
     /// Latest connection error of each controller address without a session. Bounded.
     pub failures: BTreeMap<String, String>,
+    /// The configured number of sessions. A list with fewer controllers allows fewer.
+    pub sessions_wanted: usize,
     /// Outcomes of the lists that controllers offered since the start.
     pub offers: OfferCounts,
     /// Former controllers to fall back to; the newest last.
@@ -221,6 +223,7 @@ impl AgentStatus {
             floor: None,
             sessions: Vec::new(),
             failures: BTreeMap::new(),
+            sessions_wanted: 1,
             offers: OfferCounts::default(),
             reserve: Vec::new(),
             hints: 0,

@@ -139,6 +139,8 @@ async fn a_router_follows_the_primary_and_remembers_it() {
     faults.set(&[3]);
     finds(&fleet, &format!("127.0.0.1:{at}, 127.0.0.2:{at}")).await;
     assert_eq!(answering(port).await, [2], "a second primary does not move the writes");
+    // Within two intervals of a promotion, the failure of the primary would be a switchover.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     faults.set(&[1, 2, 3]);
     router_has(&fleet, 3, "failing").await;
     assert!(echoes(&mut writer).await, "nothing is closed without a successor");

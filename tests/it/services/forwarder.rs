@@ -160,7 +160,7 @@ async fn avoids_addresses_that_refuse_or_hang_and_returns_to_its_zone() {
     .await;
     on_router(&fleet, "status")
         .await
-        .is(0, &format!("127.0.0.1:{at} (controller 1 in north): down, serving"));
+        .is(0, &format!("127.0.0.1:{at} (controller 1 in north): unreachable"));
     drop(queued);
     // The same listener: a child of another test may have inherited it for a moment, and would keep the port.
     nix::sys::socket::listen(&hanging, nix::sys::socket::Backlog::MAXCONN).unwrap();

@@ -1,5 +1,7 @@
 //! Output of `cluster status`, `cluster members` and membership changes. The JSON field names are stable.
 
+pub(crate) mod services;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
@@ -36,6 +38,7 @@ pub fn status_json(answer: &StatusResponse) -> impl Serialize {
         view: View::of(answer),
         next_id: known(&answer.next_id),
         members: member_list(answer),
+        service_states: services::summaries_json(answer),
     }
 }
 
@@ -142,6 +145,11 @@ fn tone(member: &MemberStatus) -> Tone {
 
 #[must_use]
 pub fn status(answer: &StatusResponse, style: Style) -> String {
+    status_without(answer, style, &["APPLIED", "LAST CONTACT", "VERSION", "LAG"])
+}
+
+/// A narrow terminal may lose the `optional` columns.
+pub(super) fn status_without(answer: &StatusResponse, style: Style, optional: &[&str]) -> String {
     let (voters, members) = (voters(answer), by_id(answer));
     let name_of = |id: u64| {
         members
@@ -170,7 +178,11 @@ pub fn status(answer: &StatusResponse, style: Style) -> String {
     };
     let id = ClusterId::from_slice(&answer.cluster_id);
     let list = ListVersion::from_wire(answer.epoch, answer.list_index);
-    let mut text = facts(
+    let mut text = services::summaries(&answer.services, style);
+    if !text.is_empty() {
+        text.push('\n');
+    }
+    text += &facts(
         style,
         &[
             (
@@ -195,7 +207,10 @@ pub fn status(answer: &StatusResponse, style: Style) -> String {
         return text;
     }
     text.push('\n');
-    text + &status_table(&members, answer.leader).render(style) + &transfers(&members)
+    text + &status_table(&members, answer.leader)
+        .fitted(style, optional)
+        .render(style)
+        + &transfers(&members)
 }
 
 fn status_table(members: &[&MemberStatus], leader: u64) -> Table {
@@ -239,7 +254,7 @@ fn tolerance(answer: &StatusResponse) -> String {
         0 if !view.current && view.respondent != Respondent::Unstated.as_str() => {
             "unknown: the leader did not respond".to_owned()
         }
-        0 => "0 (the cluster stops when one more voter fails)".to_owned(),
+        0 => "0 (no change is accepted if one more voter fails)".to_owned(),
         1 => "1 (the cluster survives the failure of one voter)".to_owned(),
         many => format!("{many} (the cluster survives the failure of {many} voters)"),
     }
@@ -266,6 +281,10 @@ fn transfers(members: &[&MemberStatus]) -> String {
 
 #[must_use]
 pub fn members(answer: &StatusResponse, style: Style) -> String {
+    members_without(answer, style, &["SERVICES", "ADMIN", "ROUTER"])
+}
+
+pub(super) fn members_without(answer: &StatusResponse, style: Style, optional: &[&str]) -> String {
     let mut table = Table::new(&["ID", "NAME", "ROLE", "STATE", "PEER", "ROUTER", "ADMIN"]);
     for member in by_id(answer) {
         let cells = vec![
@@ -291,7 +310,7 @@ pub fn members(answer: &StatusResponse, style: Style) -> String {
         table.column("SERVICES", by_id(answer).into_iter().map(services));
     }
     let next = known(&answer.next_id).map_or_else(String::new, |id| format!("\nnext free id: {id}\n"));
-    table.render(style) + &next
+    table.fitted(style, optional).render(style) + &next
 }
 
 /// A completed membership change, as `cluster add -o json` and the other changes print it.

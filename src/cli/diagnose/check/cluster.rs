@@ -1,9 +1,9 @@
 //! Judges a cluster and its routers by the responses of the controllers. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::host::grade;
-use crate::cluster::render::write_blocker;
+use crate::cluster::render::{services, write_blocker};
 use crate::cluster::render_daemon::InspectionResult;
 use crate::routers::render_fleet::spread;
 use crate::shell::output::checks::{Findings, Grade};
@@ -12,13 +12,21 @@ use crate::shell::output::view::View;
 use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 use pilothouse_domain::negotiation::ProtocolRange;
+use pilothouse_domain::services::judgement::ServiceState;
 use pilothouse_domain::text::counted;
 use pilothouse_ops::events::{Kind, Subject};
 use pilothouse_proto::admin::{MemberStatus, RouterGroup, RouterSummary, StatusResponse, UpgradeResponse};
 use pilothouse_proto::router::ReportedEvent;
 use pilothouse_tls::{Expiry, Validity};
 
+pub(super) const HASHES: &str = "hashes";
 const DAY_S: i64 = 24 * 60 * 60;
+const OF_CHECKS: [Kind; 4] = [
+    Kind::ChecksDiffer,
+    Kind::CheckDisagrees,
+    Kind::CheckIneffective,
+    Kind::PrimaryIgnored,
+];
 
 pub(super) fn controllers(
     status: &StatusResponse,
@@ -28,29 +36,24 @@ pub(super) fn controllers(
     now_s: i64,
 ) -> Findings {
     let mut findings = Findings::default();
+    of_services(status, &mut findings);
     replication(status, &mut findings);
     // A member that is down is one finding, whatever else follows from it.
     let down: Vec<_> = status.members.iter().filter(|member| is_down(member)).collect();
     builds(upgrade, &down, &mut findings);
     certificate_ends(members, operator, now_s, &mut findings);
     addresses(status, members, &mut findings);
-    let working = status.services.iter().filter(|service| service.state == "working");
-    let working: Vec<_> = working.map(|service| &service.name).collect();
-    if !working.is_empty() {
-        findings.push(Grade::Ok, "services", &format!("these work: {}", listed(&working)), "");
-    }
+    let mut shown = BTreeSet::new();
     for member in &status.members {
-        let is_known = |one: &ReportedEvent| {
-            one.code == Kind::MemberDown.as_str()
-                && down
-                    .iter()
-                    .any(|down| one.subject == Subject::Controller(down.id.to_string()).to_string())
-        };
         for one in member
             .conditions
             .iter()
-            .filter(|one| one.severity != "info" && !is_known(one))
+            .filter(|one| one.severity != "info" && !has_own_line(one, status))
         {
+            // A former leader still reports what it has found about the checks.
+            if OF_CHECKS.map(Kind::as_str).contains(&one.code.as_str()) && !shown.insert((&one.code, &one.subject)) {
+                continue;
+            }
             findings.push(
                 grade(one.severity == "error", true),
                 &one.code,
@@ -60,6 +63,48 @@ pub(super) fn controllers(
         }
     }
     findings
+}
+
+/// Whether another finding says what this condition does.
+fn has_own_line(condition: &ReportedEvent, status: &StatusResponse) -> bool {
+    let code = condition.code.as_str();
+    let is_about = |member: &MemberStatus| condition.subject == Subject::Controller(member.id.to_string()).to_string();
+    Kind::is_of_a_service(code)
+        || code == Kind::MemberDown.as_str() && status.members.iter().any(|member| is_down(member) && is_about(member))
+        || status.leader == 0 && [Kind::NoLeader, Kind::QuorumLost].map(Kind::as_str).contains(&code)
+}
+
+fn of_services(status: &StatusResponse, findings: &mut Findings) {
+    let mut problems: Vec<_> = services::conditions(status).collect();
+    problems.sort_by_key(|problem| problem.severity != "error");
+    for problem in problems {
+        findings.push(
+            grade(problem.severity == "error", true),
+            &problem.code,
+            &problem.message,
+            &problem.hint,
+        );
+    }
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for service in &status.services {
+        let group = match services::state(service) {
+            ServiceState::Working if service.unconfirmed => {
+                (Grade::Warn, "these seem to work, but no majority confirms it")
+            }
+            ServiceState::Working => (Grade::Ok, "these work"),
+            ServiceState::Unknown => (Grade::Ok, "no check or client has shown yet whether these work"),
+            ServiceState::Degraded | ServiceState::Down => continue,
+        };
+        groups.entry(group).or_default().push(&service.name);
+    }
+    for ((grade, words), names) in groups {
+        findings.push(
+            grade,
+            "services",
+            &format!("{words}: {}", listed(&names)),
+            "see `pilothouse cluster services`",
+        );
+    }
 }
 
 fn is_down(member: &MemberStatus) -> bool {
@@ -145,7 +190,7 @@ fn builds(upgrade: &UpgradeResponse, down: &[&MemberStatus], findings: &mut Find
     };
     findings.push(
         grade(!differ.is_empty(), !unknown.is_empty()),
-        "hashes",
+        HASHES,
         &finding,
         "see `pilothouse cluster upgrade status`",
     );

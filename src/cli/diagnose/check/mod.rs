@@ -31,6 +31,8 @@ use pilothouse_tls::store::unix_now;
 
 /// Default time limit of `--wait`.
 const PASSES_WITHIN: Duration = Duration::from_secs(300);
+/// A member that has just started gets its first hash with the leader's next announcement, within about 5 s.
+const FIRST_HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitStatus, Failure> {
     // A router's file cannot say how to reach a controller. A pipe can be read only once.
@@ -38,6 +40,7 @@ pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitS
     asked.pre |= !asked.routers && matches!(detect_role(file), Ok(Role::Router));
     let deadline = Instant::now() + asked.reach.deadline_or(PASSES_WITHIN);
     let progress = Progress::begin(console, "checking …");
+    let mut failed_at = Instant::now();
     loop {
         let findings = match asked {
             Check { pre: true, .. } => or_failed("configuration", of_host(&asked.reach).await),
@@ -45,9 +48,17 @@ pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitS
             Check { wait: true, .. } => excusing_applications(of_cluster(&asked.reach).await),
             _ => of_cluster(&asked.reach).await,
         };
+        if findings.result == Grade::Fail {
+            failed_at = Instant::now();
+        }
+        let unhashed = findings
+            .checks
+            .iter()
+            .find(|line| line.check == cluster::HASHES && line.result == Grade::Warn);
         let Some(failed) = findings
             .failures()
             .next()
+            .or(unhashed.filter(|_| failed_at.elapsed() < FIRST_HASH_TIMEOUT))
             .filter(|_| asked.wait && Instant::now() < deadline)
         else {
             drop(progress);

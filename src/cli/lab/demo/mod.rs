@@ -234,6 +234,7 @@ async fn narrate_events(demo: &mut RunningDemo) -> anyhow::Result<()> {
         }
         match demo.cluster().await {
             Ok(now) => {
+                let now = now.completed_by(&seen);
                 for sentence in narrate::sentences(&seen, &now) {
                     demo.println(&sentence)?;
                 }

@@ -22,7 +22,7 @@ fn leader(before: &ClusterView, after: &ClusterView, lines: &mut Vec<String>) {
         (was, is) if was == is => {}
         (_, Some(id)) => lines.push(format!("{} is the leader", after.name(id))),
         (_, None) => {
-            lines.push("there is no leader: writes wait for an election, and routers keep their lists".to_owned())
+            lines.push("there is no leader: changes wait for an election, and routers keep their lists".to_owned())
         }
     }
 }
@@ -50,7 +50,7 @@ fn list(before: &ClusterView, after: &ClusterView, lines: &mut Vec<String>) {
     }
     if before.tolerance != after.tolerance {
         lines.push(match after.tolerance {
-            0 => "writes stop if one more controller fails".to_owned(),
+            0 => "no change is accepted if one more controller fails".to_owned(),
             1 => "one controller may fail".to_owned(),
             n => format!("{n} controllers may fail"),
         });
@@ -170,5 +170,26 @@ mod tests {
                 "{lines:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_followers_view_reports_only_the_killed_controller() {
+        use pilothouse_proto::admin::{MemberStatus, StatusResponse};
+        let view = |states: [&str; 3]| {
+            let members = (1..).zip(states).map(|(id, state)| MemberStatus {
+                id,
+                name: format!("controller-{id}"),
+                state: state.to_owned(),
+                ..MemberStatus::default()
+            });
+            let status = StatusResponse {
+                members: members.collect(),
+                ..StatusResponse::default()
+            };
+            ClusterView::new(status, Vec::new())
+        };
+        let before = view(["up"; 3]);
+        let after = view(["unreachable", "up", "unknown"]).completed_by(&before);
+        assert_eq!(sentences(&before, &after), ["controller-1 no longer responds"]);
     }
 }

@@ -19,6 +19,8 @@ pub(crate) struct ClusterView {
     /// Number of controllers that may fail.
     pub(crate) tolerance: u32,
     pub(crate) members: BTreeMap<u64, MemberView>,
+    /// Members of which the responding controller, a follower, cannot tell whether they take part.
+    pub(crate) unknown: BTreeSet<u64>,
     /// Whether a membership change is in progress.
     pub(crate) joint: bool,
     pub(crate) routers: BTreeMap<String, RouterStatus>,
@@ -45,10 +47,24 @@ impl ClusterView {
             leader: Some(status.leader).filter(|id| *id != 0),
             list: (status.list_index != 0).then(|| format!("{}.{}", status.epoch, status.list_index)),
             tolerance: status.failure_tolerance,
+            unknown: status
+                .members
+                .iter()
+                .filter(|m| m.state == "unknown")
+                .map(|m| m.id)
+                .collect(),
             members: status.members.into_iter().map(|m| (m.id, member(m))).collect(),
             joint: status.voter_sets.len() > 1,
             routers: routers.into_iter().map(|router| (router.id.clone(), router)).collect(),
         }
+    }
+
+    /// Gives the unknown members the state that they had before.
+    pub(crate) fn completed_by(mut self, before: &Self) -> Self {
+        for (id, member) in self.members.iter_mut().filter(|(id, _)| self.unknown.contains(id)) {
+            member.up = before.members.get(id).is_none_or(|before| before.up);
+        }
+        self
     }
 
     pub(crate) fn voters(&self) -> usize {

@@ -37,9 +37,49 @@ impl Table {
             .for_each(|((_, row), cell)| row.push(cell));
     }
 
+    /// Leaves out as many of these columns as a narrow terminal requires: first the empty ones, then in this order.
+    #[must_use]
+    pub(crate) fn fitted(mut self, style: Style, optional: &[&str]) -> Self {
+        let mut optional = optional.to_vec();
+        optional.sort_by_key(|name| self.is_filled(name));
+        for name in optional {
+            if let Some(at) = self.position(name).filter(|_| !self.fits(style)) {
+                self.header.remove(at);
+                self.rows.iter_mut().for_each(|(_, cells)| drop(cells.remove(at)));
+            }
+        }
+        self
+    }
+
+    pub(crate) fn is_filled(&self, column: &str) -> bool {
+        let at = self.position(column);
+        at.is_some_and(|at| self.rows.iter().any(|(_, cells)| cells[at] != "-"))
+    }
+
+    pub(crate) fn fits(&self, style: Style) -> bool {
+        style.columns == Style::PLAIN.columns
+            || self
+                .lines()
+                .iter()
+                .all(|line| line.trim_end().chars().count() <= style.columns)
+    }
+
+    fn position(&self, column: &str) -> Option<usize> {
+        self.header.iter().position(|name| *name == column)
+    }
+
     /// One line for each row, or a block of facts for each if the lines would be too long.
     #[must_use]
     pub fn render(&self, style: Style) -> String {
+        if !self.rows.is_empty() && !self.fits(style) {
+            return self.blocks(style);
+        }
+        let tones = std::iter::once(Tone::Strong).chain(self.rows.iter().map(|(tone, _)| *tone));
+        let line = |(line, tone): (&String, _)| paint(style.colour, tone, &fold(style, "", line.trim_end())) + "\n";
+        self.lines().iter().zip(tones).map(line).collect()
+    }
+
+    fn lines(&self) -> Vec<String> {
         let mut table = comfy_table::Table::new();
         table.load_style(NOTHING).set_header(self.header.clone());
         for (_, cells) in &self.rows {
@@ -48,13 +88,7 @@ impl Table {
         for column in table.column_iter_mut() {
             column.set_padding((0, 2));
         }
-        let lines: Vec<_> = table.lines().collect();
-        if !self.rows.is_empty() && lines.iter().any(|line| line.trim_end().chars().count() > style.columns) {
-            return self.blocks(style);
-        }
-        let tones = std::iter::once(Tone::Strong).chain(self.rows.iter().map(|(tone, _)| *tone));
-        let line = |(line, tone): (&String, _)| paint(style.colour, tone, &fold(style, "", line.trim_end())) + "\n";
-        lines.iter().zip(tones).map(line).collect()
+        table.lines().collect()
     }
 
     fn blocks(&self, style: Style) -> String {

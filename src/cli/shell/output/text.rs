@@ -41,11 +41,7 @@ pub fn json_line(view: &impl Serialize) -> String {
 pub fn ago(milliseconds: Option<u64>) -> String {
     match milliseconds {
         None => "-".into(),
-        Some(ms @ 0..1_000) => format!("{ms} ms ago"),
-        Some(ms @ 1_000..120_000) => format!("{} s ago", ms / 1_000),
-        Some(ms @ 120_000..7_200_000) => format!("{} min ago", ms / 60_000),
-        Some(ms @ 7_200_000..172_800_000) => format!("{} h ago", ms / 3_600_000),
-        Some(ms) => format!("{} days ago", ms / 86_400_000),
+        Some(ms) => format!("{} ago", pilothouse_domain::text::time_span(ms)),
     }
 }
 

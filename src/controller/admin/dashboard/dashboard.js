@@ -9,6 +9,8 @@ const FILTERS = ["search", "state", "words", "severity"];
 /** A connection that is silent for this long is broken, even if the browser has not noticed. */
 const SILENT_MS = 8000;
 const REQUEST_MS = 15000;
+/** The headline says these. */
+const LEADERLESS = ["no_leader", "quorum_lost"];
 const TONES = {
   up: "ok", current: "ok", working: "ok",
   warning: "warn", behind: "warn", disconnected: "warn", drained: "warn", unknown: "warn", degraded: "warn",
@@ -77,7 +79,9 @@ async function api(path, options) {
   return body;
 }
 
-function showVerdict(tone, text) {
+/** Without a status, what was known about the services is outdated. */
+function showVerdict(tone, text, status) {
+  showSummaries(status ?? { services: [], members: [] });
   $("verdict").className = tone;
   show($("verdict"), text);
 }
@@ -89,7 +93,7 @@ function verdict(status, problems) {
   if (!status.leader) return ["fail", "This controller knows no leader. Routers keep their lists."];
   if (respondent !== "leader") return ["warn", "The leader does not respond. This may be outdated."];
   const spare = status.failure_tolerance;
-  const risk = spare ? `The cluster survives the failure of ${count(spare, "voter")}.` : "Writes stop if one more voter fails.";
+  const risk = spare ? `The cluster survives the failure of ${count(spare, "voter")}.` : "The controllers accept no changes if one more voter fails.";
   if (!problems.length) return [spare ? "ok" : "warn", `No problems. ${risk}`];
   const needs = `${count(problems.length, "problem")} need${problems.length === 1 ? "s" : ""} attention.`;
   return [problems[0][0] === "error" ? "fail" : "warn", `${needs} ${risk}`];
@@ -106,7 +110,7 @@ function figures({ members, services }, problems) {
   return [
     worst && figure("addresses work", 1, TONES[worst], `${working} of ${addresses.length}`),
     figure("controllers up", 1, up < members.length ? "fail" : "ok", `${up} of ${members.length}`),
-    figure("routers applied", of("current"), fleet?.unreachable.length ? "warn" : "ok"),
+    figure("routers up to date", of("current"), fleet?.unreachable.length ? "warn" : "ok"),
     figure("behind", of("behind"), "warn"),
     figure("routers failing", Math.max(of("refusing"), failing().reduce((most, group) => Math.max(most, group.count), 0)), "fail"),
     figure("disconnected", of("disconnected"), "warn"),
@@ -116,8 +120,10 @@ function figures({ members, services }, problems) {
 
 const failing = () => fleet?.by_condition.filter(({ name }) => name === "output_stale") ?? [];
 
-/** Each as severity, message and hint; the errors first. */
-function problemsOf({ members }) {
+const withReporter = ({ message, subject, by }) => (subject.startsWith("service ") ? message : `${message} (reported by ${by})`);
+
+/** Each as severity, message, hint and code; the errors first. */
+function problemsOf({ members, leader }) {
   const reported = members.flatMap((member) => member.conditions.map((one) => ({ ...one, by: member.name })));
   const isReported = ({ id }) => reported.some((one) => one.code === "member_down" && one.subject === `controller ${id}`);
   const silent = members.filter((member) => TONES[member.state] === "fail" && !isReported(member));
@@ -126,7 +132,7 @@ function problemsOf({ members }) {
   const fallbacks = fleet?.by_source.filter(({ name }) => !["newest", "unknown"].includes(name)) ?? [];
   return [
     ...silent.map(({ name }) => ["error", `${name} does not respond`, "start it, or repair the network to it"]),
-    ...reported.filter((one) => one.severity !== "info").map((one) => [one.severity, `${one.message} (reported by ${one.by})`, one.hint]),
+    ...reported.filter((one) => one.severity !== "info" && (leader || !LEADERLESS.includes(one.code))).map((one) => [one.severity, withReporter(one), one.hint, one.code]),
     ...(fleet?.by_refusal ?? []).map((group) => ["error", some(group, `refusing the list (${group.name})`), "pilothouse events --router ID"]),
     ...fallbacks.map((group) => ["warning", some(group, `on a fallback (${group.name})`), "pilothouse routers show ID --live"]),
     ...groups("by_condition").map((group) => [failing().includes(group) ? "error" : "warning", some(group, `with ${group.name}`), "pilothouse routers show ID"]),
@@ -141,9 +147,9 @@ function showCluster(next = cluster) {
   const { id, status, lists, problem } = (cluster = next);
   if (problem) return showVerdict("fail", problem.message);
   const problems = problemsOf(status);
-  showVerdict(...verdict(status, problems));
+  showVerdict(...verdict(status, problems), status);
   show($("figures"), figures(status, problems));
-  show($("problems"), problems.map(([severity, message, hint]) => h("li", "", tag(severity), message, h("p", "quiet", hint))));
+  show($("problems"), problems.filter(([, , , code]) => code !== "service_down" || !status.services[0]?.summary).map(([severity, message, hint]) => h("li", "", tag(severity), message, h("p", "quiet", hint))));
   show($("session"), `cluster ${id?.slice(0, 8) ?? "unknown"} · through ${session.controller} · as ${session.caller}`);
   showServices(status);
   const zones = [...new Set(status.members.map((member) => member.zone))].sort();
@@ -155,12 +161,23 @@ function showCluster(next = cluster) {
   show($("timeline"), lists.slice(0, 3).map(listEntry));
 }
 
+/** What clients get, the worst first. Controllers before 0.9 send no summary. */
+function showSummaries({ services, members }) {
+  const isGrave = ({ name }) => members.some(({ conditions }) =>
+    conditions.some(({ severity, subject }) => severity === "error" && subject === `service ${name}`));
+  const tone = (service) => (isGrave(service) ? "fail" : service.unconfirmed ? "warn" : TONES[service.state]);
+  const sorted = ["fail", "warn", "ok"].flatMap((wanted) => services.filter((service) => tone(service) === wanted));
+  show($("summaries"), sorted.map((service) => h("li", "",
+    h("strong", tone(service), service.summary || `${service.name} is ${service.state}`),
+    service.state === "down" && h("p", "", service.hint))));
+}
+
 function showServices({ services, unreporting }) {
   $("applications").hidden = !services.length;
   show($("addresses"), services.map((service) => {
     const kind = service.primary ? "one primary" : service.checked ? "checked" : "no check: only the routers' connections tell";
     return h("div", "service",
-      h("h3", "", service.name, tag(service.state), h("span", "quiet", kind)),
+      h("h3", "", service.name, tag(service.state), service.unconfirmed && tag("unconfirmed", "warn"), h("span", "quiet", kind)),
       h("ul", "rows", service.addresses.map((one) => address(one, service))));
   }));
   show($("unreporting"), unreporting && `${count(unreporting.count, "router")} cannot report connections, among them ${unreporting.examples.join(", ")}.`);
@@ -171,12 +188,13 @@ function address(one, service) {
   const percent = Math.round((100 * one.connections) / (total || 1));
   const bar = h("span", TONES[one.state] ?? "quiet");
   bar.style.width = `${percent}%`;
-  const since = one.verdict && `${one.state === "standby" ? "standby" : one.verdict} for ${ago(one.verdict_age_ms).replace(" ago", "")}`;
+  const role = one.state === "standby" && (service.primary ? "standby" : "fallback");
+  const since = one.verdict && `${role || one.verdict} for ${ago(one.verdict_age_ms).replace(" ago", "")}`;
   const drained = one.drained_for_ms !== null && `drained ${ago(one.drained_for_ms)}`;
-  const notes = [drained, one.reason, since, one.routers_down && `down for ${one.routers_down} of ${count(one.routers, "router")}`];
+  const notes = [drained, !role && one.reason, since, one.routers_down && `down for ${one.routers_down} of ${count(one.routers, "router")}`];
   return h("li", "",
     h("span", "", one.address),
-    h("span", "", tag(one.primary && one.state === "working" ? "primary" : one.state, TONES[one.state]), one.drained && tag("drained")),
+    h("span", "", tag(role || one.state), one.primary && tag("primary", TONES[one.state]), one.drained && tag("drained")),
     h("div", "bar", one.connections && bar),
     h("span", "", count(one.connections, "connection"), total && ` · ${percent} %`),
     h("span", "quiet", notes.filter(Boolean).join(" · ")));

@@ -13,7 +13,6 @@ use crate::services::overview::{Listed, Overview};
 use crate::transport::peers;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::definitions::{Configured, Definition, Definitions, Situation, owner, risk};
-use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::{counted, excerpt};
 use pilothouse_net::ServerName;
@@ -197,21 +196,21 @@ impl Review<'_> {
             Listed {
                 address,
                 evidence,
-                is_primary,
+                connections,
                 ..
             },
             connects,
         ) in service.addresses.iter().zip(probes)
         {
-            let passes = evidence.verdict == Some(Verdict::Passing);
+            let passes = evidence.passes();
             // The leader may be the one that cannot reach it.
-            let connects = connects || passes || evidence.connections > 0;
+            let connects = connects || passes || *connections > 0;
             let is_walled_off = evidence.down > 0 && evidence.up == 0;
-            now.serving.extend((!evidence.drained).then(|| address.clone()));
+            now.serving.extend(evidence.drain.is_none().then(|| address.clone()));
             now.connecting
                 .extend((connects && !is_walled_off).then(|| address.clone()));
             now.passing.extend((passes || !now.has_check).then(|| address.clone()));
-            if passes && *is_primary {
+            if passes && evidence.is_primary {
                 now.primary = Some(address.clone());
             }
         }

@@ -34,7 +34,7 @@ const CHANGES: Rate = Rate {
 /// Longest wait for the configuration of a member that has just joined.
 const NEWCOMER_TIMEOUT: Duration = Duration::from_millis(500);
 
-const LAST_ADDRESS: &str = "the old addresses stay in the list: add the service to [services] again and restart that \
+const LAST_ADDRESS: &str = "the old addresses stay in the list: add the service to [services] again and reload that \
                             controller, or end it with `pilothouse cluster services retire NAME`";
 const BELOW_LEVEL: &str = "run `pilothouse cluster upgrade finalize` once all controllers are upgraded";
 

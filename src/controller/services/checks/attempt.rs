@@ -20,6 +20,7 @@ use pilothouse_tls::check_tls::CheckConnector;
 
 /// Time after which the certificates of a check are read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+const NO_RESPONSE: &str = "no response";
 
 /// Runs one check again and again.
 #[derive(Debug)]
@@ -110,12 +111,13 @@ impl Attempts {
             // An error page may repeat the path, so the body is not part of the reason.
             Ok(Ok(status)) => return Response::of(Outcome::Rejected, format!("status {status}")),
             Ok(Err(error)) => error,
-            Err(_) => return Response::Silence(format!("no response within {} s", within.as_secs())),
+            Err(_) => return Response::Silence(NO_RESPONSE.to_owned()),
         };
         match error.kind() {
-            ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable | ErrorKind::TimedOut => {
-                Response::Silence(error.to_string())
-            }
+            // A host that is off gives these and a timeout in turn.
+            ErrorKind::HostUnreachable | ErrorKind::TimedOut => Response::Silence(NO_RESPONSE.to_owned()),
+            ErrorKind::NetworkUnreachable => Response::Silence(error.kind().to_string()),
+            ErrorKind::ConnectionRefused => Response::of(Outcome::Unreachable, error.kind().to_string()),
             _ if descriptors::is_exhausted(&error) => Response::of(Outcome::CannotRun, error.to_string()),
             _ => Response::of(Outcome::Unreachable, error.to_string()),
         }

@@ -17,7 +17,8 @@ use pilothouse_domain::membership::Role;
 use pilothouse_domain::retry::spread;
 use pilothouse_domain::services::checks::{Outcome, Panel, REPORT_LASTS_MS, Report, Scope};
 use pilothouse_domain::services::definitions::Definitions;
-use pilothouse_domain::services::verdicts::{CheckStatus, View};
+use pilothouse_domain::services::judgement::Checked;
+use pilothouse_domain::services::verdicts::View;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_ops::events::{Event, Events};
 use pilothouse_raft::Node;
@@ -195,10 +196,7 @@ impl Deciding {
                     .decisions()
                     .get(name)
                     .and_then(|decision| decision.addresses.get(address));
-                let difference = match (
-                    result.outcome,
-                    judged.map(|judged| judged.status == CheckStatus::Passing),
-                ) {
+                let difference = match (result.outcome, judged.map(|judged| judged.checked == Checked::Passes)) {
                     (Outcome::CannotRun, _) => format!("it cannot run the check of {name}: {}", result.reason),
                     (Outcome::Passed, Some(false)) => {
                         format!("it passes {name} at {address}, which the majority fails")
@@ -220,10 +218,11 @@ impl Deciding {
     fn log_changes(&self, before: &View, view: &View, panel: &Panel) {
         for (service, now) in view {
             let before = before.get(service).cloned().unwrap_or_default();
-            for (address, (verdict, _)) in &now.verdicts {
-                if before.status(address) != Some(*verdict) {
+            for (address, (status, _)) in &now.verdicts {
+                if before.status(address) != Some(*status) {
+                    let verdict: &str = status.into();
                     let reason = &panel.decisions()[service].addresses[address].reason;
-                    tracing::info!(%service, %address, ?verdict, reason, "a check has a new verdict");
+                    tracing::info!(%service, %address, %verdict, reason, "a check has a new verdict");
                 }
             }
             if let Some((old, new)) = before

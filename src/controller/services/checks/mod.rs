@@ -130,7 +130,7 @@ impl Checker {
                 .push(wire::from_decision(name, decision, self.now_ms()));
             applications
                 .decided
-                .extend(decision.has_majority.then(|| name.to_string()));
+                .extend(decision.is_confirmed().then(|| name.to_string()));
         }
     }
 

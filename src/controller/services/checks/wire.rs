@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use super::REASON_CHARS_MAX;
 use crate::config::checks::CHECKS_MAX;
 use pilothouse_domain::services::checks::{CheckResult, Decision, Policy, Report, ServiceResults};
-use pilothouse_domain::services::verdicts::{CheckStatus, Primary};
+use pilothouse_domain::services::judgement::Checked;
+use pilothouse_domain::services::verdicts::Primary;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::{relay, router, store};
@@ -90,10 +91,10 @@ pub(super) fn from_primaries(primaries: &BTreeMap<ServiceName, Primary>) -> stor
 pub(super) fn from_decision(name: &ServiceName, decision: &Decision, now_ms: u64) -> router::ServiceVerdicts {
     let verdicts = decision.addresses.iter().map(|(address, judged)| router::Verdict {
         address: address.to_string(),
-        passing: judged.status == CheckStatus::Passing,
+        passing: judged.checked == Checked::Passes,
         age_ms: now_ms.saturating_sub(judged.since_ms),
         reason: judged.reason.clone(),
-        standby: judged.is_rejected,
+        standby: judged.checked == Checked::BadStatus,
         ..router::Verdict::default()
     });
     router::ServiceVerdicts {

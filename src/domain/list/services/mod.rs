@@ -15,7 +15,8 @@
 //! | `forwarding` | What has a router observed of it? |
 //! | `steering` | Which address does a new connection try first, and which connections end? |
 //! | `silence` | When is a connection lost? |
-//! | `working` | Does a service work, and can it do without a member? |
+//! | `judgement` | Would a new client be served, and if not, why? |
+//! | `working` | Can a service do without a member? |
 
 mod address;
 #[doc(hidden)]
@@ -23,6 +24,8 @@ pub mod checks;
 #[doc(hidden)]
 pub mod definitions;
 pub mod forwarding;
+#[doc(hidden)]
+pub mod judgement;
 #[doc(hidden)]
 pub mod silence;
 #[doc(hidden)]

@@ -24,7 +24,7 @@ impl Verdict {
 }
 
 /// A verdict, with what a failure means for open connections. `steering::Failure` has those rules.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum CheckStatus {
     Passing,
     /// It may still finish its work.

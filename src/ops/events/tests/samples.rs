@@ -266,7 +266,11 @@ fn service_events() -> Vec<Event> {
         Event::ServicesKept { services: "api".into() },
         Event::ServiceDown {
             service: "api".into(),
-            reason: "10.0.0.1:6443: status 503".into(),
+            reason: "no working address: 10.0.0.1:6443: status 503".into(),
+        },
+        Event::NoReplica {
+            service: "db-ro".into(),
+            address: "10.0.0.1:5432".into(),
         },
         Event::AddressFailing {
             service: "api".into(),

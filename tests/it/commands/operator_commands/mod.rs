@@ -164,7 +164,11 @@ async fn change_shows_progress_on_stderr_and_its_outcome_on_stdout() {
 
     let answer = controller.run(&["cluster", "remove", "2"]).await;
     assert!(answer.out.starts_with("controller 2 was removed"), "{}", answer.out);
-    assert!(answer.err.contains("stops when one more voter fails"), "{}", answer.err);
+    assert!(
+        answer.err.contains("accept no changes if one more voter fails"),
+        "{}",
+        answer.err
+    );
     let changes = [
         &["promote", "2"][..],
         &["demote", "2"],

@@ -23,6 +23,7 @@ fn cluster() -> ClusterView {
         ..RouterStatus::default()
     };
     ClusterView {
+        unknown: [].into(),
         leader: Some(2),
         list: Some("1.7".to_owned()),
         tolerance: 1,

@@ -1,0 +1,64 @@
+//! What clients get from each service, as the controllers have judged and worded it.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::shell::output::console::{Style, Tone, paint};
+use crate::shell::output::table::fold;
+use crate::shell::output::text::known;
+use pilothouse_domain::services::judgement::ServiceState;
+use pilothouse_domain::text::is_unprintable;
+use pilothouse_ops::events::Kind;
+use pilothouse_proto::admin::{ServiceStatus, StatusResponse};
+use pilothouse_proto::router::ReportedEvent;
+
+pub(crate) fn state(service: &ServiceStatus) -> ServiceState {
+    service.state.parse().unwrap_or_default()
+}
+
+/// The problems of all services.
+pub(crate) fn conditions(cluster: &StatusResponse) -> impl Iterator<Item = &ReportedEvent> {
+    let all = cluster.members.iter().flat_map(|member| &member.conditions);
+    all.filter(|condition| Kind::is_of_a_service(&condition.code))
+}
+
+/// Controllers before 0.9 send only the state.
+fn summary(service: &ServiceStatus) -> String {
+    let summary = known(&service.summary).cloned();
+    summary.unwrap_or_else(|| format!("{} is {}", service.name, service.state))
+}
+
+/// A line for each service. Outages come first, with their hints.
+pub(crate) fn summaries<'a>(services: impl IntoIterator<Item = &'a ServiceStatus>, style: Style) -> String {
+    let mut services = Vec::from_iter(services);
+    services.sort_by_key(|service| state(service) != ServiceState::Down);
+    let mut text = String::new();
+    for service in services {
+        let tone = match state(service) {
+            ServiceState::Down => Tone::Bad,
+            ServiceState::Working if service.hint.is_empty() && !service.unconfirmed => Tone::Plain,
+            _ => Tone::Doubtful,
+        };
+        let line = fold(style, "", &summary(service).replace(is_unprintable, " "));
+        text += &(paint(style.colour, tone, &line) + "\n");
+        if tone == Tone::Bad && !service.hint.is_empty() {
+            text += &(fold(style, "  hint: ", &service.hint.replace(is_unprintable, " ")) + "\n");
+        }
+    }
+    text
+}
+
+/// By name.
+pub(crate) fn summaries_json(cluster: &StatusResponse) -> BTreeMap<&str, Value> {
+    let each = cluster.services.iter().map(|service| {
+        let object = json!({
+            "state": service.state,
+            "summary": summary(service),
+            "hint": known(&service.hint),
+            "unconfirmed": service.unconfirmed,
+        });
+        (service.name.as_str(), object)
+    });
+    each.collect()
+}

@@ -1,0 +1,207 @@
+//! Whether a new client of a service would be served, and if not, why. Every view prints this result (P16).
+//!
+//! It judges by the servers that routers may use. `tests` compares it with `steering` in every state.
+
+#[cfg(test)]
+pub(super) mod tests;
+
+/// A server is unreachable if it is down for at least one in this many of the routers that have tried it. In a large
+/// fleet, some router always has a bad link.
+const UNREACHABLE_ONE_IN: u64 = 10;
+
+/// What the health check of a server finds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Checked {
+    Passes,
+    /// It responds, as a replica does to the check for a primary.
+    BadStatus,
+    /// It refuses connections, or is silent.
+    NoResponse,
+}
+
+/// Why a server is out of service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Drain {
+    /// Routers use it as a last resort.
+    Host,
+    /// Routers use it only as a primary.
+    Address,
+}
+
+/// What is known about a server. The numbers count routers.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Evidence {
+    /// `None` without a check, or before its first verdict.
+    pub checked: Option<Checked>,
+    pub drain: Option<Drain>,
+    /// The controllers have named it, whether it passes or not.
+    pub is_primary: bool,
+    /// It is the working primary of another service, so a port for replicas rightly fails it.
+    pub is_primary_elsewhere: bool,
+    pub up: u64,
+    pub down: u64,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, strum::IntoStaticStr, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
+pub enum ServerState {
+    Working,
+    Failing,
+    /// Routers cannot connect to it.
+    Unreachable,
+    /// It fails, as it should, because of its role.
+    Standby,
+    #[default]
+    Unknown,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, strum::IntoStaticStr, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
+pub enum ServiceState {
+    Working,
+    /// Clients are served, but something needs repair.
+    Degraded,
+    /// Each server that a new client could get fails its check, or is down for all routers that have tried it.
+    Down,
+    #[default]
+    Unknown,
+}
+
+/// Something to report. The numbers are indexes of servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Problem {
+    Down {
+        blamed: usize,
+        /// A server that would take clients after its `undrain`.
+        spare: Option<usize>,
+    },
+    SeveralPrimaries,
+    /// The clients of a port for replicas reach nothing but this primary.
+    OnlyPrimary(usize),
+    /// A server in service has a fault that is not part of an outage.
+    Faulty(usize),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Judgement {
+    pub state: ServiceState,
+    pub servers: Vec<ServerState>,
+    /// The number of servers in service that are known to take clients.
+    pub serving: usize,
+    /// The gravest comes first.
+    pub problems: Vec<Problem>,
+}
+
+impl ServerState {
+    #[must_use]
+    pub const fn is_faulty(self) -> bool {
+        matches!(self, Self::Failing | Self::Unreachable)
+    }
+}
+
+impl Evidence {
+    #[must_use]
+    pub fn passes(&self) -> bool {
+        self.checked == Some(Checked::Passes)
+    }
+
+    pub(super) const fn is_down_for_all(&self) -> bool {
+        self.down > 0 && self.up == 0
+    }
+
+    /// Whether a client would fail there.
+    pub(super) fn is_lost(&self) -> bool {
+        self.checked.is_some() && !self.passes() || self.is_down_for_all()
+    }
+
+    /// Whether a client would get a connection, to whatever end.
+    fn may_connect(&self) -> bool {
+        self.checked != Some(Checked::NoResponse) && !self.is_down_for_all()
+    }
+
+    /// `knows_primary`: the service has had a primary, so its check can pass.
+    fn state(&self, knows_primary: bool) -> ServerState {
+        let is_unreachable = self.down > 0 && self.down * UNREACHABLE_ONE_IN >= self.up + self.down;
+        match self.checked {
+            Some(Checked::BadStatus) if self.is_primary => ServerState::Failing,
+            Some(Checked::BadStatus) if knows_primary => ServerState::Standby,
+            Some(Checked::BadStatus) if self.is_primary_elsewhere && is_unreachable => ServerState::Unreachable,
+            Some(Checked::BadStatus) if self.is_primary_elsewhere => ServerState::Standby,
+            Some(Checked::BadStatus | Checked::NoResponse) => ServerState::Failing,
+            _ if is_unreachable => ServerState::Unreachable,
+            _ if self.passes() || self.up > 0 => ServerState::Working,
+            _ => ServerState::Unknown,
+        }
+    }
+}
+
+/// `has_primary`: the service sends all clients to one server.
+#[must_use]
+pub fn judge(all: &[Evidence], has_primary: bool) -> Judgement {
+    let primary = primary_of(all).filter(|_| has_primary);
+    let servers: Vec<_> = all.iter().map(|server| server.state(primary.is_some())).collect();
+    let usable: Vec<_> = match primary {
+        Some(primary) => vec![primary],
+        None => (0..all.len())
+            .filter(|at| has_primary || all[*at].drain != Some(Drain::Address))
+            .collect(),
+    };
+    let outage = outage(all, &servers, &usable, has_primary);
+    let is_down = matches!(outage, Some(Problem::Down { .. }));
+
+    let mut problems = Vec::from_iter(outage);
+    if has_primary && all.iter().filter(|server| server.passes()).count() > 1 {
+        problems.push(Problem::SeveralPrimaries);
+    }
+    for (at, server) in all.iter().enumerate() {
+        if servers[at].is_faulty() && server.drain.is_none() && !(is_down && usable.contains(&at)) {
+            problems.push(Problem::Faulty(at));
+        }
+    }
+
+    // That routers connect to a server does not show that it is the primary.
+    let mut working: Vec<_> = usable.iter().map(|at| &all[*at]).collect();
+    working.retain(|server| !server.is_lost() && (server.passes() || server.up > 0 && !has_primary));
+    let state = if is_down {
+        ServiceState::Down
+    } else if outage.is_none() && working.is_empty() {
+        ServiceState::Unknown
+    } else if problems.iter().all(|problem| *problem == Problem::SeveralPrimaries) {
+        ServiceState::Working
+    } else {
+        ServiceState::Degraded
+    };
+    Judgement {
+        state,
+        servers,
+        serving: working.iter().filter(|server| server.drain.is_none()).count(),
+        problems,
+    }
+}
+
+/// Controllers of 0.7 name none, and their routers take the first that passes.
+pub(super) fn primary_of(all: &[Evidence]) -> Option<usize> {
+    let named = all.iter().position(|server| server.is_primary);
+    named.or_else(|| all.iter().position(Evidence::passes))
+}
+
+/// The problem of a service whose usable servers are all lost.
+fn outage(all: &[Evidence], states: &[ServerState], usable: &[usize], has_primary: bool) -> Option<Problem> {
+    if !usable.iter().all(|at| all[*at].is_lost()) {
+        return None;
+    }
+    // Checks fail open: clients then get any server that connects, and a drained host last.
+    let mut reached: Vec<_> = usable.iter().copied().filter(|at| all[*at].may_connect()).collect();
+    if reached.iter().any(|at| all[*at].drain.is_none()) {
+        reached.retain(|at| all[*at].drain.is_none());
+    }
+    if !has_primary && !reached.is_empty() && reached.iter().all(|at| all[*at].is_primary_elsewhere) {
+        return Some(Problem::OnlyPrimary(reached[0]));
+    }
+    let blamed = usable
+        .iter()
+        .copied()
+        .min_by_key(|at| (!states[*at].is_faulty(), all[*at].drain.is_some()))?;
+    let spare = all.iter().position(|server| !has_primary && !server.is_lost());
+    Some(Problem::Down { blamed, spare })
+}
