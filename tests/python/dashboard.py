@@ -177,7 +177,7 @@ def use_services(servers, browser):
     browser.shows("#addresses", "8 connections · 50 %")
     for server in servers:
         server.is_ready = False
-    browser.shows("#problems", "api has no working address")
+    browser.shows("#summaries .fail", "api has no working address")
     browser.looks("light", 1200, "dashboard-broken")
     browser.looks("dark", 375, None)
     for server in servers:
@@ -228,7 +228,7 @@ def use(cluster, servers, browser):
     took = time.monotonic() - began
     print(f"the killed leader is shown after {took:.2f} s")
     assert took < 2
-    browser.shows("#verdict", "attention. Writes stop if")
+    browser.shows("#verdict", "attention. The controllers accept no changes if")
     browser.looks("light", 375, None)
     browser.looks("dark", 375, None)
     assert not (errors := browser.errors()), errors

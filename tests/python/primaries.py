@@ -54,7 +54,6 @@ def majority_keeps_its_primary(site, interval_s):
     define(interval_s)
     edges = start_edges()
     all_reach(edges, 1)
-    site.make_leader(1)
     with site.cut_off(3):
         time.sleep(5)
         site.primaries = {1, 3}

@@ -17,6 +17,8 @@ from loads import exchange, plain
 from servers import NUMBERS, get, host
 
 PORT = 5432
+# No stall of a busy machine causes an election.
+STEADY = ["--set=raft.heartbeat_ms=300", "--set=raft.election_min_ms=1500", "--set=raft.election_max_ms=3000"]
 # The binary of `--older=FILE`. A case runs in another folder, so the path must be absolute.
 OLDER = next((word.split("=")[1] for word in sys.argv if word.startswith("--older=")), None)
 
@@ -94,13 +96,14 @@ class Site:
             self.start_server(number)
             self.start_controller(number)
         until("the controllers", lambda: run("check --wait").returncode == 0)
+        self.make_leader(1)
 
     def start_server(self, number):
         self.servers[number] = self.network.on(number).far(Server, self, number, (host(number), PORT))
 
     def start_controller(self, number, *flags):
         binary = OLDER if number in self.older else BINARY
-        command = [binary, "controller", "run", "--home", f"c{number}", "--invitation", f"{host(number)}.invitation", *flags]
+        command = [binary, "controller", "run", "--home", f"c{number}", "--invitation", f"{host(number)}.invitation", *STEADY, *flags]
         self.controllers[number] = self.network.on(number).far(start, f"controller-{number}", *command)
 
     def kill_controller(self, number):

@@ -17,6 +17,7 @@ import hosts
 from soaking.faults import HOST_FAULTS, ROUTER_FAULTS
 from soaking.invariants import Invariants
 from soaking.operations import OPERATIONS
+from soaking.outages import OUTAGES
 from soaking.world import LASTING, World
 
 # Patroni fails over after 20 s.
@@ -30,7 +31,7 @@ def arguments():
     parser.add_argument("seeds", nargs="+", type=int)
     parser.add_argument("--minutes", type=float, default=15)
     parser.add_argument("--logs", type=pathlib.Path, help="an absolute path, which gets the logs of each seed")
-    names = [step.__name__ for step in OPERATIONS + HOST_FAULTS]
+    names = [step.__name__ for step in OPERATIONS + OUTAGES + HOST_FAULTS]
     parser.add_argument("--only", nargs="+", choices=names, default=[], help="draw only these operations, or only these faults")
     return parser.parse_args()
 
@@ -67,7 +68,10 @@ def harm_router(world, draw):
 
 
 def play_round(world, operation, fault, draw):
-    """One operation, a fault of one host and a fault of one router overlap."""
+    """One operation, a fault of one host and a fault of one router overlap. An outage has its own faults."""
+    if operation in OUTAGES:
+        operate(world, operation, draw)
+        return
     victim = draw.choice(list(world.controllers))
     steps = [(operate, world, operation), (harm_host, world, fault, victim), (harm_router, world)]
     with concurrent.futures.ThreadPoolExecutor() as pool:
@@ -82,7 +86,7 @@ def soak(seed, options, network):
     world = World(network)
     invariants = Invariants(world)
     deadline = time.monotonic() + 60 * options.minutes
-    rounds = zip(deck(OPERATIONS, options.only, draw), deck(HOST_FAULTS, options.only, draw))
+    rounds = zip(deck(OPERATIONS + OUTAGES, options.only, draw), deck(HOST_FAULTS, options.only, draw))
     try:
         for count, (operation, fault) in enumerate(rounds):
             invariants.check()

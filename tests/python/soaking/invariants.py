@@ -1,14 +1,15 @@
 """What must hold after each round."""
 
 import collections
+import json
 import os
 import pathlib
 import re
 import threading
 import time
 
-from fronts import report
 from harness import wait_for
+from hosts import pilothouse
 from servers import host
 
 from soaking.clients import KEPT_INTERVAL_S, repeat
@@ -36,6 +37,8 @@ def cause(record, loss):
     """The fault that accounts for a lost request; None if there is none."""
     if any(overlaps(loss, out.began, out.ended + NOTICE_S) for out in record.periods["router", loss.router]):
         return "its router"
+    if any(overlaps(loss, out.began, out.ended + FAILOVER_S) for out in record.periods["outage", loss.service]):
+        return "an outage"
     if loss.service == "db":
         is_out = any(overlaps(loss, out.began - CONTROL_LAG_S, out.ended + FAILOVER_S) for out in record.periods["primary"])
         return "no primary" if is_out else None
@@ -50,7 +53,9 @@ def cause(record, loss):
 
 
 def problems(*flags):
-    checks = report("check", *flags)["checks"]
+    result = pilothouse("check", *flags, "-o", "json")
+    checks = json.loads(result.stdout)["checks"]
+    assert result.returncode == any(line["result"] == "fail" for line in checks), result
     return [line for line in checks if line["result"] != "ok" and line["check"] not in BUSY_MACHINE]
 
 
