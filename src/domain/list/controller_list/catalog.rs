@@ -154,12 +154,16 @@ impl FromIterator<(ServiceName, Backend)> for Catalog {
         let mut catalog = BTreeMap::<_, Vec<Backend>>::new();
         for (name, backend) in backends {
             let known = catalog.entry(name).or_default();
-            // An address that several members share serves as long as one of them does.
-            match known.iter_mut().find(|known| known.address == backend.address) {
-                Some(same) if same.drained && !backend.drained => *same = backend,
-                Some(_) => {}
-                None => known.push(backend),
+            let Some(same) = known.iter_mut().find(|known| known.address == backend.address) else {
+                known.push(backend);
+                continue;
+            };
+            // An address that several members share serves as long as one of them does, and has a zone only if they agree.
+            let zone = same.zone.take().filter(|zone| backend.zone.as_ref() == Some(zone));
+            if same.drained && !backend.drained {
+                *same = backend;
             }
+            same.zone = zone;
         }
         Self(catalog)
     }

@@ -186,7 +186,6 @@ fn shared_address_belongs_to_its_first_member_in_service() {
     for (drained, owner, is_drained) in [(&[2][..], 1, false), (&[1], 2, false), (&[1, 2, 3], 1, true)] {
         let list = draft.list().with_services(&shared.clone().with_drained(ids(drained)));
         let expected = Backend {
-            zone: format!("zone-{owner}").parse().ok(),
             drained: is_drained,
             ..Backend::new("10.0.0.9:80".parse().unwrap(), id(owner), fixtures::member(owner).name)
         };
@@ -292,4 +291,18 @@ fn new_connections_use_only_listed_addresses() {
         Standing::Removed,
     ];
     assert_eq!(all.map(Standing::is_listed), [true, true, false, false]);
+}
+
+#[test]
+fn an_address_that_members_of_different_zones_list_has_no_zone() {
+    let name: ServiceName = "db".parse().unwrap();
+    for (zones, expected) in [(["a", "a", "a"], Some("a")), (["a", "b", "a"], None)] {
+        let listed = (1..).zip(zones).map(|(member, zone)| {
+            let mut backend = Backend::new("h:1".parse().unwrap(), id(member), "one".parse().unwrap());
+            backend.zone = zone.parse().ok();
+            (name.clone(), backend)
+        });
+        let zone = listed.collect::<Catalog>().get(&name).unwrap()[0].zone.clone();
+        assert_eq!(zone, expected.map(|zone| zone.parse().unwrap()));
+    }
 }
