@@ -278,8 +278,8 @@ impl From<InvalidRequest> for Status {
 const STRANDS: &str =
     "`pilothouse routers show ID --live` shows why; to continue anyway, add --accept-risk strand-routers";
 const AT_RISK: &str = "see `pilothouse cluster services`; to do it anyway, add `--accept-risk strand-routers`";
-const NOT_WORKING: &str = "see `pilothouse cluster services`: make the application work on the other host, or move its \
-                           primary there, and repeat the command; to continue anyway, add --accept-risk strand-routers";
+const NOT_WORKING: &str = "see `pilothouse cluster services`: make another server work, or switch the primary \
+                           over, and repeat the command; to continue anyway, add --accept-risk strand-routers";
 const REACH_UNKNOWN: &str = "repeat the command; to continue anyway, add --accept-risk strand-routers";
 
 impl From<AdminError> for Status {

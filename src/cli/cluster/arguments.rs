@@ -138,8 +138,8 @@ pub enum ClusterCommand {
     Invite(ClusterInvite),
     /// Replace a controller: give its role to a new one whose applications work, drain it, and remove it
     ///
-    /// It waits for an invited controller to join, and for up to five minutes, or --timeout, until its addresses work as
-    /// well as the old ones. Repeat the command to continue an interrupted replacement.
+    /// It waits for an invited controller to join, and for up to five minutes, or --timeout, until its servers work and a
+    /// primary has left the old host. Repeat the command to continue an interrupted replacement.
     #[command(name = "replace", display_order = 6)]
     Replacement(ClusterReplace),
 }
@@ -156,6 +156,9 @@ pub struct ClusterReplace {
     /// Longest wait for the connections to the old host to end, as in 30s or 10m; routers end them after their grace_s
     #[arg(long, value_name = "TIME", value_parser = grace, default_value = "30s")]
     pub grace: Duration,
+    /// Continue although the new controller votes already, as one does that joins two voters
+    #[arg(long)]
+    pub peer_is_voter: bool,
     /// What routers need.
     #[command(flatten)]
     pub leaving: RemovalFlags,
@@ -212,8 +215,8 @@ pub enum ServicesCommand {
     },
     /// Define a service in the cluster, or change its addresses or its health check
     ///
-    /// It replaces what it is given and keeps the rest. The controllers try the result first. With `-o json`: `changed`,
-    /// `definition`, `trials`, `warnings`.
+    /// A list of servers or a check replaces the stored one as a whole; the rest stays. The controllers try the result
+    /// first. With `-o json`: `changed`, `differences`, `definition`, `trials`, `warnings`.
     #[command(display_order = 0)]
     Set(Box<SetService>),
     /// Delete the definition of a service, so that the controllers' files apply again
@@ -234,7 +237,7 @@ pub enum ServicesCommand {
         address: Address,
         /// How to make the change.
         #[command(flatten)]
-        flags: DefinitionFlags,
+        flags: DrainFlags,
     },
     /// Put a drained server back into service
     Undrain {
@@ -242,7 +245,7 @@ pub enum ServicesCommand {
         address: Address,
         /// How to make the change.
         #[command(flatten)]
-        flags: DefinitionFlags,
+        flags: DrainFlags,
     },
 }
 
@@ -283,6 +286,18 @@ pub struct DefinitionFlags {
     pub(crate) accept_risk: Option<String>,
     #[command(flatten)]
     pub(crate) reach: Reach,
+}
+
+/// Flags of `cluster services drain` and `undrain`.
+#[doc(hidden)]
+#[derive(Debug, Args)]
+pub struct DrainFlags {
+    /// For up to five minutes, or --timeout: after a drain, until its connections have ended; before an undrain, until it
+    /// works or is a standby
+    #[arg(long)]
+    pub(crate) wait: bool,
+    #[command(flatten)]
+    pub(crate) change: DefinitionFlags,
 }
 
 /// `cluster time …`

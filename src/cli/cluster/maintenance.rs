@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::arguments::Change;
 use super::membership::consent;
+use super::services::hosts::unaffected;
 use super::status;
 use crate::routers::selection::count;
 use crate::shell::flags::{Output, Reach};
@@ -22,7 +23,9 @@ use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, connect, request, within};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::placement::{Move, next_move};
 use pilothouse_domain::text::{counted, is_unprintable};
-use pilothouse_proto::admin::{DrainRequest, MoveSessionsRequest, RouterFilter, RouterGroup, StatusResponse};
+use pilothouse_proto::admin::{
+    AddressStatus, DrainRequest, MoveSessionsRequest, RouterFilter, RouterGroup, StatusResponse,
+};
 
 /// Default time limit of a rebalance. A controller hands over 2,000 sessions a second.
 const BALANCED_WITHIN: Duration = Duration::from_secs(600);
@@ -34,7 +37,11 @@ pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console
             client.drain(DrainRequest { dry_run, ..asked }).await
         })
     };
-    if !consent(&send(true).await?, change, confirm, console)? {
+    let plan = send(true).await?;
+    for note in unaffected(&status::ask(reach).await?, id, asked.lift) {
+        console.note(&format!("note: {note}"));
+    }
+    if !consent(&plan, change, confirm, console)? {
         return Ok(ExitStatus::Done);
     }
     let tolerance = send(false).await?.failure_tolerance_after;
@@ -71,27 +78,27 @@ pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console
     Ok(ExitStatus::Done)
 }
 
-/// The connections to the applications of a drained member.
+/// The connections to drained servers.
 #[derive(Default)]
 pub(super) struct Open {
     pub(super) connections: u64,
     pub(super) unreporting: Option<RouterGroup>,
-    /// The member is down, and none of its addresses is known to work.
-    pub(super) is_dead: bool,
+    /// Whether one of the servers is known to work.
+    pub(super) any_passes: bool,
 }
 
 impl Open {
     pub(super) fn to(id: u64, status: &StatusResponse) -> Self {
+        Self::at(status, |server| server.drained && server.controllers.contains(&id))
+    }
+
+    pub(super) fn at(status: &StatusResponse, is_counted: impl Fn(&AddressStatus) -> bool) -> Self {
         let all = status.services.iter().flat_map(|service| &service.addresses);
-        let own: Vec<_> = all.filter(|one| one.drained && one.controllers.contains(&id)).collect();
-        let is_down = status
-            .members
-            .iter()
-            .any(|member| member.id == id && member.state == "down");
+        let own: Vec<_> = all.filter(|server| is_counted(server)).collect();
         Self {
             connections: own.iter().map(|one| one.connections).sum(),
             unreporting: status.unreporting.clone().filter(|_| !own.is_empty()),
-            is_dead: is_down && own.iter().all(|one| one.verdict != "passing"),
+            any_passes: own.iter().any(|one| one.verdict == "passing"),
         }
     }
 }
@@ -141,9 +148,13 @@ pub(super) async fn until_applied(drained: &str, reach: &Reach, console: Console
         if lagging == 0 && View::of(&summary).current {
             return Ok(());
         }
-        let waiting = format!("the outputs of {} may still use {drained}", counted(lagging, "router"));
+        let waiting = match lagging {
+            0 => format!("no leader confirms that routers have stopped using {drained}"),
+            _ => format!("the outputs of {} may still use {drained}", counted(lagging, "router")),
+        };
         if Instant::now() >= deadline {
-            return Err(Failure::new(waiting).hint("it stays drained; `pilothouse check --routers` shows why"));
+            return Err(Failure::new(waiting)
+                .hint("it stays drained: repeat the command; `pilothouse check --routers` shows why"));
         }
         progress.so_far(waiting);
         tokio::time::sleep(REPEAT_EVERY).await;

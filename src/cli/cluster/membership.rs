@@ -186,7 +186,7 @@ pub(crate) async fn carry_out(
         .hint("check `pilothouse cluster status` before you repeat it"))
 }
 
-fn print(outcome: &MembershipChange, change: &Change, console: Console) -> Result<(), Failure> {
+pub(super) fn print(outcome: &MembershipChange, change: &Change, console: Console) -> Result<(), Failure> {
     console.data(&match change.reach.output.output {
         Output::Json => json(outcome),
         Output::Table => changed(outcome),

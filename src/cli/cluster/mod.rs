@@ -11,6 +11,7 @@ pub(crate) mod services;
 pub(crate) mod setup;
 pub(crate) mod status;
 pub(crate) mod upgrade;
+mod waiting;
 
 use self::arguments::{ClusterCommand, ClusterReplace, ClusterSetAddress, TimeCommand};
 use self::membership::make;
@@ -31,11 +32,12 @@ const INTERRUPTED: &str = "error: interrupted: the controllers continue a change
 
 pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Result<ExitStatus, Failure> {
     use ClusterCommand::{Add, Demote, Promote, Remove, Replace, Replacement, SetAddress};
-    if matches!(
-        command,
-        Add { .. } | Promote { .. } | Demote { .. } | Remove { .. } | Replace { .. } | Replacement(_) | SetAddress(_)
-    ) {
-        signals::explain_interruption(INTERRUPTED, console)?;
+    match command {
+        Add { .. } | Promote { .. } | Demote { .. } | Remove { .. } | SetAddress(_) => {
+            signals::explain_interruption(INTERRUPTED, console)?
+        }
+        Replace { .. } | Replacement(_) => signals::explain_interruption(replace::INTERRUPTED, console)?,
+        _ => {}
     }
     match command {
         ClusterCommand::Init(asked) => setup::init(&asked, console),

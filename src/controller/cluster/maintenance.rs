@@ -7,9 +7,9 @@ use futures::TryFutureExt as _;
 use tokio::time::Instant;
 
 use super::all_sessions::{GATHER_WITHIN, Sessions, members, those};
+use super::host_guard;
 use super::leader::{LIVE_WITHIN, Leader};
 use super::presence::RouterPresence;
-use super::working_addresses;
 use crate::list_publisher::send_away;
 use crate::transport::peers;
 use crate::transport::tasks::blocking;
@@ -19,6 +19,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Membership;
 use pilothouse_domain::membership_change::Refusal;
 use pilothouse_domain::placement::{self, RECENTLY_SEEN, strands};
+use pilothouse_domain::services::judgement::Drain;
 use pilothouse_domain::state::{ClusterState, RouterRecord};
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{ChangePlan, DrainRequest, MoveSessionsResponse};
@@ -50,6 +51,7 @@ pub(crate) fn tolerance(membership: &Membership, present: &BTreeSet<ControllerId
 pub(crate) async fn check_reach(
     sessions: &Sessions,
     leaving: ControllerId,
+    drain: Drain,
     successor: Option<ControllerId>,
 ) -> Result<(), AdminError> {
     if let Some(service) = sessions
@@ -62,7 +64,7 @@ pub(crate) async fn check_reach(
     }
     let deadline = Instant::now() + REACH_SETTLES_WITHIN;
     loop {
-        let working = working_addresses::check(sessions, leaving, successor);
+        let working = host_guard::check(sessions, leaving, drain, successor);
         match working.and_then(|()| check_reach_now(sessions, leaving)).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(REACH_CHECKED_EVERY).await,
             checked => return checked,
@@ -196,9 +198,9 @@ pub(crate) async fn drain(
     };
     if !lift && !accept_stranded_routers {
         if successor != 0 {
-            working_addresses::keeps_checks(sessions, id).await?;
+            host_guard::keeps_checks(sessions, id).await?;
         }
-        check_reach(sessions, id, ControllerId::new(successor)).await?;
+        check_reach(sessions, id, Drain::Host, ControllerId::new(successor)).await?;
     }
     if !dry_run {
         leader.propose(Change::Drain { controller: id, lift }).await?;

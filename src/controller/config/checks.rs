@@ -64,7 +64,7 @@ pub struct Check {
     pub(crate) timeout: Duration,
     pub(crate) liveness_url: Option<String>,
     pub(crate) server_name: Option<String>,
-    resets: bool,
+    pub(crate) resets: bool,
 }
 
 impl Check {

@@ -209,9 +209,23 @@ impl Audit {
         action: Action,
         request: impl Future<Output = Result<T, AdminError>> + Send + 'static,
     ) -> Result<T, AdminError> {
+        self.run_with_details(origin, action, request, |_| &[]).await
+    }
+
+    /// The same, and adds to the entry what the request has changed.
+    pub(crate) async fn run_with_details<T: Send + 'static>(
+        &self,
+        origin: Origin,
+        mut action: Action,
+        request: impl Future<Output = Result<T, AdminError>> + Send + 'static,
+        details: fn(&T) -> &[String],
+    ) -> Result<T, AdminError> {
         let (this, (answer, answered)) = (self.clone(), oneshot::channel());
         self.tasks.spawn("operator's request", async move {
             let done = request.await;
+            if let Ok(details @ [_, ..]) = done.as_ref().map(details) {
+                action.words += &format!(" ({})", details.join(", "));
+            }
             this.record(&origin, action, outcome(&done)).await;
             let _ = answer.send(done);
         });

@@ -6,7 +6,7 @@ use super::checks::REASON_CHARS_MAX;
 use super::usage::join;
 use crate::config::checks::CHECKS_MAX;
 use pilothouse_domain::ids::{ControllerId, RouterId};
-use pilothouse_domain::services::definitions::Definitions;
+use pilothouse_domain::services::definitions::{Definition, Definitions};
 use pilothouse_domain::services::judgement::{Checked, Drain, Evidence, Judgement, ServerState, judge};
 use pilothouse_domain::services::{Address, ServiceName, Services};
 use pilothouse_domain::state::ClusterState;
@@ -119,6 +119,26 @@ impl Overview {
         self.services.iter().find(|service| service.name == *name)
     }
 
+    /// What the files have made of a service.
+    pub(crate) fn of_files(&self, name: &ServiceName) -> Definition {
+        let service = self.service(name);
+        let listed = service.iter().flat_map(|service| &service.addresses);
+        Definition {
+            addresses: listed.map(|listed| listed.address.clone()).collect(),
+            check: None,
+            primary: service.is_some_and(|service| service.primary),
+        }
+    }
+
+    /// The addresses that pass the check of a service with a primary.
+    pub(crate) fn primaries(&self) -> BTreeSet<Address> {
+        let services = self.services.iter().filter(|service| service.primary);
+        let passing = services
+            .flat_map(|service| &service.addresses)
+            .filter(|listed| listed.evidence.passes());
+        passing.map(|listed| listed.address.clone()).collect()
+    }
+
     fn add_checks(&mut self, answers: &Answers) {
         for (id, answer) in answers {
             let Some(own) = answer.as_ref().and_then(|answer| answer.applications.as_ref()) else {
@@ -152,13 +172,7 @@ impl Overview {
     }
 
     fn add_states(&mut self) {
-        let candidates = self
-            .services
-            .iter()
-            .filter(|service| service.primary)
-            .flat_map(|service| &service.addresses);
-        let passing = candidates.filter(|listed| listed.evidence.passes());
-        let primaries: BTreeSet<_> = passing.map(|listed| listed.address.clone()).collect();
+        let primaries = self.primaries();
         for service in &mut self.services {
             for listed in &mut service.addresses {
                 listed.evidence.is_primary_elsewhere = !service.primary && primaries.contains(&listed.address);
@@ -194,6 +208,10 @@ fn largest<'a>(groups: impl Iterator<Item = &'a Option<RouterGroup>>) -> Option<
 }
 
 impl Service {
+    pub(crate) fn address(&self, address: &Address) -> Option<&Listed> {
+        self.addresses.iter().find(|listed| listed.address == *address)
+    }
+
     fn of(
         name: ServiceName,
         members: &BTreeSet<ControllerId>,

@@ -133,7 +133,7 @@ async fn a_router_follows_the_primary_and_remembers_it() {
     shows(&fleet, "state", ["standby", "working", "standby"].into()).await;
     cli(&fleet, "cluster drain 2 --yes")
         .await
-        .is(1, "does not pass its check");
+        .is(1, "is its primary: switch over first");
 
     let mut writer = connected_to(2, port).await;
     faults.set(&[3]);

@@ -45,7 +45,7 @@ async fn one_wrong_controller_is_named_and_changes_nothing() {
     shows(&fleet, "state", ["standby", "working", "standby"].into()).await;
     cli(&fleet, "cluster remove 2 --yes")
         .await
-        .is(1, "does not pass its check");
+        .is(1, "is its primary: switch over first");
 
     faults.set(&[1, 2]);
     assert!(is_reset(&mut writer).await);

@@ -1,5 +1,8 @@
 //! The value of `--check` for a stored service, in both directions.
 
+use std::path::Path;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use crate::shell::config_layers::value::toml_text;
@@ -11,6 +14,9 @@ use pilothouse_tls::check_tls::CheckTls;
 
 const EXAMPLE: &str =
     "write --check 'http://{address}/readyz', or --check '{url=\"https://{address}/readyz\", ca=\"ca.crt\"}'";
+
+/// Begins a value of `ca` that has the certificates themselves, in DER and with commas between them.
+const INLINE: &str = "base64:";
 
 /// Takes a URL, or a table as in `[checks]`.
 pub(super) fn parse(text: &str) -> Result<CheckFile, Failure> {
@@ -36,12 +42,7 @@ pub(super) fn stored(check: CheckFile) -> Result<StoredCheck, Failure> {
         url: url.trim().to_owned(),
         liveness_url: check.liveness_url,
         server_name: check.server_name,
-        ca: check
-            .ca
-            .as_deref()
-            .map(CheckTls::read_ca)
-            .transpose()?
-            .unwrap_or_default(),
+        ca: check.ca.as_deref().map(read_ca).transpose()?.unwrap_or_default(),
         insecure: check.insecure,
         interval_s: check.interval_s.unwrap_or(1),
         timeout_s: check.timeout_s.unwrap_or(1),
@@ -53,13 +54,28 @@ pub(super) fn stored(check: CheckFile) -> Result<StoredCheck, Failure> {
     })
 }
 
+fn read_ca(given: &Path) -> Result<Vec<Vec<u8>>, Failure> {
+    let Some(inline) = given.to_str().and_then(|text| text.strip_prefix(INLINE)) else {
+        return Ok(CheckTls::read_ca(given)?);
+    };
+    let decoded: Result<_, _> = inline.split(',').map(|der| BASE64_STANDARD.decode(der)).collect();
+    decoded.map_err(|why| {
+        Failure::usage(format!("the ca of --check is damaged: {why}")).hint("copy the whole line, or name a file")
+    })
+}
+
+fn inline_ca(certificates: &[Vec<u8>]) -> String {
+    let encoded: Vec<_> = certificates.iter().map(|der| BASE64_STANDARD.encode(der)).collect();
+    format!("{INLINE}{}", encoded.join(","))
+}
+
 /// Quoted for a shell, and without defaults.
 pub(super) fn text(check: &StoredCheck) -> String {
     let keys = [
         ("url", json!(check.url)),
         ("liveness_url", json!(check.liveness_url)),
         ("server_name", json!(check.server_name)),
-        ("ca", json!((!check.ca.is_empty()).then_some("CA_FILE"))),
+        ("ca", json!((!check.ca.is_empty()).then(|| inline_ca(&check.ca)))),
         ("insecure", json!(check.insecure.then_some(true))),
         ("interval_s", json!((check.interval_s != 1).then_some(check.interval_s))),
         ("timeout_s", json!((check.timeout_s != 1).then_some(check.timeout_s))),

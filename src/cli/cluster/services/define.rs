@@ -1,4 +1,4 @@
-//! `cluster services set`, `unset`, `show`, `drain` and `undrain`.
+//! `cluster services set` and `unset`, and what all changes of definitions share.
 
 use std::time::Duration;
 
@@ -7,21 +7,22 @@ use tokio::time::{sleep, timeout};
 
 use super::check_flag;
 use crate::cluster::arguments::{DefinitionFlags, SetService};
-use crate::cluster::maintenance::{Open, until_applied};
 use crate::cluster::status;
+use crate::cluster::waiting::{Reply, in_turn};
 use crate::shell::flags::{Output, Reach};
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::json;
-use crate::shell::reach::{REPEAT_EVERY, request};
+use crate::shell::reach::REPEAT_EVERY;
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::{Address, ServiceName};
+use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::define_service_request::Change;
-use pilothouse_proto::admin::{self, AddressStatus, DefineServiceRequest, DefineServiceResponse, Definition};
+use pilothouse_proto::admin::{self, AddressStatus, AddressTrial, DefineServiceRequest, DefineServiceResponse};
 use pilothouse_rpc::convert::verdicts;
 
-/// Longest wait of `set` for a primary. A new check has its first verdict within two timeouts.
-const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait for the controllers to name a primary. A new check has its first verdict within two timeouts.
+pub(super) const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Failure> {
     let name = asked.name.to_string();
@@ -86,7 +87,7 @@ async fn until_primary(name: &str, reach: &Reach) {
     }
 }
 
-fn is_passing_primary(server: &AddressStatus) -> bool {
+pub(super) fn is_passing_primary(server: &AddressStatus) -> bool {
     server.primary && verdicts::named(&server.verdict) == Some(Verdict::Passing)
 }
 
@@ -102,81 +103,8 @@ pub(super) async fn unset(name: &ServiceName, flags: &DefinitionFlags, console: 
     print(&response, &line, json!({ "service": name }), flags, console)
 }
 
-pub(super) async fn undrain(address: &Address, flags: &DefinitionFlags, console: Console) -> Result<(), Failure> {
-    let response = send(Change::Undrain(address.to_string()), flags, console).await?;
-    let line = outcome(&response, flags, &address.to_string(), "undrained");
-    print(&response, &line, json!({ "address": address }), flags, console)
-}
-
-pub(super) async fn drain(address: &Address, flags: &DefinitionFlags, console: Console) -> Result<(), Failure> {
-    let address = address.to_string();
-    let response = send(Change::Drain(address.clone()), flags, console).await?;
-    if !flags.dry_run {
-        until_applied(&address, &flags.reach, console).await?;
-    }
-    let cluster = status::ask(&flags.reach).await?;
-    let all = cluster.services.iter().flat_map(|service| &service.addresses);
-    let own: Vec<_> = all.filter(|seen| seen.address == address).collect();
-    let is_primary = own.iter().copied().any(is_passing_primary);
-    if is_primary && !flags.dry_run {
-        let message = format!("{address} is marked as drained, but gets connections for as long as it is the primary");
-        if flags.accept_risk.is_none() {
-            return Err(Failure::new(message).hint("switch over to another server"));
-        }
-        console.note(&format!("warning: {message}"));
-    }
-    let open = Open {
-        connections: own.iter().map(|seen| seen.connections).sum(),
-        unreporting: cluster.unreporting.clone(),
-        is_dead: false,
-    };
-    let line = format!("{}; {open}", outcome(&response, flags, &address, "drained"));
-    let unreporting = open.unreporting.unwrap_or_default().examples;
-    print(
-        &response,
-        &line,
-        json!({ "address": address, "connections": open.connections, "unreporting": unreporting }),
-        flags,
-        console,
-    )
-}
-
-pub(super) async fn show(reach: &Reach, console: Console) -> Result<(), Failure> {
-    let response = request(reach, async |mut client| {
-        client.define_service(DefineServiceRequest::default()).await
-    })
-    .await?;
-    let all = response.definitions.unwrap_or_default();
-    let drains = all
-        .drained
-        .keys()
-        .map(|address| format!("pilothouse cluster services drain {address}"));
-    console.data(&match reach.output.output {
-        Output::Json => json(&json!({ "definitions": all.services, "drained_since_ms": all.drained })),
-        Output::Table => all
-            .services
-            .iter()
-            .map(command_for)
-            .chain(drains)
-            .map(|line| line + "\n")
-            .collect(),
-    })?;
-    Ok(())
-}
-
-pub(super) fn command_for(definition: &Definition) -> String {
-    let mut line = format!(
-        "pilothouse cluster services set {} {}",
-        definition.name,
-        definition.addresses.join(" ")
-    );
-    if let Some(check) = &definition.check {
-        line += &format!(" --check {}", check_flag::text(check));
-    }
-    line + if definition.primary { " --primary" } else { "" }
-}
-
-pub(super) async fn send(
+/// Makes a change, and prints its warnings.
+pub(crate) async fn send(
     change: Change,
     flags: &DefinitionFlags,
     console: Console,
@@ -186,12 +114,16 @@ pub(super) async fn send(
         dry_run: flags.dry_run,
         accept_risk: flags.accept_risk.is_some(),
     };
-    let response = request(&flags.reach, async |mut client| client.define_service(asked).await).await?;
+    let response = call(&asked, &flags.reach).await?.or_fail()?;
     warn(&response.warnings, console);
     Ok(response)
 }
 
-fn outcome(response: &DefineServiceResponse, flags: &DefinitionFlags, subject: &str, state: &str) -> String {
+pub(crate) async fn call(asked: &DefineServiceRequest, reach: &Reach) -> Result<Reply<DefineServiceResponse>, Failure> {
+    in_turn(reach, async |mut client| client.define_service(asked.clone()).await).await
+}
+
+pub(super) fn outcome(response: &DefineServiceResponse, flags: &DefinitionFlags, subject: &str, state: &str) -> String {
     match (response.changed, flags.dry_run) {
         (false, _) => format!("unchanged: {subject} is already {state}"),
         (true, true) => format!("dry run: {subject} would be {state}"),
@@ -199,7 +131,7 @@ fn outcome(response: &DefineServiceResponse, flags: &DefinitionFlags, subject: &
     }
 }
 
-fn print(
+pub(super) fn print(
     response: &DefineServiceResponse,
     line: &str,
     mut object: Value,
@@ -209,14 +141,32 @@ fn print(
     object["changed"] = json!(response.changed);
     object["trials"] = json!(response.trials);
     object["warnings"] = json!(response.warnings);
-    let trials: String = response
+    object["differences"] = json!(response.differences);
+    let mut lines = response.differences.clone();
+    let has_several = response
         .trials
-        .iter()
-        .map(|trial| format!("{}  {}\n", trial.address, trial.finding))
-        .collect();
+        .windows(2)
+        .any(|pair| pair[0].service != pair[1].service);
+    for AddressTrial {
+        address,
+        finding,
+        service,
+        ..
+    } in &response.trials
+    {
+        lines.push(if has_several {
+            format!("{address} in {service}  {finding}")
+        } else {
+            format!("{address}  {finding}")
+        });
+    }
+    lines.push(line.to_owned());
     console.data(&match flags.reach.output.output {
         Output::Json => json(&object),
-        Output::Table => format!("{trials}{line}\n"),
+        Output::Table => lines
+            .iter()
+            .map(|line| line.replace(is_unprintable, " ") + "\n")
+            .collect(),
     })?;
     Ok(())
 }

@@ -5,7 +5,7 @@ use pilothouse_domain::services::Address;
 use pilothouse_proto::admin::{MemberStatus, StatusResponse};
 
 /// The hosts that a member advertises: to routers, to peers and to operators.
-pub(super) fn hosts(member: &MemberStatus) -> [Vec<String>; 3] {
+pub(crate) fn hosts(member: &MemberStatus) -> [Vec<String>; 3] {
     [&member.router, &member.peer, &member.admin].map(|all| {
         all.iter()
             .flat_map(|at| at.parse::<Endpoint>())
@@ -30,4 +30,40 @@ pub(crate) fn stored_on(cluster: &StatusResponse, id: u64) -> Vec<Address> {
     own.sort();
     own.dedup();
     own
+}
+
+/// A member by its id and its host, since commands take the one and operators know the other.
+pub(crate) fn named(member: &MemberStatus) -> String {
+    let [_, peer, _] = hosts(member);
+    let host = peer.first().unwrap_or(&member.name);
+    match member.id {
+        0 => format!("the new controller ({host})"),
+        id => format!("controller {id} ({host})"),
+    }
+}
+
+/// What the drain of a member leaves as it is, or with `lifts` the end of that drain.
+pub(crate) fn unaffected(cluster: &StatusResponse, id: u64, lifts: bool) -> Vec<String> {
+    let own: Vec<_> = stored_on(cluster, id).iter().map(Address::to_string).collect();
+    if lifts {
+        let servers = cluster.services.iter().flat_map(|service| &service.addresses);
+        let drained: Vec<_> = servers
+            .filter(|server| server.drained_for_ms.is_some())
+            .map(|server| &server.address)
+            .collect();
+        let still = own.iter().filter(|address| drained.contains(address));
+        return still
+            .map(|at| format!("{at} stays drained until `pilothouse cluster services undrain {at}`"))
+            .collect();
+    }
+    let others = cluster
+        .definitions
+        .iter()
+        .filter(|service| !service.addresses.iter().any(|address| own.contains(address)));
+    others
+        .map(|service| format!(
+            "this drains no server of {}, since none has a host that only controller {id} advertises; `cluster services drain` does",
+            service.name
+        ))
+        .collect()
 }

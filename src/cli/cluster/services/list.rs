@@ -115,8 +115,7 @@ fn table(cluster: &StatusResponse, style: Style, is_wide: bool) -> String {
 }
 
 fn zone<'a>(members: &[&'a MemberStatus]) -> Option<&'a String> {
-    let serving = members.iter().find(|member| !member.drained);
-    known(&serving.or(members.first())?.zone)
+    known(&members.first()?.zone).filter(|zone| members.iter().all(|member| member.zone == **zone))
 }
 
 fn state_cell(service: &ServiceStatus, server: &AddressStatus, state: ServerState) -> String {

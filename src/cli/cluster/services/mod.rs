@@ -1,10 +1,11 @@
 //! `cluster services …`.
 
 mod check_flag;
-mod define;
+pub(super) mod define;
+pub(super) mod drain;
 pub(super) mod hosts;
 mod list;
-pub(super) mod moving;
+pub(super) mod show;
 
 use serde_json::json;
 
@@ -35,9 +36,9 @@ pub(crate) async fn dispatch(asked: ClusterServices, console: Console) -> Result
         Some(ServicesCommand::Unretire { name, reach }) => retire(&name, true, &reach, console).await?,
         Some(ServicesCommand::Set(asked)) => define::set(&asked, console).await?,
         Some(ServicesCommand::Unset { name, flags }) => define::unset(&name, &flags, console).await?,
-        Some(ServicesCommand::Show(reach)) => define::show(&reach, console).await?,
-        Some(ServicesCommand::Drain { address, flags }) => define::drain(&address, &flags, console).await?,
-        Some(ServicesCommand::Undrain { address, flags }) => define::undrain(&address, &flags, console).await?,
+        Some(ServicesCommand::Show(reach)) => show::run(&reach, console).await?,
+        Some(ServicesCommand::Drain { address, flags }) => drain::begin(&address, &flags, console).await?,
+        Some(ServicesCommand::Undrain { address, flags }) => drain::end(&address, &flags, console).await?,
     }
     Ok(ExitStatus::Done)
 }

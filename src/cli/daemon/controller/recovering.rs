@@ -114,6 +114,16 @@ async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> 
             "the service {lost} loses all addresses; routers keep the last ones until a controller has it, or you retire it"
         ));
     }
+    for id in &plan.from.drained {
+        console.note(&format!(
+            "the drain of controller {id} ends, so its stored servers get clients again; `cluster services drain` takes them out"
+        ));
+    }
+    if !plan.from.definitions.services.is_empty() {
+        console.note(
+            "later changes of stored services are lost: compare `cluster services show` before you add a second voter",
+        );
+    }
     if matches!(tls, TlsConfig::Files(_)) && plan.from.used_ids.len() > 1 {
         console.note(
             "this cluster has had several controllers, if only during a replacement: routers may refuse its lists until you \

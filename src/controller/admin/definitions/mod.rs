@@ -1,5 +1,6 @@
 //! Changes the stored services, on the leader: edit, review, commit, publish. `domain::services::definitions` has the rules.
 
+mod difference;
 mod request;
 mod review;
 
@@ -12,9 +13,9 @@ pub(crate) use self::request::Request;
 use self::request::{Edit, too_large, without_query};
 use self::review::Review;
 use super::membership::{MembershipChanges, services};
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::all_sessions::{Sessions, members};
 use crate::cluster::maintenance::membership;
-use crate::services::overview::Overview;
+use crate::cluster::trials::Survey;
 use crate::transport::peers::count_request;
 use pilothouse_domain::command::Change;
 use pilothouse_domain::feature::FeatureLevel;
@@ -37,33 +38,31 @@ pub(crate) async fn serve(changes: &MembershipChanges, asked: Request) -> Result
     changes.leader.await_first_answers().await;
     node.read(|state| state.require_level(FeatureLevel::EIGHT))?;
     let before = node.read(|state| state.definitions.clone());
-    let answers = changes.sessions.ask_all(count_request()).await;
-    let overview = node.read(|state| Overview::of(state, &answers));
-    let next = asked.edit.apply(&before, &overview, node.clock_ms())?;
+    let survey = Survey::of(&changes.sessions).await;
+    let next = asked.edit.apply(&before, &survey.overview, node.clock_ms())?;
     let mut response = DefineServiceResponse {
         changed: next != *before,
         definitions: Some(encode(&next)),
         ..DefineServiceResponse::default()
     };
-    let files = services::configured(&answers);
-    let followed = if let Edit::Unset(_) = asked.edit {
-        files.clone()
-    } else {
-        Configured::new()
+    let files = services::configured(&survey.answers);
+    let followed = match &asked.edit {
+        Edit::Unset(name) if response.changed => node.read(|state| after_unset(state, name, &files)),
+        Edit::Unset(_) => files.clone(),
+        _ => Configured::new(),
     };
     if response.changed {
         next.records(&node.read(membership), &followed, None)
             .map_err(too_large)?;
-        let review = Review {
-            sessions: &changes.sessions,
-            asked: &asked,
-            overview: &overview,
-            files: &files,
-            before: &before,
-            next: &next,
-        };
-        review.run(&mut response).await?;
     }
+    let review = Review {
+        survey: &survey,
+        asked: &asked,
+        files: &files,
+        before: &before,
+        next: &next,
+    };
+    review.run(&mut response).await?;
     if asked.dry_run || matches!(asked.edit, Edit::Read) {
         return Ok(response);
     }
@@ -83,6 +82,16 @@ pub(crate) async fn serve(changes: &MembershipChanges, asked: Request) -> Result
     // Also without a change: an earlier request may have ended between the two entries.
     services::publish(changes, &turn, &followed).await?;
     Ok(response)
+}
+
+/// The files of all members. The record of one that is down loses the service, or its stored addresses would pass for its own.
+fn after_unset(state: &ClusterState, name: &ServiceName, files: &Configured) -> Configured {
+    let mut all = files.clone();
+    for id in members(state) {
+        all.entry(id)
+            .or_insert_with(|| state.services().of(id).without(&[name.clone()].into()));
+    }
+    all
 }
 
 /// A router that got the addresses first would spread writes over them.

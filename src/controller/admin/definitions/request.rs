@@ -1,5 +1,6 @@
 //! An operator's request about definitions: parsed, described for the audit trail, and applied. Pure.
 
+use std::fmt::Display;
 use std::str::FromStr;
 
 use crate::config::stored_checks;
@@ -47,10 +48,10 @@ pub(super) fn invalid(reason: String, hint: &'static str) -> AdminError {
     AdminError::InvalidDefinition { reason, hint }
 }
 
-pub(super) fn too_large(why: InvalidService) -> AdminError {
+pub(super) fn too_large(excess: impl Display) -> AdminError {
     invalid(
-        format!("the sum of all stored services and those of one controller's file {why}"),
-        "give fewer addresses, or unset another service",
+        format!("all stored services, with those of one controller's file, would have {excess}"),
+        "give fewer addresses, unset another service, or define this one in the controllers' files",
     )
 }
 
@@ -68,7 +69,10 @@ fn parse<T: FromStr<Err = InvalidService>>(text: &str) -> Result<T, AdminError> 
 fn parse_set(set: SetService) -> Result<Edit, AdminError> {
     let name = parse(&set.name)?;
     if set.addresses.len() > ADDRESSES_PER_CONTROLLER_MAX {
-        return Err(too_large(InvalidService::TooLarge));
+        return Err(too_large(format!(
+            "at least {} addresses, and the limit is {ADDRESSES_PER_CONTROLLER_MAX}",
+            set.addresses.len()
+        )));
     }
     let mut addresses = Vec::new();
     for text in &set.addresses {
@@ -175,7 +179,7 @@ impl Edit {
                     .services
                     .get(name)
                     .cloned()
-                    .unwrap_or_else(|| in_effect(name, overview));
+                    .unwrap_or_else(|| overview.of_files(name));
                 if current.addresses.is_empty() && given.addresses.is_empty() {
                     return Err(invalid(
                         format!("there is no service {name}, and a new one needs addresses"),
@@ -189,7 +193,7 @@ impl Edit {
                 require_definitions(address, before, overview)?;
                 next.drained.entry(address.clone()).or_insert(now_ms);
             }
-            Self::Undrain(address) if next.drained.remove(address).is_some() => {}
+            Self::Undrain(address) if before.has_address(address) => drop(next.drained.remove(address)),
             Self::Undrain(address) => require_definitions(address, before, overview)?,
         }
         match next
@@ -206,20 +210,6 @@ impl Edit {
     }
 }
 
-/// A first definition starts from what the files have made of the service.
-fn in_effect(name: &ServiceName, overview: &Overview) -> Definition {
-    let service = overview.service(name);
-    Definition {
-        addresses: service
-            .iter()
-            .flat_map(|service| &service.addresses)
-            .map(|listed| listed.address.clone())
-            .collect(),
-        check: None,
-        primary: service.is_some_and(|service| service.primary),
-    }
-}
-
 /// A drain covers every service with the address, so each needs a definition.
 fn require_definitions(address: &Address, all: &Definitions, overview: &Overview) -> Result<(), AdminError> {
     for name in overview
@@ -228,7 +218,7 @@ fn require_definitions(address: &Address, all: &Definitions, overview: &Overview
         .map(|service| &service.name)
         .filter(|name| !all.services.contains_key(name))
     {
-        let addresses = in_effect(name, overview).addresses;
+        let addresses = overview.of_files(name).addresses;
         if addresses.contains(address) {
             let addresses: Vec<_> = addresses.iter().map(Address::to_string).collect();
             let reason = format!(

@@ -23,8 +23,8 @@ pub(crate) use self::turns::{Turn, Turns};
 use self::catching_up::added_but;
 use self::progress::{ProgressReporter, Report, describe, failed};
 use crate::cluster::endorsing::ListSigner;
+use crate::cluster::host_guard::keeps_checks;
 use crate::cluster::leader::{LEADER_WITHIN, LIVE_WITHIN, Leader, Origin, forwarded};
-use crate::cluster::working_addresses::keeps_checks;
 use crate::events::audit::{Action, Audit, outcome};
 
 use crate::cluster::all_sessions::Sessions;
@@ -33,6 +33,7 @@ use crate::transport::peers;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::{Current, Plan, Request, Step, plan};
+use pilothouse_domain::services::judgement::Drain;
 use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_proto::admin;
 use pilothouse_raft::{ChangeError, Node};
@@ -255,6 +256,11 @@ impl MembershipChange<'_> {
         let (request, _) = self.prepare(asked).await?;
         // A change has several steps, and this controller may not live to see the last.
         self.changes.audit.record(origin, action, "started".into()).await;
+        if let Request::Remove(leaving) = request {
+            for line in services::keep_drained(self.changes, leaving).await? {
+                self.reporter.report(line).await;
+            }
+        }
         // No list may lack a stored address, or routers would forget their primary.
         if let Request::Remove(leaving) = request
             && let Some(records) = self.node().read(|state| services::before_removal(state, leaving))
@@ -286,7 +292,7 @@ impl MembershipChange<'_> {
         }
         let plan = self.plan(&request)?;
         if let (Request::Remove(id), false) = (&request, self.may_strand) {
-            check_reach(&self.changes.sessions, *id, None).await?;
+            check_reach(&self.changes.sessions, *id, Drain::Address, None).await?;
             keeps_checks(&self.changes.sessions, *id).await?;
         }
         Ok((request, plan))

@@ -2,6 +2,7 @@
 //! Runs on the leader. `domain::services` has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -12,6 +13,7 @@ use crate::cluster::maintenance::membership;
 use crate::events::audit::{Action, outcome};
 use crate::transport::peers;
 use crate::transport::peers::count_request;
+use pilothouse_domain::command::Change;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::{Refusal, Request};
@@ -87,7 +89,7 @@ impl ServiceCopier {
             )
         });
         if let Err(why) = records {
-            problem = Some((format!("a file together with the stored services {why}"), TOO_LARGE));
+            problem = Some((format!("a file together with the stored services has {why}"), TOO_LARGE));
         }
         // Without a change, it must not take the turn of an operator.
         if node.read(|state| wanted(state, &configured)) != current {
@@ -124,6 +126,27 @@ pub(crate) fn wanted(state: &ClusterState, configured: &Configured) -> Services 
     records
         .map_or_else(|_| state.services(), |(next, _)| next)
         .with_drained(state.drained.clone())
+}
+
+/// Turns the drain of a member that leaves into drains of its stored addresses. Returns a line for each.
+pub(super) async fn keep_drained(
+    changes: &MembershipChanges,
+    leaving: ControllerId,
+) -> Result<Vec<String>, AdminError> {
+    let node = changes.leader.node();
+    let before = node.read(|state| state.definitions.clone());
+    let next = Arc::new(before.with_host_drained(leaving, &node.read(membership), node.clock_ms()));
+    if next == before || !node.read(|state| state.drained.contains(&leaving)) {
+        return Ok(Vec::new());
+    }
+    changes.leader.propose(Change::Define(next.clone())).await?;
+    let drained = next
+        .drained
+        .keys()
+        .filter(|address| !before.drained.contains_key(address));
+    Ok(drained
+        .map(|address| format!("{address} stays drained until `pilothouse cluster services undrain {address}`"))
+        .collect())
 }
 
 /// The records in which the other members list the stored addresses of `leaving`; `None` if they do already.

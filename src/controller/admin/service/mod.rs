@@ -383,18 +383,22 @@ impl Admin for AdminService {
         let asked = definitions::Request::parse(request.clone())?;
         let action = asked.action();
         let there = move |mut leader: AdminClient| async move { leader.define_service(request).await };
-        let here = move |this: Self| async move { definitions::serve(&this.membership, asked).await };
-        Ok(Response::new(match action {
-            Some(action) => self.decide(origin, action, there, here).await?,
-            None => {
-                self.on_leader(
-                    &origin,
-                    |_, leader| there.clone()(leader).boxed(),
-                    || here.clone()(self.clone()).boxed(),
-                )
-                .await?
+        let here = || {
+            let changes = self.membership.clone();
+            let asked = asked.clone();
+            let serving = async move { definitions::serve(&changes, asked).await };
+            match action.clone() {
+                Some(action) => self
+                    .audit
+                    .run_with_details(origin.clone(), action, serving, |done| &done.differences)
+                    .boxed(),
+                None => serving.boxed(),
             }
-        }))
+        };
+        let response = self
+            .on_leader(&origin, |_, leader| there.clone()(leader).boxed(), here)
+            .await?;
+        Ok(Response::new(response))
     }
 
     async fn move_sessions(

@@ -94,7 +94,7 @@ impl Attempts {
             Response::Result(CheckResult {
                 outcome: Outcome::Rejected,
                 reason,
-            }) if !dial::connects(address).await => {
+            }) if dial::probe(address).await.is_err() => {
                 Response::of(if_closed, format!("it accepts no connections; {reason}"))
             }
             _ => response,

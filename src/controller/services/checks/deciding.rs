@@ -94,6 +94,8 @@ fn scope_of(list: &ControllerList, definitions: &Definitions) -> Scope {
         group.insert(controller.id);
     }
     for (name, backends) in Catalog::of(list).iter() {
+        let drained = backends.iter().filter(|backend| backend.drained);
+        scope.drained.extend(drained.map(|backend| backend.address.clone()));
         scope.services.insert(
             name.clone(),
             backends.iter().map(|backend| backend.address.clone()).collect(),
@@ -109,7 +111,7 @@ fn scope_of(list: &ControllerList, definitions: &Definitions) -> Scope {
         addresses.splice(..0, definition.addresses.iter().cloned());
         scope.with_primary.extend(definition.primary.then(|| name.clone()));
     }
-    scope.drained = definitions.drained.keys().cloned().collect();
+    scope.drained.extend(definitions.drained.keys().cloned());
     scope
 }
 

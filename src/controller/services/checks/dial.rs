@@ -9,8 +9,8 @@ use tokio::time::timeout;
 
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::services::Address;
+use pilothouse_net::ServerName;
 use pilothouse_net::stagger::{self, Schedule};
-use pilothouse_net::{ServerName, probe};
 
 /// The timeout of a probe leaves room for one lost SYN. A look-up gets as long.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -20,10 +20,10 @@ const ADDRESSES: Schedule = Schedule {
     concurrent_max: 4,
 };
 
-/// Whether the address accepts connections. The application does not see this probe.
-pub(crate) async fn connects(address: &Address) -> bool {
-    let probing = first(address.endpoint(), |at| probe(at, PROBE_TIMEOUT));
-    matches!(timeout(2 * PROBE_TIMEOUT, probing).await, Ok(Ok(())))
+/// Succeeds if the address accepts connections. The application does not see this. An unknown name is `ErrorKind::Other`.
+pub(super) async fn probe(address: &Address) -> io::Result<()> {
+    let probing = first(address.endpoint(), |at| pilothouse_net::probe(at, PROBE_TIMEOUT));
+    timeout(2 * PROBE_TIMEOUT, probing).await?
 }
 
 /// Tries the IP addresses of an endpoint until one succeeds.

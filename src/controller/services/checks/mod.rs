@@ -12,7 +12,7 @@
 pub(crate) mod attempt;
 mod command;
 pub(crate) mod deciding;
-pub(crate) mod dial;
+mod dial;
 mod exchange;
 mod monitor;
 mod response;

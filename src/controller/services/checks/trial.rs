@@ -1,5 +1,6 @@
 //! Tries a definition once, with the check that this controller would use for it.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -11,6 +12,7 @@ use super::dial;
 use crate::config::stored_checks::effective;
 use pilothouse_domain::services::checks::{CheckResult, Outcome};
 use pilothouse_domain::services::definitions::Definition;
+use pilothouse_domain::services::judgement::Checked;
 use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, ServiceName};
 use pilothouse_proto::admin::AddressTrial;
 use pilothouse_proto::relay::TryServiceResponse;
@@ -23,33 +25,52 @@ impl Checker {
         let of_file = self.configured.borrow().get(name).cloned();
         let attempts = effective(name, definition, of_file.as_ref()).map(|check| Attempts::new(name.clone(), check));
         let addresses = definition.addresses.iter().take(ADDRESSES_PER_CONTROLLER_MAX);
-        let trials = join_all(addresses.map(|address| try_address(address, attempts.as_ref()))).await;
+        let trials = join_all(addresses.map(|address| self.try_address(address, attempts.as_ref()))).await;
         TryServiceResponse {
             trials: trials.into_iter().flatten().collect(),
             file_has_check: of_file.is_some(),
             file_has_primary: of_file.is_some_and(|check| check.primary),
         }
     }
-}
 
-/// `None` if this controller cannot run the check.
-async fn try_address(address: &Address, attempts: Option<&Attempts>) -> Option<AddressTrial> {
-    let checking = async {
-        let result = timeout(TRIAL_TIMEOUT, attempts?.run(address)).await;
-        Some(result.unwrap_or_else(|_| CheckResult::new(Outcome::Unreachable, "no response in time")))
-    };
-    let (connects, result) = tokio::join!(dial::connects(address), checking);
-    let finding = match &result {
-        Some(result) if result.outcome == Outcome::CannotRun => return None,
-        _ if !connects => "accepts no connections".to_owned(),
-        None => "accepts connections".to_owned(),
-        Some(result) if result.outcome == Outcome::Passed => "passes".to_owned(),
-        Some(result) => format!("fails: {}", result.reason),
-    };
-    Some(AddressTrial {
-        address: address.to_string(),
-        connects,
-        passes: result.is_none_or(|result| result.outcome == Outcome::Passed),
-        finding,
-    })
+    /// `None` if this controller cannot run the check.
+    async fn try_address(&self, address: &Address, attempts: Option<&Attempts>) -> Option<AddressTrial> {
+        let checking = async { Some(self.try_check(address, attempts?).await) };
+        let (probed, result) = tokio::join!(dial::probe(address), checking);
+        let outcome = result.as_ref().map_or(Outcome::Passed, |result| result.outcome);
+        let finding = match (&probed, result) {
+            _ if outcome == Outcome::CannotRun => return None,
+            (Err(error), _) if error.kind() == ErrorKind::Other => format!("accepts no connections: {error}"),
+            (Err(_), _) => "accepts no connections".to_owned(),
+            (Ok(()), None) => "accepts connections".to_owned(),
+            (Ok(()), Some(_)) if outcome == Outcome::Passed => "passes".to_owned(),
+            (Ok(()), Some(result)) => format!("fails: {}", result.reason),
+        };
+        Some(AddressTrial {
+            address: address.to_string(),
+            connects: probed.is_ok(),
+            passes: outcome == Outcome::Passed,
+            silent: probed.is_ok() && outcome == Outcome::Unreachable,
+            finding,
+            ..AddressTrial::default()
+        })
+    }
+
+    /// Where a running check may take longer than a trial, its verdict stands in.
+    async fn try_check(&self, address: &Address, attempts: &Attempts) -> CheckResult {
+        if let Ok(result) = timeout(TRIAL_TIMEOUT, attempts.run(address)).await {
+            return result;
+        }
+        let is_running = self.checks().get(&attempts.service) == Some(&attempts.check);
+        let panel = self.panel.lock();
+        let decision = panel
+            .decisions()
+            .get(&attempts.service)
+            .filter(|_| is_running && attempts.check.timeout > TRIAL_TIMEOUT);
+        match decision.and_then(|decision| decision.addresses.get(address)) {
+            Some(judged) if judged.checked == Checked::Passes => CheckResult::new(Outcome::Passed, ""),
+            Some(judged) if judged.checked == Checked::BadStatus => CheckResult::new(Outcome::Rejected, &judged.reason),
+            _ => CheckResult::new(Outcome::Unreachable, "no response in time"),
+        }
+    }
 }

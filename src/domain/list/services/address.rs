@@ -37,6 +37,39 @@ pub enum InvalidService {
     TooLarge,
 }
 
+/// The limit that some services exceed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{count} {what}, and the limit is {limit}")]
+pub struct Excess {
+    what: &'static str,
+    count: usize,
+    limit: usize,
+}
+
+impl Excess {
+    /// # Errors
+    /// The first limit of one controller's record that these services exceed.
+    pub fn check(services: &BTreeMap<ServiceName, Vec<Address>>) -> Result<(), Self> {
+        let addresses: Vec<_> = services.values().flatten().collect();
+        let name_bytes: usize = services.keys().map(|name| name.0.len()).sum();
+        let address_bytes: usize = addresses.iter().map(|address| address.to_string().len()).sum();
+        for (what, count, limit) in [
+            ("services", services.len(), SERVICES_PER_CONTROLLER_MAX),
+            ("addresses", addresses.len(), ADDRESSES_PER_CONTROLLER_MAX),
+            (
+                "bytes of names and addresses",
+                name_bytes + address_bytes,
+                SERVICE_BYTES_PER_CONTROLLER_MAX,
+            ),
+        ] {
+            if count > limit {
+                return Err(Self { what, count, limit });
+            }
+        }
+        Ok(())
+    }
+}
+
 /// The name of a service: `[a-z][a-z0-9_-]{0,62}`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct ServiceName(String);
@@ -114,13 +147,8 @@ impl ServiceAddresses {
     /// [`InvalidService::TooLarge`] if the others exceed a limit.
     pub fn new(mut services: BTreeMap<ServiceName, Vec<Address>>) -> Result<Self, InvalidService> {
         services.retain(|_, addresses| !addresses.is_empty());
-        let addresses = || services.values().flatten();
-        let names = services.keys().map(|name| name.0.len());
-        let fits = services.len() <= SERVICES_PER_CONTROLLER_MAX
-            && addresses().count() <= ADDRESSES_PER_CONTROLLER_MAX
-            && names.chain(addresses().map(|at| at.to_string().len())).sum::<usize>()
-                <= SERVICE_BYTES_PER_CONTROLLER_MAX;
-        fits.then_some(Self(services)).ok_or(InvalidService::TooLarge)
+        Excess::check(&services).map_err(|_| InvalidService::TooLarge)?;
+        Ok(Self(services))
     }
 
     /// Parses received names and addresses. Malformed ones are left out, and all if they exceed a limit: they must not
@@ -151,7 +179,9 @@ impl ServiceAddresses {
         self.0.is_empty()
     }
 
-    pub(super) fn without(&self, names: &BTreeSet<ServiceName>) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without(&self, names: &BTreeSet<ServiceName>) -> Self {
         let mut rest = self.clone();
         rest.0.retain(|name, _| !names.contains(name));
         rest

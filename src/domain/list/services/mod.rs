@@ -9,14 +9,14 @@
 //!
 //! | module | the question that it answers |
 //! |---|---|
-//! | `definitions` | Which member lists a stored address, and is a change safe? |
+//! | `definitions` | Which member lists a stored address, and which services fit at once on a new host? |
 //! | `checks` | What does a majority of the controllers' health checks say about an address? |
 //! | `verdicts` | Which of its sessions does a router follow? |
 //! | `forwarding` | What has a router observed of it? |
 //! | `steering` | Which address does a new connection try first, and which connections end? |
 //! | `silence` | When is a connection lost? |
 //! | `judgement` | Would a new client be served, and if not, why? |
-//! | `working` | Can a service do without a member? |
+//! | `guard` | Could a planned change take it down? |
 
 mod address;
 #[doc(hidden)]
@@ -24,6 +24,8 @@ pub mod checks;
 #[doc(hidden)]
 pub mod definitions;
 pub mod forwarding;
+#[doc(hidden)]
+pub mod guard;
 #[doc(hidden)]
 pub mod judgement;
 #[doc(hidden)]
@@ -34,13 +36,13 @@ pub mod steering;
 mod tests;
 #[doc(hidden)]
 pub mod verdicts;
-#[doc(hidden)]
-pub mod working;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+#[doc(hidden)]
+pub use self::address::Excess;
 pub use self::address::{
     ADDRESSES_PER_CONTROLLER_MAX, Address, InvalidService, SERVICE_BYTES_PER_CONTROLLER_MAX,
     SERVICES_PER_CONTROLLER_MAX, ServiceAddresses, ServiceName,

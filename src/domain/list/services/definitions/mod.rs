@@ -1,14 +1,13 @@
 //! Services that the cluster stores. They win over the controllers' files. Their addresses go into the members' records,
 //! so the list keeps its shape, and every released router follows them.
 
-mod risk;
+pub mod moving;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::risk::{Risk, Situation, risk};
-use super::{Address, InvalidService, ServiceAddresses, ServiceName, Services};
+use super::{Address, Excess, ServiceAddresses, ServiceName, Services};
 use crate::ids::ControllerId;
 use crate::membership::Membership;
 
@@ -68,6 +67,28 @@ impl Definitions {
         next
     }
 
+    /// Drains the addresses on a member's host, except the last of a service. Without its member, a host's drain would end.
+    #[must_use]
+    pub fn with_host_drained(&self, member: ControllerId, membership: &Membership, now_ms: u64) -> Self {
+        let mut next = self.clone();
+        let all = self.services.values().flat_map(|service| &service.addresses);
+        for address in all.filter(|address| owner(address, membership) == Some(member)) {
+            let mut own = self
+                .services
+                .values()
+                .filter(|service| service.addresses.contains(address));
+            if own.all(|service| {
+                service
+                    .addresses
+                    .iter()
+                    .any(|other| other != address && !next.drained.contains_key(other))
+            }) {
+                next.drained.entry(address.clone()).or_insert(now_ms);
+            }
+        }
+        next
+    }
+
     /// The addresses that routers get. A service with a primary keeps its drained ones: the application may promote one.
     #[must_use]
     pub fn listed(&self, definition: &Definition) -> Vec<Address> {
@@ -86,7 +107,7 @@ impl Definitions {
         membership: &Membership,
         configured: &Configured,
         leaving: Option<ControllerId>,
-    ) -> Result<(Services, BTreeSet<ServiceName>), InvalidService> {
+    ) -> Result<(Services, BTreeSet<ServiceName>), Excess> {
         let defined: BTreeSet<_> = self.services.keys().cloned().collect();
         let mut current = membership.services().clone();
         for member in membership.members() {
@@ -109,8 +130,11 @@ impl Definitions {
                 record.insert(name.clone(), own);
                 largest.insert(name.clone(), definition.addresses.clone());
             }
-            ServiceAddresses::new(largest)?;
-            next = next.with_addresses(member.id, ServiceAddresses::new(record)?);
+            Excess::check(&largest)?;
+            next = next.with_addresses(
+                member.id,
+                ServiceAddresses::new(record).expect("it is part of the largest"),
+            );
         }
         Ok((next, held_back))
     }

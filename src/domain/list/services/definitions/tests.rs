@@ -1,4 +1,4 @@
-//! Where stored addresses go, and which changes are risky.
+//! Where stored addresses go, and how they move.
 
 use super::*;
 use crate::fixtures::{id, member, membership};
@@ -32,58 +32,57 @@ fn an_address_belongs_to_the_member_on_its_host_until_that_leaves() {
     assert_eq!(all.with(&name, None), Definitions::default());
 
     definition.addresses.extend((1..32).map(at));
-    assert_eq!(
-        counts(&all.with(&name, Some(definition)), None),
-        Err(InvalidService::TooLarge)
-    );
+    let excess: Excess = counts(&all.with(&name, Some(definition)), None).unwrap_err();
+    assert_eq!(excess.to_string(), "33 addresses, and the limit is 32");
 }
 
-/// A letter for each address: the primary (P), passing, failing, closed (x), or absent (-). With `!` it has a primary.
-fn situation(letters: &str) -> Situation {
-    let those = |wanted: &str| -> BTreeSet<_> {
-        letters
-            .match_indices(|letter| wanted.contains(letter))
-            .map(|(index, _)| at(index))
-            .collect()
-    };
-    Situation {
-        serving: those("Ppfx"),
-        connecting: those("Ppf"),
-        passing: those("Pp"),
-        has_check: true,
-        has_primary: letters.ends_with('!'),
-        primary: those("P").pop_first(),
+#[test]
+fn a_removed_host_stays_drained_unless_it_has_a_last_address() {
+    let [shared, last]: [Address; 2] =
+        [1, 2].map(|port| format!("{}:{port}", member(2).peer[0].host()).parse().unwrap());
+    let mut all = Definitions::default();
+    for (name, addresses) in [("a", vec![shared.clone(), at(0)]), ("b", vec![last])] {
+        all = all.with(
+            &name.parse().unwrap(),
+            Some(Definition {
+                addresses,
+                ..Definition::default()
+            }),
+        );
+    }
+    let next = all.with_host_drained(id(2), &membership(&[&[1, 2]], &[]), 7);
+    assert_eq!(next.drained, [(shared, 7)].into());
+}
+
+/// A digit for each service, which is its port on three hosts. The last has a primary.
+fn batches(ports: &str) -> Result<String, String> {
+    let mut all = Definitions::default();
+    let mut moves = moving::Moves::default();
+    for (name, (index, port)) in ('a'..).zip(ports.char_indices()) {
+        let [old, second, third, new]: [Address; 4] =
+            [1, 2, 3, 4].map(|host| format!("h{host}:1{port}").parse().unwrap());
+        let definition = Definition {
+            addresses: vec![old.clone(), second, third],
+            check: None,
+            primary: index + 1 == ports.len(),
+        };
+        all = all.with(&name.to_string().parse().unwrap(), Some(definition));
+        moves.0.insert(old, new);
+    }
+    let letters = |batch: &moving::Batch| batch.iter().map(ServiceName::as_str).collect::<String>();
+    match moves.batches(&all, &[ServiceAddresses::default()]) {
+        Ok(batches) => Ok(Vec::from_iter(batches.iter().map(letters)).join(" ")),
+        Err(moving::NoRoom(batch, excess)) => Err(format!("{}: {excess}", letters(&batch))),
     }
 }
 
 #[test]
-fn a_mistake_cannot_take_a_working_service_down() {
-    for (before, after, expected) in [
-        ("ppp", "p--", None),
-        ("pp-", "ppx", None),
-        ("px-", "p-x", None),
-        ("pfx", "-fx", Some(Risk::NoneWorks)),
-        ("ppp", "fff", Some(Risk::NoneWorks)),
-        (
-            "pp-",
-            "p-x",
-            Some(Risk::Exchange {
-                dropped: at(1),
-                added: at(2),
-            }),
-        ),
-        ("Pff!", "pf-!", None),
-        ("Pp-!", "ppp!", None),
-        ("Pff!", "pff", Some(Risk::PrimaryEnds)),
-        ("Ppp!", "-pp!", Some(Risk::TakesPrimary(at(0)))),
-        ("Pff!", "fpp!", Some(Risk::PrimaryFails(at(0)))),
-        ("Pff!", "ppp!", Some(Risk::SeveralPass(3))),
-        ("ppp", "ppp!", Some(Risk::SeveralPass(3))),
-    ] {
-        assert_eq!(
-            risk(&situation(before), &situation(after)),
-            expected,
-            "{before} to {after}"
-        );
-    }
+fn as_many_services_move_at_a_time_as_fit() {
+    assert_eq!(batches("01234567").unwrap(), "abcdefgh");
+    assert_eq!(batches("012345678").unwrap(), "abcdi efgh");
+    assert_eq!(batches("0123456784").unwrap(), "ej ab cd fg hi");
+    assert_eq!(
+        batches("0003456789").unwrap_err(),
+        "abc: 33 addresses, and the limit is 32"
+    );
 }

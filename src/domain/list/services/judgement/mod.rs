@@ -19,8 +19,8 @@ pub enum Checked {
     NoResponse,
 }
 
-/// Why a server is out of service.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Why a server is out of service. The greater drain takes more clients from it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Drain {
     /// Routers use it as a last resort.
     Host,
@@ -180,7 +180,7 @@ pub fn judge(all: &[Evidence], has_primary: bool) -> Judgement {
 }
 
 /// Controllers of 0.7 name none, and their routers take the first that passes.
-pub(super) fn primary_of(all: &[Evidence]) -> Option<usize> {
+fn primary_of(all: &[Evidence]) -> Option<usize> {
     let named = all.iter().position(|server| server.is_primary);
     named.or_else(|| all.iter().position(Evidence::passes))
 }

@@ -1,0 +1,281 @@
+//! `cluster replace`. The new controller gets its vote before the old one loses it, so the failure tolerance never falls,
+//! and its servers work before the old ones are drained. What waiting cannot cure is refused before the first step.
+
+mod newcomer;
+mod plan;
+mod servers;
+
+use std::time::Duration;
+
+use self::newcomer::Newcomer;
+use self::plan::{Plan, Step, votes};
+use super::arguments::{Change, ClusterReplace, RemovalFlags};
+use super::maintenance::Open;
+use super::membership::{self, consent, lowers, removal};
+use super::render::MembershipChange;
+use super::services::hosts::named;
+use super::status;
+use super::waiting::{OPERATOR_TIMEOUT, Reply, Wait, in_turn, patient};
+use crate::shell::flags::Reach;
+use crate::shell::output::confirm::confirm;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::reach::{WAIT_MAX, within};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::retry::Backoff;
+use pilothouse_proto::admin::change_request::Change as Wire;
+use pilothouse_proto::admin::{ChangePlan, ChangeRequest, DrainRequest, MemberStatus, StatusResponse};
+use pilothouse_rpc::status::NO_WORKING_ADDRESS;
+
+pub(super) const INTERRUPTED: &str = "error: interrupted: the controllers finish only the current step of the replacement\n\
+    hint: repeat the same line to continue";
+const GRACE: Duration = Duration::from_secs(30);
+/// Longest wait for the zone, services and checks in the file of a controller that has just joined.
+const CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct Replacement {
+    asked: ClusterReplace,
+    /// For single requests.
+    reach: Reach,
+    console: Console,
+}
+
+pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<ExitStatus, Failure> {
+    asked.change.wait = true;
+    let cluster = status::of_leader(&asked.change.reach).await?;
+    let this = Replacement {
+        reach: patient(&asked.change.reach),
+        asked,
+        console,
+    };
+    let added = this.added(&cluster);
+    let old = match (member(&cluster, this.asked.id.get()), &added) {
+        (Err(_), Some(new)) => return this.report_finished(&cluster, new),
+        (old, _) => old?,
+    };
+    let new = added.unwrap_or_else(|| this.expected(&old));
+    let draft = Plan::new(&cluster, old, new)?;
+    let tolerance = this.tolerance_afterwards(&draft).await?;
+    this.try_additions(&draft, &cluster).await?;
+    if this.asked.change.dry_run {
+        return this.show(&draft, &cluster, tolerance).await;
+    }
+
+    let plan = this.plan_with(this.add_newcomer().await?).await?;
+    for (at, step) in plan.steps.iter().enumerate() {
+        console.note(&plan.describe(step));
+        let wait = Wait::new(this.asked.change.reach.deadline_or(OPERATOR_TIMEOUT), console);
+        let taken = this.take(step, &plan, &mut wait.with_context(plan.progress(at))).await;
+        taken.inspect_err(|_| console.note(&plan.progress(at)))?;
+    }
+    Ok(ExitStatus::Done)
+}
+
+impl ClusterReplace {
+    pub(super) const fn with_usual_grace(
+        id: ControllerId,
+        peer: Endpoint,
+        leaving: RemovalFlags,
+        change: Change,
+    ) -> Self {
+        Self {
+            id,
+            peer,
+            grace: GRACE,
+            peer_is_voter: false,
+            leaving,
+            change,
+        }
+    }
+}
+
+fn change_of(wire: Wire) -> ChangeRequest {
+    ChangeRequest {
+        change: Some(wire),
+        ..ChangeRequest::default()
+    }
+}
+
+fn member(cluster: &StatusResponse, id: u64) -> Result<MemberStatus, Failure> {
+    let found = cluster.members.iter().find(|member| member.id == id).cloned();
+    found
+        .ok_or_else(|| Failure::new(format!("controller {id} is not a member")).hint("`pilothouse members` shows them"))
+}
+
+impl Replacement {
+    async fn cluster(&self) -> Result<StatusResponse, Failure> {
+        status::of_leader(&self.reach).await
+    }
+
+    const fn accepts_risk(&self) -> bool {
+        self.asked.leaving.accept_risk.is_some()
+    }
+
+    fn report_finished(&self, cluster: &StatusResponse, new: &MemberStatus) -> Result<ExitStatus, Failure> {
+        let id = self.asked.id.get();
+        self.console.note(&format!(
+            "nothing is left to do: {} is a member, and controller {id} is not",
+            named(new)
+        ));
+        let done = MembershipChange {
+            change: "remove",
+            member: id,
+            others: Vec::new(),
+            failure_tolerance: cluster.failure_tolerance,
+        };
+        membership::print(&done, &self.asked.change, self.console)?;
+        Ok(ExitStatus::Done)
+    }
+
+    /// The failure tolerance after the removal, if the new controller votes already. That looks like a mistyped `--peer`, so
+    /// it may not take the last tolerance unasked.
+    async fn tolerance_afterwards(&self, plan: &Plan) -> Result<Option<u32>, Failure> {
+        if !votes(&plan.new) {
+            return Ok(None);
+        }
+        let unguarded = ChangeRequest {
+            accept_stranded_routers: true,
+            ..removal(self.asked.id, &self.asked.leaving)
+        };
+        let planned = in_turn(&self.reach, async |mut client| {
+            client.plan_change(unguarded.clone()).await
+        });
+        let removal = planned.await?.or_fail()?;
+        if !lowers(&removal) || removal.failure_tolerance_after > 0 || self.asked.peer_is_voter {
+            return Ok(Some(removal.failure_tolerance_after));
+        }
+        let message = format!(
+            "{} votes already, so the failure tolerance would fall to 0",
+            named(&plan.new)
+        );
+        Err(Failure::new(message)
+            .hint("if it is the successor, as in a cluster of two, add --peer-is-voter; otherwise correct --peer"))
+    }
+
+    async fn show(&self, plan: &Plan, cluster: &StatusResponse, tolerance: Option<u32>) -> Result<ExitStatus, Failure> {
+        let mut shown = ChangePlan {
+            failure_tolerance_before: cluster.failure_tolerance,
+            failure_tolerance_after: tolerance.unwrap_or(cluster.failure_tolerance),
+            ..ChangePlan::default()
+        };
+        match self.find_newcomer().await? {
+            Newcomer::Member(id) => drop(self.plan_with(id).await?),
+            Newcomer::Blank(addition) => shown.steps = addition.steps,
+            Newcomer::Invited(_) => shown
+                .steps
+                .push(format!("waiting for the invited controller at {}", self.asked.peer)),
+        }
+        let all = plan::definitions(cluster).services;
+        for step in &plan.steps {
+            shown.steps.push(plan.describe(step));
+            let Step::Move(batch) = step else { continue };
+            for name in batch {
+                shown.steps.extend(
+                    plan.moves
+                        .of(&all[name])
+                        .map(|(old, new)| format!("  {name}: + server {new}, - server {old}")),
+                );
+            }
+        }
+        consent(&shown, &self.asked.change, confirm, self.console).map(|_| ExitStatus::Done)
+    }
+
+    /// Plans with what the new member advertises and has configured, and prints the warnings.
+    async fn plan_with(&self, new: u64) -> Result<Plan, Failure> {
+        let mut wait = Wait::new(CONFIGURATION_TIMEOUT, self.console);
+        loop {
+            let cluster = self.cluster().await?;
+            let plan = Plan::new(&cluster, member(&cluster, self.asked.id.get())?, member(&cluster, new)?)?;
+            let line = format!("waiting for the configuration of {}", named(&plan.new));
+            if let Some(obstacle) = plan.obstacle(&cluster).filter(|_| !self.accepts_risk()) {
+                wait.saying(line, obstacle).await?;
+                continue;
+            }
+            let lacks_zone = plan.new.zone.is_empty() && !plan.old.zone.is_empty();
+            if lacks_zone && wait.because(Failure::new(line)).await.is_ok() {
+                continue;
+            }
+            for warning in plan.warnings(&cluster) {
+                self.console.note(&format!("warning: {warning}"));
+            }
+            return Ok(plan);
+        }
+    }
+
+    async fn take(&self, step: &Step, plan: &Plan, wait: &mut Wait) -> Result<(), Failure> {
+        match step {
+            Step::Move(batch) => self.move_services(batch, plan, wait).await,
+            Step::Promote => {
+                self.until_servers_are_spared(plan, wait).await?;
+                self.promote(plan.new.id).await
+            }
+            Step::Drain => {
+                self.until_servers_are_spared(plan, wait).await?;
+                self.until_reached(plan).await?;
+                match self.drain(plan, false).await? {
+                    // Controllers of 0.6 do not drain one of two voters.
+                    Reply::Refused(reason, _) if reason == "loses_quorum" => Ok(()),
+                    Reply::Refused(_, failure) => Err(failure),
+                    Reply::Done(_) => self.until_closed(plan, |cluster| Open::to(plan.old.id, cluster)).await,
+                }
+            }
+            Step::Remove => {
+                self.until_reached(plan).await?;
+                let ClusterReplace {
+                    id, leaving, change, ..
+                } = &self.asked;
+                membership::remove(*id, leaving, change, self.console).await.map(drop)
+            }
+        }
+    }
+
+    async fn drain(&self, plan: &Plan, dry_run: bool) -> Result<Reply<ChangePlan>, Failure> {
+        let drain = DrainRequest {
+            controller: plan.old.id,
+            successor: plan.new.id,
+            accept_stranded_routers: self.accepts_risk(),
+            dry_run,
+            lift: false,
+        };
+        in_turn(&self.reach, async |mut client| client.drain(drain).await).await
+    }
+
+    /// Waits for the services of the files. Other refusals are left to the steps that they concern.
+    async fn until_servers_are_spared(&self, plan: &Plan, wait: &mut Wait) -> Result<(), Failure> {
+        while !plan.old.services.is_empty()
+            && let Reply::Refused(reason, obstacle) = self.drain(plan, true).await?
+            && reason == NO_WORKING_ADDRESS
+        {
+            wait.because(obstacle).await?;
+        }
+        Ok(())
+    }
+
+    /// A router that dialed the newcomer before it served pauses before its next attempt.
+    async fn until_reached(&self, plan: &Plan) -> Result<(), Failure> {
+        let mut wait = Wait::new(2 * Backoff::DIAL.cap, self.console);
+        while let Reply::Refused(reason, obstacle) = self.drain(plan, true).await?
+            && ["strands_routers", "reach_unknown"].contains(&reason.as_str())
+        {
+            wait.saying(format!("waiting for routers to reach {}", named(&plan.new)), obstacle)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Without the leader's reports, which would warn of an even number of voters. The leader may also promote an invited
+    /// controller meanwhile.
+    async fn promote(&self, id: u64) -> Result<(), Failure> {
+        let promotion = ChangeRequest {
+            wait: true,
+            ..change_of(Wire::Promote(id))
+        };
+        let deadline = self.asked.change.reach.deadline_or(WAIT_MAX);
+        match within(deadline, membership::carry_out(promotion, &self.reach, |_| {})).await {
+            Err(failure) if !votes(&member(&self.cluster().await?, id)?) => Err(failure),
+            _ => Ok(()),
+        }
+    }
+}

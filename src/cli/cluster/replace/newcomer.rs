@@ -1,0 +1,97 @@
+//! Finds the new controller of a replacement, or adds it.
+
+use super::{Replacement, change_of};
+use crate::cluster::membership;
+use crate::cluster::waiting::{OPERATOR_TIMEOUT, Reply, Wait, in_turn};
+use crate::shell::output::failure::Failure;
+use crate::shell::reach::request;
+use pilothouse_proto::admin::change_request::Change;
+use pilothouse_proto::admin::{AddMember, ChangePlan, ChangeRequest, ListTokensRequest, MemberStatus, StatusResponse};
+
+const STILL_INVITED: &str = "nothing has moved, and the invitation is still valid: run `pilothouse controller run --invitation \
+                             FILE` on that host, and repeat this command";
+const OTHER_NAME: &str =
+    "nothing was replaced: give --peer of a newer controller, exactly as `pilothouse members` shows it";
+
+pub(super) enum Newcomer {
+    Member(u64),
+    Blank(ChangePlan),
+    /// It cannot be added yet, for this reason.
+    Invited(Failure),
+}
+
+impl Replacement {
+    /// The new controller, if its invitation or an interrupted replacement has added it.
+    pub(super) fn added(&self, cluster: &StatusResponse) -> Option<MemberStatus> {
+        let peer = self.asked.peer.to_string();
+        let mut newer = cluster.members.iter().filter(|member| member.id > self.asked.id.get());
+        newer.find(|member| member.peer.contains(&peer)).cloned()
+    }
+
+    /// The new controller as it will probably be, for a plan before its addition.
+    pub(super) fn expected(&self, old: &MemberStatus) -> MemberStatus {
+        let at = vec![self.asked.peer.to_string()];
+        MemberStatus {
+            peer: at.clone(),
+            router: at.clone(),
+            admin: at,
+            zone: old.zone.clone(),
+            ..MemberStatus::default()
+        }
+    }
+
+    pub(super) async fn find_newcomer(&self) -> Result<Newcomer, Failure> {
+        // In this order, because an addition by the leader ends the invitation.
+        let planned = in_turn(&self.reach, async |mut client| {
+            client.plan_change(self.addition()).await
+        })
+        .await?;
+        let is_invited = self.is_invited().await;
+        match (self.added(&self.cluster().await?), planned) {
+            (Some(member), _) => Ok(Newcomer::Member(member.id)),
+            (None, Reply::Done(plan)) => Ok(Newcomer::Blank(plan)),
+            (None, Reply::Refused(_, failure)) if is_invited => Ok(Newcomer::Invited(failure)),
+            (None, Reply::Refused(reason, failure)) if reason == "already_member" => Err(failure.hint(OTHER_NAME)),
+            (None, Reply::Refused(_, failure)) => Err(failure),
+        }
+    }
+
+    /// Returns its id. An invited controller may not listen yet, and the leader may add it meanwhile.
+    pub(super) async fn add_newcomer(&self) -> Result<u64, Failure> {
+        let mut wait = Wait::new(self.asked.change.reach.deadline_or(OPERATOR_TIMEOUT), self.console);
+        loop {
+            let obstacle = match self.find_newcomer().await? {
+                Newcomer::Member(id) => return Ok(id),
+                Newcomer::Invited(obstacle) => obstacle,
+                Newcomer::Blank(_) => {
+                    match membership::run("add", self.addition(), &self.asked.change, self.console).await {
+                        Ok(done) => return Ok(done.member),
+                        Err(failure) if self.is_invited().await => failure,
+                        Err(failure) => {
+                            return self
+                                .added(&self.cluster().await?)
+                                .map(|member| member.id)
+                                .ok_or(failure);
+                        }
+                    }
+                }
+            };
+            let line = format!("waiting for the invited controller at {}", self.asked.peer);
+            wait.saying(line, obstacle.hint(STILL_INVITED)).await?;
+        }
+    }
+
+    fn addition(&self) -> ChangeRequest {
+        let peer = self.asked.peer.to_string();
+        change_of(Change::Add(AddMember { peer }))
+    }
+
+    async fn is_invited(&self) -> bool {
+        let tokens = request(&self.reach, async |mut client| {
+            client.list_tokens(ListTokensRequest {}).await
+        })
+        .await;
+        let ending = format!(" at {}", self.asked.peer.authority());
+        tokens.is_ok_and(|all| all.tokens.iter().any(|token| token.routers.ends_with(&ending)))
+    }
+}

@@ -1,0 +1,179 @@
+//! The steps that a replacement has left, from the status of the cluster. Pure, so a repeated command continues.
+
+use crate::cluster::services::hosts::{hosts, named, stored_on};
+use crate::cluster::services::show::set_line;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::{known, listed};
+use pilothouse_domain::services::Address;
+use pilothouse_domain::services::definitions::moving::{Batch, Moves, NoRoom};
+use pilothouse_domain::services::definitions::{Definition, Definitions};
+use pilothouse_proto::admin::{MemberStatus, StatusResponse};
+use pilothouse_rpc::convert::services::from_wire;
+
+pub(super) enum Step {
+    /// Adds the new servers of these stored services, drains the old ones, and deletes them.
+    Move(Batch),
+    Promote,
+    Drain,
+    Remove,
+}
+
+pub(super) struct Plan {
+    pub(super) old: MemberStatus,
+    pub(super) new: MemberStatus,
+    pub(super) moves: Moves,
+    pub(super) steps: Vec<Step>,
+}
+
+impl Plan {
+    /// Fails if the stored services have no room to move.
+    pub(super) fn new(cluster: &StatusResponse, old: MemberStatus, new: MemberStatus) -> Result<Self, Failure> {
+        let moved = stored_on(cluster, old.id).into_iter();
+        let moves = Moves(
+            moved
+                .filter_map(|address| Some((address.clone(), successor(&address, &old, &new)?)))
+                .collect(),
+        );
+        let all = definitions(cluster);
+        let records: Vec<_> = cluster
+            .members
+            .iter()
+            .map(|member| from_wire(&member.services))
+            .collect();
+        let batches = moves
+            .batches(&all, &records)
+            .map_err(|no_room| refusal(&no_room, &moves, &all))?;
+        let mut steps: Vec<_> = batches.into_iter().map(Step::Move).collect();
+        steps.extend((votes(&old) && !votes(&new)).then_some(Step::Promote));
+        steps.extend((!old.services.is_empty()).then_some(Step::Drain));
+        steps.push(Step::Remove);
+        Ok(Self { old, new, moves, steps })
+    }
+
+    pub(super) fn describe(&self, step: &Step) -> String {
+        match step {
+            Step::Move(batch) => format!("moving {} to the new host", listed(&Vec::from_iter(batch))),
+            Step::Promote => format!("making {} a voter", named(&self.new)),
+            Step::Drain => format!("draining {}", named(&self.old)),
+            Step::Remove => format!("removing {}", named(&self.old)),
+        }
+    }
+
+    /// What is done, and what is left, at this step.
+    pub(super) fn progress(&self, at: usize) -> String {
+        let mut done = vec![format!("adding {}", named(&self.new))];
+        done.extend(self.steps.iter().map(|step| self.describe(step)));
+        let left = done.split_off(at + 1);
+        format!(
+            "done: {}\nleft: {}\nif this command ends, the same line continues from there",
+            done.join("; "),
+            left.join("; ")
+        )
+    }
+
+    /// What would be lost with the old controller's file. Waiting does not cure that.
+    pub(super) fn obstacle(&self, cluster: &StatusResponse) -> Option<Failure> {
+        let old = self.old.id;
+        for service in &cluster.services {
+            let name = &service.name;
+            let stored = cluster.definitions.iter().find(|stored| stored.name == *name);
+            let what = if stored.is_none() && service.addresses.iter().all(|server| server.controllers == [old]) {
+                "servers"
+            } else if stored.is_none_or(|stored| stored.check.is_none()) && service.checked_by == [old] {
+                "health check"
+            } else {
+                continue;
+            };
+            let failure = Failure::new(format!(
+                "only the file of {} has the {what} of the service {name}",
+                named(&self.old)
+            ));
+            return Some(failure.hint(format!(
+                "nothing has moved: store that with `pilothouse cluster services set`, or configure it on {}, and repeat this command",
+                named(&self.new)
+            )));
+        }
+        None
+    }
+
+    /// What does not move by itself.
+    pub(super) fn warnings(&self, cluster: &StatusResponse) -> Vec<String> {
+        let [old, new] = [&self.old, &self.new].map(named);
+        let mut warnings = Vec::new();
+        if self.old.zone != self.new.zone {
+            let [before, after] = [&self.old, &self.new]
+                .map(|member| known(&member.zone).map_or("no zone".to_owned(), |zone| format!("the zone {zone}")));
+            warnings.push(format!("{old} has {before}, but {new} has {after}, and so will its servers: set `zone` in its file, and restart it"));
+        }
+        let on_either = [self.old.id, self.new.id].map(|id| stored_on(cluster, id)).concat();
+        for service in &cluster.services {
+            let name = &service.name;
+            let stored = cluster.definitions.iter().find(|stored| stored.name == *name);
+            let [old_lists, new_lists] = [self.old.id, self.new.id]
+                .map(|id| service.addresses.iter().any(|server| server.controllers.contains(&id)));
+            if stored.is_some_and(|stored| {
+                on_either
+                    .iter()
+                    .all(|address| !stored.addresses.contains(&address.to_string()))
+            }) {
+                warnings.push(format!(
+                    "no address of the service {name} matches a host of {old} alone, so none moves"
+                ));
+            } else if stored.is_none() && old_lists && !new_lists {
+                warnings.push(format!("{old} has services.{name} in its file, and {new} does not"));
+            }
+            let is_in_files = stored.is_none_or(|stored| stored.check.is_none());
+            if is_in_files && service.checked_by.contains(&self.old.id) && !service.checked_by.contains(&self.new.id) {
+                warnings.push(format!("{old} has checks.{name} in its file, and {new} does not"));
+            }
+        }
+        warnings
+    }
+}
+
+pub(super) fn votes(member: &MemberStatus) -> bool {
+    member.role == "voter"
+}
+
+/// The stored services, without their checks.
+pub(super) fn definitions(cluster: &StatusResponse) -> Definitions {
+    let mut all = Definitions::default();
+    for stored in &cluster.definitions {
+        let definition = Definition {
+            addresses: stored.addresses.iter().flat_map(|address| address.parse()).collect(),
+            check: None,
+            primary: stored.primary,
+        };
+        all.services.extend(stored.name.parse().map(|name| (name, definition)));
+    }
+    all
+}
+
+/// A host may have one network for routers and another for peers.
+fn successor(address: &Address, old: &MemberStatus, new: &MemberStatus) -> Option<Address> {
+    let at = address.endpoint();
+    let mut kinds = hosts(old).into_iter().zip(hosts(new));
+    let (_, same_kind) = kinds.find(|(own, _)| own.iter().any(|host| host == at.host()))?;
+    format!("{}:{}", same_kind.first()?, at.port())
+        .parse()
+        .ok()
+        .filter(|new| new != address)
+}
+
+fn refusal(NoRoom(batch, excess): &NoRoom, moves: &Moves, all: &Definitions) -> Failure {
+    let names = listed(&Vec::from_iter(batch));
+    let moving = all
+        .services
+        .iter()
+        .filter(|(_, service)| moves.of(service).next().is_some());
+    let lines: Vec<_> = moving
+        .map(|(name, service)| set_line(name.as_str(), &moves.after(service)))
+        .collect();
+    Failure::new(format!(
+        "with both hosts in {names}, the stored services would have {excess}"
+    ))
+    .hint(format!(
+        "nothing has moved: once the new servers work, exchange the addresses, and repeat this command:\n  {}",
+        lines.join("\n  ")
+    ))
+}

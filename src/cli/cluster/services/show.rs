@@ -1,0 +1,68 @@
+//! `cluster services show`: the definitions, as commands that restore them whatever was stored since.
+
+use serde_json::json;
+
+use super::check_flag;
+use super::define::call;
+use crate::cluster::status;
+use crate::shell::flags::{Output, Reach};
+use crate::shell::output::console::Console;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::json;
+use pilothouse_proto::admin::{DefineServiceRequest, Definition};
+
+const COMMAND: &str = "pilothouse cluster services";
+
+pub(super) async fn run(reach: &Reach, console: Console) -> Result<(), Failure> {
+    let response = call(&DefineServiceRequest::default(), reach).await?.or_fail()?;
+    let all = response.definitions.unwrap_or_default();
+    let retired = status::ask(reach).await?.retired_services;
+    // Retired first, so that routers never get such a service.
+    let mut lines: Vec<_> = retired
+        .iter()
+        .map(|name| format!("{COMMAND} retire {name} --yes"))
+        .collect();
+    lines.extend(all.services.iter().map(command_for));
+    lines.extend(
+        all.drained
+            .keys()
+            .map(|address| format!("{COMMAND} drain {}", quoted(address))),
+    );
+    console.data(&match reach.output.output {
+        Output::Json => {
+            json(&json!({ "definitions": all.services, "drained_since_ms": all.drained, "retired": retired }))
+        }
+        Output::Table => lines.into_iter().map(|line| line + "\n").collect(),
+    })?;
+    Ok(())
+}
+
+fn command_for(definition: &Definition) -> String {
+    let check = match &definition.check {
+        Some(check) => format!("--check {}", check_flag::text(check)),
+        None => "--no-check".to_owned(),
+    };
+    let primary = if definition.primary {
+        "--primary"
+    } else {
+        "--no-primary"
+    };
+    format!(
+        "{} {check} {primary}",
+        set_line(&definition.name, &definition.addresses)
+    )
+}
+
+pub(crate) fn set_line(name: &str, addresses: &[impl ToString]) -> String {
+    let addresses: Vec<_> = addresses.iter().map(|address| quoted(&address.to_string())).collect();
+    format!("{COMMAND} set {name} {}", addresses.join(" "))
+}
+
+/// A shell would take the brackets of IPv6 for a pattern.
+fn quoted(address: &str) -> String {
+    if address.starts_with('[') {
+        format!("'{address}'")
+    } else {
+        address.to_owned()
+    }
+}

@@ -1,0 +1,107 @@
+//! Waits of planned changes: for the end of another change, and for anything that time may cure.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::shell::flags::Reach;
+use crate::shell::output::console::Console;
+use crate::shell::output::failure::Failure;
+use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, request};
+use pilothouse_domain::retry::spread;
+use pilothouse_domain::text::is_unprintable;
+use pilothouse_rpc::client::{AdminClient, ClientError};
+
+/// Default time limit for a controller or a server to start, for a switchover, and for connections to end.
+pub(super) const OPERATOR_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The response of a controller that was reached.
+pub(crate) enum Reply<T> {
+    Done(T),
+    /// With the code of its reason.
+    Refused(String, Failure),
+}
+
+impl<T> Reply<T> {
+    pub(super) fn or_fail(self) -> Result<T, Failure> {
+        match self {
+            Self::Done(response) => Ok(response),
+            Self::Refused(_, failure) => Err(failure),
+        }
+    }
+}
+
+/// Makes a call, and repeats it while the leader is busy with another change.
+pub(super) async fn in_turn<T>(
+    reach: &Reach,
+    call: impl AsyncFn(AdminClient) -> Result<T, ClientError>,
+) -> Result<Reply<T>, Failure> {
+    let deadline = Instant::now() + reach.deadline_or(CHANGE_MAX);
+    loop {
+        let error = match request(reach, async |client| Ok(call(client).await)).await? {
+            Ok(response) => return Ok(Reply::Done(response)),
+            Err(error) => error,
+        };
+        match &error {
+            ClientError::Refused { reason, .. } if reason == "change_in_progress" && Instant::now() < deadline => {}
+            ClientError::Refused { reason, .. } => return Ok(Reply::Refused(reason.clone(), error.into())),
+            _ => return Err(error.into()),
+        }
+        sleep(spread(REPEAT_EVERY, rand::random())).await;
+    }
+}
+
+/// A wait that says each new reason once.
+pub(super) struct Wait {
+    deadline: Instant,
+    said: String,
+    console: Console,
+    /// Printed with the first reason.
+    context: Option<String>,
+}
+
+impl Wait {
+    pub(super) fn new(within: Duration, console: Console) -> Self {
+        Self {
+            deadline: Instant::now() + within,
+            said: String::new(),
+            console,
+            context: None,
+        }
+    }
+
+    pub(super) fn with_context(self, context: String) -> Self {
+        Self {
+            context: Some(context),
+            ..self
+        }
+    }
+
+    /// Pauses before the next attempt. After the deadline it fails with the obstacle.
+    pub(super) async fn because(&mut self, obstacle: Failure) -> Result<(), Failure> {
+        let (reason, hint) = obstacle.into_texts();
+        let line = format!("waiting, because {reason}");
+        self.saying(line, Failure::new(reason).hint(hint)).await
+    }
+
+    pub(super) async fn saying(&mut self, line: String, obstacle: Failure) -> Result<(), Failure> {
+        if Instant::now() >= self.deadline {
+            return Err(obstacle);
+        }
+        if line != self.said {
+            self.context.take().inspect(|context| self.console.note(context));
+            self.console.note(&line.replace(is_unprintable, " "));
+            self.said = line;
+        }
+        sleep(REPEAT_EVERY).await;
+        Ok(())
+    }
+}
+
+/// For the single requests of a wait: a short `--timeout` must not hide the reason.
+pub(super) fn patient(reach: &Reach) -> Reach {
+    Reach {
+        timeout: None,
+        ..reach.clone()
+    }
+}

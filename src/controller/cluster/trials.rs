@@ -1,0 +1,172 @@
+//! Tries the servers of a service on all controllers, for the guard of a planned change. The majority's result counts.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::all_sessions::Sessions;
+use crate::services::overview::{Answers, Overview};
+use crate::transport::peers::{self, count_request};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::services::definitions::Definition;
+use pilothouse_domain::services::guard::{Server, Situation};
+use pilothouse_domain::services::judgement::{Checked, Evidence};
+use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, ServiceName};
+use pilothouse_domain::text::excerpt;
+use pilothouse_proto::admin::AddressTrial;
+use pilothouse_proto::relay::{TryServiceRequest, TryServiceResponse};
+use pilothouse_raft::codec::definitions::encode_service;
+
+/// A little more than a trial takes at most.
+const TRIAL_RESPONSE_TIMEOUT: Duration = Duration::from_millis(3_500);
+const FINDING_CHARS_MAX: usize = 200;
+
+/// What the controllers know about the services just before a change.
+pub(crate) struct Survey<'a> {
+    pub(crate) sessions: &'a Sessions,
+    pub(crate) answers: Answers,
+    pub(crate) overview: Overview,
+}
+
+pub(crate) struct Tried {
+    pub(crate) situation: Situation,
+    /// In the order of its servers.
+    pub(crate) trials: Vec<AddressTrial>,
+    pub(crate) file_has_check: bool,
+    pub(crate) file_has_primary: bool,
+}
+
+impl<'a> Survey<'a> {
+    pub(crate) async fn of(sessions: &'a Sessions) -> Self {
+        let answers = sessions.ask_all(count_request()).await;
+        let overview = sessions.serving.node().read(|state| Overview::of(state, &answers));
+        Self {
+            sessions,
+            answers,
+            overview,
+        }
+    }
+
+    /// The stored definition, or what the files have made of the service. An unknown one has no addresses.
+    pub(crate) fn in_effect(&self, name: &ServiceName) -> Definition {
+        let stored = self
+            .sessions
+            .serving
+            .node()
+            .read(|state| state.definitions.services.get(name).cloned());
+        stored.unwrap_or_else(|| self.overview.of_files(name))
+    }
+
+    pub(crate) async fn try_as_it_is(&self, name: &ServiceName) -> Tried {
+        self.try_out(name, &self.in_effect(name)).await
+    }
+
+    pub(crate) async fn try_out(&self, name: &ServiceName, definition: &Definition) -> Tried {
+        let mut asking = Vec::new();
+        // The files of all members together may have more addresses than one request.
+        for addresses in definition.addresses.chunks(ADDRESSES_PER_CONTROLLER_MAX) {
+            for (member, _) in self.answers.iter().filter(|(_, answer)| answer.is_some()) {
+                let part = Definition {
+                    addresses: addresses.to_vec(),
+                    ..definition.clone()
+                };
+                asking.push(self.try_on(*member, name, part));
+            }
+        }
+        let mut responses: Vec<_> = join_all(asking).await.into_iter().flatten().collect();
+        let file_has_check = responses.iter().any(|own| own.file_has_check);
+        // A controller without the check has no vote.
+        responses.retain(|own| definition.check.is_some() || own.file_has_check == file_has_check);
+
+        let mut trials: Vec<_> = definition
+            .addresses
+            .iter()
+            .map(|address| by_majority(name, address, &responses))
+            .collect();
+        let situation = self.situation(name, definition, &trials);
+        for (trial, server) in trials.iter_mut().zip(&situation.servers) {
+            trial.standby = situation.is_standby(server);
+            if trial.standby {
+                trial.finding = if definition.primary {
+                    "is a standby"
+                } else {
+                    "is the primary of another service"
+                }
+                .to_owned();
+            }
+        }
+        Tried {
+            situation,
+            trials,
+            file_has_check,
+            file_has_primary: responses.iter().all(|own| own.file_has_primary),
+        }
+    }
+
+    fn situation(&self, name: &ServiceName, definition: &Definition, trials: &[AddressTrial]) -> Situation {
+        let primaries = self.overview.primaries();
+        let service = self.overview.service(name);
+        let is_balanced = !definition.primary && service.is_none_or(|service| !service.primary);
+        let mut servers = Vec::new();
+        for (address, trial) in definition.addresses.iter().zip(trials) {
+            let listed = service.and_then(|service| service.address(address));
+            servers.push(Server {
+                address: address.clone(),
+                evidence: Evidence {
+                    is_primary_elsewhere: is_balanced && primaries.contains(address),
+                    ..listed.map(|listed| listed.evidence).unwrap_or_default()
+                },
+                trial: checked(trial),
+                connects: trial.connects,
+                has_dependents: false,
+            });
+        }
+        Situation {
+            servers,
+            has_primary: definition.primary,
+        }
+    }
+
+    async fn try_on(
+        &self,
+        member: ControllerId,
+        name: &ServiceName,
+        definition: Definition,
+    ) -> Option<TryServiceResponse> {
+        let node = self.sessions.serving.node();
+        if node.me().id == Some(member) {
+            return Some(self.sessions.applications.checker.try_service(name, &definition).await);
+        }
+        let request = TryServiceRequest {
+            header: None,
+            definition: Some(encode_service(name, &definition)),
+        };
+        peers::ask(node, member, request, TRIAL_RESPONSE_TIMEOUT).await.ok()
+    }
+}
+
+const fn checked(trial: &AddressTrial) -> Checked {
+    match trial {
+        AddressTrial { connects: false, .. } | AddressTrial { silent: true, .. } => Checked::NoResponse,
+        AddressTrial { passes: true, .. } => Checked::Passes,
+        _ => Checked::BadStatus,
+    }
+}
+
+/// The median of the controllers' trials. A tie passes, as for running checks.
+fn by_majority(name: &ServiceName, address: &Address, responses: &[TryServiceResponse]) -> AddressTrial {
+    let address = address.to_string();
+    let mut all: Vec<_> = responses
+        .iter()
+        .filter_map(|own| own.trials.iter().find(|trial| trial.address == address))
+        .collect();
+    all.sort_by_key(|trial| (trial.connects, trial.passes, !trial.silent));
+    let median = all.get(all.len() / 2).copied();
+    let finding = median.map_or("cannot be checked by any controller", |median| &median.finding);
+    AddressTrial {
+        service: name.to_string(),
+        address,
+        finding: excerpt(finding, FINDING_CHARS_MAX),
+        ..median.cloned().unwrap_or_default()
+    }
+}

@@ -1,0 +1,113 @@
+//! Plans how stored services move to a new host. A service has both its old and its new server for a while, so not all may
+//! fit at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Definition, Definitions};
+use crate::services::{Address, Excess, ServiceAddresses, ServiceName};
+
+/// Each old address, with its successor.
+#[derive(Debug, Clone, Default)]
+pub struct Moves(pub BTreeMap<Address, Address>);
+
+pub type Batch = BTreeSet<ServiceName>;
+
+/// These services do not fit, even while no other moves.
+#[derive(Debug, PartialEq, Eq)]
+pub struct NoRoom(pub Batch, pub Excess);
+
+impl Moves {
+    /// The old addresses of a service, with their successors.
+    pub fn of<'a>(&'a self, definition: &'a Definition) -> impl Iterator<Item = (&'a Address, &'a Address)> {
+        self.0.iter().filter(|(old, _)| definition.addresses.contains(old))
+    }
+
+    /// The addresses of a service while it moves.
+    #[must_use]
+    pub fn during(&self, definition: &Definition) -> Vec<Address> {
+        let mut addresses = definition.addresses.clone();
+        for (_, new) in self.of(definition) {
+            if !addresses.contains(new) {
+                addresses.push(new.clone());
+            }
+        }
+        addresses
+    }
+
+    #[must_use]
+    pub fn after(&self, definition: &Definition) -> Vec<Address> {
+        let mut addresses = self.during(definition);
+        addresses.retain(|address| !self.0.contains_key(address));
+        addresses
+    }
+
+    /// The services that move at a time, in order. `records` are those of all members, with the services of their files.
+    ///
+    /// # Errors
+    /// If some services cannot move at all.
+    pub fn batches(&self, all: &Definitions, records: &[ServiceAddresses]) -> Result<Vec<Batch>, NoRoom> {
+        let mut batches = Vec::new();
+        let mut current = Batch::new();
+        for group in self.groups(all) {
+            if self.fit(&(&current | &group), &batches, all, records).is_err() {
+                batches.push(std::mem::take(&mut current));
+                self.fit(&group, &batches, all, records)
+                    .map_err(|excess| NoRoom(group.clone(), excess))?;
+            }
+            current.extend(group);
+        }
+        batches.push(current);
+        batches.retain(|batch| !batch.is_empty());
+        Ok(batches)
+    }
+
+    /// A drain covers every service with its address, so those move together. Services that have begun come first, and then
+    /// those with a primary, which an operator may switch over to the new host.
+    fn groups(&self, all: &Definitions) -> Vec<Batch> {
+        let mut groups: Vec<Batch> = Vec::new();
+        for old in self.0.keys() {
+            let sharing = all
+                .services
+                .iter()
+                .filter(|(_, service)| service.addresses.contains(old));
+            let sharing: Batch = sharing.map(|(name, _)| name.clone()).collect();
+            let joined: Batch = groups
+                .extract_if(.., |group| !group.is_disjoint(&sharing))
+                .flatten()
+                .collect();
+            groups.push(&joined | &sharing);
+        }
+        groups.sort_by_key(|group| {
+            let mut services = group.iter().map(|name| &all.services[name]);
+            let is_untouched = services
+                .clone()
+                .all(|service| self.during(service) != service.addresses);
+            (is_untouched, !services.any(|service| service.primary))
+        });
+        groups
+    }
+
+    fn fit(
+        &self,
+        moving: &Batch,
+        moved: &[Batch],
+        all: &Definitions,
+        records: &[ServiceAddresses],
+    ) -> Result<(), Excess> {
+        for record in records {
+            let mut largest: BTreeMap<_, _> = record.iter().map(|(name, own)| (name.clone(), own.to_vec())).collect();
+            for (name, definition) in &all.services {
+                let addresses = if moving.contains(name) {
+                    self.during(definition)
+                } else if moved.iter().any(|batch| batch.contains(name)) {
+                    self.after(definition)
+                } else {
+                    definition.addresses.clone()
+                };
+                largest.insert(name.clone(), addresses);
+            }
+            Excess::check(&largest)?;
+        }
+        Ok(())
+    }
+}

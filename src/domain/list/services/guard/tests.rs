@@ -1,0 +1,200 @@
+//! Each command in each state of `judgement::tests`, and the mistakes that those states cannot express.
+
+use super::*;
+use crate::services::checks::Outcome;
+use crate::services::checks::tests::address;
+use crate::services::judgement::tests::{World, for_each_world};
+
+#[derive(Debug, Clone, Copy)]
+enum Command {
+    /// `cluster drain`; or `services drain`, which is also what `remove` means for a server.
+    Drain(usize, Drain),
+    /// `set` or `unset`, and the last step of `replace`.
+    Drop(usize),
+    Add(Checked),
+    /// Only this server passes the new check, if it responds.
+    Check(usize),
+}
+
+impl Command {
+    fn all(servers: usize) -> Vec<Self> {
+        let mut all = Vec::from([Checked::Passes, Checked::BadStatus, Checked::NoResponse].map(Self::Add));
+        for at in 0..servers {
+            all.extend([
+                Self::Drain(at, Drain::Host),
+                Self::Drain(at, Drain::Address),
+                Self::Drop(at),
+                Self::Check(at),
+            ]);
+        }
+        all
+    }
+
+    fn apply(self, before: &Situation, new: &Address) -> Situation {
+        let mut after = before.clone();
+        match self {
+            Self::Drain(at, drain) => return before.draining(drain, |address| *address == before.servers[at].address),
+            Self::Drop(at) => drop(after.servers.remove(at)),
+            Self::Add(trial) => after.servers.push(server(new.clone(), Evidence::default(), trial)),
+            Self::Check(passing) => {
+                for (at, server) in after
+                    .servers
+                    .iter_mut()
+                    .enumerate()
+                    .filter(|(_, server)| server.connects)
+                {
+                    server.trial = if at == passing {
+                        Checked::Passes
+                    } else {
+                        Checked::BadStatus
+                    };
+                }
+            }
+        }
+        after
+    }
+}
+
+fn server(address: Address, evidence: Evidence, trial: Checked) -> Server {
+    Server {
+        address,
+        evidence,
+        trial,
+        connects: trial != Checked::NoResponse,
+        has_dependents: false,
+    }
+}
+
+/// Whether clients are served once the controllers have decided on the trials, whichever server they may name.
+fn is_served(situation: &Situation, with_drained: bool) -> bool {
+    let mut all: Vec<_> = situation.servers.iter().map(Server::now).collect();
+    let has_choice = situation.has_primary && all.iter().any(|server| server.passes() && server.drain.is_none());
+    all.retain(|server| server.drain.is_none() || with_drained && !has_choice);
+    if situation.has_primary && !all.iter().any(|server| server.is_primary && server.passes()) {
+        return all.iter().any(Evidence::passes) && !all.iter().any(|server| server.passes() && server.down > 0);
+    }
+    !matches!(
+        judge(&all, situation.has_primary).state,
+        ServiceState::Down | ServiceState::Unknown
+    )
+}
+
+/// Whether a rule of `services.md` calls for this refusal.
+fn is_named_rule(risk: &Risk, command: Command, before: &Situation, after: &Situation) -> bool {
+    let passing = after.passing().count();
+    match (risk, command) {
+        (Risk::TakesPrimary(_), Command::Drop(at)) if before.servers[at].evidence.is_primary => true,
+        (Risk::TakesPrimary(taken) | Risk::LastServer(taken), Command::Drain(at, _) | Command::Drop(at)) => {
+            let server = &before.servers[at];
+            server.address == *taken && (server.connects || server.evidence.passes()) && !is_served(after, false)
+        }
+        (Risk::SecondPrimary(_), Command::Add(Checked::Passes)) => after.has_primary && passing == 2,
+        (Risk::PrimaryFails(primary), Command::Check(_)) => after
+            .server(primary)
+            .is_some_and(|server| server.evidence.is_primary && !server.works()),
+        (Risk::NoneWorks, Command::Check(_)) => !is_served(after, true),
+        _ => false,
+    }
+}
+
+/// A server without a verdict passes its trial. So that verdicts can be outdated too, a silent server has a passing one.
+fn situation_in(world: &World<'_>, addresses: &[Address]) -> Situation {
+    let mut servers = Vec::new();
+    for (at, mut evidence) in world.evidence.iter().copied().enumerate() {
+        let trial = evidence.checked.unwrap_or(Checked::Passes);
+        if world.outcomes[at] == Some(Outcome::Dead) {
+            evidence.checked = Some(Checked::Passes);
+        }
+        servers.push(server(addresses[at].clone(), evidence, trial));
+    }
+    Situation {
+        servers,
+        has_primary: world.kind.has_primary(),
+    }
+}
+
+#[test]
+fn no_accepted_change_takes_a_working_service_down() {
+    let addresses = [0, 1, 2, 3].map(address);
+    let mut outcomes = [0; 2];
+    for_each_world(|world| {
+        // A change needs a majority, and the guard does not tell an untried server from one that routers reach.
+        if !world.has_majority || world.evidence.iter().any(|server| server.up > 0) {
+            return;
+        }
+        let before = situation_in(world, &addresses);
+        let was_served = is_served(&before, true);
+        for command in Command::all(before.servers.len()) {
+            let after = command.apply(&before, &addresses[3]);
+            let risk = risk(&before, &after, matches!(command, Command::Check(_)));
+            let is_right = match &risk {
+                Some(risk) => is_named_rule(risk, command, &before, &after),
+                // A replica that starts shares the readers with the primary. Adding it must be possible.
+                None if matches!(command, Command::Add(Checked::BadStatus)) && !before.listed().any(Server::works) => {
+                    true
+                }
+                None => !was_served || is_served(&after, true),
+            };
+            assert!(is_right, "{command:?}: {risk:?}\n{before:?}");
+            outcomes[usize::from(risk.is_some())] += 1;
+        }
+    });
+    assert!(outcomes.iter().all(|count| *count > 100_000), "{outcomes:?}");
+}
+
+/// A letter for each server: the primary (P), passing, with dependent routers (d), failing, closed (x), or absent (-). With
+/// `!` the service has a primary.
+fn situation(letters: &str) -> Situation {
+    let mut servers = Vec::new();
+    for (at, letter) in letters.char_indices() {
+        let trial = match letter {
+            'P' | 'p' | 'd' => Checked::Passes,
+            'f' => Checked::BadStatus,
+            'x' => Checked::NoResponse,
+            _ => continue,
+        };
+        let evidence = Evidence {
+            is_primary: letter == 'P',
+            ..Evidence::default()
+        };
+        servers.push(Server {
+            has_dependents: letter == 'd',
+            ..server(address(at), evidence, trial)
+        });
+    }
+    Situation {
+        servers,
+        has_primary: letters.ends_with('!'),
+    }
+}
+
+#[test]
+fn a_mistake_cannot_take_a_working_service_down() {
+    let exchange = Risk::Exchange {
+        dropped: address(1),
+        added: address(2),
+    };
+    for (before, after, has_new_check, expected) in [
+        ("ppp", "p--", false, None),
+        ("px-", "p-x", false, None),
+        ("ff-", "ffx", false, None),
+        ("ff-", "-f-", false, None),
+        ("fx-", "-x-", false, Some(Risk::LastServer(address(0)))),
+        ("dp-", "-p-", false, Some(Risk::DependentRouters(address(0)))),
+        ("pp-", "p-x", false, Some(exchange)),
+        ("ppp", "fff", true, Some(Risk::NoneWorks)),
+        ("Pp-!", "Ppp!", false, None),
+        ("Pf-!", "Pfp!", false, Some(Risk::SecondPrimary(address(2)))),
+        ("Pff!", "pff", false, Some(Risk::PrimaryEnds)),
+        ("Ppp!", "-pp!", false, Some(Risk::TakesPrimary(address(0)))),
+        ("Pff!", "fpp!", true, Some(Risk::PrimaryFails(address(0)))),
+        ("Pff!", "Ppp!", true, Some(Risk::SeveralPass(3))),
+        ("ppp", "ppp!", false, Some(Risk::SeveralPass(3))),
+    ] {
+        assert_eq!(
+            risk(&situation(before), &situation(after), has_new_check),
+            expected,
+            "{before} to {after}"
+        );
+    }
+}
