@@ -6,17 +6,22 @@ Usage: day_two.py BINARY. It needs root, etcd, and Patroni with PostgreSQL.
 
 import contextlib
 import pathlib
+import socket
 import time
 
 import hosts
 import servers
 from fronts import ROUTER, Router, done, report
-from hosts import BINARY, pilothouse, sh, start, until
+from hosts import BINARY, beside, pilothouse, sh, start, until
 from loads import Load, Postgres, fetch, plain
 from recipes import assert_stays_green
 from servers import NUMBERS, get, host
 
 PORTS = {"db": 5432, "etcd": 2379}
+# With them, ten services fill 30 of the 32 addresses. Each has a port of its own, so that they can move in batches.
+FURTHER_PORTS = {f"web-{number}": 8100 + number for number in range(7)}
+ALL_PORTS = {**PORTS, "db-ro": PORTS["db"], **FURTHER_PORTS}
+READ_PORT = 5433
 GRACE_S = 2
 # Requests may fail from this long before a switchover, since they may still be running, until this long after it.
 MARGIN_S = 3
@@ -37,10 +42,11 @@ class Site:
 
     def start_controller(self, number, invitation):
         command = [BINARY, "controller", "run", "--home", f"c{number}", "--invitation", invitation]
+        command += ["--zone", zone(number)]
         self.controllers[number] = self.network.on(number).far(start, f"controller-{number}", *command)
 
     def addresses(self, service):
-        return [f"{host(number)}:{PORTS[service]}" for number in self.controllers]
+        return [f"{host(number)}:{ALL_PORTS[service]}" for number in self.controllers]
 
     @contextlib.contextmanager
     def switchover(self, service):
@@ -49,10 +55,10 @@ class Site:
         time.sleep(MARGIN_S)
         self.switchovers[service].append((began - MARGIN_S, time.monotonic()))
 
-    def move_primary_from(self, number):
+    def move_primary_from(self, number, to=None):
         if self.patroni.primary() == number:
             with self.switchover("db"):
-                self.patroni.switch_over(number)
+                self.patroni.switch_over(number, to)
                 self.patroni.successor(number)
 
     def drain(self, number):
@@ -65,8 +71,13 @@ class Site:
 
     def replace(self, old, new):
         self.add_host(old, new)
-        self.move_primary_from(old)
-        done("cluster", "replace", str(old), "--peer", f"https://{peer(new)}", "--yes")
+        replacement = start(f"replace-{old}", BINARY, "cluster", "replace", old, "--peer", f"https://{peer(new)}", "--yes")
+        log = pathlib.Path(f"replace-{old}.log")
+        if self.patroni.primary() == old:
+            until("the wait for a switchover", lambda: "switch over first" in log.read_text(), 120)
+            until("the new replica", lambda: get(f"http://{host(new)}:8008/replica?lag=1MB"))
+            self.move_primary_from(old, to=new)
+        assert replacement.wait(180) == 0, log.read_text()
         self.remove_host(old, new)
 
     def add_host(self, old, new, **tags):
@@ -91,6 +102,19 @@ def peer(number):
     return f"{host(number)}:{7001 + 10 * number}"
 
 
+def zone(number):
+    return "abc"[number % 3]
+
+
+def start_further_servers(network, number):
+    def accept(listener):
+        while True:
+            listener.accept()[0].close()
+
+    for port in FURTHER_PORTS.values():
+        beside(accept, network.on(number).far(socket.create_server, (host(number), port)))
+
+
 def etcdctl(number, line):
     return sh(f"etcdctl --endpoints {host(number)}:2379 {line}")
 
@@ -106,16 +130,21 @@ def start_clients():
     def insert(connection):
         connection.query("insert into writes values (now())")
 
+    def select(connection):
+        connection.query("select 1")
+
     def put(connection):
         fetch(connection, "/v3/kv/put", b'{"key": "YQ==", "value": "Yg=="}')
 
     router = Router()
-    forwarders = [{"service": service, "listen": f"127.0.0.1:{port}", "grace_s": GRACE_S} for service, port in PORTS.items()]
+    listeners = {**PORTS, "db-ro": READ_PORT}
+    forwarders = [{"service": service, "listen": f"127.0.0.1:{port}", "grace_s": GRACE_S} for service, port in listeners.items()]
     router.add({"output": {"forward": forwarders}})
     router.wait_for("etcd", NUMBERS)
     servers.query("127.0.0.1", PORTS["db"], "create table writes (at timestamptz)")
     return {
         "db": Load({ROUTER: PORTS["db"]}, connect, insert, 6).start(),
+        "db-ro": Load({ROUTER: READ_PORT}, connect, select, 6).start(),
         "etcd": Load({ROUTER: PORTS["etcd"]}, connect_to_etcd, put, 6).start(),
     }
 
@@ -126,6 +155,11 @@ def day_two(network):
     until("etcd", lambda: get(f"http://{host(1)}:2379/health")["health"] == "true")
     done("cluster", "services", "set", "db", *site.addresses("db"), "--check", "http://{host}:8008/primary", "--primary")
     done("cluster", "services", "set", "etcd", *site.addresses("etcd"), "--check", "http://{address}/version")
+    done("cluster", "services", "set", "db-ro", *site.addresses("db"), "--check", "http://{host}:8008/replica")
+    for number in range(1, 7):
+        start_further_servers(network, number)
+    for service in FURTHER_PORTS:
+        done("cluster", "services", "set", service, *site.addresses(service))
     loads = start_clients()
     done("cluster", "services", "set", "db", "--check", "http://{host}:8008/read-write")
     done("cluster", "services", "set", "etcd", "--check", "http://{address}/health")
@@ -135,18 +169,21 @@ def day_two(network):
         site.replace(number, number + 3)
     assert_stays_green()
     for definition in report("cluster", "services", "show")["definitions"]:
-        assert definition["addresses"] == site.addresses(definition["name"]) and definition["check"], definition
+        assert definition["addresses"] == site.addresses(definition["name"]), definition
+        assert definition["check"] or definition["name"] in FURTHER_PORTS, definition
+    for listed in report("cluster", "services")["services"].values():
+        assert [server["zone"] for server in listed] == [zone(number) for number in site.controllers], listed
 
     lines = []
     for service, load in loads.items():
         load.end()
         requests = load.requests[ROUTER, "new"] + load.requests[ROUTER, "kept"]
         failed = [request for request in requests if request.error]
-        switchovers = site.switchovers[service]
+        switchovers = site.switchovers[service.removesuffix("-ro")]
         for request in failed:
             assert "read-only" not in request.error, load.errors(ROUTER)
             assert any(began <= request.due <= ended for began, ended in switchovers), (load.errors(ROUTER), switchovers)
-        lines.append(f"{service}: {len(failed)} of {len(requests)} writes failed, with {len(switchovers)} switchovers")
+        lines.append(f"{service}: {len(failed)} of {len(requests)} requests failed, with {len(switchovers)} switchovers")
     return "; ".join(lines)
 
 

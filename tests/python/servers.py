@@ -166,8 +166,8 @@ class Patroni:
         until("the replicas", lambda: int(query(host(number), 5432, streaming)) == len(self.nodes) - 1)
         return number
 
-    def switch_over(self, old):
-        body = json.dumps({"leader": f"p{old}"}).encode()
+    def switch_over(self, old, new=None):
+        body = json.dumps({"leader": f"p{old}", "candidate": new and f"p{new}"}).encode()
         beside(lambda: urllib.request.urlopen(f"http://{host(old)}:8008/switchover", body, timeout=60).close())
 
     def successor(self, old):

@@ -1,0 +1,190 @@
+#!/usr/bin/env python3
+"""Planned changes under traffic: they say what they do, do no harm, and finish.
+
+Usage: planned.py BINARY [WORD...]
+"""
+
+import hashlib
+import json
+import pathlib
+import re
+import signal
+import ssl
+import subprocess
+import threading
+
+import hosts
+from fronts import done, report
+from hosts import BINARY, sh, start, until
+from scripted import PORT, Edge, Server, Site, addresses, check, clients, run, succeed
+from servers import NUMBERS, host
+
+MANUAL = pathlib.Path(__file__).resolve().parents[2] / "src/guide/services.md"
+REPLACE = f"cluster replace 1 --peer https://{host(4)}:7001 --yes"
+
+
+def refused(line, reason):
+    answer = run(line)
+    assert answer.returncode == 1 and reason in answer.stderr, answer
+    return answer
+
+
+def stored():
+    return {one["name"]: one["addresses"] for one in report("cluster", "services", "show")["definitions"]}
+
+
+def invite_fourth(site):
+    pathlib.Path(f"{host(4)}.invitation").write_text(done("cluster", "invite", host(4)))
+    site.start_controller(4)
+
+
+def rolling_restart_as_printed(network):
+    site = Site(network)
+    succeed(f"cluster services set api {addresses()} {check('ready')}")
+    edge = Edge(1, "api")
+    edge.until_only(1, 2, 3)
+    loop = re.search(r"^for host.*?^done", MANUAL.read_text(), re.DOTALL | re.MULTILINE)[0]
+    loop = loop.replace("10.0.0.", host("")).replace("6443", str(PORT))
+    commands = f'pilothouse() {{ "{BINARY}" "$@" >&2; }}; ssh() {{ echo "$1"; read; }}; '
+    with clients([edge], "/slow") as reached:
+        shell = subprocess.Popen(["bash", "-c", commands + loop], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        for number in NUMBERS:
+            assert shell.stdout.readline().strip() == host(number)
+            site.servers[number].stop()
+            # As with systemd, the restart returns before the server listens.
+            threading.Timer(2, site.start_server, [number]).start()
+            print(file=shell.stdin, flush=True)
+        assert shell.wait(60) == 0
+    assert set(reached) == set(NUMBERS), reached
+    edge.until_only(1, 2, 3)
+
+
+def drains_follow_a_fresh_trial(network):
+    site = Site(network)
+    succeed(f"cluster services set api {addresses()} {check('ready', 10)}")
+    succeed(f"cluster services drain {addresses([3])}")
+    until("verdicts", lambda: site.verdicts("api") == ["passing"] * 3)
+    site.unready = {2, 3}
+    for line in f"cluster services drain {addresses([1])}", "cluster drain 1 --yes":
+        refused(line, "the last of its servers")
+    refused(f"cluster services undrain {addresses([3])} --wait --timeout 2", "nothing was changed")
+
+
+def removed_host_stays_drained(network):
+    Site(network)
+    succeed(f"cluster services set api {addresses()} {check('ready')}")
+    edge = Edge(1, "api")
+    succeed("cluster drain 3 --yes")
+    with clients([edge]) as reached:
+        succeed("cluster remove 3 --yes")
+        until("the list without it", lambda: len(edge.status()["sessions"]) == 2)
+    assert set(reached) | edge.spread() == {1, 2}, reached
+    succeed(f"cluster services undrain {addresses([3])}")
+    edge.until_only(1, 2, 3)
+
+
+def equal_writer_takes_over(network):
+    site = Site(network)
+    succeed(f"cluster services set db {addresses()} {check('primary')} --primary")
+    edge = Edge(1, "db")
+    refused(f"cluster services drain {addresses([1])}", "switch over first")
+    site.primaries = {1, 2}
+    succeed(f"cluster services drain {addresses([1])}")
+    edge.until_only(2)
+
+
+def ten_services_are_replaced(network):
+    site = Site(network)
+    succeed(f"cluster services set db {addresses()} {check('primary')} --primary")
+    succeed(f"cluster services set db-ro {addresses()} {check('replica')}")
+    # Nothing listens on the last port.
+    for port in range(8001, 8009):
+        for number in [*NUMBERS, 4] if port < 8008 else []:
+            network.on(number).far(Server, site, number, (host(number), port))
+        succeed(f"cluster services set web-{port} {addresses().replace(str(PORT), str(port))}")
+    succeed(f"cluster services drain {host(1)}:8002")
+    refused(f"cluster services set more {addresses()}", "33 addresses")
+    readers, writers, others = Edge(1, "db-ro"), Edge(2, "db"), Edge(3, "web-8001")
+    with clients([readers, others]) as reached:
+        invite_fourth(site)
+        first = start("replace", BINARY, *REPLACE.split())
+        log = pathlib.Path("replace.log")
+        until("the wait for a server", lambda: f"because {host(4)}:{PORT}" in log.read_text())
+        site.start_server(4)
+        until("the wait for a switchover", lambda: "switch over first" in log.read_text())
+        first.send_signal(signal.SIGINT)
+        assert first.wait(30) != 0
+        assert re.search("done: .*left: .*the same line", log.read_text(), re.DOTALL), log.read_text()
+        site.primaries = {4}
+        succeed(REPLACE)
+    assert None not in reached, reached
+    writers.until_only(4)
+    readers.until_only(2, 3)
+    others.until_only(2, 3, 4)
+    assert [[at.split(":")[0] for at in service] for service in stored().values()] == [[host(2), host(3), host(4)]] * 10
+    assert "nothing is left to do" in succeed(REPLACE).stderr
+
+
+def replacement_without_room_is_refused_first(network):
+    site = Site(network)
+    for number in range(10):
+        succeed(f"cluster services set web-{number} {addresses()}")
+    site.start_server(4)
+    invite_fourth(site)
+    before = stored()
+    hint = refused(REPLACE, "40 addresses").stderr
+    assert stored() == before
+    for line in re.findall("pilothouse (cluster services set .*)", hint):
+        succeed(line)
+    succeed(REPLACE)
+
+
+def changes_show_their_difference(network):
+    Site(network)
+    table = '{url="http://{address}/ready", liveness_url="http://{address}/live?key=secret"}'
+    succeed(f"cluster services set api {addresses()} --check '{table}'")
+    line = f"cluster services set api {addresses([1, 2])} --check http://{{address}}/ready"
+    planned = succeed(f"{line} --dry-run").stdout
+    differences = json.loads(succeed(f"{line} -o json").stdout)["differences"]
+    until("the audit entry", lambda: "- server" in sh("grep -h audit controller-*.log"))
+    for text in planned, str(differences), sh("grep -h audit controller-*.log"):
+        assert f"- server {addresses([3])}" in text and "- check.liveness_url" in text and "secret" not in text, text
+
+    ca = next(pathlib.Path().rglob("ca-controllers.pem"))
+    fingerprint = hashlib.sha256(ssl.PEM_cert_to_DER_cert(ca.read_text())).hexdigest()
+    table = f'{{url="https://{{address}}/", ca="{ca}"}}'
+    assert fingerprint in succeed(f"cluster services set tls [::1]:9 --check '{table}'").stdout
+    shown = done("cluster", "services", "show")
+    for line in shown.splitlines():
+        again = subprocess.check_output(["bash", "-O", "failglob", "-c", line.replace("pilothouse", str(BINARY), 1) + " -o json"])
+        assert not json.loads(again)["changed"], line
+
+
+def unset_reaches_a_controller_that_is_down(network):
+    site = Site(network)
+    site.kill_controller(2)
+    site.start_controller(2, "--service", f"api={addresses([2])}")
+    edge = Edge(1, "api")
+    edge.until_only(2)
+    succeed(f"cluster services set api {addresses()}")
+    edge.until_only(1, 2, 3)
+    site.kill_controller(3)
+    succeed("cluster services unset api")
+    edge.until_only(2)
+
+
+if __name__ == "__main__":
+    ALL = [
+        ten_services_are_replaced,
+        rolling_restart_as_printed,
+        drains_follow_a_fresh_trial,
+        removed_host_stays_drained,
+        equal_writer_takes_over,
+        replacement_without_room_is_refused_first,
+        changes_show_their_difference,
+        unset_reaches_a_controller_that_is_down,
+    ]
+    CASES = {case.__name__: case for case in ALL}
+    hosts.CASES_AT_ONCE = 4
+    hosts.enter_case(CASES, hosts.Switch)
+    hosts.main(CASES)
