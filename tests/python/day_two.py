@@ -42,7 +42,7 @@ class Site:
 
     def start_controller(self, number, invitation):
         command = [BINARY, "controller", "run", "--home", f"c{number}", "--invitation", invitation]
-        command += ["--zone", zone(number)]
+        command += [f"--set=zone={zone(number)}"]
         self.controllers[number] = self.network.on(number).far(start, f"controller-{number}", *command)
 
     def addresses(self, service):

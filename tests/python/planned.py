@@ -93,6 +93,29 @@ def equal_writer_takes_over(network):
     edge.until_only(2)
 
 
+def dead_primary_stays_until_it_has_a_successor(network):
+    site = Site(network)
+    succeed(f"cluster services set db {addresses()} {check('primary')} --primary")
+    site.servers[1].stop()
+    until("the outage", lambda: site.verdicts("db") == ["failing"] * 3)
+    line = f"cluster services set db {addresses([2, 3])}"
+    refused(line, "switch over first")
+    site.primaries = {2}
+    succeed(line)
+
+
+def readers_fall_back_to_the_primary(network):
+    Site(network)
+    succeed(f"cluster services set db {addresses([1, 2])} {check('primary')} --primary")
+    succeed(f"cluster services set db-ro {addresses([1, 2])} {check('replica')}")
+    edge = Edge(1, "db-ro", further=["--forward=db=127.0.0.1:7200"])
+    edge.until_only(2)
+    succeed(f"cluster services drain {addresses([2])}")
+    edge.until_only(1)
+    shown = done("status", "--home", edge.home)
+    assert "fallback" in shown and "no working address" not in shown, shown
+
+
 def ten_services_are_replaced(network):
     site = Site(network)
     succeed(f"cluster services set db {addresses()} {check('primary')} --primary")
@@ -180,6 +203,8 @@ if __name__ == "__main__":
         drains_follow_a_fresh_trial,
         removed_host_stays_drained,
         equal_writer_takes_over,
+        dead_primary_stays_until_it_has_a_successor,
+        readers_fall_back_to_the_primary,
         replacement_without_room_is_refused_first,
         changes_show_their_difference,
         unset_reaches_a_controller_that_is_down,

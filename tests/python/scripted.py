@@ -130,11 +130,11 @@ class Site:
 class Edge:
     """A router that forwards one service, and has a session with each controller."""
 
-    def __init__(self, number, service, binary=BINARY):
+    def __init__(self, number, service, binary=BINARY, further=()):
         self.home, self.port, self.http = f"edge-{number}", 7100 + number, f"127.0.0.1:{7080 + number}"
         pathlib.Path("token").write_text(done("token", "create", "--role", "router", "--id", self.home))
         os.chmod("token", 0o600)
-        flags = ["--http", self.http, "--forward", f"{service}=127.0.0.1:{self.port}", "--set", "sessions=3"]
+        flags = ["--http", self.http, "--forward", f"{service}=127.0.0.1:{self.port}", "--set", "sessions=3", *further]
         self.process = start(self.home, binary, "router", "run", "--home", self.home, "--token-file", "token", *flags)
         until("a list", lambda: self.status()["held"] and self.status()["sessions"])
 

@@ -60,6 +60,11 @@ pub fn controller(own: &Inspection, style: Style) -> String {
 pub fn router(own: &Value, style: Style) -> String {
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
     let each = |name: &str| own[name].as_array().into_iter().flatten();
+    let primaries: Vec<_> = each("outputs")
+        .flat_map(servers)
+        .filter(|server| server["primary"] == true && verdict(server) == Some(Verdict::Passing))
+        .map(|server| &server["address"])
+        .collect();
     let sessions: Vec<_> = each("sessions")
         .map(|one| format!("{} ({})", text(&one["endpoint"]), text(&one["state"])))
         .collect();
@@ -95,19 +100,19 @@ pub fn router(own: &Value, style: Style) -> String {
             .to_owned(),
         ),
     ];
-    lines.extend(each("outputs").flat_map(output));
+    lines.extend(each("outputs").flat_map(|one| output(one, &primaries)));
     with_problems(
         style,
         lines,
         conditions
-            .chain(each("outputs").filter_map(without_address))
+            .chain(each("outputs").filter_map(|one| without_address(one, &primaries)))
             .chain(failures)
             .collect(),
     )
 }
 
 /// One line for an output of a router, and one for each address of a forwarder.
-fn output(own: &Value) -> Vec<(&'static str, String)> {
+fn output(own: &Value, primaries: &[&Value]) -> Vec<(&'static str, String)> {
     let text = |value: &Value| value.as_str().unwrap_or("none").replace(is_unprintable, " ");
     let name = format!("{} {}", text(&own["output"]), text(&own["target"]));
     let failing = if own["error"].is_null() { "" } else { ", failing" };
@@ -117,7 +122,7 @@ fn output(own: &Value) -> Vec<(&'static str, String)> {
     )];
     let servers = servers(own);
     let has_primary = servers.iter().any(|server| server["primary"] == true);
-    for (server, state) in servers.iter().zip(judgement(servers).servers) {
+    for (server, state) in servers.iter().zip(judgement(servers, primaries).servers) {
         let zone = server["zone"]
             .as_str()
             .map(|zone| format!(" in {zone}"))
@@ -128,6 +133,7 @@ fn output(own: &Value) -> Vec<(&'static str, String)> {
             _ if server["standing"] != "serving" => text(&server["standing"]),
             ServerState::Working if server["health"] == "mute" => "mute".to_owned(),
             ServerState::Working => "serving".to_owned(),
+            ServerState::Standby => "fallback".to_owned(),
             _ => <&str>::from(state).to_owned(),
         };
         let role = if server["primary"] == true { ", primary" } else { "" };
@@ -146,18 +152,24 @@ fn servers(output: &Value) -> &[Value] {
     output["addresses"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Judges a forwarder by what its router knows.
-fn judgement(servers: &[Value]) -> Judgement {
-    let evidence: Vec<_> = servers.iter().map(evidence).collect();
+/// Judges a forwarder by what its router knows. `primaries` are the passing ones of all its forwarders.
+fn judgement(servers: &[Value], primaries: &[&Value]) -> Judgement {
+    let evidence: Vec<_> = servers.iter().map(|server| evidence(server, primaries)).collect();
     judge(&evidence, evidence.iter().any(|server| server.is_primary))
 }
 
-fn evidence(server: &Value) -> Evidence {
+fn verdict(server: &Value) -> Option<Verdict> {
+    server["verdict"].as_str().and_then(verdicts::named)
+}
+
+fn evidence(server: &Value, primaries: &[&Value]) -> Evidence {
+    let is_primary_elsewhere = server["primary"] != true && primaries.contains(&&server["address"]);
     let health = server["health"].as_str().and_then(|health| health.parse().ok());
     Evidence {
-        checked: match server["verdict"].as_str().and_then(verdicts::named) {
+        checked: match verdict(server) {
             None => None,
             Some(Verdict::Passing) => Some(Checked::Passes),
+            Some(_) if is_primary_elsewhere => Some(Checked::BadStatus),
             Some(_) => Some(Checked::NoResponse),
         },
         drain: match server["standing"].as_str() {
@@ -166,16 +178,16 @@ fn evidence(server: &Value) -> Evidence {
             _ => Some(Drain::Address),
         },
         is_primary: server["primary"] == true,
-        is_primary_elsewhere: false,
+        is_primary_elsewhere,
         up: matches!(health, Some(Health::Up | Health::Mute)).into(),
         down: (health == Some(Health::Down)).into(),
     }
 }
 
 /// The problem of a forwarder whose service is down. It is no condition, or each router would raise an alert.
-fn without_address(output: &Value) -> Option<String> {
+fn without_address(output: &Value, primaries: &[&Value]) -> Option<String> {
     let target = output["target"].as_str()?;
-    let is_down = judgement(servers(output)).state == ServiceState::Down;
+    let is_down = judgement(servers(output), primaries).state == ServiceState::Down;
     is_down.then(|| format!("{target} has no working address (hint: see `pilothouse cluster services`)"))
 }
 

@@ -25,7 +25,11 @@ async fn a_replacement_moves_stored_addresses_and_a_removal_keeps_them() {
         .run(&format!("cluster replace 1 --peer https://{} --yes", site.host(4)))
         .await;
     replaced.is(0, &format!("web: - server {first}"));
-    site.shows("cluster services show", &format!("services set web {second} {fourth} --check")).await;
+    site.shows(
+        "cluster services show",
+        &format!("services set web {second} {fourth} --check"),
+    )
+    .await;
 
     // Only the leader reports changed services, in the order of the lists.
     site.run("cluster transfer --to 4").await.is(0, "");
@@ -47,7 +51,9 @@ async fn one_of_two_voters_is_replaced_only_on_an_explicit_request() {
     site.has_voters(&[1, 2]).await;
     let [first, second, third] = [1, 2, 3].map(|n| site.host(n).replace("7601", "7604"));
     let check = "{url=https://{address}/livez,ca=config/pilothouse/tls/ca-controllers.pem,timeout_s=20}";
-    site.run(&format!("cluster services set web {first} {second} --check {check}")).await.is(0, "passes");
+    site.run(&format!("cluster services set web {first} {second} --check {check}"))
+        .await
+        .is(0, "passes");
     let invitation = site.run(&format!("cluster invite {}", site.host(3))).await.is(0, "");
     std::fs::write(site.at("3"), invitation.out).unwrap();
     let _newcomer = site.controller(3);
@@ -55,8 +61,11 @@ async fn one_of_two_voters_is_replaced_only_on_an_explicit_request() {
 
     let replace = format!("cluster replace 1 --peer https://{} --yes", site.host(3));
     site.run(&replace).await.is(1, "add --peer-is-voter");
-    site.run("cluster services show").await.is(0, &format!("web {first} {second} --check"));
+    site.run("cluster services show")
+        .await
+        .is(0, &format!("web {first} {second} --check"));
     site.run(&format!("{replace} --peer-is-voter")).await.is(0, "");
     site.has_voters(&[2, 3]).await;
-    site.shows("cluster services show", &format!("web {second} {third} --check")).await;
+    site.shows("cluster services show", &format!("web {second} {third} --check"))
+        .await;
 }

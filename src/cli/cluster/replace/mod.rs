@@ -68,7 +68,7 @@ pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<E
         console.note(&plan.describe(step));
         let wait = Wait::new(this.asked.change.reach.deadline_or(OPERATOR_TIMEOUT), console);
         let taken = this.take(step, &plan, &mut wait.with_context(plan.progress(at))).await;
-        taken.inspect_err(|_| console.note(&plan.progress(at)))?;
+        taken.inspect_err(|_| console.note(&format!("the replacement has stopped\n{}", plan.progress(at))))?;
     }
     Ok(ExitStatus::Done)
 }
@@ -177,6 +177,18 @@ impl Replacement {
                         .of(&all[name])
                         .map(|(old, new)| format!("  {name}: + server {new}, - server {old}")),
                 );
+            }
+        }
+        for service in &cluster.services {
+            let mut leaving = service
+                .addresses
+                .iter()
+                .filter(|server| server.controllers == [plan.old.id]);
+            if let Some(primary) = leaving.find(|server| server.primary) {
+                self.console.note(&format!(
+                    "note: {} is the primary of {}, so the replacement will wait for your switchover",
+                    primary.address, service.name
+                ));
             }
         }
         consent(&shown, &self.asked.change, confirm, self.console).map(|_| ExitStatus::Done)

@@ -103,7 +103,7 @@ impl Plan {
         if self.old.zone != self.new.zone {
             let [before, after] = [&self.old, &self.new]
                 .map(|member| known(&member.zone).map_or("no zone".to_owned(), |zone| format!("the zone {zone}")));
-            warnings.push(format!("{old} has {before}, but {new} has {after}, and so will its servers: set `zone` in its file, and restart it"));
+            warnings.push(format!("{old} has {before}, but {new} and its servers have {after}; to change that, set `zone` in its file, and restart it"));
         }
         let on_either = [self.old.id, self.new.id].map(|id| stored_on(cluster, id)).concat();
         for service in &cluster.services {

@@ -119,10 +119,9 @@ impl Replacement {
                 Reply::Refused(_, failure) => return Err(failure),
                 Reply::Done(_) if dry_run => dry_run = false,
                 Reply::Done(response) => {
-                    response
-                        .differences
-                        .iter()
-                        .for_each(|line| self.console.note(&format!("  {subject}: {line}")));
+                    for line in &response.differences {
+                        self.console.note(&format!("  {subject}: {line}"));
+                    }
                     return Ok(());
                 }
             }

@@ -190,7 +190,10 @@ fn of_taking(taken: &Server, before: &Situation, after: &Situation) -> Option<Ri
     let is_fallback = taken.evidence.is_primary_elsewhere && taken.is_reached() && before.is_served_by(before.listed());
     // Checks fail open, so a server that merely connects may still have clients.
     let is_last_reached = taken.is_reached() && !after.in_service().any(Server::is_reached) && !after.works_anywhere();
-    if taken.has_worked() && before.has_primary && (!is_served || taken.evidence.is_primary && left.is_none()) {
+    let drops_primary = taken.evidence.is_primary && left.is_none();
+    // Routers that know no primary try every server, so even a dead one keeps writers from the replicas.
+    let exposes_replicas = drops_primary && !is_served && after.servers.iter().any(Server::is_reached);
+    if before.has_primary && (exposes_replicas || taken.has_worked() && (!is_served || drops_primary)) {
         Some(Risk::TakesPrimary(address))
     } else if (taken.has_worked() || is_fallback) && !is_served || is_last_reached {
         Some(Risk::LastServer(address))
