@@ -167,7 +167,7 @@ def galera(network):
     nodes = {1: start_galera(network, 1, "--wsrep-new-cluster")}
     sh("mariadb -S galera-1/socket -e 'CREATE USER monitor'")
     nodes |= {number: start_galera(network, number) for number in (2, 3)}
-    recipe = Recipe("Galera")
+    recipe = Recipe("MariaDB Galera")
     router, port = deploy(recipe), recipe.port("sql")
     index = "variable_value from information_schema.global_status where variable_name = 'wsrep_local_index'"
     until("the node with index 0", lambda: router.judged("sql", "passing") and select(port, index) == 0)

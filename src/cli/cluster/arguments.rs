@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use super::setup::arguments::{ClusterInit, ClusterInvite};
 use super::upgrade::arguments::UpgradeCommand;
 use crate::shell::flags::Reach;
+use crate::shell::input::addresses::AddressList;
 use crate::shell::reach::WAIT_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{AdminId, ControllerId};
@@ -247,6 +248,8 @@ pub enum ServicesCommand {
         #[command(flatten)]
         flags: DrainFlags,
     },
+    /// Show the health of each server, as `cluster services` alone does
+    List(Reach),
 }
 
 /// Arguments of `cluster services set`.
@@ -256,8 +259,8 @@ pub struct SetService {
     /// Name of the service
     pub(crate) name: ServiceName,
     /// All of its servers
-    #[arg(value_name = "HOST:PORT", value_delimiter = ',')]
-    pub(crate) addresses: Vec<Address>,
+    #[arg(value_name = "HOST:PORT")]
+    pub(crate) addresses: Vec<AddressList>,
     /// Its health check: a URL as in `http://{address}/readyz`, or a table as in `{url="https://{address}", ca="ca.crt"}`
     #[arg(long, value_name = "URL", conflicts_with = "no_check")]
     pub(crate) check: Option<String>,

@@ -109,7 +109,17 @@ impl Check {
     pub fn flaw(&self) -> Option<&'static str> {
         match &self.method {
             Method::Http { url, .. } => {
-                let keys = ["primary", "ca", "insecure", "interval_s", "timeout_s"];
+                let keys = [
+                    "primary",
+                    "ca",
+                    "insecure",
+                    "interval_s",
+                    "timeout_s",
+                    "liveness_url",
+                    "server_name",
+                    "on_failure",
+                    "cert",
+                ];
                 let has_key = keys.iter().any(|key| url.contains(&format!(",{key}=")));
                 has_key.then_some("a key is part of its url: write a table, as in { url = \"…\", primary = true }")
             }
@@ -216,7 +226,8 @@ fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
     let url = match (file.url, file.command.filter(|line| !line.trim().is_empty())) {
         (Some(url), None) => url.trim().to_owned(),
         (None, Some(_)) if has_tls => return Err(NEEDLESS),
-        (None, Some(line)) => return Ok(Method::Command(line)),
+        // Controllers compare their checks, whatever the line ends of their files.
+        (None, Some(line)) => return Ok(Method::Command(line.replace("\r\n", "\n"))),
         _ => return Err(("needs either url or command", EXAMPLE)),
     };
     let mut scheme = scheme_of(&url)?;

@@ -27,6 +27,8 @@ pub use backup::{BACKUP_EVERY_MAX, BACKUP_EVERY_MIN, BACKUPS_MAX, BackupConfig, 
 pub use certificates::{CertificatesConfig, CertificatesFile};
 pub use checks::{Check, CheckFile};
 pub use pilothouse_raft::InitialMember;
+#[doc(hidden)]
+pub use stored_checks::STORED_CHECK_BYTES_MAX;
 pub use traces::{TracesConfig, TracesFile};
 
 /// Default listen address of each service.

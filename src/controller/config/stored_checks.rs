@@ -8,7 +8,7 @@ use pilothouse_domain::services::definitions::{Definition, StoredCheck};
 use pilothouse_ops::config::Problems;
 
 /// Most bytes in the URLs and certificates of one check. All definitions share one log entry.
-const STORED_CHECK_BYTES_MAX: usize = 16 * 1024;
+pub const STORED_CHECK_BYTES_MAX: usize = 16 * 1024;
 
 /// The check in effect for a defined service: the stored one, or else the file's.
 pub(crate) fn effective(name: &ServiceName, definition: &Definition, of_file: Option<&Check>) -> Option<Check> {

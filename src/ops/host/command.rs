@@ -124,7 +124,9 @@ async fn run_with(
     leftovers: Leftovers,
 ) -> Result<(), CommandError> {
     let mut command = Command::new("/bin/sh");
-    command.args(["-c", line]).envs(variables.iter().copied());
+    // TOML keeps the line ends of a file in its strings, and the shell would take a CR for part of a word.
+    let line = line.replace("\r\n", "\n");
+    command.args(["-c", &line]).envs(variables.iter().copied());
     // Only the daemon itself may notify the service manager.
     for name in ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"] {
         command.env_remove(name);

@@ -362,7 +362,9 @@ fn scope(certificate: &X509Certificate<'_>) -> Result<(TrustDomain, RoleKind), &
 fn is_host_name(name: &str) -> bool {
     let label = |label: &str| {
         (1..=HOST_LABEL_BYTES_MAX).contains(&label.len())
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+            && label
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
             && !label.starts_with('-')
             && !label.ends_with('-')
     };

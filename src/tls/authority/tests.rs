@@ -204,7 +204,7 @@ fn sign_rejects_other_roles_other_domains_and_malformed_host_names() {
         "a..b",
         "a b",
         "-a",
-        "a_b",
+        "a+b",
         "10.0.0.1",
         "ä.org",
         &"x".repeat(64),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::shell::config_layers::value::toml_text;
 use crate::shell::config_layers::{lenient, parse_value};
 use crate::shell::output::failure::Failure;
-use pilothouse_controller::config::CheckFile;
+use pilothouse_controller::config::{CheckFile, STORED_CHECK_BYTES_MAX};
 use pilothouse_proto::admin::StoredCheck;
 use pilothouse_tls::check_tls::CheckTls;
 
@@ -20,9 +20,22 @@ const INLINE: &str = "base64:";
 
 /// Takes a URL, or a table as in `[checks]`.
 pub(super) fn parse(text: &str) -> Result<CheckFile, Failure> {
-    let table = [parse_value(text), lenient::parse(text)]
-        .into_iter()
-        .find(Value::is_object);
+    let table = [
+        parse_value(text),
+        serde_json::from_str(text).unwrap_or_default(),
+        lenient::parse(text),
+    ]
+    .into_iter()
+    .find(Value::is_object);
+    let scheme = text.split("://").next().unwrap_or_default();
+    if table.is_none() && scheme.contains(['=', '"']) {
+        let reason = if scheme.contains('{') {
+            "its table needs KEY=\"VALUE\", with commas between them"
+        } else {
+            "it takes no NAME= before the URL"
+        };
+        return Err(Failure::usage(format!("--check is malformed: {reason}")).hint(EXAMPLE));
+    }
     serde_json::from_value(table.unwrap_or_else(|| json!({ "url": text })))
         .map_err(|why| Failure::usage(format!("--check is malformed: {why}")).hint(EXAMPLE))
 }
@@ -56,12 +69,27 @@ pub(super) fn stored(check: CheckFile) -> Result<StoredCheck, Failure> {
 
 fn read_ca(given: &Path) -> Result<Vec<Vec<u8>>, Failure> {
     let Some(inline) = given.to_str().and_then(|text| text.strip_prefix(INLINE)) else {
-        return Ok(CheckTls::read_ca(given)?);
+        return read_ca_file(given);
     };
     let decoded: Result<_, _> = inline.split(',').map(|der| BASE64_STANDARD.decode(der)).collect();
     decoded.map_err(|why| {
         Failure::usage(format!("the ca of --check is damaged: {why}")).hint("copy the whole line, or name a file")
     })
+}
+
+fn read_ca_file(file: &Path) -> Result<Vec<Vec<u8>>, Failure> {
+    let certificates = CheckTls::read_ca(file)?;
+    let bytes: usize = certificates.iter().map(Vec::len).sum();
+    if bytes > STORED_CHECK_BYTES_MAX {
+        let message = format!(
+            "{} has {bytes} bytes of certificates, and the limit of a stored check is {STORED_CHECK_BYTES_MAX}",
+            file.display()
+        );
+        return Err(Failure::new(message).hint(
+            "name a file with only the servers' root, or put the check into [checks] of each controller's file",
+        ));
+    }
+    Ok(certificates)
 }
 
 fn inline_ca(certificates: &[Vec<u8>]) -> String {

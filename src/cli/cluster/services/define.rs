@@ -28,9 +28,10 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
     let name = asked.name.to_string();
     let check = asked.check.as_deref().map(check_flag::parse).transpose()?;
     let primary = asked.primary || check.as_ref().is_some_and(|check| check.primary);
+    let addresses = asked.addresses.iter().flat_map(|list| &list.0);
     let given = admin::SetService {
         name: name.clone(),
-        addresses: asked.addresses.iter().map(Address::to_string).collect(),
+        addresses: addresses.clone().map(Address::to_string).collect(),
         check: check.map(check_flag::stored).transpose()?,
         no_check: asked.no_check,
         primary: (primary || asked.no_primary).then_some(primary),
@@ -41,7 +42,7 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
         .iter()
         .flat_map(|all| &all.services)
         .find(|stored| stored.name == name);
-    let mut warnings: Vec<_> = asked.addresses.iter().filter_map(lost_dot).collect();
+    let mut warnings: Vec<_> = addresses.filter_map(lost_dot).collect();
     let needs_primary = definition.is_some_and(|definition| definition.primary) && !asked.flags.dry_run;
     if needs_primary
         && timeout(PRIMARY_TIMEOUT, until_primary(&name, &asked.flags.reach))

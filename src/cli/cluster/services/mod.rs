@@ -23,6 +23,7 @@ use pilothouse_proto::admin::RetireServiceRequest;
 pub(crate) async fn dispatch(asked: ClusterServices, console: Console) -> Result<ExitStatus, Failure> {
     match asked.command {
         None => list::show(&asked.reach, console).await?,
+        Some(ServicesCommand::List(reach)) => list::show(&reach, console).await?,
         Some(ServicesCommand::Retire { name, yes, reach }) => {
             // Routers may keep a service that the list has lost, so an unknown name is confirmed too.
             if !yes {

@@ -1,5 +1,6 @@
 //! Input as people type and save it. Pure.
 
+pub(crate) mod addresses;
 pub(crate) mod selector;
 
 use std::time::Duration;
