@@ -364,6 +364,20 @@ def an_upgrade_refuses_under_an_entry_script(_):
     assert echoes(client)
 
 
+def an_upgrade_asks_systemd_for_the_main_process(_):
+    """A stand-in responds for systemd, and a file is mounted over the router's control group."""
+    controller(SERVICES)
+    pathlib.Path("cgroup").write_text("0::/system.slice/edge.service\n")
+    in_unit = 'mount --bind cgroup /proc/$$/cgroup && PATH=$PWD:$PATH exec "$@"'
+    process = hosts.router(forward("api", 7100), "sh", "-c", in_unit, "unit")
+    systemctl = pathlib.Path("systemctl")
+    systemctl.write_text(f"#!/bin/sh\necho MainPID={process.pid}")
+    systemctl.chmod(0o755)
+    assert "systemd would end" in change("router upgrade", 1)
+    systemctl.write_text("#!/bin/sh\nexec sleep 600")
+    assert "did not name the main process of edge.service" in change("router upgrade")
+
+
 def a_forwarder_moves_to_another_address_only_if_that_is_free(_):
     echo(ONE)
     controller(SERVICES)
@@ -401,6 +415,7 @@ if __name__ == "__main__":
         a_stop_lets_requests_finish,
         only_the_owner_may_ask_and_only_where_it_can_work,
         an_upgrade_refuses_under_an_entry_script,
+        an_upgrade_asks_systemd_for_the_main_process,
         a_forwarder_moves_to_another_address_only_if_that_is_free,
         a_reload_follows_an_upgrade_at_once,
     ]

@@ -127,8 +127,23 @@ async fn a_reload_applies_an_included_file_and_names_hidden_keys() {
     assert_eq!(reloaded["changed"], json!(["output.forward"]));
     assert_eq!(answering(port).await, [1]);
 
-    fs::write(&shared, "").unwrap();
-    on_router(&fleet, "router reload").await.is(1, "is empty");
+    let including = fs::read_to_string(config).unwrap();
+    let hiding = format!(
+        "{including}\n[[output.forward]]\nservice = 'api'\nlisten = {}",
+        free_port()
+    );
+    fs::write(config, hiding).unwrap();
+    on_router(&fleet, "router reload")
+        .await
+        .is(1, &format!("port {port} would close"));
+    fs::write(config, including).unwrap();
+    for blank in ["", "\n", "\u{feff} \r\n"] {
+        fs::write(&shared, blank).unwrap();
+        on_router(&fleet, "router reload").await.is(1, "is empty");
+    }
+    assert_eq!(answering(port).await, [1]);
+    fs::write(&shared, "# none").unwrap();
+    on_router(&fleet, "router reload").await.is(0, "output.forward");
     fs::write(&shared, "include = 'fleet.toml'").unwrap();
     on_router(&fleet, "router reload").await.is(1, "fleet.toml:1");
 }

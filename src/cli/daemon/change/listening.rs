@@ -16,7 +16,7 @@ use tokio::task::block_in_place;
 use tokio_util::sync::CancellationToken;
 
 use super::socket::{self, Reply};
-use super::{RELOAD, UPGRADE, supervisor};
+use super::{RELOAD, UPGRADE, shared_file, supervisor};
 use crate::shell::config_layers::{FlagValue, hidden_keys};
 use crate::shell::configured::{Daemon, layered, validated};
 use crate::shell::output::failure::Failure;
@@ -159,25 +159,30 @@ impl<T: Reloadable> Listening<T> {
     async fn upgrade(&self, caller: Option<i32>) -> Result<Reply, Failure> {
         // The service of a successor has already outlived its first process.
         let is_successor = std::env::args_os().any(|argument| argument == TAKE_OVER);
-        if !is_successor && let Some(objection) = supervisor::objection(self.sources.exits_with_parent, caller) {
-            return Err(Failure::new(objection));
-        }
+        let warning = match is_successor {
+            true => None,
+            false => supervisor::consent(self.sources.exits_with_parent, caller)
+                .await
+                .map_err(Failure::new)?,
+        };
         let config = match block_in_place(|| layered::<T>(self.sources.file.clone(), self.sources.flags.clone())) {
             Ok(loaded) => {
-                refuse_empty_include(loaded.origins.files())?;
+                shared_file::keeps_ports(&loaded, &self.latest)?;
                 validated(loaded).ok()
             }
             Err(failure) if failure.is_syntax_error() => return Err(self.report(failure).await),
             Err(_) => None,
         };
         let successor = successor();
-        self.pass(Change::Upgrade { successor, config }).await.map(reply_for)
+        let mut changed = self.pass(Change::Upgrade { successor, config }).await?;
+        changed.warnings.extend(warning);
+        Ok(reply_for(changed))
     }
 
     /// Reads the configuration, and tries its files. It blocks.
     fn read(&self) -> Result<Reading<T>, Failure> {
         let loaded = layered::<T>(self.sources.file.clone(), self.sources.flags.clone())?;
-        refuse_empty_include(loaded.origins.files())?;
+        shared_file::keeps_ports(&loaded, &self.latest)?;
         let reading = Reading::<T> {
             written: serde_json::to_value(&loaded.written).map_err(Failure::of)?,
             files: loaded.origins.files().to_vec(),
@@ -242,17 +247,6 @@ impl<T: Reloadable> Listening<T> {
             .await
             .map_err(|_| Failure::new("it is stopping"))?
             .map_err(Failure::new)
-    }
-}
-
-/// A failed copy must not take the forwarders of a fleet away.
-fn refuse_empty_include(files: &[PathBuf]) -> Result<(), Failure> {
-    match files {
-        [included, _] if included.metadata().is_ok_and(|file| file.len() == 0) => {
-            Err(Failure::new(format!("{} is empty", included.display()))
-                .hint("if that is intended, write a comment into it"))
-        }
-        _ => Ok(()),
     }
 }
 

@@ -1,6 +1,7 @@
 //! `reload` and `upgrade`: the commands, and the daemon's side of them.
 
 pub(super) mod listening;
+mod shared_file;
 pub(super) mod socket;
 mod supervisor;
 

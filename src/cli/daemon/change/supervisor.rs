@@ -4,11 +4,16 @@
 //! the entry scripts that end with it.
 
 use std::fs::read_to_string;
+use std::time::Duration;
+
+use tokio::process::Command;
 
 /// Names of their processes, as the kernel shortens them.
 const SUPERVISORS: &str =
     "catatonit docker-init dumb-init runsv s6-supervise supervise supervise-daemo supervisord tini";
 const ANCESTORS_MAX: usize = 32;
+const PLAIN_UNIT: &str = "its unit lacks Type=notify, so systemd";
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Default)]
 struct Process {
@@ -58,30 +63,28 @@ struct Surroundings {
 }
 
 impl Surroundings {
-    fn observe(caller: Option<i32>) -> Self {
-        let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let mut of_systemd = groups
-            .lines()
-            .filter(|line| line.starts_with("0::") || line.contains(":name=systemd:"));
-        let is_in_unit = of_systemd.any(|line| line.ends_with(".service"));
+    fn observe(caller: Option<i32>, is_in_plain_unit: bool) -> Self {
         Self {
             lineage: Process::lineage("self"),
             callers: caller.map(Process::lineage).unwrap_or_default(),
-            is_in_plain_unit: is_in_unit && std::env::var_os("NOTIFY_SOCKET").is_none(),
+            is_in_plain_unit,
         }
     }
 
     /// Who would end the service.
     fn supervisor(&self) -> Option<&str> {
-        let own = self.lineage.first()?;
-        let in_session = self
-            .lineage
+        self.supervisor_of(&self.lineage)
+    }
+
+    fn supervisor_of<'a>(&self, lineage: &'a [Process]) -> Option<&'a str> {
+        let own = lineage.first()?;
+        let in_session = lineage
             .iter()
             .take_while(|process| process.session == own.session)
             .count();
-        let first = &self.lineage[in_session - 1];
-        let starter = self.lineage.get(in_session);
-        if let Some(parent) = self.lineage.get(1).filter(|parent| parent.is_supervisor()) {
+        let first = &lineage[in_session - 1];
+        let starter = lineage.get(in_session);
+        if let Some(parent) = lineage.get(1).filter(|parent| parent.is_supervisor()) {
             return Some(&parent.name);
         }
         // The shell that has started the router outlives it if it has job control, or if it runs the upgrade too.
@@ -90,9 +93,12 @@ impl Surroundings {
         if is_job || callers.any(|caller| caller.id == first.id) {
             return None;
         }
+        // These start a session for their command, but end with it.
+        if starter.is_some_and(|starter| ["su", "runuser"].contains(&starter.name.as_str())) {
+            return self.supervisor_of(&lineage[in_session..]);
+        }
         let is_started_by_systemd = first.parent == 1 || starter.is_some_and(|starter| starter.name == "systemd");
-        if let Some(known) = self
-            .lineage
+        if let Some(known) = lineage
             .iter()
             .take(in_session + 1)
             .find(|process| process.is_supervisor())
@@ -101,26 +107,80 @@ impl Surroundings {
         } else if first.id == 1 {
             Some("process 1 has started it, so its container")
         } else if self.is_in_plain_unit && first.id == own.session && is_started_by_systemd {
-            Some("its unit lacks Type=notify, so systemd")
+            Some(PLAIN_UNIT)
         } else {
             None
         }
     }
 }
 
-/// Returns why an upgrade would end the service. `caller` is the process id of the command.
-pub(super) fn objection(exits_with_parent: bool, caller: Option<i32>) -> Option<String> {
-    let surroundings = Surroundings::observe(caller);
-    let who = if std::process::id() == 1 {
-        "it is process 1, so its container"
-    } else if exits_with_parent || std::env::var_os("SUPERVISOR_ENABLED").is_some() {
-        "its supervisor"
-    } else {
-        surroundings.supervisor()?
-    };
-    Some(format!(
-        "{who} would end the service when this process leaves: reload it, or restart it"
-    ))
+/// A systemd service that this process belongs to, and cannot notify.
+struct PlainUnit {
+    name: String,
+    is_of_user: bool,
+}
+
+impl PlainUnit {
+    fn observe() -> Option<Self> {
+        if std::env::var_os("NOTIFY_SOCKET").is_some() {
+            return None;
+        }
+        let groups = read_to_string("/proc/self/cgroup").ok()?;
+        let mut of_systemd = groups
+            .lines()
+            .filter(|line| line.starts_with("0::") || line.contains(":name=systemd:"));
+        let (parent, name) = of_systemd.find(|line| line.ends_with(".service"))?.rsplit_once('/')?;
+        Some(Self {
+            name: name.to_owned(),
+            is_of_user: parent.contains("/user@"),
+        })
+    }
+
+    /// The process of a forking unit looks like one under `nohup`. Only systemd can tell them apart.
+    async fn main_process(&self) -> Option<u32> {
+        let manager = if self.is_of_user { "--user" } else { "--system" };
+        let mut command = Command::new("systemctl");
+        command
+            .args([manager, "show", "--property=MainPID", "--", &self.name])
+            .kill_on_drop(true);
+        let output = tokio::time::timeout(SYSTEMCTL_TIMEOUT, command.output())
+            .await
+            .ok()?
+            .ok()?;
+        str::from_utf8(&output.stdout)
+            .ok()?
+            .trim()
+            .strip_prefix("MainPID=")?
+            .parse()
+            .ok()
+    }
+}
+
+/// Fails if an upgrade would end the service, and returns a warning if that is unknown. `caller` is the process id of the command.
+pub(super) async fn consent(exits_with_parent: bool, caller: Option<i32>) -> Result<Option<String>, String> {
+    if std::process::id() == 1 {
+        return Err(objection("it is process 1, so its container"));
+    }
+    if exits_with_parent || std::env::var_os("SUPERVISOR_ENABLED").is_some() {
+        return Err(objection("its supervisor"));
+    }
+    let unit = PlainUnit::observe();
+    if let Some(who) = Surroundings::observe(caller, unit.is_some()).supervisor() {
+        return Err(objection(who));
+    }
+    let Some(unit) = unit else { return Ok(None) };
+    match unit.main_process().await {
+        Some(main) if main == std::process::id() => Err(objection(PLAIN_UNIT)),
+        Some(_) => Ok(None),
+        None => Ok(Some(format!(
+            "systemctl did not name the main process of {}: check that the router still runs",
+            unit.name
+        ))),
+    }
+}
+
+fn objection(who: &str) -> String {
+    format!("{who} would end the service when this process leaves: reload it, or restart it")
 }
 
 #[cfg(test)]
@@ -166,6 +226,20 @@ mod tests {
                 false,
                 "c:20:20:20",
                 true,
+            ),
+            (
+                "su in an entry script",
+                "r:9:9:9 su:5:1:1 sh:1:1:1",
+                false,
+                "c:20:20:20",
+                true,
+            ),
+            (
+                "su in a terminal",
+                "r:9:9:9 su:8:8:7 bash:7:7:7 init:1:1:1",
+                false,
+                "c:20:20:20",
+                false,
             ),
             ("plain unit", "r:9:9:9 systemd:1:1:1", true, "c:20:20:20", true),
             (

@@ -1,0 +1,52 @@
+//! A mistake around an included file must not close the ports of a fleet.
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::shell::config_layers::{Layers, MergedConfig, RawConfig, load};
+use crate::shell::input::decoded;
+use crate::shell::output::failure::Failure;
+
+/// Refuses a blank included file, as after a failed copy, and a list of forwarders that hides a running one of that file.
+pub(super) fn keeps_ports<T: RawConfig + Serialize>(loaded: &MergedConfig<T>, running: &Value) -> Result<(), Failure> {
+    let [included, own] = loaded.origins.files() else {
+        return Ok(());
+    };
+    let next = ports(&json!(loaded.written));
+    let mut closing = ports(running);
+    closing.retain(|port| !next.contains(port));
+
+    let bytes = std::fs::read(included)?;
+    let is_blank = decoded(&bytes).is_some_and(|text| text.trim().is_empty());
+    if bytes.is_empty() || is_blank && !closing.is_empty() {
+        return Err(Failure::new(format!("{} is empty", included.display()))
+            .hint("if that is intended, write a comment into it"));
+    }
+    let alone = Layers {
+        file: Some(included.clone()),
+        ..Layers::default()
+    };
+    let shared = load::<T>(&alone)
+        .map(|alone| ports(&json!(alone.written)))
+        .unwrap_or_default();
+    let Some(port) = closing.iter().find(|port| shared.contains(port)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "port {port} would close, because output.forward of {} hides that of {}",
+        own.display(),
+        included.display()
+    );
+    Err(Failure::new(message)
+        .hint("list all forwarders in one file; to close that port on purpose, delete it from the included file"))
+}
+
+/// Without their addresses, which have several spellings.
+fn ports(written: &Value) -> Vec<u16> {
+    let forwarders = written["output"]["forward"].as_array().into_iter().flatten();
+    forwarders.filter_map(|forwarder| port(&forwarder["listen"])).collect()
+}
+
+fn port(listen: &Value) -> Option<u16> {
+    listen.to_string().trim_matches('"').rsplit(':').next()?.parse().ok()
+}
