@@ -36,7 +36,7 @@ pub use crate::routers::token::arguments::{TokenCommand, TokenCreate};
 pub use crate::shell::flags::{ADMIN_SOCKET, Output, OutputFlag, Reach};
 pub use crate::snapshot::arguments::{SnapshotCommand, SnapshotSave};
 
-/// Keeps edge hosts connected to a service while the hosts behind it fail or are replaced.
+/// A Raft-backed controller cluster for fleets of routers, which register over gRPC and forward TCP to working servers.
 #[derive(Debug, Parser)]
 #[command(
     name = "pilothouse",
@@ -55,11 +55,11 @@ pub struct Arguments {
 /// All commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show the state and the problems of the daemon on this host; with endpoints, the same as `cluster status`
+    /// Show what this host's daemon is doing; with endpoints, the same as `cluster status`
     Status(Status),
     /// The same as `cluster members`
     Members(Reach),
-    /// Check the cluster, its routers, or this host before a start; exit code 1 if a check fails
+    /// Find what needs repair in the whole cluster, or on this host before a start; exit code 1 if a check fails
     ///
     /// With `-o json`: `result` (ok, warn or fail), and `checks` with `check`, `result`, `finding` and `hint`.
     Check(Check),
@@ -69,7 +69,7 @@ pub enum Command {
     /// Run, check or enroll the router agent of this host
     #[command(subcommand)]
     Router(RouterCommand),
-    /// Show and change the cluster of controllers
+    /// Create, show and change the cluster of controllers, and its services
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Show, forget and ban the routers of the cluster
@@ -92,9 +92,9 @@ pub enum Command {
     /// Create and renew the certificates of controllers, routers and admins
     #[command(subcommand)]
     Pki(PkiCommand),
-    /// Check whether a controller or router on this host is ready
+    /// Probe whether this host's daemon is ready, for containers and supervisors
     ///
-    /// For health checks of containers and supervisors. Exit code 0 if `/readyz` (with --alive `/livez`) succeeds,
+    /// Exit code 0 if `/readyz` (with --alive `/livez`) succeeds,
     /// else 1 with the reason. The address, and the certificates that verify a controller, are read from the
     /// configuration of the daemon.
     Health(Health),

@@ -52,10 +52,10 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
     let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(mut error) => {
-            // For `router status`, clap would suggest `trust`.
-            if error.get(ContextKind::InvalidSubcommand) == Some(&ContextValue::String("status".to_owned())) {
-                let suggestion = ContextValue::String("pilothouse status".to_owned());
-                error.insert(ContextKind::SuggestedSubcommand, suggestion);
+            if let Some(ContextValue::String(guess)) = error.get(ContextKind::InvalidSubcommand)
+                && let Some(meant) = help::groups::meant_by(guess)
+            {
+                error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(meant.to_owned()));
             }
             // clap prints help and version to stdout and usage errors to stderr.
             return match error.print() {

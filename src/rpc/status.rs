@@ -145,7 +145,7 @@ pub fn not_serving_reason(why: NotServing) -> &'static str {
 pub const fn not_serving_hint(why: NotServing) -> &'static str {
     match why {
         NotServing::NotReady => "try another controller, or this one again in a moment",
-        NotServing::NotMember => "try another controller; an operator adds this one with `pilothouse cluster add`",
+        NotServing::NotMember => "try another controller; the log of this one says what it waits for",
         NotServing::Draining | NotServing::Full { .. } => "try another controller",
         NotServing::Banned => ALLOW,
         NotServing::TooOften { .. } => {
@@ -300,7 +300,7 @@ impl From<AdminError> for Status {
             AdminError::NotMember => (
                 FailedPrecondition,
                 "not_member",
-                "ask a member of the cluster; `pilothouse cluster add` on a member adds this controller",
+                "start all founders of a new cluster (the logs say which is missing); otherwise ask a member",
             ),
             AdminError::TooManyHops { .. } => (
                 Unavailable,

@@ -13,24 +13,16 @@ import tempfile
 GUIDE = pathlib.Path(__file__).parents[2] / "src/guide/lab.md"
 
 
-def first_update(line):
-    """A watch never ends by itself."""
-    with subprocess.Popen(["sh", "-ec", line], stdout=subprocess.PIPE, text=True) as watch:
-        try:
-            return "".join(itertools.takewhile(lambda text: not text.startswith("digest"), watch.stdout))
-        finally:
-            watch.terminate()
-
-
 def run(demo):
-    printed = [line.strip() for line in itertools.takewhile(lambda line: "holds list" not in line, demo.stdout)]
+    printed = [line.strip() for line in itertools.takewhile(lambda line: "Ctrl-C stops" not in line, demo.stdout)]
     folder = "".join(f"{line}\n" for line in printed if line.startswith("cd "))
-    register, old, new = (f"{folder}exec {line}" for line in printed if line.startswith("grpcurl "))
+    register, old, new = (f"{folder}{line}" for line in printed if line.startswith("grpcurl "))
     assert "EFFECT_NEW" in subprocess.check_output(register, shell=True, text=True)
     listing = next(line for line in printed if "routers list" in line).split("  ")[-1]
     assert "by-hand" in subprocess.check_output(listing, shell=True, text=True)
     for protocol, line in enumerate((old, new), 1):
-        update = first_update(line)
+        update = subprocess.check_output(line, shell=True, text=True)
+        assert len(update) < 12 * 80, update
         assert re.search(rf"protocol: +{protocol}", update), update
         assert update.count("://127.0.0.1:") == 3, update
         assert ("controller-1" in update) == (protocol == 2), update

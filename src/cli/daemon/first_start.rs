@@ -18,6 +18,8 @@ const RETRY: Backoff = Backoff {
 /// The reason for the wait is repeated at most this often.
 const NOTED_EVERY: Duration = Duration::from_secs(60);
 
+pub(crate) const OWN_HOME: &str = "each daemon on a machine needs a directory of its own: add --home DIR";
+
 /// Creates a directory, and keeps other starts out of it for as long as the result lives.
 pub(crate) fn lock(directory: &Path) -> Result<File, Failure> {
     make_private(directory).map_err(|failure| failure.hint("choose a writable directory, for example with --home"))?;
@@ -26,7 +28,7 @@ pub(crate) fn lock(directory: &Path) -> Result<File, Failure> {
         Ok(()) => Ok(opened),
         Err(_) => Err(
             Failure::new(format!("another process is setting up {}", directory.display()))
-                .hint("let that one run, or stop it first"),
+                .hint(format!("let that one run, or stop it first; {OWN_HOME}")),
         ),
     }
 }

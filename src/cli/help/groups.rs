@@ -18,6 +18,26 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Learn", &["help", "man", "completions"]),
 ];
 
+const FIRST_CLUSTER: &str = "\
+A first cluster (on one machine, use 127.0.0.1 to 127.0.0.3):
+  pilothouse cluster init 10.0.0.1 10.0.0.2 10.0.0.3
+  pilothouse controller run --invitation FILE    # on each, as `init` prints it
+  pilothouse cluster services set api 10.0.0.1:8080 10.0.0.2:8080
+  pilothouse token create --prefix edge- --uses 300 --out token
+  pilothouse router run --token-file token --forward api=127.0.0.1:9000
+Or let `pilothouse demo` run one for you.";
+
+/// The command that a user probably wants with an unknown one. clap only knows similar spellings.
+pub(crate) fn meant_by(guess: &str) -> Option<&'static str> {
+    match guess {
+        "status" => Some("pilothouse status"),
+        "init" => Some("pilothouse cluster init"),
+        "service" | "services" => Some("pilothouse cluster services"),
+        "version" => Some("pilothouse --version"),
+        _ => None,
+    }
+}
+
 /// The command line, with its commands in groups.
 pub(crate) fn program(style: Style) -> Command {
     let program = Arguments::command();
@@ -37,7 +57,7 @@ pub(crate) fn program(style: Style) -> Command {
             listing += &format!("{heading}:\n{lines}\n");
         }
     }
-    let usage = "{about-with-newline}\n{usage-heading} {usage}";
+    let usage = format!("{{about-with-newline}}\n{FIRST_CLUSTER}\n\n{{usage-heading}} {{usage}}");
     program.help_template(format!("{usage}\n\n{listing}Options:\n{{options}}{{after-help}}"))
 }
 

@@ -77,7 +77,7 @@ pub(crate) fn write_new(path: &Path, text: &str) -> Result<(), Failure> {
     written().map_err(|why| {
         Failure::from(why)
             .doing(format!("cannot write the configuration {}", path.display()))
-            .hint("choose a writable file with --config-out; the earlier steps are complete and are not repeated")
+            .hint("make its directory writable, and repeat the command; the earlier steps are complete and are not repeated")
     })
 }
 

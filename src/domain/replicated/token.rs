@@ -201,7 +201,8 @@ impl TokenRefusal {
             }
             Self::Expired | Self::Exhausted => "ask an operator for a new one: `pilothouse token create`",
             Self::Used => {
-                "if this host was installed again, run `pilothouse routers forget ID`, or get a new token with \
+                "a second router on one host needs an --id of its own; \
+                 if this host was installed again, run `pilothouse routers forget ID`, or get a new token with \
                  `pilothouse token create --id`; if you did not use it, it was stolen: ban the router"
             }
             Self::WrongSubject => "use the id that the token was created for, or one that begins with its prefix",

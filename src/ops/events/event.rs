@@ -377,7 +377,8 @@ pub enum Event {
         "the cluster's list {committed} is refused by {} with newer lists (up to {highest})", counted(.routers, "router")
     )]
     #[strum(
-        message = "if the cluster was restored from an older state, raise its epoch; if a faulty controller forged the \
+        message = "if the controllers were restored from copies of their disks, stop them, run `pilothouse controller recover` \
+                       on one, and invite the others anew; if a faulty controller forged the \
                        newer list, stop these routers and run `pilothouse router trust --cluster UUID --reset-floor`"
     )]
     RoutersAhead {
@@ -388,7 +389,10 @@ pub enum Event {
     },
     /// The membership has outdated addresses of this controller.
     #[error("the membership lists controller {controller} at {listed}, but it listens at {own}: run `{command}`")]
-    #[strum(message = "run that command, or configure the previous addresses again")]
+    #[strum(
+        message = "run that command, or configure the previous addresses again; if most controllers have moved, stop all, run \
+        `pilothouse controller recover` on one, and invite the others anew"
+    )]
     AddressDiffers {
         controller: ControllerId,
         listed: String,
@@ -461,7 +465,7 @@ pub enum Event {
     },
     /// The loss of one controller would leave routers without a session.
     #[error("with one controller fewer, the others could hold only {capacity} of {sessions} sessions")]
-    #[strum(message = "add a learner with `pilothouse cluster add`, or raise the limit of open files")]
+    #[strum(message = "add a controller with `pilothouse cluster invite`, or raise the limit of open files")]
     CapacityShort { sessions: u64, capacity: u64 },
     /// The system queues fewer pending connections than routers may open at once.
     #[error("only {limit} connections may wait to be accepted")]

@@ -193,9 +193,7 @@ impl Event {
             Self::ServicesKept { .. } => {
                 "define them again with `pilothouse cluster services set`, or end them with `cluster services retire`"
             }
-            Self::OutputStale { output: "forward", .. } => {
-                "its clients are not served: free the port, or correct `listen` or `service`; the router retries"
-            }
+            Self::OutputStale { output: "forward", .. } => "its clients are not served; the router retries",
             Self::AlertsUndelivered { .. } => "check alerts.url, and the way there: alerts use no HTTP proxy",
             Self::RouterTwice { .. } => {
                 "a disk was cloned: delete the router's files on one host and enroll it again; restart the other"

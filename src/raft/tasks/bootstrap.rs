@@ -106,7 +106,7 @@ fn log_blank(node: &Node) {
     match node.settings().bootstrap {
         Bootstrap::Join => tracing::info!(
             %incarnation,
-            "this controller is blank: add it with `pilothouse cluster add --peer ADDRESS` on a running cluster"
+            "this controller is blank: with an invitation it joins by itself; without one, run `pilothouse cluster add --peer ADDRESS`"
         ),
         Bootstrap::InitialMembers(_) => tracing::info!(%incarnation, "this controller is blank: forming a cluster"),
     }

@@ -58,7 +58,7 @@ pub struct IssuedCredentials {
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollError {
     /// The token is for another role.
-    #[error("the token is for a {0}, not for a router: create one with `pilothouse token create --role router`")]
+    #[error("the token is for a {0}, not for a router: create one with `pilothouse token create`")]
     Role(RoleKind),
     /// The token pins no certificate authority.
     #[error("the token pins no certificate authority, so no controller can be verified: create a new token")]

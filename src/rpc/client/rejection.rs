@@ -10,7 +10,8 @@ use super::{AdminClient, ClientError, Target};
 
 /// A controller that accepts the certificate sends nothing.
 const REJECTED_WITHIN: Duration = Duration::from_millis(700);
-const REJECTED: &str = "it has expired, was made with a wrong clock, or its issuer was replaced: check the clock, then run \
+const REJECTED: &str = "use the admin port, usually 7003, and not the peer port 7001; if it is that, the certificate has expired, \
+                        was made with a wrong clock, or its issuer was replaced: check the clock, then run \
                         `pilothouse pki rotate` on the host of the authority, or get a new one from there";
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The first byte of a TLS server's response to plain text.

@@ -22,7 +22,7 @@ use crate::shell::new_config::absolute;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::text::instant;
+use crate::shell::output::text::{instant, shell_word};
 use crate::shell::reach::{REBUILD, open, request};
 use crate::shell::{homes, operator_home};
 use pilothouse_domain::controller_list::CONTROLLERS_MAX;
@@ -36,18 +36,17 @@ use pilothouse_tls::authority::{LeafSpec, ValidityPeriod, leaf_issued_by};
 use pilothouse_tls::invitation::{InvitationFile, Keys};
 use pilothouse_tls::store::unix_now;
 
+const ON_ONE_MACHINE: &str = "on one machine, run `pilothouse cluster init 127.0.0.1 127.0.0.2 127.0.0.3`";
+
 pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, Failure> {
     let names: BTreeSet<_> = asked.hosts.iter().map(host::name).collect();
     if names.len() < asked.hosts.len() || names.len() > CONTROLLERS_MAX {
-        return Err(Failure::usage(format!(
-            "name each host once, and at most {CONTROLLERS_MAX}"
-        )));
+        return Err(Failure::usage(format!("name each host once, and at most {CONTROLLERS_MAX}")).hint(ON_ONE_MACHINE));
     }
     let collides = |one: &Endpoint| asked.hosts.iter().filter(|other| shares_ports(one, other)).count() > 1;
     if let Some(one) = asked.hosts.iter().find(|one| collides(one)) {
-        return Err(
-            Failure::usage(format!("{one} shares ports with another controller")).hint("each needs four in a row")
-        );
+        return Err(Failure::usage(format!("{one} shares ports with another controller"))
+            .hint(format!("each needs four in a row; {ON_ONE_MACHINE}")));
     }
     let home = absolute(&asked.home)?;
     let own = ["ca", "tls", homes::CLIENT].map(|name| home.join(name));
@@ -77,9 +76,9 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
     for file in &files {
         console.data(&format!("{}\n", file.display()))?;
     }
+    console.note(&how_to_start(&asked.hosts, &files));
     console.note(&format!(
-        "each file is the key of a controller: copy it to its host, and delete it here; then run there\n  \
-         pilothouse controller run --invitation FILE\nthe authority is in {}: back it up, and keep it off the controllers",
+        "the authority is in {}: back it up, and keep it off the controllers",
         own[0].display()
     ));
     let renewal = match asked.days < ISSUER_DAYS {
@@ -97,6 +96,28 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
         ));
     }
     Ok(ExitStatus::Done)
+}
+
+/// Controllers on one machine need a directory each.
+fn how_to_start(hosts: &[Endpoint], files: &[PathBuf]) -> String {
+    if !hosts
+        .iter()
+        .all(|peer| host::listen(peer, Port::Peer).ip().is_loopback())
+    {
+        return "each file is the key of a controller: copy it to its host, and delete it here; then run there\n  \
+                pilothouse controller run --invitation FILE"
+            .to_owned();
+    }
+    let mut text = "each file is the key of a controller; start them on this machine with".to_owned();
+    for file in files {
+        let home = shell_word(&file.with_extension("home"));
+        let log = shell_word(&file.with_extension("log"));
+        text += &format!(
+            "\n  pilothouse controller run --invitation {} --home {home} 2>{log} &",
+            shell_word(file)
+        );
+    }
+    text
 }
 
 /// Writes everything, and notes in `made` what it has created. Returns when the certificates end.

@@ -96,7 +96,8 @@ async fn unpack_into(
     // Find every mistake before the invitation is used up.
     let config = configured::<ControllerFile>(None, [settings.clone(), flags.values()].concat())?;
     let _alone = first_start::lock(home)?;
-    refuse_existing(&homes::config_in(home, homes::CONTROLLER))?;
+    refuse_existing(&homes::config_in(home, homes::CONTROLLER))
+        .map_err(|failure| failure.hint(first_start::OWN_HOME))?;
     first_start::patiently(console, async || check_clock(file)).await?;
     let listen = config.listen;
     let peer_port = bind(listen.peer).await?;

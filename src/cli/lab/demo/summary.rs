@@ -1,12 +1,11 @@
 //! Formats the listen addresses, the suggestions for the user, and the result of the tour. Pure functions.
 
-use std::path::Path;
-
 use super::layout::{Layout, Unit};
 use super::view::Offers;
 use super::{RESTART_DELAY, credentials};
 use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::Table;
+use crate::shell::output::text::shell_word;
 use pilothouse_tls::config::file_names::{CA_CONTROLLERS, CERTIFICATE, KEY};
 
 /// The id under which the user registers with grpcurl.
@@ -44,9 +43,9 @@ pub(crate) fn listeners(layout: &Layout) -> String {
 
 /// Suggests commands to try. `program` is the name with which the user started this program.
 pub(crate) fn suggestions(layout: &Layout, program: &str) -> String {
-    let client = shown(&layout.client_config_path());
+    let client = shell_word(&layout.client_config_path());
     let http = layout.endpoint(layout.ports(1).http);
-    let trust = shown(&layout.admin_tls().join(CA_CONTROLLERS));
+    let trust = shell_word(&layout.admin_tls().join(CA_CONTROLLERS));
     let trust = if layout.secure {
         format!("--cacert {trust} ")
     } else {
@@ -65,7 +64,7 @@ pub(crate) fn suggestions(layout: &Layout, program: &str) -> String {
         ("check a controller", format!("curl {trust}{http}/readyz")),
         (
             "kill one, and reach the others",
-            format!("kill -9 $(cat {})", shown(&layout.pid_file_of(first))),
+            format!("kill -9 $(cat {})", shell_word(&layout.pid_file_of(first))),
         ),
     ];
     lines.push(("check everything", format!("{program} check --config {client}")));
@@ -77,7 +76,7 @@ pub(crate) fn suggestions(layout: &Layout, program: &str) -> String {
         lines.insert(4, ("reach any controller through a router", through));
         lines.push((
             "follow the log of a router",
-            format!("tail -f {}", shown(&layout.log_of(Unit::Router(1)))),
+            format!("tail -f {}", shell_word(&layout.log_of(Unit::Router(1)))),
         ));
     }
     let width = lines.iter().map(|(what, _)| what.len()).max().unwrap_or_default();
@@ -94,13 +93,11 @@ pub(crate) fn suggestions(layout: &Layout, program: &str) -> String {
 
 /// The text format shows the addresses in a list, which JSON would hide in Base64.
 fn grpc_by_hand(layout: &Layout) -> String {
-    let mut text =
-        "Register a router over gRPC, and watch its list in protocol 1 and in protocol 2 (Ctrl-C ends a watch):\n"
-            .to_owned();
+    let mut text = "Register a router over gRPC, and read its list in protocol 1 and in protocol 2:\n".to_owned();
     let tls = if layout.secure {
         text += &format!(
             "  cd {}\n",
-            shown(&credentials::folder_of_router(layout, MANUAL_ROUTER))
+            shell_word(&credentials::folder_of_router(layout, MANUAL_ROUTER))
         );
         format!("-cacert {CA_CONTROLLERS} -cert {CERTIFICATE} -key {KEY}")
     } else {
@@ -110,16 +107,14 @@ fn grpc_by_hand(layout: &Layout) -> String {
         "127.0.0.1:{} pilothouse.router.v1.RouterControl",
         layout.ports(1).router
     );
-    for (method, fields) in [
-        (
-            "Register",
-            r#"software_version: "1.0" boot_id: "0123456789abcdef" sequence: 1"#,
-        ),
-        ("Watch", "protocol_min: 1 protocol_max: 1"),
-        ("Watch", "protocol_min: 1 protocol_max: 2"),
-    ] {
-        text +=
-            &format!("  grpcurl {tls} -format text -d 'router_id: \"{MANUAL_ROUTER}\" {fields}' {service}/{method}\n");
+    let id = format!("router_id: \"{MANUAL_ROUTER}\"");
+    let boot = r#"software_version: "1.0" boot_id: "0123456789abcdef" sequence: 1"#;
+    text += &format!("  grpcurl {tls} -format text -d '{id} {boot}' {service}/Register\n");
+    // The rest of a watch is mostly certificates.
+    let filter = "2>&1 | grep -E '^ *(protocol|list):|Failed|not found'";
+    for newest in [1, 2] {
+        let hello = format!("{id} protocol_min: 1 protocol_max: {newest}");
+        text += &format!("  grpcurl {tls} -max-time 2 -format text -d '{hello}' {service}/Watch {filter}\n");
     }
     text
 }
@@ -143,16 +138,6 @@ pub(crate) fn offers(total: &Offers, router_runs: usize) -> String {
         total.unchanged + total.merged,
         total.refused(),
     )
-}
-
-fn shown(path: &Path) -> String {
-    let text = path.display().to_string();
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
-    if text.chars().all(plain) {
-        text
-    } else {
-        format!("'{}'", text.replace('\'', "'\\''"))
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Arguments of `token …`.
 
 use std::num::NonZeroU32;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -35,7 +36,7 @@ pub enum TokenCommand {
 #[derive(Debug, Args)]
 pub struct TokenCreate {
     /// Role in the certificate: router
-    #[arg(long, value_name = "ROLE")]
+    #[arg(long, value_name = "ROLE", default_value = "router")]
     pub role: RoleKind,
     /// Id of the router
     #[arg(long, value_name = "ID", required_unless_present = "prefix", conflicts_with_all = ["prefix", "uses"])]
@@ -52,6 +53,9 @@ pub struct TokenCreate {
     /// Router address under a name that will outlast the present controllers; it becomes a seed (repeatable)
     #[arg(long = "seed", value_name = "https://NAME:PORT", value_parser = seed)]
     pub seeds: Vec<Endpoint>,
+    /// Write the token to this file, which only you can read, instead of stdout
+    #[arg(long, value_name = "FILE")]
+    pub out: Option<PathBuf>,
     /// How to reach the cluster.
     #[command(flatten)]
     pub reach: Reach,

@@ -3,6 +3,9 @@
 pub(crate) mod arguments;
 mod pins;
 
+use std::io::Write as _;
+use std::path::Path;
+
 use self::arguments::{TokenCommand, TokenCreate};
 use super::render_fleet::tokens;
 use crate::shell::flags::Output;
@@ -63,6 +66,7 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
         uses,
         ttl,
         seeds,
+        out,
         reach,
     } = creation;
     if seeds.len() > SEEDS_IN_TOKEN_MAX {
@@ -113,13 +117,32 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
         })),
         Output::Table => format!("{}\n", made.token),
     };
-    console.secret(&text).map_err(|why| unwritten(why, &made.token_id))?;
+    let written = match out {
+        Some(file) => write_private(&file, &text),
+        None => console.secret(&text),
+    };
+    written.map_err(|why| unwritten(why, &made.token_id))?;
     console.note(&format!(
         "this secret token is valid for {certificates} for {role} {shown} within {}, and is not shown again\n\
          on the host of the {role}, run: pilothouse router run --token-file FILE",
         crate::shell::output::text::lasting(ttl)
     ));
     Ok(ExitStatus::Done)
+}
+
+/// A waiting router never reads half a token.
+fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
+    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(std::io::Error::other(format!(
+            "{} is not a regular file",
+            path.display()
+        )));
+    }
+    let mut new = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    new.write_all(text.as_bytes())?;
+    new.as_file().sync_all()?;
+    new.persist(path)?;
+    Ok(())
 }
 
 pub(crate) fn unwritten(why: std::io::Error, token_id: &str) -> Failure {

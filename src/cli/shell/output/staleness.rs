@@ -26,7 +26,7 @@ pub(crate) fn check(view: &View) -> Result<(), Failure> {
     Err(
         Failure::new("no member of a cluster responded").hint(match view.respondent {
             "blank" => {
-                "start all founders (the logs say which is missing), or, if it has join = true, run `pilothouse cluster add`"
+                "start all founders (the logs say which is missing); a later controller needs an invitation, or `pilothouse cluster add`"
             }
             _ => ELSEWHERE,
         }),

@@ -85,6 +85,17 @@ pub fn listed<T: ToString>(items: &[T]) -> String {
 }
 
 /// Compares with `tests/data/cli/NAME`. `BLESS=1 cargo test` rewrites that file; review the difference.
+/// A path as one word of a shell command.
+pub(crate) fn shell_word(path: &std::path::Path) -> String {
+    let text = path.display().to_string();
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
+    if text.chars().all(plain) {
+        text
+    } else {
+        format!("'{}'", text.replace('\'', "'\\''"))
+    }
+}
+
 #[cfg(test)]
 pub(crate) fn golden(name: &str, shown: &str) {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -40,7 +40,7 @@ const LAST_ADDRESS: &str = "the old addresses stay in the list: add the service 
                             controller, or end it with `pilothouse cluster services retire NAME`";
 const BELOW_LEVEL: &str = "run `pilothouse cluster upgrade finalize` once all controllers are upgraded";
 
-const TOO_LARGE: &str = "shorten [services] of the controllers";
+const TOO_LARGE: &str = "shorten [services] of the controllers, or the stored services";
 
 /// Follows the members' configurations.
 pub(crate) struct ServiceCopier {

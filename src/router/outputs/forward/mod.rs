@@ -261,7 +261,7 @@ impl Forwarder {
             Err("the service is retired: remove this output, or unretire the service".to_owned())
         } else {
             Err(format!(
-                "the list has no such service; its services: {}",
+                "the list has no such service; its services: {}; correct the name, or run `pilothouse cluster services set`",
                 Catalog::of(list).names()
             ))
         }

@@ -56,7 +56,7 @@ impl Port {
         }
         if self.listener.is_none() {
             let listener = sockets::listen(self.at, self.keepalive);
-            self.listener = Some(listener.map_err(|error| format!("cannot listen: {error}"))?);
+            self.listener = Some(listener.map_err(|error| format!("cannot listen: {error}{}", remedy(&error)))?);
         }
         self.is_shared = !own.is_empty() && (self.is_shared || is_running());
         Ok(())
@@ -72,4 +72,13 @@ pub(super) fn covers(listen: SocketAddr, at: SocketAddr) -> bool {
     };
     let takes_family = listen.ip().is_unspecified() && (listen.is_ipv6() || ip.is_ipv4());
     at.port() == listen.port() && (ip == listen.ip().to_canonical() || takes_family && sockets::is_own(ip))
+}
+
+fn remedy(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        std::io::ErrorKind::AddrInUse => "; free the port, or choose another",
+        std::io::ErrorKind::PermissionDenied => "; choose a port from 1024 on, or grant CAP_NET_BIND_SERVICE",
+        std::io::ErrorKind::AddrNotAvailable => "; choose an address of this host",
+        _ => "",
+    }
 }
