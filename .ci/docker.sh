@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # docker.sh DEMOS...: builds an image with a static binary, checks its size, and runs the README's gRPC commands and
 # these demos of docker/demos with it. Pulls no image, and removes its own images and Compose projects.
+# PILOTHOUSE_BUILD=quick tests the image that Compose builds.
 
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -30,7 +31,7 @@ grpcurl() { command grpcurl "$@" || (($? == 68)); }
 
 docker/build.sh "$image"
 bytes=$(docker image inspect --format '{{.Size}}' "$image")
-((bytes < IMAGE_BYTES_MAX)) || fail "$image has $bytes bytes, the limit is $IMAGE_BYTES_MAX"
+[[ ${PILOTHOUSE_BUILD:-} == quick ]] || ((bytes < IMAGE_BYTES_MAX)) || fail "$image has $bytes bytes, the limit is $IMAGE_BYTES_MAX"
 
 compose up -d --no-build
 end=$((SECONDS + 90))
@@ -54,3 +55,4 @@ for demo in "$@"; do
     fi
     "docker/demos/$demo"
 done
+python3 tests/python/compose.py 10

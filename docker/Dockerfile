@@ -37,6 +37,8 @@ COPY Cargo.toml Cargo.lock ./
 COPY tests/features tests/features
 COPY proto/*.proto proto/
 COPY src src
+# Compose passes `quick`.
+ARG PILOTHOUSE_BUILD=optimized
 RUN binary="$(docker/packages/binary.sh)" \
     && install -D --strip "$binary" /out/pilothouse \
     && mkdir -p /out/root/authority /out/root/backup /out/root/data /out/root/tls /out/root/run/pilothouse

@@ -4,12 +4,14 @@
 #   docker compose -f docker/compose.yaml exec controller-1 /pilothouse cluster status
 #   curl --insecure https://127.0.0.1:7000/livez   # router-1 forwards to the HTTP port of any controller that is up
 #
-# PILOTHOUSE_IMAGE      name of the image                                 [pilothouse:dev]
-# PILOTHOUSE_TARGET     build target, built or given: docker/Dockerfile   [built]
-# PILOTHOUSE_PORT       port of that forwarder on this host               [7000]
-# PILOTHOUSE_GRPC_PORT  controller-1's router port on this host           [7002]
+# PILOTHOUSE_IMAGE           name of the image                                 [pilothouse:dev]
+# PILOTHOUSE_BUILD           quick, or optimized for real traffic              [quick]
+# PILOTHOUSE_TARGET          build target, built or given: docker/Dockerfile   [built]
+# PILOTHOUSE_PORT            port of that forwarder on this host               [7000]
+# PILOTHOUSE_GRPC_PORT       controller-1's router port on this host           [7002]
+# PILOTHOUSE_DASHBOARD_PORT  port of the dashboard on this host                [7005]
 #
-# `pki` writes all certificates to one volume, which every container can read. That is acceptable on one host. On
+# `pki` writes all certificates to one volume, which most containers can read. That is acceptable on one host. On
 # several hosts, give each process only its own directory, and keep the volume `authority` on a host that runs none of
 # them.
 
@@ -42,6 +44,15 @@ x-daemon: &daemon
     start_period: 20s
     retries: 3
 
+# Routers can start without controllers, but would warn of that.
+x-controllers: &controllers
+  controller-1: {condition: service_healthy}
+  controller-2: {condition: service_healthy}
+  controller-3: {condition: service_healthy}
+
+x-operator-environment: &operator
+  PILOTHOUSE_ENDPOINT: https://controller-1.cluster:7003,https://controller-2.cluster:7003,https://controller-3.cluster:7003
+
 x-controller-environment: &controller
   PILOTHOUSE_DATA_DIR: /data/controller
   PILOTHOUSE_INITIAL_MEMBERS: >-
@@ -70,6 +81,7 @@ services:
       context: ..
       dockerfile: docker/Dockerfile
       target: ${PILOTHOUSE_TARGET:-built}
+      args: {PILOTHOUSE_BUILD: "${PILOTHOUSE_BUILD:-quick}"}
     command: [pki, cluster, --dir, /authority, --out, /tls, --trust-domain, containers.pilothouse]
     network_mode: none
     restart: "no"
@@ -128,6 +140,9 @@ services:
   router-1:
     <<: *daemon
     command: [router, run]
+    # It starts last, because its service enters the list a moment after the controllers are ready.
+    depends_on:
+      router-2: {condition: service_healthy}
     environment:
       <<: *router
       PILOTHOUSE_ID: router-1
@@ -140,6 +155,7 @@ services:
   router-2:
     <<: *daemon
     command: [router, run]
+    depends_on: *controllers
     environment: {<<: *router, PILOTHOUSE_ID: router-2, PILOTHOUSE_TLS__DIR: /tls/router-2}
     volumes: ["router-2:/data", "tls:/tls:ro"]
     networks: [edge]
@@ -147,9 +163,56 @@ services:
   router-3:
     <<: *daemon
     command: [router, run]
+    depends_on: *controllers
     environment: {<<: *router, PILOTHOUSE_ID: router-3, PILOTHOUSE_TLS__DIR: /tls/router-3}
     volumes: ["router-3:/data", "tls:/tls:ro"]
     networks: [edge]
+
+  dashboard:
+    <<: *daemon
+    command:
+      - dashboard
+      - --tls-dir=/tls/viewer
+      - --listen=0.0.0.0
+      - --port=${PILOTHOUSE_DASHBOARD_PORT:-7005}
+      - |-
+        --greeting=The cluster is ready. Try, in another terminal:
+          docker compose -f docker/compose.yaml exec controller-1 /pilothouse cluster status
+          curl --insecure https://127.0.0.1:${PILOTHOUSE_PORT:-7000}/livez   # through a router
+          docker compose -f docker/compose.yaml up --detach --scale router=20 router
+        Compose compiles without optimization. For real traffic, build with PILOTHOUSE_BUILD=optimized.
+        The dashboard, read-only:
+    depends_on:
+      router-1: {condition: service_healthy}
+      router-3: {condition: service_healthy}
+    environment: *operator
+    healthcheck: {disable: true}
+    ports: ["127.0.0.1:${PILOTHOUSE_DASHBOARD_PORT:-7005}:${PILOTHOUSE_DASHBOARD_PORT:-7005}"]
+    volumes: ["tls:/tls:ro"]
+    networks: [cluster, edge]
+
+  # `up --scale router=20 router`: routers that enroll with a shared token, as those of a real fleet do.
+  router:
+    <<: *daemon
+    profiles: [fleet]
+    command: [router, run, --token-file, /token/token, --forward, "web=0.0.0.0:7000"]
+    depends_on:
+      token: {condition: service_completed_successfully}
+    environment: {XDG_STATE_HOME: /data}
+    healthcheck: {<<: *health, interval: 15s}
+    volumes: [/data, "token:/token:ro"]
+    networks: [edge]
+
+  token:
+    <<: *service
+    profiles: [fleet]
+    command: [token, create, --prefix=edge-, --uses=300, --out=/data/token, --tls-dir=/tls/admin]
+    depends_on: *controllers
+    environment: *operator
+    restart: "no"
+    healthcheck: {disable: true}
+    volumes: ["token:/data", "tls:/tls:ro"]
+    networks: [cluster]
 
   # `--profile upgrade`: finalizes an upgrade with the newer image. First replace the image of each controller and
   # router, for example:
@@ -161,8 +224,7 @@ services:
     build: *build
     profiles: [upgrade]
     command: [cluster, upgrade, finalize, --wait, --tls-dir, /tls/admin]
-    environment:
-      PILOTHOUSE_ENDPOINT: https://controller-1.cluster:7003,https://controller-2.cluster:7003,https://controller-3.cluster:7003
+    environment: *operator
     restart: "no"
     healthcheck: {disable: true}
     volumes: ["tls:/tls:ro"]
@@ -232,7 +294,7 @@ services:
     networks: [edge]
 
 networks:
-  # Only for controllers.
+  # Only for controllers and operators.
   cluster: {internal: true}
   # Between routers and controllers.
   edge: {}
@@ -240,6 +302,7 @@ networks:
 volumes:
   authority:
   tls:
+  token:
   controller-1:
   controller-2:
   controller-3:

@@ -1,15 +1,20 @@
 #!/usr/bin/env bash
 # docker/packages/binary.sh: compiles the static release binary and prints its path. Needs Rust and gcc. BINARY=FILE
-# only checks an existing one.
+# only checks an existing one. PILOTHOUSE_BUILD=quick compiles without optimization.
 
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 if [[ -z ${BINARY:-} ]]; then
+    case ${PILOTHOUSE_BUILD:-optimized} in
+        optimized) profile=release ;;
+        quick) profile=dev ;;
+        *) echo "error: PILOTHOUSE_BUILD is neither quick nor optimized" >&2 && exit 2 ;;
+    esac
     cargo fetch --locked >&2
     source docker/packages/flags.sh
-    cargo build --locked --release --package pilothouse >&2
-    BINARY=${CARGO_TARGET_DIR:-target}/$CARGO_BUILD_TARGET/release/pilothouse
+    cargo build --locked --profile "$profile" --package pilothouse >&2
+    BINARY=${CARGO_TARGET_DIR:-target}/$CARGO_BUILD_TARGET/${profile/dev/debug}/pilothouse
 fi
 if [[ ! -f $BINARY ]]; then
     echo "error: binary $BINARY does not exist" >&2

@@ -16,17 +16,11 @@ import threading
 import hosts
 from fronts import done, report
 from hosts import BINARY, sh, start, until
-from scripted import PORT, Edge, Server, Site, addresses, check, clients, run, succeed
+from scripted import PORT, Edge, Server, Site, addresses, check, clients, refused, succeed
 from servers import NUMBERS, host
 
 MANUAL = pathlib.Path(__file__).resolve().parents[2] / "src/guide/services.md"
 REPLACE = f"cluster replace 1 --peer https://{host(4)}:7001 --yes"
-
-
-def refused(line, reason):
-    answer = run(line)
-    assert answer.returncode == 1 and reason in answer.stderr, answer
-    return answer
 
 
 def stored():

@@ -42,6 +42,12 @@ def succeed(line):
     return answer
 
 
+def refused(line, reason):
+    answer = run(line)
+    assert answer.returncode == 1 and reason in answer.stderr, answer
+    return answer
+
+
 class Handler(http.server.BaseHTTPRequestHandler):
     """Responds as Patroni does, with the server's number as the body. `/slow` takes 4 s."""
 

@@ -60,6 +60,12 @@ pub struct Dashboard {
     /// Port on 127.0.0.1 [default: any free one]
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     pub port: u16,
+    /// Listen on this address instead, without TLS; with 0.0.0.0 in a container, publish the same port on 127.0.0.1
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1", hide_default_value = true)]
+    pub listen: std::net::IpAddr,
+    /// Text to print before the address, for Compose, whose image has no `echo`
+    #[arg(long, hide = true)]
+    pub(crate) greeting: Option<String>,
     /// Only print the address, and open no browser
     #[arg(long)]
     pub no_open: bool,

@@ -37,7 +37,7 @@ const CONTROLLERS: Schedule = Schedule {
 const ANSWER_WITHIN: Duration = Duration::from_secs(40);
 
 struct Proxy {
-    /// `127.0.0.1:PORT`
+    /// The only Host header that is admitted.
     host: String,
     secret: String,
     endpoints: Vec<Endpoint>,
@@ -53,10 +53,14 @@ pub(crate) async fn serve(asked: &Dashboard, console: Console) -> Result<ExitSta
     // A named controller may have been removed, or not be a member yet.
     let is_member = |at: &Endpoint| members.iter().any(|member| member.admin.contains(&at.to_string()));
     endpoints.sort_by_key(|at| !is_member(at));
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, asked.port)).await;
+    let listener = TcpListener::bind((asked.listen, asked.port)).await;
     let listener = listener.map_err(|why| Failure::from(why).doing(format!("cannot listen on port {}", asked.port)))?;
+    let mut host = listener.local_addr()?;
+    if host.ip().is_unspecified() {
+        host.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
     let proxy = Proxy {
-        host: listener.local_addr()?.to_string(),
+        host: host.to_string(),
         secret: format!("{:032x}", rand::random::<u128>()),
         endpoints,
         socket,
@@ -66,8 +70,12 @@ pub(crate) async fn serve(asked: &Dashboard, console: Console) -> Result<ExitSta
         signals::stop_requested()?,
         format!("http://{}/{}/", proxy.host, proxy.secret),
     );
-    console.data(&format!("{url}\n"))?;
-    console.note("this address gives your rights to anyone who knows it, until you press Ctrl-C");
+    if let Some(greeting) = &asked.greeting {
+        console.data(&format!("{greeting} {url}\n"))?;
+    } else {
+        console.data(&format!("{url}\n"))?;
+        console.note("this address gives your rights to anyone who knows it, until you press Ctrl-C");
+    }
     let _page = (!asked.no_open && std::io::stdout().is_terminal()).then(|| open_browser(&url));
     let routes = axum::Router::new().fallback(answer).with_state(Arc::new(proxy));
     stop.run_until_cancelled(axum::serve(listener, routes).into_future())

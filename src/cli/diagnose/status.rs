@@ -8,7 +8,7 @@ use crate::cluster::render_daemon;
 use crate::cluster::status::{self, of_cluster};
 use crate::daemon::config::arguments::Role;
 use crate::daemon::config::detect_role;
-use crate::daemon::health::router_api;
+use crate::daemon::health::{has_router_variables, router_api};
 use crate::shell::flags::{ADMIN_SOCKET, Output, Reach};
 use crate::shell::homes;
 use crate::shell::output::console::Console;
@@ -31,10 +31,13 @@ pub(crate) async fn of_host(asked: Status, console: Console) -> Result<ExitStatu
     let of_many = asked.all || !reach.endpoints.is_empty();
     match (file, detect_role(file)) {
         // A named file of a router goes before PILOTHOUSE_ENDPOINT: it cannot say how to reach a controller.
-        (Some(file), Ok(Role::Router)) if !of_many || reach.config.is_some() && !asked.all => {
+        (Some(_), Ok(Role::Router)) if !of_many || reach.config.is_some() && !asked.all => {
             repeat(asked.watch, console, async || show_router(file, reach, console).await).await
         }
         _ if of_many => of_cluster(asked, console).await,
+        (None, _) if has_router_variables() => {
+            repeat(asked.watch, console, async || show_router(None, reach, console).await).await
+        }
         (Some(_), Err(_)) => of_cluster(asked, console).await,
         _ => {
             let mut reach = reach.clone();
@@ -44,7 +47,7 @@ pub(crate) async fn of_host(asked: Status, console: Console) -> Result<ExitStatu
     }
 }
 
-async fn show_router(file: &Path, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+async fn show_router(file: Option<&Path>, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let asking = async {
         tokio::try_join!(
             router_api(file, "/api/v1/status"),

@@ -167,7 +167,7 @@ pub struct PkiCluster {
     /// Trust domain of the identities, as in spiffe://TRUST-DOMAIN/controller/1
     #[arg(long, value_name = "TRUST-DOMAIN")]
     pub trust_domain: TrustDomain,
-    /// Output directory of the certificates: OUT/controller-1, OUT/router-1, OUT/admin
+    /// Output directory of the certificates: OUT/controller-1, OUT/router-1, OUT/admin, OUT/viewer
     #[arg(long, value_name = "OUT")]
     pub out: PathBuf,
     /// Number of controllers

@@ -15,12 +15,9 @@ use pilothouse_domain::principal::{Principal, Role, RoleKind};
 use pilothouse_tls::authority::{LeafSpec, ValidityPeriod};
 use pilothouse_tls::config::file_names::CERTIFICATE;
 
-/// Name of the operator.
-const ADMIN: &str = "admin";
-
 /// The owner of a certificate, and the name of its directory.
 struct Identity {
-    kind: RoleKind,
+    role: &'static str,
     id: String,
     name: String,
 }
@@ -50,24 +47,24 @@ pub(super) fn cluster(asked: &PkiCluster, console: Console) -> Result<ExitStatus
 
 fn identities(controllers: u64, routers: u64) -> Vec<Identity> {
     let controller = |id| Identity {
-        kind: RoleKind::Controller,
+        role: "controller",
         id: format!("{id}"),
         name: format!("controller-{id}"),
     };
     let router = |id| Identity {
-        kind: RoleKind::Router,
+        role: "router",
         id: format!("router-{id}"),
         name: format!("router-{id}"),
     };
-    let admin = Identity {
-        kind: RoleKind::Admin,
-        id: ADMIN.to_owned(),
-        name: ADMIN.to_owned(),
+    let operator = |role: &'static str| Identity {
+        role,
+        id: role.to_owned(),
+        name: role.to_owned(),
     };
     (1..=controllers)
         .map(controller)
         .chain((1..=routers).map(router))
-        .chain([admin])
+        .chain(["admin", "viewer"].map(operator))
         .collect()
 }
 
@@ -78,7 +75,9 @@ fn issue(
     out: &Path,
     console: Console,
 ) -> Result<(), Failure> {
-    let issuer = authority.issuer(identity.kind)?;
+    let role = Role::parse(identity.role, &identity.id).map_err(Failure::usage)?;
+    let kind = role.kind();
+    let issuer = authority.issuer(kind)?;
     let domain = issuer.trust_domain().clone();
     if domain != asked.trust_domain {
         return Err(
@@ -86,15 +85,14 @@ fn issue(
                 .hint("use that --trust-domain, or another --dir"),
         );
     }
-    let role = Role::new(identity.kind, &identity.id).map_err(Failure::usage)?;
-    let (dns, ips) = match identity.kind {
+    let (dns, ips) = match kind {
         RoleKind::Controller => (
             vec![identity.name.clone(), "localhost".to_owned()],
             vec![IpAddr::from(Ipv4Addr::LOCALHOST)],
         ),
         RoleKind::Router | RoleKind::Admin => (Vec::new(), Vec::new()),
     };
-    let valid = ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(None, identity.kind));
+    let valid = ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(None, kind));
     let leaf = LeafSpec {
         principal: Principal { domain, role },
         dns,
@@ -102,7 +100,7 @@ fn issue(
         valid,
     };
     let signed = IssuedCertificate::with_new_key(&issuer, &leaf)?;
-    authority.fill(out, identity.kind, identity.kind == RoleKind::Controller, &signed)?;
+    authority.fill(out, kind, kind == RoleKind::Controller, &signed)?;
     authority.note_operator(&leaf.principal.role, &signed.chain);
     report(&signed, &leaf.principal, out, console)
 }

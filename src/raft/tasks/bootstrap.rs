@@ -29,6 +29,9 @@ use pilothouse_storage::{Assignment, Directory};
 /// The same obstacle is logged at most this often.
 const OBSTACLE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Founders never start at the same instant, so a missing one is no warning for this long.
+const FOUNDERS_START_WITHIN: Duration = Duration::from_secs(10);
+
 /// Why the cluster cannot be formed yet. The controller retries.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum Obstacle {
@@ -122,6 +125,7 @@ async fn run(node: Node) {
     };
     let founds = node.settings().id == Some(founder);
     let mut last_logged: Option<(tokio::time::Instant, Obstacle)> = None;
+    let began = tokio::time::Instant::now();
     for attempt in 0.. {
         let result = if founds {
             form_cluster(&node, &members).await
@@ -133,7 +137,13 @@ async fn run(node: Node) {
             .as_ref()
             .is_some_and(|(at, logged)| *logged == obstacle && at.elapsed() < OBSTACLE_LOG_INTERVAL);
         if !repeated {
-            tracing::warn!(%obstacle, "the cluster is not formed yet");
+            if let Obstacle::Unreachable { id, .. } = &obstacle
+                && began.elapsed() < FOUNDERS_START_WITHIN
+            {
+                tracing::info!("waiting for controller {id}, to form the cluster");
+            } else {
+                tracing::warn!(%obstacle, "the cluster is not formed yet");
+            }
             last_logged = Some((tokio::time::Instant::now(), obstacle));
         }
         tokio::time::sleep(retry::delay(Backoff::DIAL, attempt, node.random())).await;

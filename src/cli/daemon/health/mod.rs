@@ -103,9 +103,14 @@ pub(crate) async fn ask(asked: &Health, console: Console) -> Result<ExitStatus, 
     Ok(ExitStatus::Done)
 }
 
+/// Whether variables alone configure a router, as in its container.
+pub(crate) fn has_router_variables() -> bool {
+    crate::shell::configured::configured::<RouterFile>(None, Vec::new()).is_ok()
+}
+
 /// A response of the HTTP API of the router with this configuration.
-pub(crate) async fn router_api(config: &Path, path: &str) -> Result<serde_json::Value, Failure> {
-    let (status, body) = probe(&configured(Some(config))?, path).await?;
+pub(crate) async fn router_api(config: Option<&Path>, path: &str) -> Result<serde_json::Value, Failure> {
+    let (status, body) = probe(&configured(config)?, path).await?;
     let unknown = |_| {
         Failure::new(format!("the router responded to {path} with status {status}"))
             .hint("restart it with this version")

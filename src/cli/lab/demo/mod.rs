@@ -197,14 +197,13 @@ async fn run_mode(demo: &mut RunningDemo, mode: &Mode) -> anyhow::Result<()> {
         Mode::Interactive | Mode::Tour => demo.layout.usual_choice(),
     };
     demo.has_service = !matches!(mode, Mode::Scenario(_));
-    demo.open(&choice)?;
+    demo.open(&choice).await?;
     demo.print(&summary::listeners(&demo.layout))?;
     let played = match mode {
         Mode::Tour => timeout(PLAY_DEADLINE, tour::play(demo)).await,
         Mode::Scenario(scenario) => timeout(PLAY_DEADLINE, scenario.play(demo)).await,
         Mode::Interactive => {
             credentials::of_router(&demo.layout, summary::MANUAL_ROUTER)?;
-            demo.print(&format!("\n{}", summary::suggestions(&demo.layout, &demo.program)))?;
             return narrate_events(demo).await;
         }
     };
@@ -220,6 +219,7 @@ async fn run_mode(demo: &mut RunningDemo, mode: &Mode) -> anyhow::Result<()> {
 async fn narrate_events(demo: &mut RunningDemo) -> anyhow::Result<()> {
     let mut seen = ClusterView::default();
     let mut answered = true;
+    let mut suggest_by = Some(Instant::now() + running::START_TIMEOUT);
     let mut gone: BTreeMap<Unit, Instant> = BTreeMap::new();
     loop {
         for (unit, sentence) in demo.exit_reports().await {
@@ -246,6 +246,13 @@ async fn narrate_events(demo: &mut RunningDemo) -> anyhow::Result<()> {
                 answered = false;
             }
             Err(_) => {}
+        }
+        let has_started = seen.has_started(demo.layout.controllers, demo.layout.routers);
+        if suggest_by
+            .take_if(|deadline| has_started || Instant::now() >= *deadline)
+            .is_some()
+        {
+            demo.print(&format!("\n{}", summary::suggestions(&demo.layout, &demo.program)))?;
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

@@ -13,8 +13,12 @@ use super::layout::{Entry, Layout, RouterChoice, Unit};
 use super::observe;
 use super::view::{ClusterView, Routers};
 use super::wait::until;
+use pilothouse_proto::admin::MemberStatus;
 use pilothouse_rpc::client::AdminClient;
 use pilothouse_tls::Security;
+
+/// Longest wait for the controllers, and then for the routers, before the demo goes on without them.
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Number of log lines to print of a child that ended unexpectedly.
 const LAST_LINES: usize = 5;
@@ -54,7 +58,7 @@ impl RunningDemo {
     }
 
     /// Issues all certificates, then starts the first controllers and the routers.
-    pub(crate) fn open(&mut self, choice: &RouterChoice) -> anyhow::Result<()> {
+    pub(crate) async fn open(&mut self, choice: &RouterChoice) -> anyhow::Result<()> {
         self.security = credentials::prepare(&self.layout)?;
         // Issue all certificates before the first start, because the controllers wait for each other.
         self.layout
@@ -62,12 +66,30 @@ impl RunningDemo {
             .into_iter()
             .try_for_each(|unit| credentials::of_unit(&self.layout, unit))?;
         self.write_client_config(self.layout.founders())?;
-        for unit in self.layout.units() {
-            match unit {
-                Unit::Controller(number) => self.start_controller(number, Entry::Founds)?,
-                Unit::Router(number) => self.start_router(number, choice)?,
-            }
+        for number in self.layout.founders() {
+            self.start_controller(number, Entry::Founds)?;
         }
+        if self.has_service {
+            // Routers that come earlier work too, but log errors.
+            _ = tokio::time::timeout(START_TIMEOUT, until(async || self.lists_service().await)).await;
+        }
+        for number in 1..=self.layout.routers {
+            self.start_router(number, choice)?;
+        }
+        Ok(())
+    }
+
+    /// Fails until all controllers have applied the addresses of the service.
+    async fn lists_service(&self) -> anyhow::Result<()> {
+        let status = observe::admin(&self.layout, &self.asked, &self.security)
+            .await?
+            .status()
+            .await?;
+        let is_ready = |member: &MemberStatus| member.state == "up" && !member.services.is_empty();
+        anyhow::ensure!(
+            status.leader != 0 && status.members.iter().all(is_ready),
+            "the service is not listed"
+        );
         Ok(())
     }
 

@@ -67,6 +67,15 @@ impl ClusterView {
         self
     }
 
+    /// Whether this many routers have registered, and have their list and their two sessions.
+    pub(crate) fn has_started(&self, controllers: u16, routers: u16) -> bool {
+        let sessions = usize::from(controllers.min(2));
+        let is_settled = |router: &&RouterStatus| {
+            router.registered && self.list.as_ref() == Some(&router.held) && router.controllers.len() >= sessions
+        };
+        self.leader.is_some() && self.routers.values().filter(is_settled).count() >= routers.into()
+    }
+
     pub(crate) fn voters(&self) -> usize {
         self.members.values().filter(|member| member.voter).count()
     }

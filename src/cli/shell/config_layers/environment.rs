@@ -9,7 +9,7 @@ use super::origins::positions;
 
 const PREFIX: &str = "PILOTHOUSE_";
 /// Variables that are not configuration keys. Commands for operators, or the files in `docker/`, read them.
-const NOT_KEYS: [&str; 8] = [
+const NOT_KEYS: [&str; 10] = [
     "PILOTHOUSE_ENDPOINT",
     "PILOTHOUSE_TIMEOUT",
     "PILOTHOUSE_CONFIG",
@@ -18,6 +18,8 @@ const NOT_KEYS: [&str; 8] = [
     "PILOTHOUSE_OLDER_IMAGE",
     "PILOTHOUSE_NEWER_IMAGE",
     "PILOTHOUSE_TARGET",
+    "PILOTHOUSE_BUILD",
+    "PILOTHOUSE_DASHBOARD_PORT",
 ];
 
 /// Variables whose empty value switches off what the file has switched on.
