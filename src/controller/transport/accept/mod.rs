@@ -346,6 +346,12 @@ impl Connections {
                     }
                 }
             }
+            // Clients dial several controllers at once, and leave the slower ones.
+            Ok(Err(reason)) if PEER_LEFT.contains(&reason.kind()) => {
+                self.rejections.refused.inc();
+                tracing::debug!(%source, %reason, "a peer left during its handshake");
+                None
+            }
             Ok(Err(reason)) => {
                 self.rejections.log(failure_kind(&reason), source, &reason);
                 None
@@ -362,6 +368,13 @@ impl Connections {
         }
     }
 }
+
+const PEER_LEFT: [io::ErrorKind; 4] = [
+    io::ErrorKind::ConnectionAborted,
+    io::ErrorKind::ConnectionReset,
+    io::ErrorKind::BrokenPipe,
+    io::ErrorKind::UnexpectedEof,
+];
 
 /// Counts rejected connections, and logs them at a limited rate.
 #[derive(Debug)]
