@@ -23,6 +23,8 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      # In a user namespace, root cannot enter a folder that is closed to others.
+      - run: chmod o+x "$HOME"
       # The tests of the forwarder need root for their network namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
 
