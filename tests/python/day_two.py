@@ -182,7 +182,10 @@ def day_two(network):
         switchovers = site.switchovers[service.removesuffix("-ro")]
         for request in failed:
             assert "read-only" not in request.error, load.errors(ROUTER)
-            assert any(began <= request.due <= ended for began, ended in switchovers), (load.errors(ROUTER), switchovers)
+            # A reader that never closes its connection to a drained replica is reset after the grace.
+            if service == "db-ro" and request in load.requests[ROUTER, "kept"] and "ConnectionReset" in request.error:
+                continue
+            assert any(began <= request.due <= ended for began, ended in switchovers), (service, load.errors(ROUTER), switchovers)
         lines.append(f"{service}: {len(failed)} of {len(requests)} requests failed, with {len(switchovers)} switchovers")
     return "; ".join(lines)
 
