@@ -16,7 +16,17 @@ import threading
 import hosts
 from fronts import done, report
 from hosts import BINARY, sh, start, until
-from scripted import PORT, Edge, Server, Site, addresses, check, clients, refused, succeed
+from scripted import (
+    PORT,
+    Edge,
+    Server,
+    Site,
+    addresses,
+    check,
+    clients,
+    refused,
+    succeed,
+)
 from servers import NUMBERS, host
 
 MANUAL = pathlib.Path(__file__).resolve().parents[2] / "src/guide/services.md"
