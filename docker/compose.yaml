@@ -179,7 +179,8 @@ services:
         --greeting=The cluster is ready. Try, in another terminal:
           docker compose -f docker/compose.yaml exec controller-1 /pilothouse cluster status
           curl --insecure https://127.0.0.1:${PILOTHOUSE_PORT:-7000}/livez   # through a router
-          docker compose -f docker/compose.yaml up --detach --scale router=20 router
+          docker compose -f docker/compose.yaml up --detach --scale router=20 router   # adds 20 routers
+          docker compose -f docker/compose.yaml --profile fleet down --volumes   # deletes everything
         Compose compiles without optimization. For real traffic, build with PILOTHOUSE_BUILD=optimized.
         The dashboard, read-only:
     depends_on:

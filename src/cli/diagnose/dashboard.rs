@@ -104,7 +104,7 @@ async fn answer(State(proxy): State<Arc<Proxy>>, mut request: Request) -> Respon
     let Some(path) = proxy.admit(&request) else {
         return (
             StatusCode::FORBIDDEN,
-            "open the address that `pilothouse dashboard` has printed\n",
+            "open the address that `pilothouse dashboard` has printed; with Compose, `logs dashboard` shows it\n",
         )
             .into_response();
     };

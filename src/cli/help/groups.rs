@@ -25,7 +25,7 @@ A first cluster (on one machine, use 127.0.0.1 to 127.0.0.3):
   pilothouse cluster services set api 10.0.0.1:8080 10.0.0.2:8080
   pilothouse token create --prefix edge- --uses 300 --out token
   pilothouse router run --token-file token --forward api=127.0.0.1:9000
-Or let `pilothouse demo` run one for you.";
+`set --check URL` adds a health check. `pilothouse demo` runs all this for you.";
 
 /// The command that a user probably wants with an unknown one. clap only knows similar spellings.
 pub(crate) fn meant_by(guess: &str) -> Option<&'static str> {

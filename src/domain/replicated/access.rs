@@ -265,7 +265,7 @@ impl Denial {
             }
             Self::WrongRole(_) => "use a certificate of the right role, or another port",
             Self::Retired => "add it again as a new controller, under a new id and with a new certificate",
-            Self::NotAMember => "add it with `pilothouse cluster add`",
+            Self::NotAMember => "an invited controller joins by itself; add any other with `pilothouse cluster add`",
             Self::Lapsed => "a router with renew_certificate = true renews it by itself; enroll any other again",
             Self::Banned => {
                 "another operator can lift the ban: `pilothouse routers unban` or `pilothouse admins unban`"

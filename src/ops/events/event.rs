@@ -126,7 +126,9 @@ pub enum Event {
     },
     /// A controller joined the cluster as a learner.
     #[error("controller {controller} ({name}) was added, without a vote")]
-    #[strum(message = "let it vote with `pilothouse cluster promote` once it has caught up")]
+    #[strum(
+        message = "no action needed if it was invited; else run `pilothouse cluster promote` once it has caught up"
+    )]
     ControllerAdded {
         controller: ControllerId,
         name: ControllerName,
@@ -426,8 +428,8 @@ pub enum Event {
         if *.urgent { ": one more failure would cost the quorum" } else { "" }
     )]
     #[strum(
-        message = "start it, or repair the network to it; if it is lost for good, run `pilothouse cluster remove` and \
-                       add another one"
+        message = "start it, or repair the network to it; if it is lost for good, run `pilothouse cluster invite`, \
+                       then `pilothouse cluster replace`"
     )]
     MemberDown {
         controller: ControllerId,

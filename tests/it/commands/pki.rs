@@ -464,6 +464,7 @@ fn creates_all_identities_of_a_cluster_and_keeps_existing_ones() {
             .iter()
             .flat_map(|role| (1..=3).map(move |id| format!("{role}-{id}"))),
     );
+    identities.push("viewer".to_owned());
     assert_eq!(names(&out), identities);
     assert!(trusts(&out.join("controller-1"), "routers", &out.join("router-3")));
     assert!(trusts(&out.join("controller-1"), "admins", &out.join("admin")));

@@ -210,6 +210,20 @@ mod tests {
     }
 
     #[test]
+    fn looks_through_su() {
+        for (processes, is_refused) in [
+            ("r:9:9:9 su:5:1:1 sh:1:1:1", true),
+            ("r:9:9:9 su:8:8:7 bash:7:7:7 init:1:1:1", false),
+        ] {
+            let surroundings = Surroundings {
+                lineage: lineage(processes),
+                ..Surroundings::default()
+            };
+            assert_eq!(surroundings.supervisor().is_some(), is_refused, "{processes}");
+        }
+    }
+
+    #[test]
     fn refuses_only_where_the_service_ends_with_this_process() {
         for (what, processes, is_in_plain_unit, callers, is_refused) in [
             ("entry script", "r:9:1:1 sh:1:1:1", false, "c:20:20:20", true),
@@ -226,20 +240,6 @@ mod tests {
                 false,
                 "c:20:20:20",
                 true,
-            ),
-            (
-                "su in an entry script",
-                "r:9:9:9 su:5:1:1 sh:1:1:1",
-                false,
-                "c:20:20:20",
-                true,
-            ),
-            (
-                "su in a terminal",
-                "r:9:9:9 su:8:8:7 bash:7:7:7 init:1:1:1",
-                false,
-                "c:20:20:20",
-                false,
             ),
             ("plain unit", "r:9:9:9 systemd:1:1:1", true, "c:20:20:20", true),
             (

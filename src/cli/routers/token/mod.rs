@@ -124,7 +124,7 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
     written.map_err(|why| unwritten(why, &made.token_id))?;
     console.note(&format!(
         "this secret token is valid for {certificates} for {role} {shown} within {}, and is not shown again\n\
-         on the host of the {role}, run: pilothouse router run --token-file FILE",
+         on the host of the {role}, run: pilothouse router run --token-file FILE --forward SERVICE=127.0.0.1:PORT",
         crate::shell::output::text::lasting(ttl)
     ));
     Ok(ExitStatus::Done)

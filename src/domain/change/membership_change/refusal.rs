@@ -153,7 +153,8 @@ impl Refusal {
             }
             Self::DefectiveList(_) => "correct that controller's configuration, restart it, and repeat the command",
             Self::LastAddress { .. } => {
-                "configure it on another controller first, or end it with `pilothouse cluster services retire NAME`; to \
+                "store it with `pilothouse cluster services set`, or configure it on another controller first, \
+                 or end it with `pilothouse cluster services retire NAME`; to \
                  continue anyway, add --accept-risk strand-routers"
             }
             Self::TooManyRetiredServices => {

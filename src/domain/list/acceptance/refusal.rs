@@ -154,8 +154,8 @@ impl Refusal {
                 "if the router is meant to move there, run `pilothouse router trust --cluster {offered}`; \
                  if not, remove that controller from its seeds"
             ),
-            Self::Stale { .. } => "the sender is behind: look at its lag with `pilothouse cluster status`; after a \
-                                   restore of the cluster its epoch has to be raised; if the list that the router \
+            Self::Stale { .. } => "the sender is behind: look at its lag with `pilothouse cluster status`; after a restore from copies of \
+                 disks, see `pilothouse help recovery`; if the list that the router \
                                    holds is the wrong one, stop it and run `pilothouse router trust --cluster UUID --reset-floor`"
                 .into(),
             Self::Conflict { .. } | Self::RecoveryConflict { .. } => {

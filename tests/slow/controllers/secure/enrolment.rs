@@ -202,7 +202,7 @@ async fn token_works_again_after_a_lost_answer_but_for_no_other_host() {
     let answer = second.enroll(&token, &[]).await;
     assert_eq!((answer.code, answer.out.as_str()), (1, ""));
     assert!(
-        answer.err.contains("(token_used)") && answer.err.contains("\nhint: if this host"),
+        answer.err.contains("(token_used)") && answer.err.contains("\nhint: a second router"),
         "{}",
         answer.err
     );
