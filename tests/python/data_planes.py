@@ -262,7 +262,7 @@ def main():
     for n in (1, 2, 3):
         start_applications(n, (1, 2, 3), "new")
         start_controller(n)
-    until("the services", lambda: pilothouse("cluster", "services").count("serving") == 6)
+    until("the services", lambda: pilothouse("cluster", "services", "-o", "json").count('"address"') == 6)
     start_edge()
     until("the proxies", lambda: get(EDGE, NGINX) and get(EDGE, HAPROXY) and etcdctl(EDGE, "put", "key", "value"))
     pilothouse("routers", "convergence", "--wait", "100%")
