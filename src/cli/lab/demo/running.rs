@@ -13,7 +13,7 @@ use super::layout::{Entry, Layout, RouterChoice, Unit};
 use super::observe;
 use super::view::{ClusterView, Routers};
 use super::wait::until;
-use pilothouse_proto::admin::MemberStatus;
+use pilothouse_proto::admin::{InspectRequest, MemberStatus};
 use pilothouse_rpc::client::AdminClient;
 use pilothouse_tls::Security;
 
@@ -79,7 +79,7 @@ impl RunningDemo {
         Ok(())
     }
 
-    /// Fails until all controllers have applied the addresses of the service.
+    /// Fails until all controllers are ready, and have their address in the service.
     async fn lists_service(&self) -> anyhow::Result<()> {
         let status = observe::admin(&self.layout, &self.asked, &self.security)
             .await?
@@ -90,6 +90,14 @@ impl RunningDemo {
             status.leader != 0 && status.members.iter().all(is_ready),
             "the service is not listed"
         );
+        for number in self.layout.founders() {
+            let mut client = observe::admin(&self.layout, &[number].into(), &self.security).await?;
+            let readiness = client.inspect(InspectRequest::default()).await?.readiness;
+            anyhow::ensure!(
+                readiness.iter().all(|check| check.failure.is_empty()),
+                "controller-{number} is not ready"
+            );
+        }
         Ok(())
     }
 
