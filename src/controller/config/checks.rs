@@ -18,6 +18,8 @@ use pilothouse_ops::config::Problems;
 use pilothouse_tls::check_tls::CheckTls;
 
 pub(crate) const CHECKS_MAX: usize = 64;
+/// Of `interval_s` and `timeout_s`.
+pub(super) const DEFAULT_S: u64 = 1;
 const INTERVAL_S: RangeInclusive<u64> = 1..=3_600;
 const TIMEOUT_S: RangeInclusive<u64> = 1..=60;
 const EXAMPLE: &str = "write it as in api = { url = \"http://{address}/readyz\" }";
@@ -177,7 +179,7 @@ pub(super) fn resolve(written: BTreeMap<String, CheckFile>, problems: &mut Probl
         let name = name.parse::<ServiceName>();
         let name = name.map_err(|why| problems.add(&key, why.to_string(), EXAMPLE));
         let mut seconds = |name, value: Option<u64>, allowed: RangeInclusive<u64>| {
-            let value = value.unwrap_or(1);
+            let value = value.unwrap_or(DEFAULT_S);
             if !allowed.contains(&value) {
                 problems.add(
                     format!("{key}.{name}"),

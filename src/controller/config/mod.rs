@@ -17,6 +17,7 @@ use pilothouse_tls::{ControllerTlsFile, TlsConfig};
 
 mod backup;
 mod certificates;
+mod check_keys;
 pub(crate) mod checks;
 mod services;
 pub(crate) mod stored_checks;
@@ -25,6 +26,8 @@ mod validation;
 
 pub use backup::{BACKUP_EVERY_MAX, BACKUP_EVERY_MIN, BACKUPS_MAX, BackupConfig, BackupFile};
 pub use certificates::{CertificatesConfig, CertificatesFile};
+#[doc(hidden)]
+pub use check_keys::UnstorableCheck;
 pub use checks::{Check, CheckFile};
 pub use pilothouse_raft::InitialMember;
 #[doc(hidden)]

@@ -33,17 +33,7 @@ pub(crate) fn validate(name: &ServiceName, stored: &StoredCheck) -> Result<Check
             "the check has {bytes} bytes, the limit is {STORED_CHECK_BYTES_MAX}: give only the CA of the servers"
         ));
     }
-    let file = CheckFile {
-        url: Some(stored.url.clone()),
-        liveness_url: stored.liveness_url.clone(),
-        server_name: stored.server_name.clone(),
-        ca: (!stored.ca.is_empty()).then(PathBuf::new),
-        insecure: stored.insecure,
-        interval_s: Some(stored.interval_s),
-        timeout_s: Some(stored.timeout_s),
-        on_failure: stored.resets.then(|| "reset".to_owned()),
-        ..CheckFile::default()
-    };
+    let file = CheckFile::from_stored(stored.clone(), PathBuf::new());
     let mut problems = Problems::default();
     let resolved = resolve([(name.to_string(), file)].into(), &mut problems).remove(name);
     if let Some(problem) = problems.into_invalid().problems.first() {

@@ -35,16 +35,7 @@ pub fn encode_service(name: &ServiceName, definition: &Definition) -> wire::Defi
     wire::Definition {
         name: name.to_string(),
         addresses: definition.addresses.iter().map(Address::to_string).collect(),
-        check: definition.check.clone().map(|check| wire::StoredCheck {
-            url: check.url,
-            liveness_url: check.liveness_url,
-            server_name: check.server_name,
-            ca: check.ca,
-            insecure: check.insecure,
-            interval_s: check.interval_s,
-            timeout_s: check.timeout_s,
-            resets: check.resets,
-        }),
+        check: definition.check.clone().map(encode_check),
         primary: definition.primary,
     }
 }
@@ -64,6 +55,19 @@ pub fn decode_service(wire: wire::Definition) -> Result<(ServiceName, Definition
         primary: wire.primary,
     };
     Ok((name, definition))
+}
+
+pub fn encode_check(check: StoredCheck) -> wire::StoredCheck {
+    wire::StoredCheck {
+        url: check.url,
+        liveness_url: check.liveness_url,
+        server_name: check.server_name,
+        ca: check.ca,
+        insecure: check.insecure,
+        interval_s: check.interval_s,
+        timeout_s: check.timeout_s,
+        resets: check.resets,
+    }
 }
 
 pub fn decode_check(check: wire::StoredCheck) -> StoredCheck {

@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 use crate::shell::config_layers::value::toml_text;
 use crate::shell::config_layers::{lenient, parse_value};
 use crate::shell::output::failure::Failure;
-use pilothouse_controller::config::{CheckFile, STORED_CHECK_BYTES_MAX};
+use pilothouse_controller::config::{CheckFile, STORED_CHECK_BYTES_MAX, UnstorableCheck};
 use pilothouse_proto::admin::StoredCheck;
+use pilothouse_raft::codec::definitions::{decode_check, encode_check};
 use pilothouse_tls::check_tls::CheckTls;
 
 const EXAMPLE: &str =
@@ -42,29 +43,18 @@ pub(super) fn parse(text: &str) -> Result<CheckFile, Failure> {
 
 /// Reads the CA, whose content the cluster stores.
 pub(super) fn stored(check: CheckFile) -> Result<StoredCheck, Failure> {
-    if check.command.is_some() || check.cert.is_some() || check.key.is_some() {
-        return Err(
-            Failure::usage("the cluster stores no command and no client certificate")
-                .hint("leave out --check, and put this check into [checks] of each controller's file"),
-        );
-    }
-    let url = check
-        .url
-        .ok_or_else(|| Failure::usage("--check has no url").hint(EXAMPLE))?;
-    Ok(StoredCheck {
-        url: url.trim().to_owned(),
-        liveness_url: check.liveness_url,
-        server_name: check.server_name,
-        ca: check.ca.as_deref().map(read_ca).transpose()?.unwrap_or_default(),
-        insecure: check.insecure,
-        interval_s: check.interval_s.unwrap_or(1),
-        timeout_s: check.timeout_s.unwrap_or(1),
-        resets: match check.on_failure.as_deref() {
-            None | Some("drain") => false,
-            Some("reset") => true,
-            Some(_) => return Err(Failure::usage("on_failure is unknown").hint("choose \"drain\" or \"reset\"")),
-        },
-    })
+    let certificates = check.ca.as_deref().map(read_ca).transpose()?;
+    let stored = check.into_stored(certificates.unwrap_or_default()).map_err(refusal)?;
+    Ok(encode_check(stored))
+}
+
+fn refusal(why: UnstorableCheck) -> Failure {
+    let hint = match why {
+        UnstorableCheck::NeedsHost => "leave out --check, and put this check into [checks] of each controller's file",
+        UnstorableCheck::NoUrl => EXAMPLE,
+        UnstorableCheck::UnknownOnFailure => "choose \"drain\" or \"reset\"",
+    };
+    Failure::usage(why.to_string()).hint(hint)
 }
 
 fn read_ca(given: &Path) -> Result<Vec<Vec<u8>>, Failure> {
@@ -99,21 +89,14 @@ fn inline_ca(certificates: &[Vec<u8>]) -> String {
 
 /// Quoted for a shell, and without defaults.
 pub(super) fn text(check: &StoredCheck) -> String {
-    let keys = [
-        ("url", json!(check.url)),
-        ("liveness_url", json!(check.liveness_url)),
-        ("server_name", json!(check.server_name)),
-        ("ca", json!((!check.ca.is_empty()).then(|| inline_ca(&check.ca)))),
-        ("insecure", json!(check.insecure.then_some(true))),
-        ("interval_s", json!((check.interval_s != 1).then_some(check.interval_s))),
-        ("timeout_s", json!((check.timeout_s != 1).then_some(check.timeout_s))),
-        ("on_failure", json!(check.resets.then_some("reset"))),
-    ];
-    let given: Vec<_> = keys.into_iter().filter(|(_, value)| !value.is_null()).collect();
+    let written = CheckFile::from_stored(decode_check(check.clone()), inline_ca(&check.ca).into());
+    let defaults = json!(CheckFile::default());
+    let mut given = json!(written).as_object().cloned().unwrap_or_default();
+    given.retain(|key, value| *value != defaults[key]);
     let text = if given.len() == 1 {
         check.url.clone()
     } else {
-        toml_text(&Value::from_iter(given))
+        toml_text(&Value::Object(given))
     };
     format!("'{}'", text.replace('\'', "'\\''"))
 }
