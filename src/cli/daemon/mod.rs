@@ -4,6 +4,7 @@ pub(crate) mod arguments;
 pub(crate) mod change;
 pub(crate) mod config;
 pub(crate) mod controller;
+mod defaults;
 pub(crate) mod enrolment_arguments;
 pub(crate) mod first_start;
 pub(crate) mod health;

@@ -47,15 +47,7 @@ pub async fn run_captured(
     within: Duration,
     variables: &[(&str, &OsStr)],
 ) -> Result<(), (CommandError, String)> {
-    let (ended, output) = capture(
-        line,
-        within,
-        variables,
-        |pipe| Ok(pipe.try_clone()?.into()),
-        Leftovers::Stay,
-    )
-    .await;
-    ended.map_err(|error| (error, output))
+    capture_both(line, within, variables, Leftovers::Stay).await
 }
 
 /// Like [`run_captured`], for a command that runs often: the processes that it leaves behind are killed.
@@ -65,14 +57,16 @@ pub async fn run_contained(
     within: Duration,
     variables: &[(&str, &OsStr)],
 ) -> Result<(), (CommandError, String)> {
-    let (ended, output) = capture(
-        line,
-        within,
-        variables,
-        |pipe| Ok(pipe.try_clone()?.into()),
-        Leftovers::End,
-    )
-    .await;
+    capture_both(line, within, variables, Leftovers::End).await
+}
+
+async fn capture_both(
+    line: &str,
+    within: Duration,
+    variables: &[(&str, &OsStr)],
+    leftovers: Leftovers,
+) -> Result<(), (CommandError, String)> {
+    let (ended, output) = capture(line, within, variables, |pipe| Ok(pipe.try_clone()?.into()), leftovers).await;
     ended.map_err(|error| (error, output))
 }
 

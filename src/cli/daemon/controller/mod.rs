@@ -15,6 +15,7 @@ use self::join::join;
 use super::arguments::{ControllerCommand, ControllerFlags};
 use super::change::listening::{Reloadable, Sources};
 use super::{change, process};
+use crate::daemon::defaults;
 use crate::shell::config_layers::RawConfig;
 use crate::shell::configured::{Daemon, configured};
 use crate::shell::homes;
@@ -33,8 +34,7 @@ use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
 use pilothouse_domain::services::checks::Outcome;
 use pilothouse_domain::timing::Profile;
 use pilothouse_ops::ReadySignal;
-use pilothouse_ops::config::{AlertsFile, InvalidConfig, LogFile};
-use pilothouse_ops::events::Severity;
+use pilothouse_ops::config::InvalidConfig;
 use pilothouse_storage::OpenError;
 use pilothouse_storage::recovery::Stopped;
 use pilothouse_tls::ControllerTlsFile;
@@ -285,14 +285,8 @@ impl RawConfig for ControllerFile {
                 snapshot_every_entries: Some(times.snapshot_every_entries),
                 ..RaftFile::default()
             },
-            alerts: AlertsFile {
-                severity: Some(Severity::Warning.as_str().into()),
-                ..AlertsFile::default()
-            },
-            log: LogFile {
-                format: Some("text".into()),
-                level: Some("info".into()),
-            },
+            alerts: defaults::alerts(),
+            log: defaults::log(),
             tls: ControllerTlsFile {
                 insecure: Some(false),
                 insecure_off_loopback: Some(false),

@@ -18,6 +18,7 @@ use super::arguments::{RouterCommand, RouterFlags};
 use super::change::listening::{Reloadable, Sources};
 use super::health::router_failures;
 use super::{change, process};
+use crate::daemon::defaults;
 use crate::routers::render::endorsement;
 use crate::shell::config_layers::RawConfig;
 use crate::shell::configured::{Daemon, configured};
@@ -34,8 +35,7 @@ use crate::shell::process::runtime::wait_for;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::text::counted;
 use pilothouse_domain::timing::millis;
-use pilothouse_ops::config::{AlertsFile, InvalidConfig, LogFile};
-use pilothouse_ops::events::Severity;
+use pilothouse_ops::config::InvalidConfig;
 use pilothouse_router::NO_CONTROLLER_AFTER;
 use pilothouse_router::config::{ForwardFile, HttpListen, RouterConfig, RouterFile, SESSIONS_DEFAULT};
 use pilothouse_router::handover::{Predecessor, RunError, run_with_changes};
@@ -361,14 +361,8 @@ impl RawConfig for RouterFile {
                 insecure_off_loopback: Some(false),
                 ..TlsFile::default()
             },
-            alerts: AlertsFile {
-                severity: Some(Severity::Warning.as_str().into()),
-                ..AlertsFile::default()
-            },
-            log: LogFile {
-                format: Some("text".into()),
-                level: Some("info".into()),
-            },
+            alerts: defaults::alerts(),
+            log: defaults::log(),
             ..Self::default()
         }
     }
