@@ -107,6 +107,7 @@ pub fn tokens(tokens: &[TokenStatus], style: Style) -> String {
         uses,
         used,
         expires_ms,
+        ..
     } in tokens
     {
         table.row(

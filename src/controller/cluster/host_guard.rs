@@ -71,7 +71,7 @@ async fn check_service(
         Some(reason) => Err(AdminError::NoWorkingAddress {
             service: service.name.to_string(),
             address: taken[0].address.to_string(),
-            reason: reason.replace(&format!("{} is ", taken[0].address), "that is "),
+            reason,
         }),
     }
 }

@@ -80,7 +80,8 @@ fn findings(overview: &Overview) -> Vec<Event> {
     }
     let has_primary = overview.services.iter().any(|service| service.primary);
     if let Some(group) = overview.outdated.as_ref().filter(|_| has_primary) {
-        let (routers, examples) = (group.count, group.examples.join(", "));
+        let routers = group.count;
+        let examples = group.examples.join(", ");
         found.push(Event::PrimaryIgnored { routers, examples });
     }
     found

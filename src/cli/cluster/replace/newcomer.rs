@@ -6,7 +6,9 @@ use crate::cluster::waiting::{OPERATOR_TIMEOUT, Reply, Wait, in_turn};
 use crate::shell::output::failure::Failure;
 use crate::shell::reach::request;
 use pilothouse_proto::admin::change_request::Change;
-use pilothouse_proto::admin::{AddMember, ChangePlan, ChangeRequest, ListTokensRequest, MemberStatus, StatusResponse};
+use pilothouse_proto::admin::{
+    AddMember, ChangePlan, ChangeRequest, ListTokensRequest, MemberStatus, StatusResponse, TokenStatus,
+};
 
 const STILL_INVITED: &str = "nothing has moved, and the invitation is still valid: run `pilothouse controller run --invitation \
                              FILE` on that host, and repeat this command";
@@ -91,7 +93,15 @@ impl Replacement {
             client.list_tokens(ListTokensRequest {}).await
         })
         .await;
-        let ending = format!(" at {}", self.asked.peer.authority());
-        tokens.is_ok_and(|all| all.tokens.iter().any(|token| token.routers.ends_with(&ending)))
+        let peer = self.asked.peer.authority();
+        tokens.is_ok_and(|all| all.tokens.iter().any(|token| invites(token, &peer)))
     }
+}
+
+fn invites(token: &TokenStatus, peer: &str) -> bool {
+    if token.peer.is_empty() {
+        // Controllers before 0.9 name it only here.
+        return token.routers.ends_with(&format!(" at {peer}"));
+    }
+    token.peer == peer
 }

@@ -169,7 +169,8 @@ fn object(member: Option<&MemberStatus>, address: &str, seen: Option<&AddressSta
 
 pub(super) async fn show(reach: &Reach, console: Console) -> Result<(), Failure> {
     let cluster = status::ask(reach).await?;
-    let (view, services) = (View::of(&cluster), by_service(&cluster));
+    let view = View::of(&cluster);
+    let services = by_service(&cluster);
     staleness::warn(&view, console);
     let mut objects = BTreeMap::<_, Vec<_>>::new();
     for (service, rows) in &services {

@@ -93,6 +93,7 @@ impl Enroller {
                     uses: token.uses() as u32,
                     used: token.users().count() as u32,
                     expires_ms: token.expires_ms,
+                    peer: String::new(),
                 })
                 .chain(
                     state
@@ -103,6 +104,7 @@ impl Enroller {
                             uses: 1,
                             used: one.used_by.is_some().into(),
                             expires_ms: one.expires_ms,
+                            peer: one.peer.authority(),
                         }),
                 )
                 .collect()
