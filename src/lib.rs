@@ -1,5 +1,22 @@
 //! Pilothouse: a Raft-backed controller cluster whose routers can never be stranded by a bad controller list.
 //!
+//! # For your program
+//!
+//! [`guide::embedding`] has a complete example.
+//!
+//! | to | use |
+//! |---|---|
+//! | run a router in your process | [`router::Agent`], with [`router::config`] |
+//! | read its list, its services and its state | [`domain::controller_list`], [`router::outputs`], [`router::status`] |
+//! | get its certificate for a token | [`router::enrolling`] |
+//! | administer a cluster | [`rpc::client`], with the messages of [`proto`] |
+//! | test a router of your own | [`conformance`] |
+//!
+//! # For the binary
+//!
+//! All other items are public so that the crates of the `pilothouse` binary can use each other. Released ones stay
+//! valid, but your program should not need them.
+//!
 //! ```text
 //!              main ── cli
 //!                      │ └────────────┐
@@ -32,7 +49,6 @@
 //! | [`guide`] | pages for operators: `pilothouse help TOPIC` prints them |
 //! | [`proto`] | generated messages, and the codec that bounds what decoding them may allocate |
 //!
-//! [`guide::embedding`] names the API that is meant for other programs.
 //! [`guide::architecture`] follows a list through these crates, and says where a change goes.
 
 pub use pilothouse_cli as cli;
