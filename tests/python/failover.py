@@ -210,7 +210,7 @@ def api_loses_link(network):
     api = Kubernetes(network)
     api.begin(10)
     cut_link(network, api.victim)
-    return api.end(kept_s=2)
+    return api.end()
 
 
 @row("the API servers' common etcd is away for 8 s")

@@ -202,6 +202,62 @@ def fill(connection):
     return sent
 
 
+def fail_check(network):
+    """Returns connections to a server that then fails its check. A command never declares a server dead."""
+    server, _ = Server(network, ONE), Server(network, TWO)
+    check = f'[checks.db]\ncommand = "test ! -e {pathlib.Path.cwd()}/$SERVICE_HOST"\ntimeout_s = 10\n'
+    hosts.controller({"db": [f"{ONE}:{PORT}", f"{TWO}:{PORT}"]}, check)
+    hosts.router(f'[[output.forward]]\nservice = "db"\nlisten = "{PORT}"\ngrace_s = 600')
+    until("both pass", lambda: verdicts() == ["passing", "passing"])
+    sending, other = server.pairs(), server.pair()
+    pathlib.Path(ONE).touch()
+    until("one fails", lambda: verdicts() == ["failing", "passing"])
+    return sending, other
+
+
+def verdicts():
+    return [address.get("verdict") for address in status()["outputs"][0]["addresses"]]
+
+
+def send_during_fault(network, pairs):
+    """Ends the fault before probes alone would call the host lost."""
+    for client, _ in pairs.values():
+        client.sendall(bytes(999))
+    time.sleep(7)
+    network.lost = set()
+    network.packet_bytes_max = 2048
+
+
+def leaves_a_failing_server_whose_host_is_off(network):
+    sending, idle = fail_check(network)
+    network.lost = {ONE}
+    send_during_fault(network, sending)
+    assert outcome(sending["forwarded"][0]) == "reset"
+    assert outcome(sending["direct"][1]) == bytes(99)
+    assert_works({"idle": idle})
+
+
+def drop_data(network):
+    network.packet_bytes_max = 500
+
+
+def drop_all(network):
+    network.lost = {EDGE}
+
+
+def failing_server_outlasts(fault, network):
+    network.delay_s = 0.2
+    sending, (writer, slow_reader) = fail_check(network)
+    unread = fill(writer)
+    fault(network)
+    send_during_fault(network, sending)
+    for name, (_, end) in sending.items():
+        assert outcome(end) == bytes(99), name
+    network.delay_s = 0
+    slow_reader.settimeout(180)
+    assert len(slow_reader.makefile("rb").read(unread)) == unread
+
+
 def outlasts_silence_behind_a_nat(network):
     network.forgets_after_s = 30
     server, _ = serve(network, True, count=1)
@@ -334,6 +390,7 @@ PLAIN = (
     outlasts_silence_behind_a_nat,
     outlasts_peers_that_do_not_read,
     outlasts_a_full_queue,
+    leaves_a_failing_server_whose_host_is_off,
     connects_over_a_slow_link,
     server_does_not_see_the_probe_that_brings_it_back,
     does_not_connect_for_clients_that_have_left,
@@ -352,6 +409,8 @@ VARIED = {
     "new edge address, sending": (sending_client_is_reset, renumber, True, 2),
     "outage of the link": (outlasts_an_outage, True, False),
     "outage behind the link": (outlasts_an_outage, False, True),
+    "failing server, lossy link": (failing_server_outlasts, drop_data),
+    "failing server, outage of the link": (failing_server_outlasts, drop_all),
     "port of the application": (leaves_the_port_to_the_application, False),
     "port of an application with a name": (leaves_the_port_to_the_application, True),
 }

@@ -14,6 +14,33 @@ const TRACE_AFTER: Duration = Duration::from_secs(2);
 /// A forwarder looks at its connections about once a second, so it has to decide this much before a deadline.
 const MARGIN: Duration = Duration::from_secs(2);
 
+/// How long a failing server may leave bytes unacknowledged. The kernel of a busy or frozen one still acknowledges them.
+pub const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The kernel's attempts to send the oldest unacknowledged bytes of a connection again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retransmissions {
+    pub count: u8,
+    /// The pause before the next one. Each has doubled it.
+    pub timeout: Duration,
+    pub since_last: Duration,
+}
+
+impl Retransmissions {
+    /// The pause before the first one: the longest round trip that the kernel expects.
+    #[must_use]
+    pub fn first_timeout(self) -> Duration {
+        self.timeout / 2_u32.saturating_pow(self.count.into())
+    }
+
+    /// Whether the bytes have waited for [`ACKNOWLEDGEMENT_TIMEOUT`]. One loss is not enough, however slow the link is.
+    #[must_use]
+    pub fn are_overdue(self) -> bool {
+        let earlier_pauses = self.timeout - self.first_timeout();
+        self.count > 1 && earlier_pauses + self.since_last >= ACKNOWLEDGEMENT_TIMEOUT
+    }
+}
+
 /// The options of TCP keepalive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keepalive {
@@ -99,6 +126,25 @@ mod tests {
 
     const fn seconds(count: u64) -> Duration {
         Duration::from_secs(count)
+    }
+
+    #[test]
+    fn bytes_are_overdue_a_second_after_they_were_sent() {
+        for (count, timeout_ms, since_last_ms, expected) in [
+            (0, 200, 60_000, false),
+            (1, 6_000, 5_000, false),
+            (2, 800, 399, false),
+            (2, 800, 400, true),
+            (3, 1_600, 0, true),
+            (u8::MAX, 120_000, 0, true),
+        ] {
+            let sent = Retransmissions {
+                count,
+                timeout: Duration::from_millis(timeout_ms),
+                since_last: Duration::from_millis(since_last_ms),
+            };
+            assert_eq!(sent.are_overdue(), expected, "{sent:?}");
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The open connections of a forwarder. Each has a task that only passes bytes; all that ends one early happens here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use super::relay::Relay;
 use super::sockets;
 use super::target::Target;
 use pilothouse_domain::retry;
-use pilothouse_domain::services::silence::{Keepalive, Path, Stall};
+use pilothouse_domain::services::silence::{Keepalive, Path, Retransmissions, Stall};
 use pilothouse_domain::services::steering::ResetReason;
 
 /// A connection that has to end is reset after this long without bytes, if the server sent the last ones: then probably
 /// no request is in flight.
 const QUIET_INTERVAL: Duration = Duration::from_millis(20);
 /// Period over which connections end, so that the clients of a fleet do not reconnect at the same moment.
-const CLOSING_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const CLOSING_INTERVAL: Duration = Duration::from_millis(250);
 /// Least silence of a half-closed connection that gives way, and the longest use of one search for such connections.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -48,6 +48,12 @@ struct Connection {
     stall: Stall,
     /// A connection from an earlier forwarder is kept even if the connection limit is reached.
     _permit: Option<Permit>,
+}
+
+impl Connection {
+    fn overdue(&self) -> Option<Retransmissions> {
+        sockets::retransmissions(&self.relay.server).filter(|sent| sent.are_overdue())
+    }
 }
 
 /// Wakes the task of a connection that is gone.
@@ -228,6 +234,29 @@ impl Connections {
             });
         }
         stalled
+    }
+
+    /// The servers of a target that owe an acknowledgement, each with the longest round trip to expect.
+    pub(super) async fn overdue(&self, target: &Arc<Target>) -> BTreeMap<SocketAddr, Duration> {
+        let mut servers = BTreeMap::new();
+        for slot in self.to(target, |_| true) {
+            tokio::task::consume_budget().await;
+            if let Some(connection) = &*slot.lock()
+                && let Some(sent) = connection.overdue()
+            {
+                let longest = servers.entry(connection.relay.link.peer).or_default();
+                *longest = sent.first_timeout().max(*longest);
+            }
+        }
+        servers
+    }
+
+    pub(super) fn reset_overdue(&self, server: SocketAddr) {
+        for slot in self.slots() {
+            reset_if(&slot, ResetReason::Lost, |connection| {
+                connection.relay.link.peer == server && connection.overdue().is_some()
+            });
+        }
     }
 
     /// Applies what probes have found out about a server to its stalled connections.

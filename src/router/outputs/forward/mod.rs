@@ -17,6 +17,7 @@
 
 mod connections;
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
+mod dead_host;
 mod forwarders;
 pub(crate) mod metrics;
 pub(crate) mod parked;
@@ -211,6 +212,9 @@ impl Forwarder {
         self.mode
             .send_if_modified(|before| std::mem::replace(before, mode) != *before);
         self.targets.lock().settle();
+        for suspect in self.targets.lock().suspects() {
+            tokio::spawn(self.clone().leave_dead_host(suspect));
+        }
         let ending = self.targets.lock().ending();
         for (target, reason) in ending {
             match reason {
@@ -226,9 +230,13 @@ impl Forwarder {
     }
 
     /// A verdict ends connections only if their clients have another address to go to (P14).
-    async fn leave_failing(self: Arc<Self>, failing: Arc<Target>, reason: ResetReason) {
+    async fn reaches_passing(&self) -> bool {
         let passing = self.targets.lock().passing();
-        if trace::any(passing.into_iter().map(Target::probe)).await {
+        trace::any(passing.into_iter().map(Target::probe)).await
+    }
+
+    async fn leave_failing(self: Arc<Self>, failing: Arc<Target>, reason: ResetReason) {
+        if self.reaches_passing().await {
             self.connections
                 .close(&failing, reason, FAILING_PAUSE_TIMEOUT, &*self.tasks.random);
         }

@@ -17,7 +17,7 @@ use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use pilothouse_domain::services::silence::Keepalive;
+use pilothouse_domain::services::silence::{Keepalive, Retransmissions};
 
 /// Timeout of one attempt to connect: a round trip of 3 s, and a lost SYN.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,7 +36,11 @@ pub struct TcpInfo {
     retransmits: u8,
     probes: u8,
     backoff: u8,
-    _others: [u8; 47],
+    _options: [u8; 3],
+    rto_us: u32,
+    _segments: [u32; 8],
+    last_data_sent_ms: u32,
+    _last_ack_sent_ms: u32,
     last_data_recv_ms: u32,
     last_ack_recv_ms: u32,
 }
@@ -127,6 +131,14 @@ pub(super) async fn probe(at: SocketAddr) -> io::Result<()> {
     pilothouse_net::probe(at, CONNECT_TIMEOUT).await
 }
 
+/// Whether the host answers a probe, if only with a refusal.
+pub(super) async fn answers(at: SocketAddr) -> bool {
+    match probe(at).await {
+        Ok(()) => true,
+        Err(error) => error.kind() == ErrorKind::ConnectionRefused,
+    }
+}
+
 pub(super) fn keep_alive(socket: &impl AsFd, keepalive: Keepalive) -> io::Result<()> {
     sockopt::set_tcp_keepidle(socket, keepalive.idle)?;
     sockopt::set_tcp_keepintvl(socket, keepalive.interval)?;
@@ -148,6 +160,16 @@ pub(super) fn stalled_for(stream: &TcpStream) -> Option<Duration> {
     let is_ignored = info.retransmits > 0 || info.probes > 1 && info.backoff > 0;
     let silence_ms = info.last_ack_recv_ms.min(info.last_data_recv_ms);
     is_ignored.then(|| Duration::from_millis(silence_ms.into()))
+}
+
+pub(super) fn retransmissions(stream: &TcpStream) -> Option<Retransmissions> {
+    let info = getsockopt(stream, Info).ok()?;
+    Some(Retransmissions {
+        // Probes of a closed window have a backoff too, and an ICMP error takes one back.
+        count: info.retransmits.min(info.backoff),
+        timeout: Duration::from_micros(info.rto_us.into()),
+        since_last: Duration::from_millis(info.last_data_sent_ms.into()),
+    })
 }
 
 /// Whether either side has ended the connection, even if bytes before that end are still unread.

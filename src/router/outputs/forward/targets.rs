@@ -202,6 +202,16 @@ impl Targets {
             .collect()
     }
 
+    /// The targets with open connections whose host may be off.
+    pub(super) fn suspects(&self) -> Vec<Arc<Target>> {
+        self.entries
+            .iter()
+            .filter(|entry| entry.target.connections() > 0 && !self.is_primary(entry))
+            .filter(|entry| entry.failure.suspects_host(entry.target.silence()))
+            .map(|entry| entry.target.clone())
+            .collect()
+    }
+
     fn reset_reason(&self, entry: &Entry) -> Option<ResetReason> {
         let has_alternative = self.entries.iter().any(|other| {
             other.standing == Standing::Serving

@@ -1,6 +1,5 @@
 //! Finds out why a server ignores a connection's bytes: only its host may be lost, or the router's own link.
 
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,10 +20,7 @@ const ALTERNATIVE_TIMEOUT: Duration = Duration::from_millis(4_500);
 pub(super) async fn trace(server: SocketAddr, listed: Vec<Arc<Target>>) -> Path {
     let answers = async |nth| {
         sleep(PROBE_INTERVAL * nth).await;
-        let probed = sockets::probe(server).await;
-        probed
-            .err()
-            .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused)
+        sockets::answers(server).await
     };
     let connects = async |target: Arc<Target>| {
         sleep(PROBE_INTERVAL).await;

@@ -181,3 +181,21 @@ fn a_failing_server_keeps_its_connections_for_the_grace() {
         assert_eq!(first_reset, expected, "{status:?}, {silence_s}, {none_passes_s:?}");
     }
 }
+
+#[test]
+fn a_host_is_suspected_only_while_its_server_fails_alone_and_is_silent() {
+    use crate::services::verdicts::CheckStatus::{Failing, Passing};
+    let mut failure = Failure::default();
+    for (status, any_passes, silence_ms, expected) in [
+        (None, true, 1_000, false),
+        (Some(Failing), true, 999, false),
+        (Some(Failing), true, 1_000, true),
+        (Some(Failing), false, 1_000, false),
+        (Some(Failing), true, 1_000, false),
+        (Some(Passing), true, 1_000, false),
+    ] {
+        failure.follow(status, any_passes, Duration::ZERO);
+        let silence = Duration::from_millis(silence_ms);
+        assert_eq!(failure.suspects_host(silence), expected, "{failure:?} {silence:?}");
+    }
+}

@@ -1,0 +1,36 @@
+//! Leaves a failing server early if its host is off: it acknowledges no bytes, and answers no probe.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::connections::CLOSING_INTERVAL;
+use super::target::Target;
+use super::{Forwarder, sockets, trace};
+use pilothouse_domain::retry;
+
+/// Enough that a lossy link carries one. The first answer ends them.
+const PROBES: u32 = 10;
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Forwarder {
+    pub(super) async fn leave_dead_host(self: Arc<Self>, suspect: Arc<Target>) {
+        for (server, round_trip) in self.connections.overdue(&suspect).await {
+            let patience = round_trip + retry::spread(CLOSING_INTERVAL, (self.tasks.random)());
+            // In this order, the router's own link works while the server is probed.
+            if self.reaches_passing().await && !answers_within(server, patience).await {
+                self.connections.reset_overdue(server);
+            }
+        }
+    }
+}
+
+async fn answers_within(server: SocketAddr, patience: Duration) -> bool {
+    let probes = (0..PROBES).map(async |nth| {
+        sleep(PROBE_INTERVAL * nth).await;
+        sockets::answers(server).await
+    });
+    timeout(patience, trace::any(probes)).await == Ok(true)
+}
