@@ -125,7 +125,7 @@ pub enum ClusterCommand {
     /// `state` (working, failing, unreachable, standby, unknown), `verdict`, `verdict_age_ms`, `reason`, `routers`,
     /// `routers_down` and `connections`; `service_states`; `retired`; and `view`.
     Services(ClusterServices),
-    /// Prepare a new cluster: an authority, your certificate and settings, and a file for each host
+    /// Prepare a new cluster: a CA, your certificate and settings, and a file for each host
     ///
     /// It uses no network. Each host then starts with `pilothouse controller run --invitation FILE`, in any order.
     #[command(display_order = 0)]

@@ -20,13 +20,13 @@ const CLUSTER_OF_MAX: u64 = 64;
 /// `pki …`
 #[derive(Debug, Subcommand)]
 pub enum PkiCommand {
-    /// Create a certificate authority with one issuer each for controllers, routers and admins
+    /// Create a certificate authority (CA) with one issuer each for controllers, routers and admins
     ///
     /// The security of the cluster depends on the keys in DIR: keep DIR on a separate host, and a backup elsewhere.
     Init(PkiInit),
     /// Create a key and a certificate for a controller, a router or an admin
     Issue(PkiIssue),
-    /// Create an authority and all certificates of a small cluster
+    /// Create a CA and all certificates of a small cluster
     ///
     /// For containers and trials. Existing files stay unchanged, so it can run at every start. Controllers are named
     /// `controller-1` to `controller-N`, also in DNS, and can enroll further routers. Routers are named `router-1` to
@@ -44,13 +44,13 @@ pub enum PkiCommand {
     Show(PkiShow),
     /// Renew the certificates of all controllers and your own when they are due, or replace an issuer
     ///
-    /// Run it on the host of the authority, also from cron. It copies no file and restarts nothing, and can be repeated
+    /// Run it on the host of the CA, also from cron. It copies no file and restarts nothing, and can be repeated
     /// after any interruption. With `-o json`: `changes`, `dry_run`. See `pilothouse help certificates`.
     Rotate(Box<PkiRotate>),
     /// Write the directory of an operator: a certificate, and the settings that reach the cluster
     ///
     /// With --out, it is for a second operator, who copies it to ~/.config/pilothouse. Without, it rebuilds your own beside a
-    /// backup of the authority; name the admin ports with --endpoint then.
+    /// backup of the CA; name the admin ports with --endpoint then.
     Operator(Box<PkiOperator>),
 }
 

@@ -25,7 +25,7 @@ pub struct ClusterInit {
     /// Address or name of each founder. Its four ports begin at PORT, by default 7001
     #[arg(value_name = "HOST[:PORT]", required = true, value_parser = host)]
     pub hosts: Vec<Endpoint>,
-    /// Directory for the authority, your certificate and your settings [default: ~/.config/pilothouse]
+    /// Directory for the CA, your certificate and your settings [default: ~/.config/pilothouse]
     #[arg(long, value_name = "DIR", default_value_os_t = homes::operator(), hide_default_value = true)]
     pub home: PathBuf,
     /// Directory for the files of the hosts

@@ -80,7 +80,7 @@ pub struct RouterConformance {
     /// Directory of a controller certificate, as written by `pilothouse pki issue`
     #[arg(long, value_name = "DIR", required_unless_present = "insecure")]
     pub tls_dir: Option<PathBuf>,
-    /// Directory of the authority that issued --tls-dir; it signs in-memory certificates of further simulated
+    /// Directory of the CA that issued --tls-dir; it signs in-memory certificates of further simulated
     /// controllers
     #[arg(long, value_name = "DIR", conflicts_with = "insecure")]
     pub authority: Option<PathBuf>,

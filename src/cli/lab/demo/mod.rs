@@ -73,7 +73,7 @@ pub struct DemoArguments {
     #[arg(long, value_name = "P",
           value_parser = clap::value_parser!(u16).range(i64::from(BASE_PORT_MIN)..i64::from(BASE_PORT_END)))]
     pub base_port: Option<u16>,
-    /// Turn TLS off; by default, an authority in the data directory issues certificates
+    /// Turn TLS off; by default, a CA in the data directory issues certificates
     #[arg(long)]
     pub insecure: bool,
     /// Demonstrate the main features step by step, and exit with 0 if all checks passed
