@@ -35,6 +35,7 @@ WORKDIR /source
 COPY docker/packages/binary.sh docker/packages/flags.sh docker/packages/
 COPY Cargo.toml Cargo.lock ./
 COPY tests/features tests/features
+COPY tests/support/Cargo.toml tests/support/
 COPY proto/*.proto proto/
 COPY src src
 # Compose passes `quick`.

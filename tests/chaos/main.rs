@@ -17,14 +17,10 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, timeout};
 
-use crate::support::fleet::Fleet;
-use crate::support::probe::{client, registration};
-use crate::support::process::{PROGRAM, write_script};
-use crate::support::{eventually, expect};
-
-#[allow(dead_code, reason = "shared with the integration tests, which use all of it")]
-#[path = "../it/support/mod.rs"]
-mod support;
+use support::fleet::Fleet;
+use support::probe::{client, registration};
+use support::process::{binary, write_script};
+use support::{eventually, expect};
 
 /// Minimum number of acknowledged writes.
 const WRITES: usize = 100_000;
@@ -75,7 +71,7 @@ fn slow(program: &Path, folder: &Path) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_acknowledged_write_is_on_every_controller() {
-    let program = std::env::var_os("CHAOS_PROGRAM").map_or_else(|| PathBuf::from(PROGRAM), PathBuf::from);
+    let program = std::env::var_os("CHAOS_PROGRAM").map_or_else(|| PathBuf::from(binary()), PathBuf::from);
     let program = std::fs::canonicalize(program).unwrap();
     let folder = tempfile::tempdir().unwrap();
     let mut fleet = Fleet::found_by(&program, "", 3).await;

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use pilothouse::domain::feature::FeatureLevel;
 use pilothouse::domain::negotiation::ProtocolRange;
 
-use crate::support::process::{PROGRAM, write_script};
+use support::process::{binary, write_script};
 
 /// The list of builds, oldest first.
 const LISTED: &str = include_str!("builds.txt");
@@ -67,7 +67,7 @@ pub(crate) fn commits() -> impl Iterator<Item = &'static str> {
 /// The current build.
 pub(crate) fn this() -> Build {
     Build {
-        program: PathBuf::from(PROGRAM),
+        program: PathBuf::from(binary()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         levels: (FeatureLevel::ONE.get(), FeatureLevel::SUPPORTED.get()),
         protocol_max: ProtocolRange::SUPPORTED.max().get(),

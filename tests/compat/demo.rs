@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use super::builds;
-use crate::support::process::{PROGRAM, write_script};
+use support::process::{binary, write_script};
 
 /// Longest run of the demo, which has its own limit of two minutes.
 const END_WITHIN: Duration = Duration::from_secs(150);
@@ -19,7 +19,7 @@ fn with_tls() -> impl Iterator<Item = builds::Build> {
 /// Runs the demo with this older binary. Returns its exit code and output.
 async fn upgraded_from(older: &Path) -> (Option<i32>, String) {
     let temporary = tempfile::tempdir().unwrap();
-    let mut command = tokio::process::Command::new(PROGRAM);
+    let mut command = tokio::process::Command::new(binary());
     command
         .args(["demo", "--scenario", "rolling-upgrade", "--older"])
         .arg(older);

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::lists::Version;
-use crate::support::http;
+use support::http;
 
 /// Interval between two checks of a router.
 const EVERY: Duration = Duration::from_millis(50);

@@ -12,8 +12,8 @@ use prost::Message as _;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::support::fleet::Ports;
-use crate::support::probe::client;
+use support::fleet::Ports;
+use support::probe::client;
 
 /// Delay before reconnecting to a controller that is down.
 const RETRY: Duration = Duration::from_millis(100);

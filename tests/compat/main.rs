@@ -14,16 +14,11 @@
 
 mod builds;
 mod demo;
-mod frozen;
 mod held;
 mod lists;
 mod mixed;
 mod orders;
 mod promises;
-
-#[allow(dead_code, reason = "shared with the integration tests, which use all of it")]
-#[path = "../it/support/mod.rs"]
-mod support;
 
 /// Tests run one at a time: two cores are enough for only one cluster.
 static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());

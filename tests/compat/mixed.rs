@@ -14,12 +14,12 @@ use pilothouse::tls::Security;
 use serde_json::Value;
 
 use super::builds::{self, Build};
-use super::frozen::router::{Manner, Router};
 use super::held::{self, Held};
 use super::lists::{Lists, Version};
-use crate::support::fleet::{Fleet, Unit, steady};
-use crate::support::probe::{Mark, Probe};
-use crate::support::{SOON, eventually, expect, http};
+use support::fleet::{Fleet, Unit, steady};
+use support::frozen::router::{Manner, Router};
+use support::probe::{Mark, Probe};
+use support::{SOON, eventually, expect, http};
 
 /// Number of founding controllers: one of them may be down.
 pub(crate) const CONTROLLERS: usize = 3;

@@ -8,6 +8,4 @@ mod frozen;
 mod raft;
 mod services;
 mod storage;
-#[allow(dead_code, reason = "shared with the slow tests")]
-mod support;
 mod surface;

@@ -18,9 +18,6 @@ mod nameserver;
 mod network;
 mod observers;
 mod operator;
-#[allow(dead_code, reason = "shared with other tests")]
-#[path = "../it/support/pki.rs"]
-mod pki;
 mod plan;
 mod record;
 mod runner;

@@ -20,9 +20,9 @@ use crate::daemon::{Daemon, spawn};
 use crate::host::{Host, Setting};
 use crate::nameserver::Nameserver;
 use crate::network::Network;
-use crate::pki::Pki;
 use crate::plan::{Names, Plan, pick};
 use crate::record::Record;
+use support::pki::Pki;
 
 pub(crate) const PEER: u16 = 7001;
 pub(crate) const ROUTER: u16 = 7002;

@@ -9,7 +9,3 @@ mod lab;
 mod raft;
 mod setup;
 mod storage;
-
-#[allow(dead_code, reason = "shared with the quick tests")]
-#[path = "../it/support/mod.rs"]
-mod support;

@@ -12,9 +12,9 @@ use time::format_description::well_known::Rfc3339;
 use tokio::net::TcpListener;
 use tonic::transport::Channel;
 
-use crate::support::fleet::Fleet;
-use crate::support::process::PROGRAM;
-use crate::support::{SOON, eventually, expect};
+use support::fleet::Fleet;
+use support::process::binary;
+use support::{SOON, eventually, expect};
 
 const CONNECTIONS: usize = 100;
 const ROUTERS_PER_CONNECTION: usize = 100;
@@ -71,7 +71,7 @@ async fn a_fault_of_10_000_routers_is_one_alert_that_stays_active() {
         "[alerts]\nurl = \"http://{}\"\nmore_urls = [\"{url}\"]\n",
         hangs.local_addr().unwrap()
     );
-    let fleet = Fleet::found_by(PROGRAM.as_ref(), &table, 1).await;
+    let fleet = Fleet::found_by(binary().as_ref(), &table, 1).await;
     let mut sessions = Vec::new();
     for connection in 0..CONNECTIONS {
         let endpoint = Channel::from_shared(format!("http://127.0.0.1:{}", fleet.router_ports()[0])).unwrap();

@@ -9,8 +9,8 @@ use pilothouse::proto::router::controller_message::Kind;
 use pilothouse::raft::settings::{ELECTION_MS_MAX, ELECTION_MS_MIN};
 use tonic::transport::Channel;
 
-use crate::support::probe::Probe;
 use crate::{ALONE, found};
+use support::probe::Probe;
 
 /// Ends the leader with a signal. Returns the time until its exit, and the longest gap in writes through the others.
 async fn end_the_leader(signal: Signal) -> (Duration, Duration) {

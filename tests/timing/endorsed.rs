@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::pki::Pki;
+use support::pki::Pki;
 
 /// Most time to verify a list with the signatures of three controllers, as a multiple of the time to make one
 /// signature on the same machine.

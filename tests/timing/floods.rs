@@ -19,9 +19,9 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-use crate::support::fleet::{Ports, Unit, founder};
-use crate::support::pki::Pki;
-use crate::support::{SOON, eventually};
+use support::fleet::{Ports, Unit, founder};
+use support::pki::Pki;
+use support::{SOON, eventually};
 
 /// Number of connections that send nothing.
 const IDLE: usize = 5_000;

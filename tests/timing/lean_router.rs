@@ -27,7 +27,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsConnector, rustls};
 
 use crate::http2::{Connection, Event, headers};
-use crate::support::pki::Pki;
+use support::pki::Pki;
 
 const TIMING: Timing = Timing::DEFAULT;
 /// Ours gives up after ten heartbeats, or after this time.

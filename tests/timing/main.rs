@@ -15,12 +15,8 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use crate::support::fleet::Fleet;
-use crate::support::probe::Probe;
-
-#[allow(dead_code, reason = "shared with the integration tests, which use all of it")]
-#[path = "../it/support/mod.rs"]
-mod support;
+use support::fleet::Fleet;
+use support::probe::Probe;
 
 #[allow(dead_code, reason = "shared with the benchmark, which uses all of it")]
 #[path = "../bench/client/src/http2.rs"]
@@ -40,7 +36,7 @@ const ROUNDS: usize = 3;
 
 /// A cluster with the default timeouts.
 async fn found(count: usize) -> Fleet {
-    Fleet::found_by(support::process::PROGRAM.as_ref(), "", count).await
+    Fleet::found_by(support::process::binary().as_ref(), "", count).await
 }
 
 /// Pauses a follower and continues it, then kills and restarts it. Returns the longest gap in writes.

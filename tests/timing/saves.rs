@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use crate::support::probe::{client, registration};
+use support::probe::{client, registration};
 
 /// Default number of routers.
 const ROUTERS: usize = 3_000;

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::floods::Controller;
 use super::lean_router::{Counts, LeanRouter};
-use crate::support::{SOON, eventually, expect};
+use support::{SOON, eventually, expect};
 
 /// One real agent for this many lean routers. It has a session with each controller.
 const ROUTERS_PER_AGENT: usize = 150;

@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::scripted::{CLUSTER, Controller, Manner, offer, sealed};
 use super::{TIMING, agent, becomes, config, holds, parts};
-use crate::support::SOON;
+use support::SOON;
 
 #[tokio::test]
 async fn rejects_bad_lists_with_a_reason_and_a_hint() {

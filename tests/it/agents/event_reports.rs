@@ -6,7 +6,7 @@ use pilothouse::proto::router::{ReportedEvent, RouterHeartbeat};
 
 use super::scripted::{CLUSTER, Controller, Manner, offer};
 use super::{agent, becomes, open};
-use crate::support::{SOON, eventually, expect};
+use support::{SOON, eventually, expect};
 
 /// The events that a controller received, in order.
 fn reported(controller: &Controller) -> Vec<ReportedEvent> {

@@ -10,7 +10,7 @@ use pilothouse::router::{Agent, AgentParts, Timing};
 
 use super::sessions::pair;
 use super::{TIMING, agent, becomes, config, holds, open, parts};
-use crate::support::{SOON, eventually, expect};
+use support::{SOON, eventually, expect};
 
 /// Heartbeats that both controllers answer together before dials are counted: about one second.
 const BEATS: usize = 25;

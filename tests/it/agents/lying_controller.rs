@@ -13,8 +13,8 @@ use pilothouse::rpc::list_codec;
 
 use super::scripted::{CLUSTER, Controller, Manner, offer, offer_that_retires};
 use super::{becomes, config, holds, open, parts};
-use crate::support::pki::Pki;
-use crate::support::{SOON, eventually};
+use support::pki::Pki;
+use support::{SOON, eventually};
 
 /// The list signed by these principals, with the keys that the authority issued to them.
 fn signed(pki: &Pki, list: ListUpdate, signers: &[&str]) -> ListUpdate {

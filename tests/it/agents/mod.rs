@@ -22,7 +22,7 @@ use pilothouse::router::status::{AgentStatus, SessionState};
 use pilothouse::router::{Agent, AgentParts, Timing};
 use pilothouse::tls::TlsFile;
 
-use crate::support::{SOON, eventually, expect};
+use support::{SOON, eventually, expect};
 
 /// Timeouts of a router in tests: short pauses, so that no test waits long, but no stall of a busy machine ends a dial
 /// or a session. A session ends after ten missed heartbeats.

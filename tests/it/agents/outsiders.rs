@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 
 use super::scripted::{CLUSTER, Controller, Manner, offer, offer_that_retires};
 use super::{TIMING, agent, becomes, config, holds, open, parts};
-use crate::support::{SOON, eventually, expect};
+use support::{SOON, eventually, expect};
 
 /// Connects over plain text and reports that every controller presented the certificate of this id.
 struct Certified(u64);

@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-use crate::support::{SOON, eventually};
+use support::{SOON, eventually};
 
 /// Cluster id of scripted controllers.
 pub(super) const CLUSTER: [u8; 16] = [7; 16];

@@ -12,7 +12,7 @@ use pilothouse::router::{Agent, AgentParts, Timing};
 
 use super::scripted::{CLUSTER, Controller, Manner, offer};
 use super::{TIMING, agent, becomes, config, holds, open, parts};
-use crate::support::{SOON, eventually, expect};
+use support::{SOON, eventually, expect};
 
 /// Two controllers that offer the list of both.
 pub(super) async fn pair() -> [Controller; 2] {

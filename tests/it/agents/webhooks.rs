@@ -9,8 +9,8 @@ use tokio::net::TcpListener;
 
 use super::scripted::{CLUSTER, Controller, Manner, offer};
 use super::{becomes, config, holds, parts};
-use crate::support::SOON;
-use crate::support::ports::free_port;
+use support::SOON;
+use support::ports::free_port;
 
 async fn lists_are_judged_at_once(alerts: AlertsConfig) {
     let dir = tempfile::tempdir().unwrap();

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::support::cli::{passes_but_for_disk_speed, pilothouse, with_environment};
-use crate::support::ports::free_port;
+use support::cli::{passes_but_for_disk_speed, pilothouse, with_environment};
+use support::ports::free_port;
 
 fn written(folder: &Path, name: &str, text: &str) -> String {
     let path = folder.join(name);

@@ -2,9 +2,9 @@
 
 use std::net::TcpListener;
 
-use crate::support::cli::pilothouse;
-use crate::support::fleet::Fleet;
-use crate::support::ports::free_port;
+use support::cli::pilothouse;
+use support::fleet::Fleet;
+use support::ports::free_port;
 
 #[tokio::test]
 async fn a_router_with_one_seed_warns_only_with_the_real_reason() {

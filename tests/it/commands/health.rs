@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::support::fleet::{Answer, Ports, Unit, founder, run};
-use crate::support::pki::Pki;
-use crate::support::{SOON, eventually, expect, ports};
+use support::fleet::{Answer, Ports, Unit, founder, run};
+use support::pki::Pki;
+use support::{SOON, eventually, expect, ports};
 
 /// Longest duration of `health` when nothing responds.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -101,7 +101,7 @@ async fn router_without_a_list_is_unhealthy_with_a_reason() {
         expect(right && answer.err.contains(&format!("{dead}: ")), || answer.err)
     })
     .await;
-    let checked = crate::support::cli::pilothouse(&["router", "check", "--config", &config]);
+    let checked = support::cli::pilothouse(&["router", "check", "--config", &config]);
     assert!(checked.out.contains(&format!("{dead}, last attempt: ")), "{checked:?}");
     let alive = health(&["--config", &config, "--alive"]).await;
     assert_eq!(

@@ -9,8 +9,8 @@ use pilothouse::tls::authority::{describe, leaf_issued_by, make_request, merge_b
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::cli::pilothouse;
-use crate::support::fleet::Answer;
+use support::cli::pilothouse;
+use support::fleet::Answer;
 
 /// A new authority.
 struct Authority {

@@ -8,8 +8,8 @@ use pilothouse::net::connect_to;
 use tempfile::TempDir;
 use tokio::net::{TcpListener, UnixDatagram};
 
-use crate::support::fleet::{Ports, Unit, founder};
-use crate::support::{SOON, http, ports};
+use support::fleet::{Ports, Unit, founder};
+use support::{SOON, http, ports};
 
 /// Watchdog interval in microseconds: short enough for a test.
 const WATCHDOG_US: u64 = 400_000;
@@ -166,7 +166,7 @@ async fn router_reports_ready_without_any_controller() {
     let config = controller(folder.path(), listening, 1);
     let _controller = Unit::start("controller", folder.path(), "controller-1", &config);
     manager.hears("STATUS=list 1.1 from controller 1, 1 session").await;
-    crate::support::eventually("its command has run", SOON, || async {
+    support::eventually("its command has run", SOON, || async {
         std::fs::read_to_string(&seen).map(|environment| {
             assert!(environment.contains("CONTROLLER_LIST_VERSION=1.1"), "{environment}");
             assert!(

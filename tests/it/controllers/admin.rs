@@ -6,9 +6,9 @@ use pilothouse::proto::admin::{AddMember, ListRoutersRequest, change_request::Ch
 use pilothouse::rpc::client::{AdminClient, ClientError};
 use pilothouse::tls::Security;
 
-use crate::controllers::cluster::{Cluster, endpoint, eventually};
-use crate::controllers::router::{Session, hello, register, registration};
-use crate::support::ports::free_port;
+use support::controllers::cluster::{Cluster, endpoint, eventually};
+use support::controllers::router::{Session, hello, register, registration};
+use support::ports::free_port;
 
 fn reason(refused: &ClientError) -> &str {
     match refused {

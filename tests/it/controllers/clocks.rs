@@ -6,8 +6,8 @@ use pilothouse::ops::events::Kind;
 use pilothouse::proto::admin::FinalizeUpgradeRequest;
 use serde_json::Value;
 
-use super::cluster::{Cluster, eventually};
-use crate::support::fleet::cli;
+use support::controllers::cluster::{Cluster, eventually};
+use support::fleet::cli;
 
 const HOUR_MS: u64 = 3_600_000;
 

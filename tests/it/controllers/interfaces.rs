@@ -16,10 +16,10 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ListServiceResponse, ServerReflectionRequest};
 
-use super::cluster::{Cluster, eventually};
-use super::router::{Session, hello, named, register, registration};
-use crate::support::http::get;
-use crate::support::ports::free_port;
+use support::controllers::cluster::{Cluster, eventually};
+use support::controllers::router::{Session, hello, named, register, registration};
+use support::http::get;
+use support::ports::free_port;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn probes_name_their_checks_and_metrics_count_events() {

@@ -7,8 +7,8 @@ use pilothouse::domain::ids::RouterId;
 use pilothouse::proto::admin::change_request::Change;
 use tokio::time::timeout;
 
-use super::cluster::{Cluster, eventually};
-use crate::support::hands_over;
+use support::controllers::cluster::{Cluster, eventually};
+use support::hands_over;
 
 /// Runs `command`, which must still wait when `mend` is called.
 async fn waits_until<T: std::fmt::Debug>(command: impl Future<Output = T>, mend: impl FnOnce()) -> T {

@@ -4,8 +4,8 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::cluster::{Cluster, PATIENCE};
-use super::router::{Session, hello};
+use support::controllers::cluster::{Cluster, PATIENCE};
+use support::controllers::router::{Session, hello};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn draining_controller_keeps_a_session_until_its_router_closes_it() {

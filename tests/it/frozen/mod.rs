@@ -2,13 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::support::fleet::Fleet;
-use crate::support::{SOON, eventually, expect};
-use router::{Manner, Router, Seen};
+use support::fleet::Fleet;
+use support::frozen::router::{Manner, Router, Seen};
+use support::{SOON, eventually, expect};
 
 mod golden;
-mod messages;
-mod router;
 
 fn address(fleet: &Fleet, place: usize) -> String {
     format!("http://127.0.0.1:{}", fleet.controllers[place].0.router)

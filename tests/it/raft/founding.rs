@@ -10,8 +10,8 @@ use pilothouse::raft::{Bootstrap, NodeSettings, RaftRole};
 use tokio::net::TcpListener;
 use tonic::Code;
 
-use super::nodes::{Nodes, endpoint, founder};
-use crate::support::{SOON, eventually, expect};
+use support::raft::nodes::{Nodes, endpoint, founder};
+use support::{SOON, eventually, expect};
 
 async fn listeners(count: usize) -> (Vec<TcpListener>, Vec<SocketAddr>) {
     let mut listeners = Vec::new();

@@ -10,7 +10,7 @@ use pilothouse::proto::store::{LogId, Vote};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::nodes::Nodes;
+use support::raft::nodes::Nodes;
 
 /// RPCs that require an identity. `Identify` is the request for one.
 const GUARDED: &[&str] = &[

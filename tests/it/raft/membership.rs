@@ -8,8 +8,8 @@ use pilothouse::domain::ids::ControllerId;
 use pilothouse::domain::membership_change::Step;
 use pilothouse::raft::{ChangeError, Node};
 
-use super::nodes::{Nodes, registrations};
-use crate::support::{SOON, eventually, expect};
+use support::raft::nodes::{Nodes, registrations};
+use support::{SOON, eventually, expect};
 
 fn ids(numbers: impl IntoIterator<Item = u64>) -> BTreeSet<ControllerId> {
     numbers

@@ -1,10 +1,6 @@
 //! Raft as this project configures it, without routers and operators: real Raft, real TCP, real files. It covers what
 //! openraft leaves to its user and what it does silently.
 
-#[allow(dead_code, reason = "shared with the slow tests")]
-mod disk;
 mod founding;
 mod identity;
 mod membership;
-#[allow(dead_code, reason = "shared with the slow tests")]
-mod nodes;

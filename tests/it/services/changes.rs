@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::forwarder::{answering, application, connect, echoes, forward};
 use super::{applied, on_router, serving};
-use crate::support::ports::free_port;
-use crate::support::process::Successor;
+use support::ports::free_port;
+use support::process::Successor;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_outlasts_a_reload_and_an_upgrade() {

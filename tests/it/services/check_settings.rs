@@ -8,10 +8,10 @@ use serde_json::json;
 use super::checks::{finds, shows};
 use super::cli;
 use super::forwarder::application;
-use crate::support::cli::pilothouse;
-use crate::support::fleet::{Fleet, run};
-use crate::support::ports::free_port;
-use crate::support::process::{PROGRAM, Process, command};
+use support::cli::pilothouse;
+use support::fleet::{Fleet, run};
+use support::ports::free_port;
+use support::process::{Process, binary, command};
 
 #[test]
 fn files_and_flags_take_the_same_forms() {
@@ -71,7 +71,7 @@ async fn a_reload_names_the_flag_that_hides_the_file() {
         "--check",
         "api={url=http://{address}/a,primary=true}",
     ];
-    let _controller = Process::of(command(PROGRAM.as_ref()).args(flags), &fleet.data("controller-1.log"));
+    let _controller = Process::of(command(binary().as_ref()).args(flags), &fleet.data("controller-1.log"));
     fleet.controllers[0].1.says("there is no service with this name").await;
     let before = fs::read_to_string(config).unwrap();
     for (check, code, words) in [
@@ -104,7 +104,7 @@ async fn a_port_for_replicas_is_green_and_useless_checks_are_not() {
         fixed = { command = 'true 127.0.0.1', timeout_s = 20 }
         lacking = { command = 'no-such-program $SERVICE_HOST', timeout_s = 20 }";
     let fleet = Fleet::found_by(
-        Path::new(PROGRAM),
+        Path::new(binary()),
         &format!("[services]\n{}{checks}", services.concat()),
         1,
     )

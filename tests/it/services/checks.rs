@@ -8,10 +8,10 @@ use tempfile::TempDir;
 
 use super::forwarder::{answering, application, connect, connected_to, echoes, forward, is_reset, until_answering};
 use super::{cli, on_router, published, reconfigure, router_shows, serving};
-use crate::support::fleet::{Fleet, run, steady};
-use crate::support::ports::free_port;
-use crate::support::process::PROGRAM;
-use crate::support::{SOON, eventually, expect, http};
+use support::fleet::{Fleet, run, steady};
+use support::ports::free_port;
+use support::process::binary;
+use support::{SOON, eventually, expect, http};
 
 /// A check that fails for the applications that the test has marked as faulty.
 pub(super) struct Faults(TempDir);
@@ -46,7 +46,7 @@ impl Faults {
             steady(),
             self.table(keys)
         );
-        let fleet = Fleet::found_by(Path::new(PROGRAM), &tables, 3).await;
+        let fleet = Fleet::found_by(Path::new(binary()), &tables, 3).await;
         published(&fleet, 3).await;
         fleet
     }
@@ -195,7 +195,7 @@ async fn a_hanging_check_delays_no_other_and_leaves_no_process() {
     let hang = format!("sleep 600 & echo $! >> {}; wait", started.display());
     let check = format!("[checks]\napi.command = 'test $SERVICE_PORT = 2 || {{ {hang}; }}'");
     let tables = format!("{check}\n[services]\napi = ['127.0.0.1:1', '127.0.0.1:2']\n");
-    let mut fleet = Fleet::found_by(Path::new(PROGRAM), &tables, 1).await;
+    let mut fleet = Fleet::found_by(Path::new(binary()), &tables, 1).await;
     shows(&fleet, "verdict", ["failing", "passing"].into()).await;
 
     fleet.controllers[0]
@@ -215,7 +215,7 @@ async fn a_hanging_check_delays_no_other_and_leaves_no_process() {
 #[tokio::test]
 async fn an_http_check_reports_its_status_and_differing_checks_are_found() {
     let check = "[checks]\napi.url = 'http://{address}/livez'\n";
-    let mut fleet = Fleet::found_by(Path::new(PROGRAM), &format!("{}{check}", steady()), 3).await;
+    let mut fleet = Fleet::found_by(Path::new(binary()), &format!("{}{check}", steady()), 3).await;
     let (at, config) = (fleet.controllers[1].0.http, fleet.controllers[0].1.config.clone());
     reconfigure(&mut fleet, 0, |old| {
         format!("{old}[services]\napi = ['127.0.0.1:{at}']\n")

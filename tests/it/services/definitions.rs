@@ -11,9 +11,9 @@ use tokio::net::TcpListener;
 use super::checks::{Faults, finds, router_has, shows};
 use super::forwarder::{answering, application, connected_to, echoes, forward, until_answering};
 use super::{cli, published, reconfigure, serving};
-use crate::support::fleet::{Fleet, run};
-use crate::support::ports::free_port;
-use crate::support::process::PROGRAM;
+use support::fleet::{Fleet, run};
+use support::ports::free_port;
+use support::process::binary;
 
 /// Starts a health port on three hosts. `/N?HOST` passes for the hosts whose last digit is in N.
 async fn health_port() -> u16 {
@@ -145,7 +145,7 @@ async fn a_stored_primary_outlasts_the_loss_of_its_check() {
     let _applications = [1, 2].map(|number| application(number, at));
     let faults = Faults::of(&[1]);
     let check = faults.table("");
-    let mut fleet = Fleet::found_by(Path::new(PROGRAM), &check, 1).await;
+    let mut fleet = Fleet::found_by(Path::new(binary()), &check, 1).await;
     let set = format!("cluster services set api 127.0.0.1:{at} 127.0.0.2:{at} --primary");
     cli(&fleet, &set).await.is(0, "its check is not stored");
     shows(&fleet, "state", json!(["standby", "working"])).await;

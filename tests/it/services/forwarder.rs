@@ -10,9 +10,9 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{applied, cli, on_router, reconfigure, router_shows, serving};
-use crate::support::fleet::{Fleet, run};
-use crate::support::ports::free_port;
-use crate::support::{SOON, eventually, expect, http};
+use support::fleet::{Fleet, run};
+use support::ports::free_port;
+use support::{SOON, eventually, expect, http};
 
 fn listen(number: u8, port: u16, backlog: u32) -> TcpListener {
     let socket = TcpSocket::new_v4().unwrap();

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{applied, cli, on_router, published, reconfigure, router_shows, serving, without_services};
-use crate::support::{SOON, eventually, expect, http};
+use support::{SOON, eventually, expect, http};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_address_stays_until_the_service_is_retired() {

@@ -13,10 +13,10 @@ use tokio::net::TcpListener;
 use super::checks::{Faults, finds, router_has, shows};
 use super::forwarder::{answering, application, connected_to, echoes, forward, is_reset, until_answering};
 use super::{cli, published, reconfigure};
-use crate::support::fleet::{Fleet, run};
-use crate::support::ports::free_port;
-use crate::support::process::PROGRAM;
-use crate::support::{SOON, http};
+use support::fleet::{Fleet, run};
+use support::ports::free_port;
+use support::process::binary;
+use support::{SOON, http};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_wrong_controller_is_named_and_changes_nothing() {
@@ -61,7 +61,7 @@ async fn the_primary_outlasts_a_restart_and_reaches_an_embedded_router() {
         "{}[services]\napi = '127.0.0.1:{at}, 127.0.0.2:{at}'\n",
         faults.table(", primary = true")
     );
-    let mut fleet = Fleet::found_by(Path::new(PROGRAM), &tables, 1).await;
+    let mut fleet = Fleet::found_by(Path::new(binary()), &tables, 1).await;
     shows(&fleet, "primary", [false, true].into()).await;
     faults.set(&[1, 2]);
     shows(&fleet, "verdict", ["failing", "failing"].into()).await;
@@ -117,7 +117,7 @@ async fn only_a_dead_or_broken_server_loses_its_connections() {
         "[services]\napi = ['127.0.0.1:{at}', '127.0.0.2:{at}']\n\
          [checks]\napi = {{ url = '{url}/readyz?{{host}}', liveness_url = '{url}/livez?{{host}}', timeout_s = 2 }}\n"
     );
-    let mut fleet = Fleet::found_by(Path::new(PROGRAM), &tables, 1).await;
+    let mut fleet = Fleet::found_by(Path::new(binary()), &tables, 1).await;
     published(&fleet, 2).await;
     let port = forward(&mut fleet, "", ", grace_s = 600").await;
     router_has(&fleet, 2, "passing").await;

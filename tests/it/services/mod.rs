@@ -14,14 +14,14 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::support::fleet::{Answer, Fleet, run, steady};
-use crate::support::process::PROGRAM;
-use crate::support::{SOON, eventually, expect, http};
+use support::fleet::{Answer, Fleet, run, steady};
+use support::process::binary;
+use support::{SOON, eventually, expect, http};
 
 /// A cluster in which controller N has the service `api` at 127.0.0.N.
 async fn serving(controllers: usize, port: u16) -> Fleet {
     let tables = format!("{}[services]\napi = ['127.0.0.{{n}}:{port}']\n", steady());
-    let fleet = Fleet::found_by(Path::new(PROGRAM), &tables, controllers).await;
+    let fleet = Fleet::found_by(Path::new(binary()), &tables, controllers).await;
     published(&fleet, controllers).await;
     fleet
 }

@@ -5,9 +5,9 @@ use std::path::Path;
 use super::checks::{Faults, router_has, shows};
 use super::forwarder::{answering, application, connected_to, echoes, forward, is_reset, until_answering};
 use super::{applied, cli, published, serving};
-use crate::support::fleet::{Fleet, steady};
-use crate::support::ports::free_port;
-use crate::support::process::PROGRAM;
+use support::fleet::{Fleet, steady};
+use support::ports::free_port;
+use support::process::binary;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_waits_until_the_new_application_works() {
@@ -87,7 +87,7 @@ async fn applications_on_other_hosts_are_checked_and_outlive_drains_and_replacem
     let _applications = [8, 9].map(|number| application(number, at));
     let services = format!("[services]\napi = ['127.0.0.8:{at}', '127.0.0.9:{at}']\n");
     let tables = format!("{}{}{services}", steady(), faults.table(", on_failure = 'reset'"));
-    let mut fleet = Fleet::found_by(Path::new(PROGRAM), &tables, 3).await;
+    let mut fleet = Fleet::found_by(Path::new(binary()), &tables, 3).await;
     published(&fleet, 6).await;
     let port = forward(&mut fleet, "", "").await;
     let mut watch = connected_to(8, port).await;

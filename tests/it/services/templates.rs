@@ -6,8 +6,8 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use serde_json::{Value, json};
 
 use super::{applied, cli, on_router, reconfigure, router_shows, serving};
-use crate::support::fleet::Fleet;
-use crate::support::{SOON, eventually, expect};
+use support::fleet::Fleet;
+use support::{SOON, eventually, expect};
 
 const SOURCE: &str = "{% for one in services.api %}{{ one.address }}\n{% endfor %}";
 

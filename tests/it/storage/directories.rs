@@ -11,7 +11,7 @@ use pilothouse::storage::{
     Assignment, Directory, DirectoryOptions, IoMode, Log as _, LogError, MetaKey, OpenError, SledLog,
 };
 
-use crate::support::storage::{entry, vote};
+use support::storage::{entry, vote};
 
 fn assignment(id: u64, cluster: u128) -> Assignment {
     Assignment {

@@ -1,7 +1,7 @@
 //! The log of a running cluster is on sled, not only in the journal.
 
-use crate::support::fleet::Fleet;
-use crate::support::{SOON, eventually, expect};
+use support::fleet::Fleet;
+use support::{SOON, eventually, expect};
 
 #[tokio::test]
 async fn membership_reaches_sled_while_the_controller_runs() {

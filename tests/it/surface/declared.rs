@@ -6,7 +6,7 @@ use pilothouse::ops::events::Kind;
 use strum::VariantArray as _;
 
 use super::Surface;
-use crate::support::cli::pilothouse;
+use support::cli::pilothouse;
 
 /// Adds a command and those below it, under each of their names.
 fn add_command(surface: &mut Surface, name: &str, command: &clap::Command) {

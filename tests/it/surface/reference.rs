@@ -7,7 +7,7 @@ use pilothouse::cli::arguments::Arguments;
 use pilothouse::ops::table::Declared;
 use pilothouse::{controller, ops, router, tls};
 
-use crate::support::cli::pilothouse;
+use support::cli::pilothouse;
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
 

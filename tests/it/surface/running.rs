@@ -3,9 +3,9 @@
 use serde_json::Value;
 
 use super::{Surface, shape};
-use crate::controllers::cluster::Cluster;
-use crate::support::fleet::{self, Answer, Fleet};
-use crate::support::http;
+use support::controllers::cluster::Cluster;
+use support::fleet::{self, Answer, Fleet};
+use support::http;
 
 /// An operator's day, in this order. `DIR` is a folder, `ROUTER` a router's configuration, and `PEER` a blank
 /// controller. `*` marks a command whose exit code depends on the speed of the machine.
@@ -126,7 +126,7 @@ async fn answers_about_tokens_and_certificates_stay() {
     let enrolled = fleet::run(&Vec::from_iter(enroll.split(' ')), &[]).await;
     add_answer(&mut surface, "router enroll", &enrolled);
     let admin = cluster.pki.as_ref().unwrap().directory("admin/alice");
-    let shown = crate::support::cli::pilothouse(&["pki", "show", admin.to_str().unwrap(), "-o", "json"]);
+    let shown = support::cli::pilothouse(&["pki", "show", admin.to_str().unwrap(), "-o", "json"]);
     add_answer(&mut surface, "pki show DIR", &shown);
     surface.keeps("secure");
 }

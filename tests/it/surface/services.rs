@@ -10,10 +10,10 @@ use super::running::{add_answer, add_routes};
 use super::{Surface, shape};
 use crate::services::forwarder::{application, connect, echoes, forward};
 use crate::services::{cli, on_router, router_shows};
-use crate::support::fleet::{Fleet, run};
-use crate::support::ports::free_port;
-use crate::support::process::{PROGRAM, Successor};
-use crate::support::{SOON, eventually, expect};
+use support::fleet::{Fleet, run};
+use support::ports::free_port;
+use support::process::{Successor, binary};
+use support::{SOON, eventually, expect};
 
 #[test]
 fn keys_of_checks_services_and_outputs_stay() {
@@ -57,7 +57,7 @@ async fn answers_about_services_reloads_and_upgrades_stay() {
         "[services]\napi = ['127.0.0.1:{at}', '127.0.0.2:{at}']\n\
          [checks]\napi = {{ command = 'test $SERVICE_HOST = 127.0.0.1', primary = true, timeout_s = 20 }}\n"
     );
-    let mut fleet = Fleet::found_by(Path::new(PROGRAM), &tables, 1).await;
+    let mut fleet = Fleet::found_by(Path::new(binary()), &tables, 1).await;
     crate::services::published(&fleet, 2).await;
     let port = forward(&mut fleet, "", "").await;
     let has_verdicts = |status: &Value| {

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::narrow_terminal::assert_tables_fit;
-use crate::support::fleet::{Answer, Fleet, run};
-use crate::support::{SOON, eventually, expect};
+use support::fleet::{Answer, Fleet, run};
+use support::{SOON, eventually, expect};
 
 fn done(answer: &Answer) {
     assert_eq!(answer.code, 0, "{answer:?}");

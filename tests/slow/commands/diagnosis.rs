@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt;
 use nix::sys::signal::Signal;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use crate::support::SOON;
-use crate::support::fleet::{Fleet, run, steady};
-use crate::support::process::{PROGRAM, command};
+use support::SOON;
+use support::fleet::{Fleet, run, steady};
+use support::process::{binary, command};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn checks_follow_a_cluster_that_loses_its_members() {
@@ -71,7 +71,7 @@ async fn a_host_shows_its_daemon_in_ten_lines_and_checks_itself() {
                 <= 10
         );
         let answer = run(&["check", "--pre", "--config", config], &[]).await;
-        crate::support::cli::passes_but_for_disk_speed(&answer);
+        support::cli::passes_but_for_disk_speed(&answer);
         assert!(answer.out.contains(checked), "{answer:?}");
     }
     let router = ["status", "--config", fleet.routers[0].1.config.to_str().unwrap()];
@@ -82,7 +82,7 @@ async fn a_host_shows_its_daemon_in_ten_lines_and_checks_itself() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watching_outlives_the_controller_and_ends_with_its_reader() {
     let mut fleet = Fleet::found(1).await;
-    let mut watch = command(PROGRAM.as_ref());
+    let mut watch = command(binary().as_ref());
     watch
         .args(["status", "--watch", "--config"])
         .arg(&fleet.controllers[0].1.config)
@@ -153,9 +153,9 @@ async fn a_bundle_has_what_the_live_controllers_know_and_no_secret() {
         "[backup]\ndir = {:?}\nafter_save = \"false --password hunter2\"\n\
          [alerts]\nurl = \"http://127.0.0.1:{}/hunter2\"\n",
         folder.path(),
-        crate::support::ports::free_port()
+        support::ports::free_port()
     );
-    let mut fleet = Fleet::found_by(PROGRAM.as_ref(), &(backup + &steady()), 3).await;
+    let mut fleet = Fleet::found_by(binary().as_ref(), &(backup + &steady()), 3).await;
     fleet.controllers[0].1.says("backup.after_save for").await;
     fleet.controllers[0].1.says("cannot post alerts").await;
     fleet.controllers[2].1.kill().await;
@@ -203,7 +203,7 @@ async fn endless_commands_end_with_their_output() {
     ] {
         let mut shell = command("bash".as_ref());
         shell
-            .args(["-c", &format!("$0 {line}"), PROGRAM])
+            .args(["-c", &format!("$0 {line}"), binary()])
             .arg(&fleet.controllers[0].1.config);
         let ended = tokio::process::Command::from(shell).kill_on_drop(true).output();
         let ended = tokio::time::timeout(SOON, ended).await.expect(line).unwrap();

@@ -6,8 +6,8 @@ use std::process::Output;
 
 use pilothouse::guide::PAGES;
 
-use crate::support::fleet::{Answer, Fleet, steady_variables};
-use crate::support::process::PROGRAM;
+use support::fleet::{Answer, Fleet, steady_variables};
+use support::process::binary;
 
 /// The command blocks of a page, by the name in the marker before each.
 struct Commands {
@@ -31,7 +31,7 @@ impl Commands {
             "each block has a marker of its own"
         );
         let folder = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
+        std::os::unix::fs::symlink(binary(), folder.path().join("pilothouse")).unwrap();
         Self { blocks, folder }
     }
 
@@ -196,7 +196,7 @@ async fn run_script(script: &str) {
     let start = "pilothouse controller run";
     let script = script.replace(start, &format!("{} {start}", timing.join(" ")));
     let folder = tempfile::tempdir().unwrap();
-    std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
+    std::os::unix::fs::symlink(binary(), folder.path().join("pilothouse")).unwrap();
     let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
     let mut shell = tokio::process::Command::new("timeout");
     shell

@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use crate::support::fleet::{Ports, founder, run};
-use crate::support::ports::free_port;
-use crate::support::process::{PROGRAM, Process, command};
-use crate::support::{SOON, eventually, expect};
+use support::fleet::{Ports, founder, run};
+use support::ports::free_port;
+use support::process::{Process, binary, command};
+use support::{SOON, eventually, expect};
 
 const CERTIFICATES: &str = "
     new() { name=$1; curve=$2; shift 2; openssl req -nodes -newkey ec -pkeyopt ec_paramgen_curve:$curve -keyout $name.key -subj /CN=x $@; }
@@ -76,7 +76,7 @@ async fn a_killed_pipeline_leaves_no_zombie_under_process_1() {
     let mut unshare = command("unshare".as_ref());
     unshare.args(["--user", "--map-root-user", "--pid", "--kill-child", "--mount-proc"]);
     unshare
-        .args([PROGRAM, "controller", "run", "--config", "config"])
+        .args([binary(), "controller", "run", "--config", "config"])
         .current_dir(&folder);
     let _controller = Process::of(&mut unshare, &folder.path().join("log"));
     eventually(

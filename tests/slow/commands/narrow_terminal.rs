@@ -8,8 +8,8 @@ use std::process::Stdio;
 use nix::fcntl::OFlag;
 use nix::pty::{grantpt, posix_openpt, ptsname_r, unlockpt};
 
-use crate::support::fleet::{Fleet, run};
-use crate::support::process::{PROGRAM, command};
+use support::fleet::{Fleet, run};
+use support::process::{binary, command};
 
 const COLUMNS: usize = 60;
 
@@ -62,7 +62,7 @@ async fn assert_fits(line: &str, endpoint: &str) {
     options.write(true).custom_flags(OFlag::O_NOCTTY.bits());
     // With an endpoint, `status` would show the cluster instead of the configured daemon.
     let cluster = [("PILOTHOUSE_ENDPOINT", endpoint), ("PILOTHOUSE_INSECURE", "yes")];
-    let child = tokio::process::Command::from(command(PROGRAM.as_ref()))
+    let child = tokio::process::Command::from(command(binary().as_ref()))
         .args(line.split(' '))
         .envs(cluster.into_iter().filter(|_| !line.contains("--config")))
         .envs([("COLUMNS", COLUMNS.to_string().as_str()), ("NO_COLOR", "1")])

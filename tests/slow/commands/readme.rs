@@ -1,6 +1,6 @@
 //! The README's lines as printed, on hosts that are network namespaces.
 
-use crate::support::process::{PROGRAM, command};
+use support::process::{binary, command};
 
 const NAMESPACES: [&str; 7] = [
     "--user",
@@ -19,7 +19,7 @@ async fn lines_of_the_readme_put_an_application_behind_a_router() {
         .split_once("## Your own cluster")
         .unwrap();
     let section = section.split_once("\n## ").unwrap().0;
-    std::os::unix::fs::symlink(PROGRAM, folder.path().join("pilothouse")).unwrap();
+    std::os::unix::fs::symlink(binary(), folder.path().join("pilothouse")).unwrap();
     let mut hosts = tokio::process::Command::from(command("unshare".as_ref()));
     hosts.args(NAMESPACES).args([
         "timeout",
@@ -30,7 +30,7 @@ async fn lines_of_the_readme_put_an_application_behind_a_router() {
         "readme.sh",
     ]);
     hosts.args(section.lines().filter(|line| line.starts_with("pilothouse ")));
-    let timing = crate::support::fleet::steady_variables().map(|(name, value)| format!("{name}={value}"));
+    let timing = support::fleet::steady_variables().map(|(name, value)| format!("{name}={value}"));
     let ended = hosts
         .env("TIMING", timing.join(" "))
         .current_dir(&folder)

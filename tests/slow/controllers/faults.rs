@@ -16,8 +16,8 @@ use pilothouse::rpc::list_codec::Codec;
 use pilothouse::tls::Security;
 use tokio_util::sync::CancellationToken;
 
-use super::cluster::{Cluster, PATIENCE, endpoint, eventually};
-use super::router::{Session, hello, register, registration, structured};
+use support::controllers::cluster::{Cluster, PATIENCE, endpoint, eventually};
+use support::controllers::router::{Session, hello, register, registration, structured};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uncommitted_change_of_an_isolated_leader_reaches_no_router() {

@@ -8,10 +8,10 @@ use pilothouse::proto::admin::{AddMember, change_request::Change};
 use serde_json::Value;
 use tokio::net::TcpListener;
 
-use super::cluster::{Cluster, eventually, fast_reports};
 use super::operators::webhooks::posted;
-use super::router::{Session, hello};
-use crate::support::fleet::cli;
+use support::controllers::cluster::{Cluster, eventually, fast_reports};
+use support::controllers::router::{Session, hello};
+use support::fleet::cli;
 
 /// The output of `pilothouse events`, from one controller.
 pub(super) async fn shown(cluster: &Cluster, through: usize, arguments: &[&str]) -> Vec<Value> {

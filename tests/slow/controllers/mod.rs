@@ -7,12 +7,3 @@ mod operators;
 mod reach;
 mod relay_limits;
 mod secure;
-
-#[allow(dead_code, reason = "shared with the quick tests")]
-#[path = "../../it/controllers/cluster.rs"]
-mod cluster;
-#[allow(dead_code, reason = "shared with the quick tests")]
-#[path = "../../it/controllers/router.rs"]
-mod router;
-#[path = "../../it/controllers/waiting.rs"]
-mod waiting;

@@ -6,47 +6,49 @@ use pilothouse::domain::invitation::{Invitation, Opener};
 use pilothouse::domain::membership_change::Step;
 use pilothouse::domain::token::Redemption;
 
-use crate::controllers::cluster::{Cluster, endpoint, eventually};
+use support::controllers::cluster::{Cluster, endpoint, eventually};
 
-impl Cluster {
-    fn port(&self, place: usize) -> u16 {
-        self.controllers[place].peer.port()
-    }
+fn peer_port(cluster: &Cluster, place: usize) -> u16 {
+    cluster.controllers[place].peer.port()
+}
 
-    /// Starts the next controller, as if it had used an invitation once `before` has set the scene.
-    async fn invited(&mut self, before: impl FnOnce(&Self, usize)) -> ControllerId {
-        let id = ControllerId::new(self.controllers.len() as u64 + 1).unwrap();
-        let place = self.newcomer(&format!("invited-{id}")).await;
-        before(self, place);
-        let node = self.controllers[self.leader().await].running().node();
-        eventually("a feature level", async || node.read(|state| state.level)).await;
-        let peer = endpoint(self.controllers[place].peer);
-        let invitation = Invitation::new(id, peer.clone(), [1; 32], Opener([2; 32]), node.clock_ms() + 600_000);
-        let token = TokenId::from_u128(id.get().into());
-        node.propose(Change::Invite(token, invitation.into())).await.unwrap();
-        let redemption = Redemption {
-            id: token,
-            secret_sha256: [1; 32],
-            subject: id.to_string().parse().unwrap(),
-            key_sha256: [3; 32],
-        };
-        node.propose(Change::RedeemToken(redemption)).await.unwrap();
-        // Without a certificate it does not know its id, so the leader would not add it.
-        let step = Step::AddLearner(node.identify(&peer, None).await.unwrap().member(id));
-        let last = node.read(|state| state.membership.as_ref().unwrap().position);
-        node.execute_step(&step, last).await.unwrap();
-        self.serves(place).await;
-        id
-    }
+/// Starts the next controller, as if it had used an invitation once `before` has set the scene.
+async fn invited(cluster: &mut Cluster, before: impl FnOnce(&Cluster, usize)) -> ControllerId {
+    let id = ControllerId::new(cluster.controllers.len() as u64 + 1).unwrap();
+    let place = cluster.newcomer(&format!("invited-{id}")).await;
+    before(cluster, place);
+    let node = cluster.controllers[cluster.leader().await].running().node();
+    eventually("a feature level", async || node.read(|state| state.level)).await;
+    let peer = endpoint(cluster.controllers[place].peer);
+    let invitation = Invitation::new(id, peer.clone(), [1; 32], Opener([2; 32]), node.clock_ms() + 600_000);
+    let token = TokenId::from_u128(id.get().into());
+    node.propose(Change::Invite(token, invitation.into())).await.unwrap();
+    let redemption = Redemption {
+        id: token,
+        secret_sha256: [1; 32],
+        subject: id.to_string().parse().unwrap(),
+        key_sha256: [3; 32],
+    };
+    node.propose(Change::RedeemToken(redemption)).await.unwrap();
+    // Without a certificate it does not know its id, so the leader would not add it.
+    let step = Step::AddLearner(node.identify(&peer, None).await.unwrap().member(id));
+    let last = node.read(|state| state.membership.as_ref().unwrap().position);
+    node.execute_step(&step, last).await.unwrap();
+    cluster.serves(place).await;
+    id
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invited_learners_wait_until_they_would_be_of_use() {
     let mut cluster = Cluster::of(3).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let walled = |cluster: &Cluster, place| cluster.network.one_way(cluster.port(place), cluster.port(follower));
-    cluster.invited(walled).await;
-    cluster.invited(|_, _| ()).await;
+    let walled = |cluster: &Cluster, place| {
+        cluster
+            .network
+            .one_way(peer_port(cluster, place), peer_port(cluster, follower))
+    };
+    invited(&mut cluster, walled).await;
+    invited(&mut cluster, |_, _| ()).await;
     let reason = format!(
         "4 does not vote yet: controller {} cannot connect to controller 4",
         follower + 1
@@ -60,7 +62,7 @@ async fn invited_learners_wait_until_they_would_be_of_use() {
     cluster.run(leader, "cluster demote 4").await.is(0, "");
     cluster.run(leader, "cluster demote 4").await.is(1, "learner");
     cluster.run(leader, "cluster undrain 5").await.is(0, "");
-    cluster.invited(|_, _| ()).await;
+    invited(&mut cluster, |_, _| ()).await;
     let node = cluster.controllers[leader].running().node();
     eventually("5 and 6 vote, and no invitation can open a file", async || {
         node.read(|state| {
@@ -78,7 +80,9 @@ async fn a_leader_that_its_followers_cannot_dial_hands_over() {
     let walled = cluster.leader().await;
     let others: Vec<_> = (0..3).filter(|place| *place != walled).collect();
     for other in &others {
-        cluster.network.one_way(cluster.port(walled), cluster.port(*other));
+        cluster
+            .network
+            .one_way(peer_port(&cluster, walled), peer_port(&cluster, *other));
         // Only a follower that has dialed a leader since its start serves routers.
         cluster.stop(*other).await;
         cluster.restart(*other).await;
@@ -95,7 +99,7 @@ async fn a_leader_does_not_confirm_its_own_address() {
     let cluster = Cluster::of(2).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let port = cluster.controllers[leader].router.port();
-    cluster.network.separate(cluster.port(follower), port);
+    cluster.network.separate(peer_port(&cluster, follower), port);
     let line = format!("cluster set-address {} --router http://localhost:{port}", leader + 1);
     cluster.run(leader, &line).await.is(1, "cannot connect there");
 }
@@ -113,7 +117,9 @@ async fn a_newcomer_joins_although_it_has_entries_that_were_never_committed() {
         .unwrap()
         .member(ControllerId::new(4).unwrap());
     for other in (0..3).filter(|place| *place != old) {
-        cluster.network.separate(cluster.port(old), cluster.port(other));
+        cluster
+            .network
+            .separate(peer_port(&cluster, old), peer_port(&cluster, other));
     }
     let last = node.read(|state| state.membership.as_ref().unwrap().position);
     let step = Step::AddLearner(member);
@@ -121,7 +127,7 @@ async fn a_newcomer_joins_although_it_has_entries_that_were_never_committed() {
         added = node.execute_step(&step, last) => panic!("{added:?}"),
         _ = eventually("it has the log", async || cluster.controllers[new].last_log()) => {}
     }
-    cluster.network.cut(cluster.port(old));
+    cluster.network.cut(peer_port(&cluster, old));
     cluster
         .shows(follower, &format!("cluster add --peer {peer} -o json"), "\"member\": 4")
         .await;

@@ -13,8 +13,8 @@ use pilothouse::tls::Security;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::cluster::{Cluster, endpoint, eventually};
-use super::router::{Session, hello, register, registration};
+use support::controllers::cluster::{Cluster, endpoint, eventually};
+use support::controllers::router::{Session, hello, register, registration};
 
 /// A client from one controller to another, and the header for it.
 fn relay(cluster: &Cluster, from: usize, to: usize) -> (RelayClient<Channel>, Option<Header>) {

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::fleet::Fleet;
-use crate::support::storage::copy;
-use crate::support::{SOON, STEADY, eventually, expect};
+use support::fleet::Fleet;
+use support::storage::copy;
+use support::{SOON, STEADY, eventually, expect};
 
 /// How long writes are observed beside a copy: the longest time until it stands for election.
 const WATCHED: Duration = Duration::from_millis(2 * STEADY.election_max_ms);

@@ -5,9 +5,9 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::support::fleet::Fleet;
-use crate::support::probe::{Probe, client, registration};
-use crate::support::{SOON, eventually, expect, http};
+use support::fleet::Fleet;
+use support::probe::{Probe, client, registration};
+use support::{SOON, eventually, expect, http};
 
 /// What must not change because of an intruder.
 fn identity(status: &Value) -> [Value; 4] {

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::support::fleet::Fleet;
-use crate::support::probe::Probe;
-use crate::support::{SOON, eventually, expect, http};
+use support::fleet::Fleet;
+use support::probe::Probe;
+use support::{SOON, eventually, expect, http};
 
 async fn registered(fleet: &Fleet) -> BTreeSet<String> {
     // Without a leader the command still prints a list, which may be outdated.

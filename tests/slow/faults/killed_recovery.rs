@@ -6,8 +6,8 @@ use std::process::Command;
 
 use pilothouse::controller::recovering::survey;
 
-use crate::support::fleet::Fleet;
-use crate::support::process::PROGRAM;
+use support::fleet::Fleet;
+use support::process::binary;
 
 /// System calls that change the disk or make changes durable.
 const CALLS: &str =
@@ -25,13 +25,13 @@ struct Stopped {
 impl Stopped {
     /// Runs a recovery of this directory, under strace if there are options for it. Returns whether it succeeded.
     fn recover(&self, data: &Path, options: &[&str]) -> bool {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(binary());
         if !options.is_empty() {
             command = Command::new("strace");
             command
                 .args(["-f", "-qq", "-e", &format!("trace={CALLS}")])
                 .args(options)
-                .arg(PROGRAM);
+                .arg(binary());
         }
         command
             .args(["controller", "recover", "--yes", "--config"])

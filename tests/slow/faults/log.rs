@@ -2,10 +2,10 @@
 
 use std::process::{Child, Command, Stdio};
 
-use crate::support::fleet::Fleet;
-use crate::support::probe::Probe;
-use crate::support::process::PROGRAM;
-use crate::support::{SOON, eventually, expect, http};
+use support::fleet::Fleet;
+use support::probe::Probe;
+use support::process::binary;
+use support::{SOON, eventually, expect, http};
 
 /// More lines than the pipe and the queue before it can hold.
 const WRITES: usize = 300;
@@ -24,7 +24,7 @@ async fn blocked_reader_of_the_log_delays_nothing() {
     let mut fleet = Fleet::found(1).await;
     fleet.controllers[0].1.kill().await;
     // The read end of the pipe stays open, and the pipe is full.
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(binary());
     command
         .args(["controller", "run", "--log-level", "trace", "--config"])
         .arg(&fleet.controllers[0].1.config);

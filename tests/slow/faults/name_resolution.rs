@@ -12,10 +12,10 @@ use pilothouse::tls::{ListenerKind, Security};
 use tempfile::TempDir;
 use tokio::net::{TcpListener, UdpSocket};
 
-use crate::support::fleet::{Fleet, Ports, Unit, cli, founder};
-use crate::support::ports::free_port;
-use crate::support::process::PROGRAM;
-use crate::support::{SOON, eventually, expect, http};
+use support::fleet::{Fleet, Ports, Unit, cli, founder};
+use support::ports::free_port;
+use support::process::binary;
+use support::{SOON, eventually, expect, http};
 
 /// Environment variable on that host: the folder of its hosts file.
 const FOLDER: &str = "NAMES_FOLDER";
@@ -193,7 +193,7 @@ fn members_with_swapped_addresses_return_once_names_are_updated() {
 #[test]
 fn binary_does_not_resolve_names_through_libc() {
     let symbols = Command::new("readelf")
-        .args(["--dyn-syms", "--wide", PROGRAM])
+        .args(["--dyn-syms", "--wide", binary()])
         .output()
         .unwrap();
     let symbols = String::from_utf8(symbols.stdout).unwrap();

@@ -6,8 +6,8 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::support::fleet::{Fleet, Ports, Unit, founder, steady};
-use crate::support::{SOON, eventually, expect, http};
+use support::fleet::{Fleet, Ports, Unit, founder, steady};
+use support::{SOON, eventually, expect, http};
 
 const STATUS: [&str; 4] = ["cluster", "status", "-o", "json"];
 

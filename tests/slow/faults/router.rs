@@ -9,8 +9,8 @@ use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use serde_json::Value;
 
-use crate::support::fleet::{Fleet, Unit};
-use crate::support::{SOON, eventually, expect, http};
+use support::fleet::{Fleet, Unit};
+use support::{SOON, eventually, expect, http};
 
 /// How often a router is killed while lists change.
 const KILLS: usize = 12;

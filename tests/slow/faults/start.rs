@@ -8,8 +8,8 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use crate::support::fleet::{Fleet, Unit, cli};
-use crate::support::process::{PROGRAM, write_script};
+use support::fleet::{Fleet, Unit, cli};
+use support::process::{binary, write_script};
 
 /// Every file in a directory, with its bytes.
 fn content(directory: &Path) -> BTreeMap<String, Vec<u8>> {
@@ -59,7 +59,7 @@ fn open_to_others(path: &Path) -> Vec<String> {
 async fn data_is_private_to_its_owner_for_every_umask() {
     let folder = TempDir::new().unwrap();
     let careless = folder.path().join("pilothouse");
-    write_script(&careless, &format!("umask 000\nexec {PROGRAM} \"$@\""));
+    write_script(&careless, &format!("umask 000\nexec {} \"$@\"", binary()));
     let mut fleet = Fleet::found_by(&careless, "", 1).await;
     fleet.router("edge-1");
     fleet.routers_are_current().await;
@@ -76,7 +76,7 @@ async fn check_recognizes_ports_and_data_of_its_running_controller() {
     let fleet = Fleet::found(1).await;
     let config = fleet.controllers[0].1.config.display().to_string();
     let answer = cli(&["controller", "check", "--config", &config], "").await;
-    crate::support::cli::passes_but_for_disk_speed(&answer);
+    support::cli::passes_but_for_disk_speed(&answer);
     assert_eq!(answer.out.matches("in use by the running").count(), 5, "{}", answer.out);
 }
 

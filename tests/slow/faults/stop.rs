@@ -3,9 +3,9 @@
 
 use nix::sys::signal::Signal;
 
-use crate::support::fleet::Fleet;
-use crate::support::probe::Probe;
-use crate::support::{SOON, eventually, expect, http};
+use support::fleet::Fleet;
+use support::probe::Probe;
+use support::{SOON, eventually, expect, http};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_leader_hands_over_and_exits_with_0() {

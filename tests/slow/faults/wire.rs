@@ -7,9 +7,9 @@ use pilothouse::net::connect_to;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use crate::support::fleet::Fleet;
-use crate::support::http;
-use crate::support::probe::{Probe, client, registration};
+use support::fleet::Fleet;
+use support::http;
+use support::probe::{Probe, client, registration};
 
 /// Longest wait for an answer to garbage; no answer is fine too.
 const ANSWER_WAIT: Duration = Duration::from_millis(300);

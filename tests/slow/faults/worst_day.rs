@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 
 use pilothouse::storage::{Directory, DirectoryOptions, IoMode};
 
-use crate::support::fleet::{Fleet, run};
-use crate::support::process::PROGRAM;
+use support::fleet::{Fleet, run};
+use support::process::binary;
 
 /// Writes all entries again, so that only the journal has the bans, whether or not a checkpoint came before the kill.
 fn move_to_the_journal(data: &Path) {
@@ -50,7 +50,7 @@ async fn restore_reads_a_pipe_and_keeps_the_files_of_the_operator() {
     let script = r#"cat "$1" | "$0" controller restore --from - --yes --config "$2" 2>&1"#;
     let mut shell = Command::new("sh");
     shell
-        .args(["-c", script, PROGRAM, text(&snapshot), text(&config)])
+        .args(["-c", script, binary(), text(&snapshot), text(&config)])
         .stdin(Stdio::null());
     let said = String::from_utf8(shell.output().unwrap().stdout).unwrap();
     for words in [

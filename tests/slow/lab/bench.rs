@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::support::fleet::{self, Fleet, Ports, Unit, founder};
-use crate::support::pki::Pki;
-use crate::support::{SOON, eventually, expect};
+use support::fleet::{self, Fleet, Ports, Unit, founder};
+use support::pki::Pki;
+use support::{SOON, eventually, expect};
 
 #[tokio::test]
 async fn bench_registers_routers_and_deletes_them() {

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::support::cli::pilothouse;
-use crate::support::process::{PROGRAM, command};
-use crate::support::{POLL, POLL_MAX};
+use support::cli::pilothouse;
+use support::process::{binary, command};
+use support::{POLL, POLL_MAX};
 
 /// From the first process to routers that hold the list, on a machine that is also busy with other work.
 const BEGIN_DEADLINE: Duration = Duration::from_secs(120);
@@ -30,9 +30,9 @@ struct Demo {
 
 impl Demo {
     fn start(arguments: &[&str], temporary: &Path) -> Self {
-        crate::support::turns::take();
+        support::turns::take();
         let (reader, writer) = std::io::pipe().unwrap();
-        let process = command(PROGRAM.as_ref())
+        let process = command(binary().as_ref())
             .arg("demo")
             .args(arguments)
             .env("TMPDIR", temporary)

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pilothouse::raft::{ProposeError, RAFT_STOP_MS_MAX};
 
-use super::nodes::{Nodes, registrations, without_elections};
-use crate::support::{SOON, eventually, expect};
+use support::raft::nodes::{Nodes, registrations, without_elections};
+use support::{SOON, eventually, expect};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_a_hanging_disk_hands_over_leadership() {

@@ -11,8 +11,8 @@ use pilothouse::proto::store::{LogId, Vote};
 use pilothouse::raft::{ChangeError, ProposeError, RaftRole};
 use tokio::time::{sleep, timeout};
 
-use super::nodes::{Nodes, brisk, registrations, without_elections};
-use crate::support::{SOON, STEADY, eventually, expect, hands_over};
+use support::raft::nodes::{Nodes, brisk, registrations, without_elections};
+use support::{SOON, STEADY, eventually, expect, hands_over};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn returning_follower_does_not_depose_the_leader() {

@@ -5,9 +5,9 @@ use pilothouse::domain::membership_change::Step;
 use pilothouse::domain::timing::{Profile, Timing};
 use pilothouse::raft::NodeSettings;
 
-use super::nodes::{Nodes, registrations};
-use crate::support::network::Distance;
-use crate::support::{SOON, STEADY, eventually, expect};
+use support::network::Distance;
+use support::raft::nodes::{Nodes, registrations};
+use support::{SOON, STEADY, eventually, expect};
 
 fn local(settings: &mut NodeSettings) {
     *settings = settings.clone().with_timing(Profile::Local.timing());
@@ -73,7 +73,11 @@ async fn adds_a_voter(distance: Distance, tune: fn(&mut NodeSettings)) {
     let mut nodes = Nodes::apart(3, distance, tune).await;
     let newcomer = nodes.newcomer().await;
     let member = nodes.add(newcomer, 4).await;
-    let voters = nodes.controllers.iter().map(super::nodes::Controller::id).collect();
+    let voters = nodes
+        .controllers
+        .iter()
+        .map(support::raft::nodes::Controller::id)
+        .collect();
     nodes.step(&Step::SetVoters(voters)).await;
     let votes = |place: usize| {
         let membership = nodes.controllers[place]

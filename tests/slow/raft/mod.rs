@@ -11,9 +11,3 @@ mod stale_copies;
 mod streams;
 mod swapped_addresses;
 mod terms;
-
-#[path = "../../it/raft/disk.rs"]
-mod disk;
-#[allow(dead_code, reason = "shared with the quick tests")]
-#[path = "../../it/raft/nodes.rs"]
-mod nodes;

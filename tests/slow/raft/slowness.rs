@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::nodes::{Nodes, brisk, registrations};
-use crate::support::network::Distance;
-use crate::support::{SOON, eventually, expect};
+use support::network::Distance;
+use support::raft::nodes::{Nodes, brisk, registrations};
+use support::{SOON, eventually, expect};
 
 /// Waits until a node other than these has written an entry.
 async fn writes_without(nodes: &Nodes, others: &[usize]) {

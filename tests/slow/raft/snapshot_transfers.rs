@@ -7,9 +7,9 @@ use futures::future::try_join_all;
 use pilothouse::domain::ids::ControllerId;
 use pilothouse::domain::membership_change::Step;
 
-use super::nodes::{Nodes, endpoint, registrations};
-use crate::support::network::Distance;
-use crate::support::{SOON, eventually, expect};
+use support::network::Distance;
+use support::raft::nodes::{Nodes, endpoint, registrations};
+use support::{SOON, eventually, expect};
 
 /// Entries between two snapshots. The same number stays in the log behind each snapshot.
 const SNAPSHOT_EVERY: u64 = 200;

@@ -16,9 +16,9 @@ use pilothouse::storage::{self, Directory, OnFatal, SnapshotFiles};
 use prost::Message as _;
 use tonic::Code;
 
-use super::nodes::{Nodes, folder_bytes, registrations};
-use crate::support::storage::copy;
-use crate::support::{SOON, eventually, expect};
+use support::raft::nodes::{Nodes, folder_bytes, registrations};
+use support::storage::copy;
+use support::{SOON, eventually, expect};
 
 /// Chunks of the whole state. The snapshot can be older, and the last entries come from the log.
 const CHUNKS_MIN: u64 = 12;

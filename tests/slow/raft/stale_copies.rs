@@ -10,8 +10,8 @@ use pilothouse::raft::RejectedMember;
 use tonic::Code;
 
 use super::liar::{Liar, Lie};
-use super::nodes::{Nodes, registrations};
-use crate::support::{SOON, eventually, expect};
+use support::raft::nodes::{Nodes, registrations};
+use support::{SOON, eventually, expect};
 
 /// A member without a response to the leader for this long does not count as live.
 const LIVE_WITHIN: Duration = Duration::from_secs(1);

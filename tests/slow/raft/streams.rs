@@ -10,8 +10,8 @@ use pilothouse::storage::log::ENTRY_BYTES_MAX;
 use prost::Message as _;
 use tonic::Code;
 
-use super::nodes::{Nodes, registrations};
-use crate::support::{SOON, eventually, expect};
+use support::raft::nodes::{Nodes, registrations};
+use support::{SOON, eventually, expect};
 
 /// How long dials to a member that is down are counted.
 const WATCHED: Duration = Duration::from_secs(3);

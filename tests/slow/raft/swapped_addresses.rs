@@ -9,8 +9,8 @@ use pilothouse::domain::membership_change::Step;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::nodes::{Nodes, endpoint};
-use crate::support::{SOON, eventually, expect};
+use support::raft::nodes::{Nodes, endpoint};
+use support::{SOON, eventually, expect};
 
 /// Raft's own connections stay open while every response on them comes from the wrong controller.
 #[tokio::test(flavor = "multi_thread")]

@@ -5,8 +5,8 @@ use pilothouse::proto::store::{LogId, Vote};
 use tonic::Code;
 
 use super::liar::{Liar, Lie};
-use super::nodes::{Nodes, registrations};
-use crate::support::{SOON, eventually, expect};
+use support::raft::nodes::{Nodes, registrations};
+use support::{SOON, eventually, expect};
 
 /// Terms that pass if other members elect a leader every second for a year.
 const YEAR: u64 = 31_536_000;

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use super::Site;
-use crate::support::{SOON, eventually, expect};
+use support::{SOON, eventually, expect};
 
 #[allow(dead_code, unreachable_pub, reason = "it is a program of its own")]
 #[path = "../../../src/router/example.rs"]

@@ -6,8 +6,8 @@ use std::os::unix::net::UnixDatagram;
 use nix::sys::signal::Signal;
 
 use super::Site;
-use crate::support::SOON;
-use crate::support::process::Process;
+use support::SOON;
+use support::process::Process;
 
 #[tokio::test]
 async fn first_starts_wait_for_the_cluster() {
@@ -66,7 +66,7 @@ async fn a_token_is_neither_lost_nor_exposed_without_a_word() {
             .stdout(out)
             .output()
             .unwrap();
-        crate::support::fleet::Answer::from(ended)
+        support::fleet::Answer::from(ended)
     };
     let file = fs::File::create(site.at("open")).unwrap();
     file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{Site, steady};
-use crate::support::process::Process;
+use support::process::Process;
 
 /// Starts a daemon with these state directories, and waits until it serves.
 async fn start(site: &Site, role: &str, directories: &[&str]) -> Process {

@@ -5,7 +5,7 @@ use std::fs;
 use pilothouse::tls::invitation::InvitationFile;
 
 use super::Site;
-use crate::support::process::Process;
+use support::process::Process;
 
 impl Site {
     /// Invites host N into the file `N`. Returns the id of the token.

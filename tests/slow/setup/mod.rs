@@ -17,10 +17,10 @@ use std::path::PathBuf;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::fleet::{Answer, steady_variables as steady};
-use crate::support::ports::free_port;
-use crate::support::process::{PROGRAM, Process, command};
-use crate::support::{SOON, eventually, expect};
+use support::fleet::{Answer, steady_variables as steady};
+use support::ports::free_port;
+use support::process::{Process, binary, command};
+use support::{SOON, eventually, expect};
 
 /// An operator's directory, and hosts on loopback addresses that no other test has.
 struct Site {
@@ -35,7 +35,7 @@ impl Site {
     }
 
     async fn prepared_with(founders: u8, flags: &str) -> Self {
-        crate::support::turns::take();
+        support::turns::take();
         let (folder, network) = (TempDir::new().unwrap(), free_port().to_be_bytes());
         let site = Self { folder, network };
         let hosts: Vec<_> = (1..=founders).map(|n| site.host(n)).collect();
@@ -67,7 +67,7 @@ impl Site {
     }
 
     fn command(&self, line: &str) -> std::process::Command {
-        let mut command = command(PROGRAM.as_ref());
+        let mut command = command(binary().as_ref());
         command.args(line.split(' ')).current_dir(&self.folder);
         command
             .env("XDG_CONFIG_HOME", self.at("config"))

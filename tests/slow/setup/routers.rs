@@ -7,7 +7,7 @@ use pilothouse::router::config::RouterFile;
 use pilothouse::router::{Agent, AgentParts};
 
 use super::Site;
-use crate::support::process::Process;
+use support::process::Process;
 
 impl Site {
     pub(super) async fn share_token(&self) {

@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 
 use super::Site;
-use crate::support::process::Process;
+use support::process::Process;
 
 /// Moves the cluster from host 1 to host 2, and returns the new controller.
 async fn replace(site: &Site, mut founder: Process) -> Process {

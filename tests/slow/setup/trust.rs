@@ -5,7 +5,7 @@ use std::fs;
 use pilothouse::rpc::join_token::JoinToken;
 
 use super::Site;
-use crate::support::{SOON, eventually, expect};
+use support::{SOON, eventually, expect};
 
 const HOME: &str = "config/pilothouse";
 

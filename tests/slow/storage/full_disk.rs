@@ -14,7 +14,7 @@ use pilothouse::storage::{Directory, FreeSpace, OpenError};
 use tokio::net::TcpListener;
 
 use super::writer::{command, entry, open_gently, say};
-use crate::support::{SOON, eventually, expect};
+use support::{SOON, eventually, expect};
 
 /// Size of the file system, of which a reserve of 16 MiB must stay free.
 const MOUNT: &str = "mount -t tmpfs -o size=48m tmpfs \"$STORING_DIRECTORY\" && exec \"$@\"";

@@ -8,8 +8,8 @@ use pilothouse::proto::store::Vote;
 use pilothouse::storage::{Directory, DirectoryOptions, MetaKey, OnFatal};
 use prost::Message as _;
 
-pub(super) use crate::support::storage::entry;
-use crate::support::storage::vote;
+pub(super) use support::storage::entry;
+use support::storage::vote;
 
 /// The role of the process.
 const ROLE: &str = "STORING_ROLE";

@@ -21,7 +21,7 @@ use pilothouse::rpc::status::refusal;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Code, Request, Response, Status};
 
-use crate::support::fleet::{Answer, cli};
+use support::fleet::{Answer, cli};
 
 /// Answers from a script and records the requests. It has only the calls of 0.5, so that later ones must be optional.
 #[derive(Clone, Default)]

@@ -10,8 +10,8 @@ use pilothouse::router::{Agent, AgentParts, Timing};
 use pilothouse::rpc::status::reason_of;
 use tonic::Code;
 
-use crate::controllers::cluster::{Cluster, Controller, eventually};
-use crate::controllers::router::{Session, client, hello, register, registration};
+use support::controllers::cluster::{Cluster, Controller, eventually};
+use support::controllers::router::{Session, client, hello, register, registration};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ban_ends_all_sessions_of_a_router_until_it_is_lifted() {

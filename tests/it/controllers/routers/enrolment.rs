@@ -18,8 +18,8 @@ use pilothouse::tls::enrol::{ClusterTrust, EnrolmentAuthority, RouterIssuer};
 use sha2::{Digest, Sha256};
 use tonic::{Code, Status};
 
-use crate::controllers::cluster::{Cluster, Controller, eventually};
-use crate::controllers::router::{register, registration};
+use support::controllers::cluster::{Cluster, Controller, eventually};
+use support::controllers::router::{register, registration};
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 

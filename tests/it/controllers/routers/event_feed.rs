@@ -5,8 +5,8 @@ use pilothouse::proto::admin::{self, EventsResponse};
 use pilothouse::proto::router::router_message::Kind as Says;
 use pilothouse::proto::router::{EventReport, Hello, ReportedEvent};
 
-use crate::controllers::cluster::{Cluster, Controller, eventually};
-use crate::controllers::router::{Session, hello};
+use support::controllers::cluster::{Cluster, Controller, eventually};
+use support::controllers::router::{Session, hello};
 
 const INSTANCE: u64 = 7;
 

@@ -3,8 +3,8 @@
 use pilothouse::proto::router::Nack;
 use pilothouse::proto::router::router_message::Kind as Says;
 
-use crate::controllers::cluster::{Cluster, fast_reports};
-use crate::controllers::router::{Session, client, hello, register, registration};
+use support::controllers::cluster::{Cluster, fast_reports};
+use support::controllers::router::{Session, client, hello, register, registration};
 
 async fn ids(cluster: &Cluster, through: usize, command: &str) -> Vec<String> {
     let found = cluster.run(through, &format!("routers {command} --json")).await.json();

@@ -12,8 +12,8 @@ use pilothouse::rpc::status::reason_of;
 use tonic::Code;
 
 use super::sessions::short_timeouts;
-use crate::controllers::cluster::{Cluster, eventually};
-use crate::controllers::router::{Session, hello, register, registration};
+use support::controllers::cluster::{Cluster, eventually};
+use support::controllers::router::{Session, hello, register, registration};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_hello_ends_the_stream_with_a_reason() {

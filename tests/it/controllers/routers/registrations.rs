@@ -12,8 +12,8 @@ use pilothouse::rpc::status::{reason_of, retry_after_of};
 use pilothouse::storage::FreeSpace;
 use tonic::Code;
 
-use crate::controllers::cluster::{Cluster, eventually};
-use crate::controllers::router::{Session, client, hello, register, registration};
+use support::controllers::cluster::{Cluster, eventually};
+use support::controllers::router::{Session, client, hello, register, registration};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_controller_accepts_and_shows_registrations() {

@@ -14,8 +14,8 @@ use pilothouse::proto::router::{Ack, FlatList, HeldVersion, Hello, Nack, RouterH
 use pilothouse::rpc::list_codec::{self, Codec};
 use prost::Message;
 
-use crate::controllers::cluster::{Cluster, Controller, eventually};
-use crate::controllers::router::{Session, client, hello, named, register, registration, structured};
+use support::controllers::cluster::{Cluster, Controller, eventually};
+use support::controllers::router::{Session, client, hello, named, register, registration, structured};
 
 async fn shown(controller: &Controller, router: &str) -> Option<RouterStatus> {
     let only = ListRoutersRequest {

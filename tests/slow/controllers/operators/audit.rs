@@ -14,8 +14,8 @@ use pilothouse::tls::Security;
 use prost::Message as _;
 
 use crate::controllers::audit_trail::entries;
-use crate::controllers::cluster::{Cluster, eventually};
-use crate::support::fleet::Fleet;
+use support::controllers::cluster::{Cluster, eventually};
+use support::fleet::Fleet;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwarded_request_is_audited_with_its_operator() {

@@ -9,8 +9,8 @@ use pilothouse::proto::admin::change_request::Change;
 use pilothouse::raft::recovery::state_in;
 use tempfile::TempDir;
 
-use crate::controllers::cluster::{Cluster, eventually};
-use crate::support::http::get;
+use support::controllers::cluster::{Cluster, eventually};
+use support::http::get;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_retried_until_it_is_saved_and_copied_off_the_host() {

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use crate::support::fleet::Fleet;
-use crate::support::ports::free_port;
-use crate::support::{SOON, eventually, http};
+use support::fleet::Fleet;
+use support::ports::free_port;
+use support::{SOON, eventually, http};
 
 #[tokio::test]
 async fn a_member_that_is_cut_off_at_the_first_endpoint_fails_no_change() {

@@ -7,10 +7,10 @@ use pilothouse::router::config::RouterFile;
 use pilothouse::router::{self, Agent};
 use tempfile::TempDir;
 
-use crate::controllers::cluster::{Cluster, endpoint, eventually, fast_reports};
-use crate::controllers::router::{Session, hello, register, registration};
-use crate::support::fleet::{Answer, Fleet, steady};
-use crate::support::process::{PROGRAM, command, write_script};
+use support::controllers::cluster::{Cluster, endpoint, eventually, fast_reports};
+use support::controllers::router::{Session, hello, register, registration};
+use support::fleet::{Answer, Fleet, steady};
+use support::process::{binary, command, write_script};
 
 async fn start(file: RouterFile) -> Agent {
     Agent::start(file.validate().unwrap(), router::AgentParts::default())
@@ -68,7 +68,7 @@ async fn a_demotion_that_lowers_the_tolerance_asks_on_a_terminal() {
     for (typed, code) in [("n\n", 1), ("y\n", 0)] {
         let terminal = nix::pty::openpty(None, None).unwrap();
         nix::unistd::write(&terminal.master, typed.as_bytes()).unwrap();
-        let mut demote = tokio::process::Command::from(command(PROGRAM.as_ref()));
+        let mut demote = tokio::process::Command::from(command(binary().as_ref()));
         demote.args(["cluster", "demote", "3", "--insecure", "--endpoint", &at]);
         Answer::from(demote.stdin(terminal.slave).output().await.unwrap()).is(code, "continue? [y/N]");
     }
@@ -212,7 +212,7 @@ async fn a_crowded_controller_sends_its_oldest_routers_to_one_with_room() {
     let folder = TempDir::new().unwrap();
     let small = folder.path().join("small");
     // That leaves room for 64 sessions.
-    write_script(&small, &format!("ulimit -n 256; exec {PROGRAM} \"$@\""));
+    write_script(&small, &format!("ulimit -n 256; exec {} \"$@\"", binary()));
     let fleet = Fleet::found_by(&small, &steady(), 2).await;
     let (at, mut sessions) = (([127, 0, 0, 1], fleet.controllers[0].0.router).into(), Vec::new());
     for number in 0..45 {

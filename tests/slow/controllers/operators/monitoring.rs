@@ -10,9 +10,9 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::webhooks::posted;
-use crate::controllers::cluster::{Cluster, PATIENCE, endpoint, eventually};
-use crate::controllers::router::{Session, hello, register, registration};
-use crate::support::http::get;
+use support::controllers::cluster::{Cluster, PATIENCE, endpoint, eventually};
+use support::controllers::router::{Session, hello, register, registration};
+use support::http::get;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_is_reported_by_service_and_by_check() {

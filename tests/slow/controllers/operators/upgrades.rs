@@ -15,9 +15,9 @@ use pilothouse::raft::{Seams, snapshot};
 use pilothouse::rpc::client::ClientError;
 use pilothouse::storage::Directory;
 
-use crate::controllers::cluster::{Cluster, Controller, eventually};
-use crate::controllers::router::{register, registration};
-use crate::support::http;
+use support::controllers::cluster::{Cluster, Controller, eventually};
+use support::controllers::router::{register, registration};
+use support::http;
 
 /// The newest feature level of this build.
 const NEWEST: u32 = FeatureLevel::SUPPORTED.get();
@@ -240,7 +240,7 @@ async fn controller_that_is_down_blocks_an_upgrade_until_it_returns() {
         }
     };
     assert_eq!(
-        tokio::time::timeout(crate::controllers::cluster::PATIENCE, done)
+        tokio::time::timeout(support::controllers::cluster::PATIENCE, done)
             .await
             .unwrap(),
         NEWEST

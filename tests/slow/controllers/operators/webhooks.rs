@@ -13,9 +13,9 @@ use time::format_description::well_known::Rfc3339;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use crate::controllers::cluster::{Cluster, PATIENCE, eventually};
-use crate::controllers::router::{Session, hello, register, registration};
-use crate::support::http::get;
+use support::controllers::cluster::{Cluster, PATIENCE, eventually};
+use support::controllers::router::{Session, hello, register, registration};
+use support::http::get;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hanging_webhook_delays_no_registration_and_no_list() {

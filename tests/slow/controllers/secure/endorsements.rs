@@ -13,7 +13,7 @@ use pilothouse::router::status::HeldStatus;
 use pilothouse::router::{Agent, AgentParts};
 use tempfile::TempDir;
 
-use super::super::cluster::{Cluster, eventually};
+use support::controllers::cluster::{Cluster, eventually};
 
 /// A router, and every list that it has held.
 struct Watched {

@@ -14,12 +14,12 @@ use pilothouse::tls::authority::describe;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use super::super::cluster::{Cluster, eventually};
 use crate::controllers::audit_trail::entries;
-use crate::support::cli::pilothouse;
-use crate::support::fleet::{Answer, run};
-use crate::support::ports::free_port;
-use crate::support::process::Process;
+use support::cli::pilothouse;
+use support::controllers::cluster::{Cluster, eventually};
+use support::fleet::{Answer, run};
+use support::ports::free_port;
+use support::process::Process;
 
 /// A host that is to become a router.
 pub(super) struct Host(TempDir);

@@ -12,12 +12,12 @@ use pilothouse::rpc::status::reason_of;
 use pilothouse::tls::authority::{describe, make_request};
 use tempfile::TempDir;
 
-use super::super::cluster::{Cluster, eventually};
-use super::super::router::registration;
 use super::channel;
 use super::enrolment::{Host, token};
 use super::rotation::open;
-use crate::support::pki::{Pki, principal};
+use support::controllers::cluster::{Cluster, eventually};
+use support::controllers::router::registration;
+use support::pki::{Pki, principal};
 
 const DAY: Duration = Duration::from_hours(24);
 

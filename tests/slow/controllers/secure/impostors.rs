@@ -16,10 +16,10 @@ use pilothouse::tls::authority::describe;
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
 
-use super::super::cluster::Cluster;
 use super::enrolment::{Host, token};
 use super::fingerprint;
-use crate::support::pki::Pki;
+use support::controllers::cluster::Cluster;
+use support::pki::Pki;
 
 /// Claims that these are the issuers to trust, and counts the secrets that it receives.
 struct Impostor {

@@ -8,12 +8,12 @@ use pilothouse::proto::admin::{AddMember, ChangeProgress, ChangeRequest};
 use pilothouse::rpc::client::ClientError;
 use tempfile::TempDir;
 
-use super::super::cluster::{Cluster, eventually};
-use crate::support::cli::pilothouse;
-use crate::support::fleet::{Answer, steady};
-use crate::support::pki::TRUST_DOMAIN;
-use crate::support::ports::free_port;
-use crate::support::process::Process;
+use support::cli::pilothouse;
+use support::controllers::cluster::{Cluster, eventually};
+use support::fleet::{Answer, steady};
+use support::pki::TRUST_DOMAIN;
+use support::ports::free_port;
+use support::process::Process;
 
 /// A host that is to become a controller.
 struct Host {

@@ -15,9 +15,9 @@ use pilothouse::rpc::list_codec;
 use prost::Message as _;
 use tempfile::TempDir;
 
-use super::super::cluster::{Cluster, eventually};
-use crate::support::fleet::run;
-use crate::support::pki::Pki;
+use support::controllers::cluster::{Cluster, eventually};
+use support::fleet::run;
+use support::pki::Pki;
 
 /// The version, rank and signers of the list that a controller publishes.
 fn published(cluster: &Cluster, controller: usize) -> (String, Rank, usize) {

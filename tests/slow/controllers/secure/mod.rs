@@ -23,8 +23,8 @@ use pilothouse::router::{Connector, TcpConnector};
 use pilothouse::tls::{BootstrapClient, Security};
 use tonic::transport::Channel;
 
-use super::cluster::Cluster;
-use crate::support::pki::{Pki, TRUST_DOMAIN};
+use support::controllers::cluster::Cluster;
+use support::pki::{Pki, TRUST_DOMAIN};
 
 /// A channel to a port of a cluster.
 async fn channel(cluster: &Cluster, security: Security, to: SocketAddr) -> Result<Channel, String> {

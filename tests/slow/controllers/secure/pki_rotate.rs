@@ -7,9 +7,9 @@ use std::time::Duration;
 use pilothouse::tls::authority::describe;
 use tempfile::TempDir;
 
-use super::super::cluster::{Cluster, eventually};
 use super::grace::connected;
-use crate::support::fleet::run;
+use support::controllers::cluster::{Cluster, eventually};
+use support::fleet::run;
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -40,7 +40,7 @@ async fn renews_what_is_due_and_nothing_else() {
         .run(0, "cluster status")
         .await
         .is(0, "warning: your certificate");
-    let other = crate::support::pki::Pki::new();
+    let other = support::pki::Pki::new();
     let foreign = format!("pki rotate --dir {} --issuer routers", other.authority().display());
     cluster
         .run(0, &foreign)

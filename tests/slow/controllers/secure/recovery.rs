@@ -12,7 +12,7 @@ use pilothouse::router::config::RouterFile;
 use pilothouse::router::{Agent, AgentParts};
 use tempfile::TempDir;
 
-use super::super::cluster::{Cluster, eventually};
+use support::controllers::cluster::{Cluster, eventually};
 
 async fn agent(cluster: &Cluster, data: &TempDir, seeds: &[usize]) -> Agent {
     let file = cluster.router_file("edge-1", data, seeds.iter().copied());

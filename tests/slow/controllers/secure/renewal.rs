@@ -21,11 +21,11 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tonic::{Code, Status};
 
-use super::super::cluster::{Cluster, eventually};
 use super::channel;
 use super::rotation::open;
 use crate::controllers::audit_trail::entries;
-use crate::support::pki::{Pki, principal};
+use support::controllers::cluster::{Cluster, eventually};
+use support::pki::{Pki, principal};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);

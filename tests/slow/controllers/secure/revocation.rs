@@ -20,11 +20,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-use super::super::cluster::{Cluster, Controller, PATIENCE, eventually};
-use super::super::router::{Session, hello, registration};
 use super::enrolment::{Host, token};
 use super::{anonymous_client, channel};
-use crate::support::pki::Pki;
+use support::controllers::cluster::{Cluster, Controller, PATIENCE, eventually};
+use support::controllers::router::{Session, hello, registration};
+use support::pki::Pki;
 
 async fn session(channel: Channel, router: &str) -> Session {
     let mut session = Session::over(channel).await;

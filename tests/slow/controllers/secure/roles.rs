@@ -25,10 +25,10 @@ use pilothouse::tls::Security;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 
-use super::super::cluster::Cluster;
-use super::super::router::{Session, hello, registration};
 use super::{anonymous_client, channel};
-use crate::support::pki::principal;
+use support::controllers::cluster::Cluster;
+use support::controllers::router::{Session, hello, registration};
+use support::pki::principal;
 
 /// Longest wait for the beginning of a response.
 const CALL_MAX: Duration = Duration::from_secs(10);

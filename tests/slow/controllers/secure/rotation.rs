@@ -13,9 +13,9 @@ use pilothouse::router::{Agent, AgentParts, Timing};
 use strum::VariantArray as _;
 use tempfile::TempDir;
 
-use super::super::cluster::{Cluster, eventually};
-use super::super::router::registration;
 use super::channel;
+use support::controllers::cluster::{Cluster, eventually};
+use support::controllers::router::registration;
 
 const ROUTERS: usize = 8;
 /// How often the test checks the sessions of all routers.
@@ -180,7 +180,7 @@ async fn issuer_rollover_in_three_steps_disconnects_no_router() {
             .cluster
             .controllers
             .iter()
-            .any(super::super::cluster::Controller::leads)
+            .any(support::controllers::cluster::Controller::leads)
     );
 }
 

@@ -4,10 +4,10 @@ use pilothouse::proto::router::router_control_client::RouterControlClient;
 
 use super::channel;
 use super::enrolment::{Host, token};
-use crate::controllers::cluster::{Cluster, Controller};
-use crate::controllers::router::registration;
-use crate::support::network::Distance;
-use crate::support::{SOON, eventually, expect};
+use support::controllers::cluster::{Cluster, Controller};
+use support::controllers::router::registration;
+use support::network::Distance;
+use support::{SOON, eventually, expect};
 
 /// A forwarded request takes at least two round trips: one to the leader, and one of the leader to its majority.
 async fn distant_follower(cluster: &Cluster) -> &Controller {

@@ -6,9 +6,9 @@ use std::path::Path;
 use pilothouse::router::{Agent, AgentParts};
 use tempfile::TempDir;
 
-use super::super::cluster::{Cluster, eventually};
-use crate::support::fleet::{Ports, Unit, founder};
-use crate::support::pki::Pki;
+use support::controllers::cluster::{Cluster, eventually};
+use support::fleet::{Ports, Unit, founder};
+use support::pki::Pki;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn router_serves_its_list_while_it_waits_for_a_certificate() {
@@ -73,9 +73,9 @@ async fn founder_refuses_the_certificate_of_another_controller() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_in_plain_text_learns_that_the_port_requires_tls() {
-    let cluster = crate::controllers::cluster::Cluster::secure(1).await;
+    let cluster = support::controllers::cluster::Cluster::secure(1).await;
     let plain = format!("http://{}", cluster.controllers[0].admin);
-    crate::support::fleet::cli(&["cluster", "status"], &plain)
+    support::fleet::cli(&["cluster", "status"], &plain)
         .await
         .is(1, "requires TLS");
 }

@@ -2,10 +2,10 @@
 
 use pilothouse::proto::router::router_control_client::RouterControlClient;
 
-use super::super::cluster::Cluster;
-use super::super::router::registration;
 use super::channel;
 use super::enrolment::Host;
+use support::controllers::cluster::Cluster;
+use support::controllers::router::registration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shared_token_enrols_new_routers_until_it_is_revoked() {

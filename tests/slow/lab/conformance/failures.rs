@@ -10,7 +10,7 @@ use pilothouse::domain::principal::RoleKind;
 use pilothouse::tls::Security;
 
 use super::faulty_router::{Fault, FaultyRouter, Lie};
-use crate::support::pki::Pki;
+use support::pki::Pki;
 
 /// Longest wait for a step: longer than a faulty router needs to notice silence.
 const STEP: Duration = Duration::from_secs(4);

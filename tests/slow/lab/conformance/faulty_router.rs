@@ -22,7 +22,7 @@ use prost::Message as _;
 use tokio::time::{Instant, interval};
 use tonic::transport::Channel;
 
-use crate::support::{POLL, SOON};
+use support::{POLL, SOON};
 
 /// Heartbeat interval.
 const BEAT: Duration = Duration::from_millis(100);

@@ -21,10 +21,10 @@ use tokio::time::{interval, timeout};
 use tonic::transport::Channel;
 
 use self::faulty_router::{Fault, FaultyRouter};
-use crate::support::fleet::{self, Answer};
-use crate::support::pki::Pki;
-use crate::support::process::PROGRAM;
-use crate::support::{POLL, ports};
+use support::fleet::{self, Answer};
+use support::pki::Pki;
+use support::process::binary;
+use support::{POLL, ports};
 
 /// A run that takes longer hangs.
 const RUN_MAX: Duration = Duration::from_secs(150);
@@ -45,8 +45,9 @@ impl Routed {
         );
         std::fs::write(folder.path().join("router.toml"), config).unwrap();
         let script = folder.path().join("restart.sh");
+        let program = binary();
         let lines = format!(
-            "if [ -f {at}/pid ]; then kill -9 \"$(cat {at}/pid)\"; fi\n{PROGRAM} router run --config {at}/router.toml </dev/null >/dev/null 2>>{at}/log &\necho $! >{at}/pid\n"
+            "if [ -f {at}/pid ]; then kill -9 \"$(cat {at}/pid)\"; fi\n{program} router run --config {at}/router.toml </dev/null >/dev/null 2>>{at}/log &\necho $! >{at}/pid\n"
         );
         std::fs::write(&script, lines).unwrap();
         assert!(

@@ -7,7 +7,7 @@ use pilothouse::ops::http::client;
 use tokio::time::timeout;
 
 /// Status and body of `GET path`.
-pub(crate) async fn get(port: u16, path: &str) -> Result<(u16, String), String> {
+pub async fn get(port: u16, path: &str) -> Result<(u16, String), String> {
     let exchange = async {
         let stream = connect_to(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?;
         client::get(stream, "localhost", path).await
@@ -19,7 +19,7 @@ pub(crate) async fn get(port: u16, path: &str) -> Result<(u16, String), String> 
 }
 
 /// The JSON body of `GET path`.
-pub(crate) async fn get_json(port: u16, path: &str) -> Result<serde_json::Value, String> {
+pub async fn get_json(port: u16, path: &str) -> Result<serde_json::Value, String> {
     let (status, body) = get(port, path).await?;
     if status != 200 {
         return Err(format!("{path} answered {status}: {body}"));

@@ -7,20 +7,20 @@ use std::process::{ExitStatus, Output};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::process::{PROGRAM, Process, command};
+use super::process::{Process, binary, command};
 use super::{SOON, STEADY, eventually, expect, http, ports};
 
 /// The ports of a controller.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Ports {
-    pub(crate) peer: u16,
-    pub(crate) router: u16,
-    pub(crate) admin: u16,
-    pub(crate) http: u16,
+pub struct Ports {
+    pub peer: u16,
+    pub router: u16,
+    pub admin: u16,
+    pub http: u16,
 }
 
 impl Ports {
-    pub(crate) fn free() -> Self {
+    pub fn free() -> Self {
         let [peer, router, admin, http] = [(); 4].map(|()| ports::free_port());
         Self {
             peer,
@@ -49,7 +49,7 @@ impl Ports {
 
 /// The configuration of a founder. `peers` are the addresses of all founders in the order of their ids, `tls` is the
 /// content of that table.
-pub(crate) fn founder(folder: &Path, id: usize, peers: &[String], ports: Ports, tls: &str) -> String {
+pub fn founder(folder: &Path, id: usize, peers: &[String], ports: Ports, tls: &str) -> String {
     let member = |(id, peer)| format!("{{ id = {id}, name = \"controller-{id}\", peer = \"{peer}\" }}");
     let members: Vec<String> = (1..).zip(peers).map(member).collect();
     let bootstrap = format!("id = {id}\ninitial_members = [{}]", members.join(", "));
@@ -62,13 +62,13 @@ fn controller(folder: &Path, name: &str, bootstrap: &str, ports: Ports, tls: &st
 }
 
 /// The table `[raft]` with the timeouts of [`STEADY`].
-pub(crate) fn steady() -> String {
+pub fn steady() -> String {
     let (heartbeat, min, max) = (STEADY.heartbeat_ms, STEADY.election_min_ms, STEADY.election_max_ms);
     format!("[raft]\nheartbeat_ms = {heartbeat}\nelection_min_ms = {min}\nelection_max_ms = {max}\n")
 }
 
 /// The same as environment variables.
-pub(crate) fn steady_variables() -> [(&'static str, String); 3] {
+pub fn steady_variables() -> [(&'static str, String); 3] {
     [
         ("PILOTHOUSE_RAFT__HEARTBEAT_MS", STEADY.heartbeat_ms.to_string()),
         ("PILOTHOUSE_RAFT__ELECTION_MIN_MS", STEADY.election_min_ms.to_string()),
@@ -78,24 +78,23 @@ pub(crate) fn steady_variables() -> [(&'static str, String); 3] {
 
 /// A process with its configuration, running or not.
 #[derive(Debug)]
-pub(crate) struct Unit {
+pub struct Unit {
     /// The executable: this build, unless a test uses another one.
-    pub(crate) program: PathBuf,
+    pub program: PathBuf,
     kind: &'static str,
-    pub(crate) config: PathBuf,
+    pub config: PathBuf,
     log: PathBuf,
     variables: Vec<(&'static str, String)>,
     process: Option<Process>,
 }
 
 impl Unit {
-    pub(crate) fn start(kind: &'static str, folder: &Path, name: &str, config: &str) -> Self {
-        Self::start_by(Path::new(PROGRAM), kind, folder, name, config)
+    pub fn start(kind: &'static str, folder: &Path, name: &str, config: &str) -> Self {
+        Self::start_by(Path::new(binary()), kind, folder, name, config)
     }
 
     /// The same, with environment variables.
-    #[allow(dead_code, reason = "not for the tests of time")]
-    pub(crate) fn start_with(
+    pub fn start_with(
         variables: Vec<(&'static str, String)>,
         kind: &'static str,
         folder: &Path,
@@ -104,7 +103,7 @@ impl Unit {
     ) -> Self {
         Self {
             variables,
-            ..Self::ready(Path::new(PROGRAM), kind, folder, name, config)
+            ..Self::ready(Path::new(binary()), kind, folder, name, config)
         }
         .running()
     }
@@ -132,7 +131,7 @@ impl Unit {
     }
 
     /// Starts or restarts the process.
-    pub(crate) fn run(&mut self) {
+    pub fn run(&mut self) {
         assert!(self.process.is_none(), "it runs already");
         self.process = Some(Process::run_by(
             &self.program,
@@ -144,29 +143,28 @@ impl Unit {
     }
 
     /// Its process id.
-    #[allow(dead_code, reason = "for the tests of time alone")]
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.process.as_ref().expect("it runs").id()
     }
 
-    pub(crate) fn process(&mut self) -> &mut Process {
+    pub fn process(&mut self) -> &mut Process {
         self.process.as_mut().expect("it runs")
     }
 
     /// Waits until the process has ended.
-    pub(crate) async fn ended(&mut self) -> ExitStatus {
+    pub async fn ended(&mut self) -> ExitStatus {
         let status = self.process().exited().await;
         self.process = None;
         status
     }
 
     /// Everything that it logged, in all of its runs.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap()).into_owned()
     }
 
     /// Waits until its log contains these words.
-    pub(crate) async fn says(&self, words: &str) {
+    pub async fn says(&self, words: &str) {
         let what = format!("{} says {words:?}", self.config.display());
         eventually(&what, SOON, || async {
             expect(self.log().contains(words), || self.log())
@@ -175,29 +173,28 @@ impl Unit {
     }
 
     /// Sends SIGKILL and waits for the end.
-    pub(crate) async fn kill(&mut self) {
+    pub async fn kill(&mut self) {
         self.process().kill().await;
         self.process = None;
     }
 
-    pub(crate) fn runs(&self) -> bool {
+    pub fn runs(&self) -> bool {
         self.process.is_some()
     }
 }
 
 /// The result of a command.
 #[derive(Debug)]
-pub(crate) struct Answer {
-    pub(crate) code: i32,
-    pub(crate) out: String,
-    pub(crate) err: String,
+pub struct Answer {
+    pub code: i32,
+    pub out: String,
+    pub err: String,
 }
 
 impl Answer {
     /// Expects this exit code, and these words on stdout or stderr.
-    #[allow(dead_code, reason = "only for the integration tests")]
     #[track_caller]
-    pub(crate) fn is(self, code: i32, words: &str) -> Self {
+    pub fn is(self, code: i32, words: &str) -> Self {
         assert!(
             self.code == code && (self.out.contains(words) || self.err.contains(words)),
             "expected {code}, {words:?}: {self:?}"
@@ -205,7 +202,7 @@ impl Answer {
         self
     }
 
-    pub(crate) fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 }
@@ -223,11 +220,11 @@ impl From<Output> for Answer {
 
 /// A cluster of processes and its routers.
 #[derive(Debug)]
-pub(crate) struct Fleet {
-    pub(crate) controllers: Vec<(Ports, Unit)>,
-    pub(crate) routers: Vec<(u16, Unit)>,
+pub struct Fleet {
+    pub controllers: Vec<(Ports, Unit)>,
+    pub routers: Vec<(u16, Unit)>,
     /// The executable of new processes.
-    pub(crate) program: PathBuf,
+    pub program: PathBuf,
     /// Additional tables in the configurations of controllers. `{n}` stands for the number of each.
     tables: String,
     folder: TempDir,
@@ -235,12 +232,12 @@ pub(crate) struct Fleet {
 
 impl Fleet {
     /// Founds a cluster and waits until it has a leader and every controller is up.
-    pub(crate) async fn found(count: usize) -> Self {
-        Self::found_by(Path::new(PROGRAM), &steady(), count).await
+    pub async fn found(count: usize) -> Self {
+        Self::found_by(Path::new(binary()), &steady(), count).await
     }
 
     /// The same, with any build and these tables in the configurations. Without `[raft]`, it has the default timeouts.
-    pub(crate) async fn found_by(program: &Path, tables: &str, count: usize) -> Self {
+    pub async fn found_by(program: &Path, tables: &str, count: usize) -> Self {
         super::turns::take();
         let (controllers, routers, folder) = (Vec::new(), Vec::new(), TempDir::new().unwrap());
         let mut fleet = Self {
@@ -279,7 +276,7 @@ impl Fleet {
     }
 
     /// Starts a blank controller that waits to be added. Returns its peer address.
-    pub(crate) async fn newcomer(&mut self) -> String {
+    pub async fn newcomer(&mut self) -> String {
         let (name, ports) = (format!("controller-{}", self.controllers.len() + 1), Ports::free());
         let config = controller(self.folder.path(), &name, "join = true", ports, "insecure = true");
         self.start(&name, ports, config);
@@ -291,12 +288,12 @@ impl Fleet {
     }
 
     /// Starts a router whose seeds are all controllers.
-    pub(crate) fn router(&mut self, id: &str) {
+    pub fn router(&mut self, id: &str) {
         self.router_with(id, "");
     }
 
     /// The same, with further keys before its tables.
-    pub(crate) fn router_with(&mut self, id: &str, keys: &str) {
+    pub fn router_with(&mut self, id: &str, keys: &str) {
         let seeds: Vec<_> = self
             .controllers
             .iter()
@@ -314,13 +311,13 @@ impl Fleet {
     }
 
     /// Starts a controller outside of the fleet, with a changed copy of another one's configuration.
-    pub(crate) fn stray(&self, like: usize, name: &str, change: impl FnOnce(String) -> String) -> Unit {
+    pub fn stray(&self, like: usize, name: &str, change: impl FnOnce(String) -> String) -> Unit {
         let config = change(fs::read_to_string(&self.controllers[like].1.config).unwrap());
         Unit::start("controller", self.folder.path(), name, &config)
     }
 
     /// Starts a controller outside of the fleet with another one's configuration, but with its own ports and directory.
-    pub(crate) fn double(&self, of: usize, name: &str) -> (Ports, Unit) {
+    pub fn double(&self, of: usize, name: &str) -> (Ports, Unit) {
         let ports = Ports::free();
         let unit = self.stray(of, name, |config| {
             let (keys, _) = config.split_once("[listen]").unwrap();
@@ -332,22 +329,22 @@ impl Fleet {
     }
 
     /// Starts a router outside of the fleet, with a changed copy of another one's configuration.
-    pub(crate) fn stray_router(&self, like: usize, name: &str, change: impl FnOnce(String) -> String) -> Unit {
+    pub fn stray_router(&self, like: usize, name: &str, change: impl FnOnce(String) -> String) -> Unit {
         let config = change(fs::read_to_string(&self.routers[like].1.config).unwrap());
         Unit::start("router", self.folder.path(), name, &config)
     }
 
     /// The data directory of the controller or router with this name.
-    pub(crate) fn data(&self, name: &str) -> PathBuf {
+    pub fn data(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
-    pub(crate) fn router_ports(&self) -> Vec<u16> {
+    pub fn router_ports(&self) -> Vec<u16> {
         self.controllers.iter().map(|(ports, _)| ports.router).collect()
     }
 
     /// Runs a command with the endpoints of all running controllers.
-    pub(crate) async fn cli(&self, arguments: &[&str]) -> Answer {
+    pub async fn cli(&self, arguments: &[&str]) -> Answer {
         let endpoints: Vec<_> = self
             .controllers
             .iter()
@@ -358,7 +355,7 @@ impl Fleet {
     }
 
     /// Runs a command with the endpoint of this controller only.
-    pub(crate) async fn cli_at(&self, controller: usize, arguments: &[&str]) -> Answer {
+    pub async fn cli_at(&self, controller: usize, arguments: &[&str]) -> Answer {
         cli(
             arguments,
             &format!("http://127.0.0.1:{}", self.controllers[controller].0.admin),
@@ -367,19 +364,19 @@ impl Fleet {
     }
 
     /// `cluster status -o json`.
-    pub(crate) async fn status(&self) -> Value {
+    pub async fn status(&self) -> Value {
         let answer = self.cli(&["cluster", "status", "-o", "json"]).await;
         serde_json::from_str(&answer.out).unwrap_or(Value::Null)
     }
 
     /// The same, from this controller only. A controller with the data of another cluster reports that cluster.
-    pub(crate) async fn status_of(&self, controller: usize) -> Value {
+    pub async fn status_of(&self, controller: usize) -> Value {
         let answer = self.cli_at(controller, &["cluster", "status", "-o", "json"]).await;
         serde_json::from_str(&answer.out).unwrap_or(Value::Null)
     }
 
     /// Waits until there is a leader and this many members are up. Returns the status.
-    pub(crate) async fn settled(&self, up: usize) -> Value {
+    pub async fn settled(&self, up: usize) -> Value {
         eventually(&format!("a leader, and {up} members up"), SOON, || async {
             let status = self.status().await;
             let members = status["members"].as_array().cloned().unwrap_or_default();
@@ -390,7 +387,7 @@ impl Fleet {
     }
 
     /// Place of the leader among the controllers.
-    pub(crate) async fn leader(&self) -> usize {
+    pub async fn leader(&self) -> usize {
         let leader = self.settled_leader().await;
         usize::try_from(leader).unwrap() - 1
     }
@@ -404,7 +401,7 @@ impl Fleet {
     }
 
     /// Waits until `routers list` shows that every router of this fleet holds the committed list.
-    pub(crate) async fn routers_are_current(&self) {
+    pub async fn routers_are_current(&self) {
         eventually("every router holds the committed list", SOON, || async {
             let version = self.status().await["list_version"].clone();
             let list = self.cli(&["routers", "list", "-o", "json"]).await;
@@ -421,7 +418,7 @@ impl Fleet {
 }
 
 /// Runs a command with these endpoints.
-pub(crate) async fn cli(arguments: &[&str], endpoints: &str) -> Answer {
+pub async fn cli(arguments: &[&str], endpoints: &str) -> Answer {
     run(
         arguments,
         &[("PILOTHOUSE_ENDPOINT", endpoints), ("PILOTHOUSE_INSECURE", "yes")],
@@ -430,8 +427,8 @@ pub(crate) async fn cli(arguments: &[&str], endpoints: &str) -> Answer {
 }
 
 /// Runs a command with these environment variables.
-pub(crate) async fn run(arguments: &[&str], variables: &[(&str, &str)]) -> Answer {
-    let mut command = tokio::process::Command::from(command(PROGRAM.as_ref()));
+pub async fn run(arguments: &[&str], variables: &[(&str, &str)]) -> Answer {
+    let mut command = tokio::process::Command::from(command(binary().as_ref()));
     command
         .args(arguments)
         .envs(variables.iter().copied())

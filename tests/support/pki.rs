@@ -15,11 +15,11 @@ use strum::VariantArray as _;
 use tempfile::TempDir;
 
 /// The trust domain of all certificates.
-pub(crate) const TRUST_DOMAIN: &str = "test.example";
+pub const TRUST_DOMAIN: &str = "test.example";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Issuers and their certificates.
-pub(crate) struct Pki {
+pub struct Pki {
     folder: TempDir,
     issuers: Mutex<Vec<Issuer>>,
     /// Issuers that are trusted besides the current ones: the earlier ones during a rollover.
@@ -35,12 +35,18 @@ fn new_issuer(kind: RoleKind) -> Issuer {
 }
 
 /// `spiffe://…/ROLE/ID`.
-pub(crate) fn principal(role: &str) -> Principal {
+pub fn principal(role: &str) -> Principal {
     format!("spiffe://{TRUST_DOMAIN}/{role}").parse().unwrap()
 }
 
+impl Default for Pki {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Pki {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let issuers = RoleKind::VARIANTS.iter().copied().map(new_issuer).collect();
         Self {
             folder: TempDir::new().unwrap(),
@@ -50,7 +56,7 @@ impl Pki {
     }
 
     /// The directory of an identity such as `controller/1`. The first call creates and fills it.
-    pub(crate) fn directory(&self, role: &str) -> PathBuf {
+    pub fn directory(&self, role: &str) -> PathBuf {
         let directory = self.folder.path().join(role.replace('/', "-"));
         if !directory.exists() {
             std::fs::create_dir(&directory).unwrap();
@@ -61,21 +67,21 @@ impl Pki {
     }
 
     /// Issues a new key and certificate for an identity, with the current issuer.
-    pub(crate) fn issue(&self, role: &str) {
+    pub fn issue(&self, role: &str) {
         self.issue_for(role, 10 * DAY);
     }
 
-    pub(crate) fn issue_for(&self, role: &str, lasting: Duration) {
+    pub fn issue_for(&self, role: &str, lasting: Duration) {
         self.issue_valid(role, validity(lasting));
     }
 
     /// Issues a certificate as if some time had passed since.
-    pub(crate) fn issue_aged(&self, role: &str, age: Duration, lasting: Duration) {
+    pub fn issue_aged(&self, role: &str, age: Duration, lasting: Duration) {
         self.issue_valid(role, ValidityPeriod::starting(SystemTime::now() - age, lasting));
     }
 
     /// The same for the key that a directory has.
-    pub(crate) fn age(&self, directory: &Path, role: &str, age: Duration, lasting: Duration) {
+    pub fn age(&self, directory: &Path, role: &str, age: Duration, lasting: Duration) {
         let key = PrivateKey::from_pem(std::fs::read_to_string(directory.join(file_names::KEY)).unwrap());
         let made = make_request_with_key(&principal(role), &key).unwrap();
         let chain = self.sign(
@@ -117,7 +123,7 @@ impl Pki {
     }
 
     /// Writes the currently trusted issuers into a directory.
-    pub(crate) fn trust(&self, directory: &Path) {
+    pub fn trust(&self, directory: &Path) {
         for &kind in RoleKind::VARIANTS {
             let text = self.trusted(kind);
             write_certificates(&directory.join(format!("ca-{}.pem", plural(kind))), &text).unwrap();
@@ -136,7 +142,7 @@ impl Pki {
     }
 
     /// Replaces an issuer; the earlier one stays trusted.
-    pub(crate) fn replace_issuer(&self, kind: RoleKind) {
+    pub fn replace_issuer(&self, kind: RoleKind) {
         let mut issuers = self.issuers.lock().unwrap();
         let issuer = issuers.iter_mut().find(|issuer| issuer.kind() == kind).unwrap();
         let earlier = std::mem::replace(issuer, new_issuer(kind));
@@ -144,7 +150,7 @@ impl Pki {
     }
 
     /// Gives a controller an issuer for routers that no other controller trusts.
-    pub(crate) fn use_untrusted_issuer(&self, controller: &str) {
+    pub fn use_untrusted_issuer(&self, controller: &str) {
         let (stranger, directory) = (new_issuer(RoleKind::Router), self.directory(controller));
         let trusted = self.trusted(RoleKind::Router) + &stranger.certificate_pem();
         write_certificates(&directory.join(file_names::CA_ROUTERS), &trusted).unwrap();
@@ -153,12 +159,12 @@ impl Pki {
     }
 
     /// Stops trusting the earlier issuers.
-    pub(crate) fn drop_earlier(&self) {
+    pub fn drop_earlier(&self) {
         self.earlier.lock().unwrap().clear();
     }
 
     /// All directories that were filled.
-    pub(crate) fn directories(&self) -> Vec<PathBuf> {
+    pub fn directories(&self) -> Vec<PathBuf> {
         std::fs::read_dir(self.folder.path())
             .unwrap()
             .map(|entry| entry.unwrap().path())
@@ -166,12 +172,12 @@ impl Pki {
     }
 
     /// The TLS identity of a role.
-    pub(crate) fn security(&self, role: &str) -> Security {
+    pub fn security(&self, role: &str) -> Security {
         Self::security_in(&self.directory(role), role)
     }
 
     /// The same, with the files of this directory.
-    pub(crate) fn security_in(directory: &Path, role: &str) -> Security {
+    pub fn security_in(directory: &Path, role: &str) -> Security {
         let at = |name: &str| directory.join(name);
         let is_controller = principal(role).role.kind() == RoleKind::Controller;
         Security::Tls(
@@ -190,22 +196,21 @@ impl Pki {
     }
 
     /// The certificate chain and the key of a new identity, as PEM and without files.
-    #[allow(dead_code, reason = "for the tests of time alone")]
-    pub(crate) fn chain_and_key(&self, role: &str) -> (String, String) {
+    pub fn chain_and_key(&self, role: &str) -> (String, String) {
         let made = make_request(&principal(role)).unwrap();
         let chain = self.sign(role, &made.request_der, validity(DAY));
         (chain, made.key.pem().to_owned())
     }
 
     /// The current issuer.
-    pub(crate) fn issuer(&self, kind: RoleKind) -> Issuer {
+    pub fn issuer(&self, kind: RoleKind) -> Issuer {
         let issuers = self.issuers.lock().unwrap();
         let issuer = issuers.iter().find(|issuer| issuer.kind() == kind).unwrap();
         Issuer::open(&issuer.certificate_pem(), &issuer.key_pem()).unwrap()
     }
 
     /// The issuers in a directory, as `pilothouse pki init` creates them.
-    pub(crate) fn authority(&self) -> PathBuf {
+    pub fn authority(&self) -> PathBuf {
         let directory = self.folder.path().join("authority");
         std::fs::create_dir_all(&directory).unwrap();
         for issuer in self.issuers.lock().unwrap().iter() {
@@ -222,7 +227,7 @@ impl Pki {
     }
 
     /// The certificate of the controllers' issuer, in PEM.
-    pub(crate) fn controllers(&self) -> String {
+    pub fn controllers(&self) -> String {
         self.trusted(RoleKind::Controller)
     }
 }

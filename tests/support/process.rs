@@ -3,19 +3,29 @@
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{SOON, eventually};
 
-/// The binary that was built with these tests.
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_pilothouse");
 /// Number of log lines that a failed test prints.
 const TAIL_LINES: usize = 25;
 
+/// The path of the binary that was built with these tests.
+pub fn binary() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| {
+        // A test binary also runs without cargo, from its folder `deps`.
+        let test = std::env::current_exe().unwrap();
+        let beside = test.parent().unwrap().with_file_name("pilothouse");
+        std::env::var("CARGO_BIN_EXE_pilothouse").unwrap_or(beside.display().to_string())
+    });
+    &PATH
+}
+
 /// A command without input, and without any of our variables from the tests' own environment.
-pub(crate) fn command(program: &Path) -> Command {
+pub fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PILOTHOUSE_")) {
         command.env_remove(name);
@@ -30,7 +40,7 @@ pub(crate) fn command(program: &Path) -> Command {
 ///
 /// Another process writes it. A child that another test starts meanwhile would inherit the open file from this one, and
 /// Linux runs no file that is open for writing.
-pub(crate) fn write_script(path: &Path, script: &str) {
+pub fn write_script(path: &Path, script: &str) {
     let write = r#"printf '#!/bin/sh\n%s\n' "$1" > "$0" && chmod 700 "$0""#;
     let written = Command::new("sh").args(["-c", write]).arg(path).arg(script).status();
     assert!(written.unwrap().success(), "cannot write {}", path.display());
@@ -38,7 +48,7 @@ pub(crate) fn write_script(path: &Path, script: &str) {
 
 /// A process whose log goes to a file. It may be running, paused or ended.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub struct Process {
     name: String,
     child: Child,
     log: PathBuf,
@@ -46,25 +56,19 @@ pub(crate) struct Process {
 
 impl Process {
     /// Runs `pilothouse KIND run --config CONFIG`, and appends its stderr to `log`.
-    pub(crate) fn run(kind: &str, config: &Path, log: &Path) -> Self {
-        Self::run_by(Path::new(PROGRAM), kind, config, log, &[])
+    pub fn run(kind: &str, config: &Path, log: &Path) -> Self {
+        Self::run_by(Path::new(binary()), kind, config, log, &[])
     }
 
     /// The same, with another build of `pilothouse` and environment variables.
-    pub(crate) fn run_by(
-        program: &Path,
-        kind: &str,
-        config: &Path,
-        log: &Path,
-        variables: &[(&'static str, String)],
-    ) -> Self {
+    pub fn run_by(program: &Path, kind: &str, config: &Path, log: &Path, variables: &[(&'static str, String)]) -> Self {
         let mut command = command(program);
         command.args([kind, "run", "--config"]).arg(config);
         Self::of(command.envs(variables.iter().map(|(name, value)| (name, value))), log)
     }
 
     /// Starts any command.
-    pub(crate) fn of(command: &mut Command, log: &Path) -> Self {
+    pub fn of(command: &mut Command, log: &Path) -> Self {
         let stderr: File = OpenOptions::new().create(true).append(true).open(log).unwrap();
         let child = command.stdout(Stdio::null()).stderr(stderr).spawn();
         let child = child.unwrap_or_else(|error| panic!("start {command:?}: {error}"));
@@ -75,8 +79,7 @@ impl Process {
         }
     }
 
-    #[allow(dead_code, reason = "for the tests of time alone")]
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.child.id()
     }
 
@@ -85,7 +88,7 @@ impl Process {
     }
 
     /// Sends a signal. The process must not have ended, because another process could have its id.
-    pub(crate) fn signal(&mut self, signal: Signal) {
+    pub fn signal(&mut self, signal: Signal) {
         assert!(
             self.is_running(),
             "{} has ended before {signal}\n{}",
@@ -96,18 +99,18 @@ impl Process {
     }
 
     /// Sends SIGKILL and waits for the end.
-    pub(crate) async fn kill(&mut self) {
+    pub async fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
         self.exited().await;
     }
 
     /// Whether it is still running.
-    pub(crate) fn is_running(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.child.try_wait().unwrap().is_none()
     }
 
     /// Waits until the process ends.
-    pub(crate) async fn exited(&mut self) -> ExitStatus {
+    pub async fn exited(&mut self) -> ExitStatus {
         let what = format!("{} ends", self.name);
         eventually(&what, SOON, || {
             let ended = self
@@ -121,7 +124,7 @@ impl Process {
     }
 
     /// The last lines of the log.
-    pub(crate) fn tail(&self) -> String {
+    pub fn tail(&self) -> String {
         tail(&self.log)
     }
 }
@@ -142,11 +145,11 @@ impl Drop for Process {
 }
 
 /// The process that took over at a `router upgrade`. It is no child of the test, and is killed with this value.
-pub(crate) struct Successor(Pid);
+pub struct Successor(Pid);
 
 impl Successor {
     /// `upgraded` is the JSON of that command.
-    pub(crate) fn of(upgraded: &serde_json::Value) -> Self {
+    pub fn of(upgraded: &serde_json::Value) -> Self {
         Self(Pid::from_raw(upgraded["pid"].as_i64().unwrap().try_into().unwrap()))
     }
 }

@@ -17,20 +17,20 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// Shared by all controllers of a test, each of which is identified by its peer port.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Network {
+pub struct Network {
     state: Arc<Mutex<State>>,
 }
 
 /// A slow link: every byte is delayed, and the rate is limited.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Distance {
-    pub(crate) round_trip: Duration,
+pub struct Distance {
+    pub round_trip: Duration,
     /// For each direction of each connection.
-    pub(crate) bytes_per_second: u32,
+    pub bytes_per_second: u32,
 }
 
 impl Distance {
-    pub(crate) const fn of(round_trip_ms: u64) -> Self {
+    pub const fn of(round_trip_ms: u64) -> Self {
         Self {
             round_trip: Duration::from_millis(round_trip_ms),
             bytes_per_second: 100_000_000,
@@ -74,7 +74,7 @@ impl State {
 
 impl Network {
     /// The dialer of the controller at this peer port.
-    pub(crate) fn dialer(&self, from: u16) -> Arc<dyn Dial> {
+    pub fn dialer(&self, from: u16) -> Arc<dyn Dial> {
         Arc::new(Dialer {
             over: Arc::new(Tcp),
             network: self.clone(),
@@ -83,37 +83,37 @@ impl Network {
     }
 
     /// From now on, all new connections have this distance.
-    pub(crate) fn set_distance(&self, distance: Distance) {
+    pub fn set_distance(&self, distance: Distance) {
         self.state().distance = Some(distance);
     }
 
     /// Cuts the connections of this controller in both directions.
-    pub(crate) fn cut(&self, port: u16) {
+    pub fn cut(&self, port: u16) {
         let mut state = self.state();
         state.cut.insert(port);
         state.close(|ends| ends.contains(&port));
     }
 
     /// Cuts only the connections between these two controllers, for good.
-    pub(crate) fn separate(&self, one: u16, other: u16) {
+    pub fn separate(&self, one: u16, other: u16) {
         let mut state = self.state();
         state.separated.extend([(one, other), (other, one)]);
         state.close(|ends| ends.contains(&one) && ends.contains(&other));
     }
 
     /// Lets only the first controller dial the second, for good.
-    pub(crate) fn one_way(&self, from: u16, to: u16) {
+    pub fn one_way(&self, from: u16, to: u16) {
         let mut state = self.state();
         state.separated.insert((to, from));
         state.close(|ends| *ends == [to, from]);
     }
 
     /// Delays the responses of this controller until they are released.
-    pub(crate) fn hold_responses(&self, port: u16) {
+    pub fn hold_responses(&self, port: u16) {
         self.state().held.insert(port, Vec::new());
     }
 
-    pub(crate) fn release_responses(&self, port: u16) {
+    pub fn release_responses(&self, port: u16) {
         self.state()
             .held
             .remove(&port)
@@ -123,52 +123,52 @@ impl Network {
     }
 
     /// Drops all requests to this controller, for good. Its connections stay open.
-    pub(crate) fn drop_requests(&self, port: u16) {
+    pub fn drop_requests(&self, port: u16) {
         self.state().deaf.insert(port);
     }
 
     /// Heals the connections of this controller.
-    pub(crate) fn heal(&self, port: u16) {
+    pub fn heal(&self, port: u16) {
         self.state().cut.remove(&port);
     }
 
     /// Redirects new connections from one port to another, as after a wrong change in a name server. Open ones stay.
-    pub(crate) fn redirect(&self, port: u16, to: u16) {
+    pub fn redirect(&self, port: u16, to: u16) {
         self.state().redirected.insert(port, to);
     }
 
     /// Ends all redirects for new connections.
-    pub(crate) fn correct_redirects(&self) {
+    pub fn correct_redirects(&self) {
         self.state().redirected.clear();
     }
 
     /// Cuts the next connection to this port after this many bytes. Later connections are not affected.
-    pub(crate) fn cut_after(&self, port: u16, bytes: u64) {
+    pub fn cut_after(&self, port: u16, bytes: u64) {
         self.state().cuts_after.insert(port, bytes);
     }
 
     /// Whether the cut of [`Self::cut_after`] is still pending.
-    pub(crate) fn will_cut(&self, port: u16) -> bool {
+    pub fn will_cut(&self, port: u16) -> bool {
         self.state().cuts_after.contains_key(&port)
     }
 
     /// Number of bytes that were sent to this port.
-    pub(crate) fn carried(&self, port: u16) -> u64 {
+    pub fn carried(&self, port: u16) -> u64 {
         self.state().carried.get(&port).copied().unwrap_or_default()
     }
 
     /// How often the controller at one peer port has dialed another.
-    pub(crate) fn dials(&self, from: u16, to: u16) -> usize {
+    pub fn dials(&self, from: u16, to: u16) -> usize {
         self.hosts(from, to).len()
     }
 
     /// The host names or addresses of these dials.
-    pub(crate) fn hosts(&self, from: u16, to: u16) -> Vec<String> {
+    pub fn hosts(&self, from: u16, to: u16) -> Vec<String> {
         self.state().dials.get(&(from, to)).cloned().unwrap_or_default()
     }
 
     /// Resets the counts of dials.
-    pub(crate) fn forget_dials(&self) {
+    pub fn forget_dials(&self) {
         self.state().dials.clear();
     }
 

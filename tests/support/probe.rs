@@ -28,18 +28,18 @@ struct Ledger {
 
 /// A running prober.
 #[derive(Debug)]
-pub(crate) struct Probe {
+pub struct Probe {
     ledger: Arc<Mutex<Ledger>>,
     task: JoinHandle<()>,
 }
 
 /// The start of a measurement of gaps.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Mark(Instant);
+pub struct Mark(Instant);
 
 impl Probe {
     /// Starts immediately; `prefix` names its routers.
-    pub(crate) fn start(prefix: &str, router_ports: &[u16]) -> Self {
+    pub fn start(prefix: &str, router_ports: &[u16]) -> Self {
         let ledger = Arc::new(Mutex::new(Ledger::default()));
         let clients: Vec<_> = router_ports.iter().map(|port| client(*port)).collect();
         let task = tokio::spawn(run(prefix.to_owned(), clients, Arc::clone(&ledger)));
@@ -47,8 +47,7 @@ impl Probe {
     }
 
     /// Starts a measurement now, after waiting for an acknowledgement, so that the cluster works at this point.
-    #[allow(dead_code, reason = "for the tests of time alone")]
-    pub(crate) async fn mark(&self) -> Mark {
+    pub async fn mark(&self) -> Mark {
         let before = self.acks();
         self.more_acks_than(before).await;
         self.ledger.lock().unwrap().late = Duration::ZERO;
@@ -56,12 +55,12 @@ impl Probe {
     }
 
     /// Number of acknowledged registrations.
-    pub(crate) fn acks(&self) -> usize {
+    pub fn acks(&self) -> usize {
         self.ledger.lock().unwrap().acked.len()
     }
 
     /// Waits until more registrations than this are acknowledged.
-    pub(crate) async fn more_acks_than(&self, before: usize) {
+    pub async fn more_acks_than(&self, before: usize) {
         eventually("writes are acknowledged", SOON, || async {
             let ledger = self.ledger.lock().unwrap();
             if ledger.acked.len() > before {
@@ -74,13 +73,12 @@ impl Probe {
     }
 
     /// Waits until twenty more registrations are acknowledged.
-    pub(crate) async fn continues(&self) {
+    pub async fn continues(&self) {
         self.more_acks_than(self.acks() + 20).await;
     }
 
     /// Waits until writes were acknowledged for at least this long since the mark.
-    #[allow(dead_code, reason = "for the tests of time alone")]
-    pub(crate) async fn acked_for(&self, mark: Mark, at_least: Duration) {
+    pub async fn acked_for(&self, mark: Mark, at_least: Duration) {
         eventually("writes go on", at_least + SOON, || async {
             let ledger = self.ledger.lock().unwrap();
             let last = ledger.acked.last().map(|(at, _)| at.saturating_duration_since(mark.0));
@@ -94,8 +92,7 @@ impl Probe {
     }
 
     /// The longest time between two acknowledgements since the mark, without the prober's own delays.
-    #[allow(dead_code, reason = "for the tests of time alone")]
-    pub(crate) fn longest_gap(&self, since: Mark) -> Duration {
+    pub fn longest_gap(&self, since: Mark) -> Duration {
         let ledger = self.ledger.lock().unwrap();
         let acks = ledger.acked.iter().map(|(at, _)| *at).filter(|at| *at >= since.0);
         let mut longest = Duration::ZERO;
@@ -108,7 +105,7 @@ impl Probe {
     }
 
     /// Stops the prober and returns all acknowledged registrations.
-    pub(crate) fn stop(self) -> BTreeSet<String> {
+    pub fn stop(self) -> BTreeSet<String> {
         self.task.abort();
         let ledger = self.ledger.lock().unwrap();
         ledger.acked.iter().map(|(_, id)| id.clone()).collect()
@@ -122,13 +119,13 @@ impl Drop for Probe {
 }
 
 /// A client of the router protocol on loopback.
-pub(crate) fn client(port: u16) -> RouterControlClient<Channel> {
+pub fn client(port: u16) -> RouterControlClient<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
     RouterControlClient::new(endpoint.connect_timeout(DEADLINE).connect_lazy())
 }
 
 /// The first registration of a new router.
-pub(crate) fn registration(id: &str) -> RegisterRequest {
+pub fn registration(id: &str) -> RegisterRequest {
     RegisterRequest {
         router_id: id.to_owned(),
         software_version: "probe".to_owned(),

@@ -6,10 +6,10 @@ use std::time::Duration;
 use pilothouse::storage::SyncDelay;
 
 #[derive(Clone, Default)]
-pub(super) struct Disk(Arc<(Mutex<Duration>, Condvar)>);
+pub struct Disk(Arc<(Mutex<Duration>, Condvar)>);
 
 impl Disk {
-    pub(super) fn delay(&self) -> SyncDelay {
+    pub fn delay(&self) -> SyncDelay {
         let disk = self.clone();
         SyncDelay::from_fn(move || {
             let (delay, released) = &*disk.0;
@@ -23,15 +23,15 @@ impl Disk {
         })
     }
 
-    pub(super) fn slow_down(&self, sync: Duration) {
+    pub fn slow_down(&self, sync: Duration) {
         *self.0.0.lock().unwrap() = sync;
     }
 
-    pub(super) fn hang(&self) {
+    pub fn hang(&self) {
         self.slow_down(Duration::from_secs(3_600));
     }
 
-    pub(super) fn release(&self) {
+    pub fn release(&self) {
         self.slow_down(Duration::ZERO);
         self.0.1.notify_all();
     }

@@ -21,11 +21,11 @@ async fn channel(router_port: SocketAddr) -> Channel {
     endpoint.connect().await.unwrap()
 }
 
-pub(super) async fn client(router_port: SocketAddr) -> RouterControlClient<Channel> {
+pub async fn client(router_port: SocketAddr) -> RouterControlClient<Channel> {
     RouterControlClient::new(channel(router_port).await)
 }
 
-pub(super) fn registration(router: &str, boot: u8, sequence: u64) -> RegisterRequest {
+pub fn registration(router: &str, boot: u8, sequence: u64) -> RegisterRequest {
     RegisterRequest {
         router_id: router.to_owned(),
         software_version: "0.1.0".into(),
@@ -38,12 +38,12 @@ pub(super) fn registration(router: &str, boot: u8, sequence: u64) -> RegisterReq
     }
 }
 
-pub(super) async fn register(router_port: SocketAddr, request: RegisterRequest) -> Result<Effect, Status> {
+pub async fn register(router_port: SocketAddr, request: RegisterRequest) -> Result<Effect, Status> {
     let answer: RegisterResponse = client(router_port).await.register(request).await?.into_inner();
     Ok(answer.effect())
 }
 
-pub(super) fn hello(router: &str, boot: u8) -> Hello {
+pub fn hello(router: &str, boot: u8) -> Hello {
     Hello {
         software_version: "0.1.0".into(),
         boot_id: vec![boot; 16],
@@ -52,28 +52,28 @@ pub(super) fn hello(router: &str, boot: u8) -> Hello {
 }
 
 /// One session.
-pub(super) struct Session(FakeRouter);
+pub struct Session(FakeRouter);
 
 impl Session {
     /// A stream without a hello.
-    pub(super) async fn silent(router_port: SocketAddr) -> Self {
+    pub async fn silent(router_port: SocketAddr) -> Self {
         Self::over(channel(router_port).await).await
     }
 
     /// The same, over an existing connection.
-    pub(super) async fn over(channel: Channel) -> Self {
+    pub async fn over(channel: Channel) -> Self {
         Self(FakeRouter::open(channel, None).await.unwrap())
     }
 
     /// A session after its hello.
-    pub(super) async fn open(router_port: SocketAddr, hello: Hello) -> Self {
+    pub async fn open(router_port: SocketAddr, hello: Hello) -> Self {
         let session = Self::silent(router_port).await;
         session.say(Says::Hello(hello)).await;
         session
     }
 
     /// A session after the controller's welcome.
-    pub(super) async fn welcomed(router_port: SocketAddr, hello: Hello) -> (Self, Welcome) {
+    pub async fn welcomed(router_port: SocketAddr, hello: Hello) -> (Self, Welcome) {
         let mut session = Self::open(router_port, hello).await;
         match session.next().await {
             Some(Ok(Kind::Welcome(welcome))) => (session, welcome),
@@ -81,13 +81,13 @@ impl Session {
         }
     }
 
-    pub(super) async fn say(&self, says: Says) {
+    pub async fn say(&self, says: Says) {
         // If the session has ended, the test notices it when it reads.
         self.0.outgoing().send_patiently(says).await;
     }
 
     /// The next message, the status that ended the stream, or `None` at its regular end.
-    pub(super) async fn next(&mut self) -> Option<Result<Kind, Status>> {
+    pub async fn next(&mut self) -> Option<Result<Kind, Status>> {
         let next = tokio::time::timeout(PATIENCE, self.0.next())
             .await
             .expect("the controller sends a message");
@@ -104,7 +104,7 @@ impl Session {
         }
     }
 
-    pub(super) async fn update(&mut self) -> ListUpdate {
+    pub async fn update(&mut self) -> ListUpdate {
         match self.matter().await {
             Some(Ok(Kind::Update(update))) => update,
             other => panic!("no update: {other:?}"),
@@ -112,7 +112,7 @@ impl Session {
     }
 
     /// The answer to a report; messages before it are skipped.
-    pub(super) async fn taken(&mut self) -> EventsTaken {
+    pub async fn taken(&mut self) -> EventsTaken {
         loop {
             match self.next().await {
                 Some(Ok(Kind::EventsTaken(taken))) => return taken,
@@ -122,7 +122,7 @@ impl Session {
         }
     }
 
-    pub(super) async fn refused(&mut self) -> Refused {
+    pub async fn refused(&mut self) -> Refused {
         match self.matter().await {
             Some(Ok(Kind::Refused(refused))) => refused,
             other => panic!("not refused: {other:?}"),
@@ -130,14 +130,14 @@ impl Session {
     }
 
     /// The goodbye; messages before it are skipped, and nothing may follow it.
-    pub(super) async fn goodbye(&mut self) -> Goodbye {
+    pub async fn goodbye(&mut self) -> Goodbye {
         let goodbye = self.farewell().await;
         assert!(self.next().await.is_none(), "a goodbye is the last message");
         goodbye
     }
 
     /// The goodbye; messages before it are skipped, and the stream may continue.
-    pub(super) async fn farewell(&mut self) -> Goodbye {
+    pub async fn farewell(&mut self) -> Goodbye {
         let last = async {
             loop {
                 match self.next().await {
@@ -153,19 +153,19 @@ impl Session {
     }
 
     /// Closes the router's side of the stream. Later messages of the controller can still be read.
-    pub(super) fn close(&mut self) {
+    pub fn close(&mut self) {
         self.0.close();
     }
 
     /// Acknowledges the next list, as a router would, and returns it.
-    pub(super) async fn adopt(&mut self) -> ControllerList {
+    pub async fn adopt(&mut self) -> ControllerList {
         let update = self.update().await;
         self.say(Says::Ack(acknowledgement(&update))).await;
         structured(&update)
     }
 
     /// Acknowledges lists until one names exactly these controllers.
-    pub(super) async fn adopt_until(&mut self, ids: &[u64]) -> ControllerList {
+    pub async fn adopt_until(&mut self, ids: &[u64]) -> ControllerList {
         loop {
             let list = self.adopt().await;
             if named(&list) == ids {
@@ -175,13 +175,13 @@ impl Session {
     }
 }
 
-pub(super) fn structured(update: &ListUpdate) -> ControllerList {
+pub fn structured(update: &ListUpdate) -> ControllerList {
     assert_eq!(update.protocol, 2);
     let list = ControllerList::decode(update.list.clone()).unwrap();
     assert!(!list.controllers.is_empty(), "a controller sent an empty list");
     list
 }
 
-pub(super) fn named(list: &ControllerList) -> Vec<u64> {
+pub fn named(list: &ControllerList) -> Vec<u64> {
     list.controllers.iter().map(|controller| controller.id).collect()
 }

@@ -1,4 +1,5 @@
-//! Shared parts of integration tests with real processes: controllers, routers, the command line, a prober of writes.
+//! What the integration tests share: clusters of real processes and in this process, networks, certificates and waits.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on must stop")]
 
 use std::fmt;
 use std::future::Future;
@@ -8,32 +9,35 @@ use pilothouse::domain::timing::Timing;
 use pilothouse::raft::{Node, ProposeError};
 use tokio::time::{Instant, sleep};
 
-pub(crate) mod cli;
-pub(crate) mod clocks;
-pub(crate) mod fleet;
-pub(crate) mod http;
-pub(crate) mod network;
-pub(crate) mod pki;
-pub(crate) mod ports;
-pub(crate) mod probe;
-pub(crate) mod process;
-pub(crate) mod storage;
-pub(crate) mod turns;
+pub mod cli;
+pub mod clocks;
+pub mod controllers;
+pub mod fleet;
+pub mod frozen;
+pub mod http;
+pub mod network;
+pub mod pki;
+pub mod ports;
+pub mod probe;
+pub mod process;
+pub mod raft;
+pub mod storage;
+pub mod turns;
 
 /// First pause between two checks of a condition. It doubles, because a check may start the binary.
-pub(crate) const POLL: Duration = Duration::from_millis(20);
-pub(crate) const POLL_MAX: Duration = Duration::from_millis(500);
+pub const POLL: Duration = Duration::from_millis(20);
+pub const POLL_MAX: Duration = Duration::from_millis(500);
 /// Longest wait for anything that takes a moment: an election, a join, a restart on a loaded machine.
-pub(crate) const SOON: Duration = Duration::from_secs(30);
+pub const SOON: Duration = Duration::from_secs(30);
 /// The timeouts of test clusters: no stall of a busy machine ends this lease, or causes an election.
-pub(crate) const STEADY: Timing = Timing {
+pub const STEADY: Timing = Timing {
     heartbeat_ms: 300,
     election_min_ms: 1_500,
     election_max_ms: 3_000,
 };
 
 /// Waits until `condition` returns a value, or fails with its last error.
-pub(crate) async fn eventually<T, E, F>(what: &str, within: Duration, mut condition: impl FnMut() -> F) -> T
+pub async fn eventually<T, E, F>(what: &str, within: Duration, mut condition: impl FnMut() -> F) -> T
 where
     E: fmt::Display,
     F: Future<Output = Result<T, E>>,
@@ -51,12 +55,12 @@ where
 }
 
 /// `Ok` if the condition holds, otherwise a description of the actual state.
-pub(crate) fn expect(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
+pub fn expect(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(otherwise()) }
 }
 
 /// Waits until a leader has begun to transfer leadership: from then on it refuses reads.
-pub(crate) async fn hands_over(leader: &Node) {
+pub async fn hands_over(leader: &Node) {
     eventually("the leader hands over", SOON, async || {
         let read = leader.read_barrier(SOON).await;
         expect(matches!(read, Err(ProposeError::NotLeader { .. })), || {

@@ -34,24 +34,24 @@ const SILENCE: Duration = Duration::from_secs(5);
 
 /// How the router follows the list.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Manner {
+pub enum Manner {
     Session,
     Watch,
 }
 
 /// What the router has observed so far.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Seen {
+pub struct Seen {
     /// Addresses at which it registered, in order.
-    pub(crate) registered: Vec<String>,
+    pub registered: Vec<String>,
     /// The address that currently sends its lists.
-    pub(crate) connected: Option<String>,
+    pub connected: Option<String>,
     /// The last usable list.
-    pub(crate) list: FlatList,
+    pub list: FlatList,
     /// Lists that no controller may ever send: empty ones, and ones older than a previous list.
-    pub(crate) wrong: Vec<FlatList>,
+    pub wrong: Vec<FlatList>,
     /// Why connections ended.
-    pub(crate) lost: Vec<String>,
+    pub lost: Vec<String>,
 }
 
 impl Seen {
@@ -72,13 +72,13 @@ impl Seen {
 
 /// A running router; dropping it ends it.
 #[derive(Debug)]
-pub(crate) struct Router {
+pub struct Router {
     seen: watch::Receiver<Seen>,
     task: JoinHandle<()>,
 }
 
 impl Router {
-    pub(crate) fn start(id: &str, seed: String, manner: Manner) -> Self {
+    pub fn start(id: &str, seed: String, manner: Manner) -> Self {
         let (tells, seen) = watch::channel(Seen::default());
         let life = Life {
             id: id.to_owned(),
@@ -92,7 +92,7 @@ impl Router {
         }
     }
 
-    pub(crate) fn seen(&self) -> Seen {
+    pub fn seen(&self) -> Seen {
         self.seen.borrow().clone()
     }
 }

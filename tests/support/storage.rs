@@ -8,7 +8,7 @@ use pilothouse::proto::store::Vote;
 use pilothouse::storage::log::Record;
 use prost::Message as _;
 
-pub(crate) fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(|entry| entry.unwrap()) {
         let to = to.join(entry.file_name());
@@ -21,7 +21,7 @@ pub(crate) fn copy(from: &Path, to: &Path) {
 }
 
 /// The entry at an index: its content depends only on the index, and is between 1 and 4,000 bytes long.
-pub(crate) fn entry(index: u64) -> Record {
+pub fn entry(index: u64) -> Record {
     let length = usize::try_from(1 + index.wrapping_mul(7919) % 4_000).unwrap();
     let bytes: Vec<u8> = (0..length)
         .map(|place| u8::try_from((index + place as u64) % 251).unwrap())
@@ -33,7 +33,7 @@ pub(crate) fn entry(index: u64) -> Record {
 }
 
 /// The vote of a term, in the encoding of Raft.
-pub(crate) fn vote(term: u64) -> Vec<u8> {
+pub fn vote(term: u64) -> Vec<u8> {
     Vote {
         term,
         voted_for: 1,

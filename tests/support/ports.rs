@@ -14,7 +14,7 @@ const FIRST: u16 = 16_000;
 const COUNT: u16 = 16_000;
 
 /// A free port of the loopback interface that no other caller in this process gets.
-pub(crate) fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     // Test binaries that run at the same time start at different ports.
     let begin = u16::try_from(std::process::id() * 61 % u32::from(COUNT)).unwrap();

@@ -22,49 +22,49 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use super::disk::Disk;
-use crate::support::network::{Distance, Network};
-use crate::support::{SOON, STEADY, eventually, expect};
+use crate::network::{Distance, Network};
+use crate::{SOON, STEADY, eventually, expect};
 
 /// One node and where it listens.
-pub(super) struct Controller {
-    pub(super) peer: SocketAddr,
-    pub(super) path: PathBuf,
-    pub(super) disk: Disk,
+pub struct Controller {
+    pub peer: SocketAddr,
+    pub path: PathBuf,
+    pub disk: Disk,
     node: Node,
     stop: CancellationToken,
 }
 
 impl Controller {
-    pub(super) fn node(&self) -> &Node {
+    pub fn node(&self) -> &Node {
         &self.node
     }
 
-    pub(super) fn status(&self) -> std::sync::Arc<Status> {
+    pub fn status(&self) -> std::sync::Arc<Status> {
         self.node.status()
     }
 
-    pub(super) async fn peer_client(&self) -> RaftPeerClient<Channel> {
+    pub async fn peer_client(&self) -> RaftPeerClient<Channel> {
         RaftPeerClient::connect(format!("http://{}", self.peer)).await.unwrap()
     }
 
-    pub(super) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.peer.port()
     }
 
-    pub(super) fn id(&self) -> ControllerId {
+    pub fn id(&self) -> ControllerId {
         self.node.me().id.expect("it has an id")
     }
 
-    pub(super) fn applied_membership(&self) -> Option<LogPosition> {
+    pub fn applied_membership(&self) -> Option<LogPosition> {
         self.node
             .read(|state| state.membership.as_ref().map(|applied| applied.position))
     }
 }
 
 /// Nodes, their directories, and the network between them.
-pub(super) struct Nodes {
-    pub(super) controllers: Vec<Controller>,
-    pub(super) network: Network,
+pub struct Nodes {
+    pub controllers: Vec<Controller>,
+    pub network: Network,
     directory: TempDir,
     tune: fn(&mut NodeSettings),
     found_at: FeatureLevel,
@@ -72,12 +72,12 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Founds a cluster and waits until every node follows its leader.
-    pub(super) async fn found(size: usize) -> Self {
+    pub async fn found(size: usize) -> Self {
         Self::tuned(size, |_| {}).await
     }
 
     /// The same, at an older feature level.
-    pub(super) async fn found_at(size: usize, found_at: FeatureLevel) -> Self {
+    pub async fn found_at(size: usize, found_at: FeatureLevel) -> Self {
         Self {
             found_at,
             ..Self::empty()
@@ -87,12 +87,12 @@ impl Nodes {
     }
 
     /// The same, with changed settings.
-    pub(super) async fn tuned(size: usize, tune: fn(&mut NodeSettings)) -> Self {
+    pub async fn tuned(size: usize, tune: fn(&mut NodeSettings)) -> Self {
         Self::empty_tuned(tune).founded(size).await
     }
 
     /// The same, with this distance between all nodes.
-    pub(super) async fn apart(size: usize, distance: Distance, tune: fn(&mut NodeSettings)) -> Self {
+    pub async fn apart(size: usize, distance: Distance, tune: fn(&mut NodeSettings)) -> Self {
         let nodes = Self::empty_tuned(tune);
         nodes.network.set_distance(distance);
         nodes.founded(size).await
@@ -113,8 +113,8 @@ impl Nodes {
     }
 
     /// No nodes yet.
-    pub(super) fn empty() -> Self {
-        crate::support::turns::take();
+    pub fn empty() -> Self {
+        crate::turns::take();
         let (network, directory) = (Network::default(), TempDir::new().unwrap());
         Self {
             controllers: Vec::new(),
@@ -126,12 +126,12 @@ impl Nodes {
     }
 
     /// No nodes yet; later ones start with changed settings.
-    pub(super) fn empty_tuned(tune: fn(&mut NodeSettings)) -> Self {
+    pub fn empty_tuned(tune: fn(&mut NodeSettings)) -> Self {
         Self { tune, ..Self::empty() }
     }
 
     /// Starts a node. Returns its place.
-    pub(super) async fn start(&mut self, settings: &NodeSettings, listener: TcpListener) -> usize {
+    pub async fn start(&mut self, settings: &NodeSettings, listener: TcpListener) -> usize {
         let peer = listener.local_addr().unwrap();
         let path = self.directory.path().join(peer.port().to_string());
         // A test that ends deletes the directories of nodes that still run.
@@ -168,7 +168,7 @@ impl Nodes {
     }
 
     /// Starts a blank node that waits to be added. Returns its place.
-    pub(super) async fn newcomer(&mut self) -> usize {
+    pub async fn newcomer(&mut self) -> usize {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let name = format!("controller-{}", self.controllers.len() + 1).parse().unwrap();
         self.start(&NodeSettings::new(name, None, Bootstrap::Join), listener)
@@ -176,7 +176,7 @@ impl Nodes {
     }
 
     /// Waits until one node leads and all have applied the cluster's identity.
-    pub(super) async fn settled(&self) {
+    pub async fn settled(&self) {
         self.leader().await;
         for controller in &self.controllers {
             let founded = async || {
@@ -189,12 +189,12 @@ impl Nodes {
     }
 
     /// Place of the leader that a majority follows.
-    pub(super) async fn leader(&self) -> usize {
+    pub async fn leader(&self) -> usize {
         self.leader_except(&[]).await
     }
 
     /// The same, without considering these nodes.
-    pub(super) async fn leader_except(&self, others: &[usize]) -> usize {
+    pub async fn leader_except(&self, others: &[usize]) -> usize {
         eventually("a member leads", SOON, async || {
             let leads = |place: &usize| self.controllers[*place].status().leads() && !others.contains(place);
             let statuses = || {
@@ -210,13 +210,13 @@ impl Nodes {
     }
 
     /// Places of all followers.
-    pub(super) async fn followers(&self) -> Vec<usize> {
+    pub async fn followers(&self) -> Vec<usize> {
         let leader = self.leader().await;
         (0..self.controllers.len()).filter(|place| *place != leader).collect()
     }
 
     /// Waits until a node has applied everything that another one has applied by now.
-    pub(super) async fn caught_up(&self, place: usize, with: usize) {
+    pub async fn caught_up(&self, place: usize, with: usize) {
         // This does not use the published status, which may be slightly outdated.
         let applied = |place: usize| self.controllers[place].node.read(|state| state.applied);
         let all = applied(with);
@@ -227,7 +227,7 @@ impl Nodes {
     }
 
     /// Waits until the leader knows that every node is live and caught up.
-    pub(super) async fn heard_by_the_leader(&self) {
+    pub async fn heard_by_the_leader(&self) {
         let leader = &self.controllers[self.leader().await];
         let heard = async || {
             expect(
@@ -239,14 +239,14 @@ impl Nodes {
     }
 
     /// Executes a step on the leader, based on the membership that it has applied.
-    pub(super) async fn step(&self, step: &Step) -> LogPosition {
+    pub async fn step(&self, step: &Step) -> LogPosition {
         let leader = &self.controllers[self.leader().await];
         let last = leader.applied_membership().unwrap();
         leader.node.execute_step(step, last).await.unwrap()
     }
 
     /// Adds a node as a learner under this id, and waits until it has caught up.
-    pub(super) async fn add(&self, place: usize, id: u64) -> Member {
+    pub async fn add(&self, place: usize, id: u64) -> Member {
         let id = ControllerId::new(id).unwrap();
         let leader = self.leader().await;
         let record = self.controllers[leader]
@@ -261,7 +261,7 @@ impl Nodes {
     }
 
     /// A header as one node would send it to another.
-    pub(super) fn header(&self, from: usize, to: usize) -> Header {
+    pub fn header(&self, from: usize, to: usize) -> Header {
         let id = self.controllers[to].id();
         let member = self.controllers[from]
             .node
@@ -269,11 +269,11 @@ impl Nodes {
         self.controllers[from].node.header_to(&member.unwrap())
     }
 
-    pub(super) fn cut(&self, place: usize) {
+    pub fn cut(&self, place: usize) {
         self.network.cut(self.controllers[place].port());
     }
 
-    pub(super) fn heal(&self, place: usize) {
+    pub fn heal(&self, place: usize) {
         self.network.heal(self.controllers[place].port());
     }
 }
@@ -284,7 +284,7 @@ impl Controller {
     }
 
     /// Waits until the node has this role.
-    pub(super) async fn becomes(&self, role: RaftRole) {
+    pub async fn becomes(&self, role: RaftRole) {
         let is = async || expect(self.status().role == role, || self.describe());
         eventually(&format!("it is a {}", role.as_str()), SOON, is).await;
     }
@@ -299,17 +299,17 @@ impl Drop for Controller {
 }
 
 /// The default timeouts, for tests of elections that do not mind one more.
-pub(super) fn brisk(settings: &mut NodeSettings) {
+pub fn brisk(settings: &mut NodeSettings) {
     *settings = settings.clone().with_timing(Profile::Local.timing());
 }
 
 /// A lease that outlasts the test: leadership moves only by a transfer.
-pub(super) fn without_elections(settings: &mut NodeSettings) {
+pub fn without_elections(settings: &mut NodeSettings) {
     (settings.election_min_ms, settings.election_max_ms) = (50_000, 60_000);
 }
 
 /// Settings of one founder of a cluster.
-pub(super) fn founder(id: u64, addresses: &[SocketAddr]) -> NodeSettings {
+pub fn founder(id: u64, addresses: &[SocketAddr]) -> NodeSettings {
     let member = |(id, peer): (u64, &SocketAddr)| InitialMember {
         id: ControllerId::new(id).unwrap(),
         name: format!("controller-{id}").parse().unwrap(),
@@ -324,12 +324,12 @@ pub(super) fn founder(id: u64, addresses: &[SocketAddr]) -> NodeSettings {
     )
 }
 
-pub(super) fn endpoint(address: SocketAddr) -> Endpoint {
+pub fn endpoint(address: SocketAddr) -> Endpoint {
     format!("http://{address}").parse().unwrap()
 }
 
 /// First registrations of `count` routers, with `label_bytes` bytes of labels each.
-pub(super) fn registrations(prefix: &str, count: usize, label_bytes: usize) -> Change {
+pub fn registrations(prefix: &str, count: usize, label_bytes: usize) -> Change {
     let one = |number| Registration {
         router: format!("{prefix}-{number}").parse::<RouterId>().unwrap(),
         boot: BootId::from_u128(1),
@@ -343,7 +343,7 @@ pub(super) fn registrations(prefix: &str, count: usize, label_bytes: usize) -> C
 }
 
 /// Total size of the files in a folder.
-pub(super) fn folder_bytes(path: &Path) -> u64 {
+pub fn folder_bytes(path: &Path) -> u64 {
     std::fs::read_dir(path)
         .unwrap()
         .map(|file| file.unwrap().metadata().unwrap().len())

@@ -19,7 +19,7 @@ impl Drop for Turn {
 }
 
 /// Blocks until it is this test's turn, which lasts as long as the test's thread.
-pub(crate) fn take() {
+pub fn take() {
     thread_local! {
         static TURN: Turn = {
             *RETURNED.wait_while(FREE.lock().unwrap(), |free| *free == 0).unwrap() -= 1;

@@ -22,64 +22,64 @@ use pilothouse::tls::{ControllerTlsFile, Security, TlsFile};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-pub(super) use super::waiting::eventually;
-use crate::support::clocks::Clocks;
-use crate::support::fleet::{Answer, run};
-use crate::support::network::Network;
-use crate::support::pki::Pki;
-use crate::support::ports::free_port;
-use crate::support::{SOON, STEADY};
+pub use super::waiting::eventually;
+use crate::clocks::Clocks;
+use crate::fleet::{Answer, run};
+use crate::network::Network;
+use crate::pki::Pki;
+use crate::ports::free_port;
+use crate::{SOON, STEADY};
 
 /// Longest wait for anything that a test expects.
-pub(super) const PATIENCE: Duration = SOON;
+pub const PATIENCE: Duration = SOON;
 
 /// One controller and where it listens.
-pub(super) struct Controller {
-    pub(super) peer: SocketAddr,
-    pub(super) router: SocketAddr,
-    pub(super) admin: SocketAddr,
-    pub(super) http: SocketAddr,
+pub struct Controller {
+    pub peer: SocketAddr,
+    pub router: SocketAddr,
+    pub admin: SocketAddr,
+    pub http: SocketAddr,
     config: ControllerConfig,
-    pub(super) running: Option<RunningController>,
+    pub running: Option<RunningController>,
 }
 
 impl Controller {
-    pub(super) fn running(&self) -> &RunningController {
+    pub fn running(&self) -> &RunningController {
         self.running.as_ref().expect("this controller runs")
     }
 
-    pub(super) fn id(&self) -> Option<ControllerId> {
+    pub fn id(&self) -> Option<ControllerId> {
         self.running().node().me().id
     }
 
-    pub(super) fn leads(&self) -> bool {
+    pub fn leads(&self) -> bool {
         self.running
             .as_ref()
             .is_some_and(|running| running.node().status().leads())
     }
 
-    pub(super) fn last_log(&self) -> Option<u64> {
+    pub fn last_log(&self) -> Option<u64> {
         self.running().node().status().last_log
     }
 
-    pub(super) async fn admin_client(&self) -> AdminClient {
+    pub async fn admin_client(&self) -> AdminClient {
         AdminClient::connect(&[endpoint(self.admin)], None, Security::default())
             .await
             .unwrap()
     }
 }
 
-pub(super) fn endpoint(address: SocketAddr) -> Endpoint {
+pub fn endpoint(address: SocketAddr) -> Endpoint {
     format!("http://{address}").parse().unwrap()
 }
 
 /// Controllers, their directories, and the network between them.
-pub(crate) struct Cluster {
-    pub(super) controllers: Vec<Controller>,
-    pub(super) network: Network,
-    pub(super) clocks: Clocks,
+pub struct Cluster {
+    pub controllers: Vec<Controller>,
+    pub network: Network,
+    pub clocks: Clocks,
     /// `None` for plain text.
-    pub(crate) pki: Option<Pki>,
+    pub pki: Option<Pki>,
     parts: ControllerParts,
     upgrade: UpgradeFile,
     directory: TempDir,
@@ -87,16 +87,16 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Founds a cluster and waits until every controller serves routers.
-    pub(super) async fn of(size: usize) -> Self {
+    pub async fn of(size: usize) -> Self {
         Self::with(size, ControllerParts::default()).await
     }
 
-    pub(super) async fn with(size: usize, parts: ControllerParts) -> Self {
+    pub async fn with(size: usize, parts: ControllerParts) -> Self {
         Self::speaking(size, parts, None, UpgradeFile::default()).await
     }
 
     /// The same, with upgrades that are finalized automatically after this many seconds.
-    pub(super) async fn finalizing(size: usize, parts: ControllerParts, after_s: u64) -> Self {
+    pub async fn finalizing(size: usize, parts: ControllerParts, after_s: u64) -> Self {
         Self::speaking(
             size,
             parts,
@@ -109,7 +109,7 @@ impl Cluster {
     }
 
     /// The same over TLS, with certificates of an authority of its own.
-    pub(crate) async fn secure(size: usize) -> Self {
+    pub async fn secure(size: usize) -> Self {
         Self::speaking(
             size,
             ControllerParts::default(),
@@ -120,7 +120,7 @@ impl Cluster {
     }
 
     async fn speaking(size: usize, parts: ControllerParts, pki: Option<Pki>, upgrade: UpgradeFile) -> Self {
-        crate::support::turns::take();
+        crate::turns::take();
         let network = Network::default();
         let directory = TempDir::new().unwrap();
         let clocks = Clocks::default();
@@ -160,12 +160,12 @@ impl Cluster {
     }
 
     /// Starts a controller that founds a cluster of its own, without waiting for it. Returns its place.
-    pub(super) async fn founder_alone(&mut self) -> usize {
+    pub async fn founder_alone(&mut self) -> usize {
         self.founder_with(None).await
     }
 
     /// The same, with an admin socket.
-    pub(super) async fn founder_with(&mut self, socket: Option<AdminSocket>) -> usize {
+    pub async fn founder_with(&mut self, socket: Option<AdminSocket>) -> usize {
         let ports = ports().await;
         let name = "controller-1".to_owned();
         let members = vec![InitialMemberFile {
@@ -183,12 +183,12 @@ impl Cluster {
     }
 
     /// Starts a blank controller that waits to be added. Returns its place.
-    pub(super) async fn newcomer(&mut self, name: &str) -> usize {
+    pub async fn newcomer(&mut self, name: &str) -> usize {
         self.newcomer_with(name, ControllerFile::default()).await
     }
 
     /// The same with further settings. Returns its place.
-    pub(super) async fn newcomer_with(&mut self, name: &str, file: ControllerFile) -> usize {
+    pub async fn newcomer_with(&mut self, name: &str, file: ControllerFile) -> usize {
         let ports = ports().await;
         self.start(
             name,
@@ -203,7 +203,7 @@ impl Cluster {
     }
 
     /// The same, with the certificate of this id. Returns its place.
-    pub(super) async fn impostor(&mut self, name: &str, id: u64) -> usize {
+    pub async fn impostor(&mut self, name: &str, id: u64) -> usize {
         let ports = ports().await;
         let tls = self.tls(id);
         let file = ControllerFile {
@@ -280,13 +280,13 @@ impl Cluster {
     }
 
     /// The endpoint of an address, with the scheme of this cluster.
-    pub(super) fn at(&self, address: SocketAddr) -> Endpoint {
+    pub fn at(&self, address: SocketAddr) -> Endpoint {
         let scheme = if self.pki.is_some() { "https" } else { "http" };
         format!("{scheme}://{address}").parse().unwrap()
     }
 
     /// The configuration of a router whose seeds are these controllers.
-    pub(super) fn router_file(&self, id: &str, data: &TempDir, seeds: impl IntoIterator<Item = usize>) -> RouterFile {
+    pub fn router_file(&self, id: &str, data: &TempDir, seeds: impl IntoIterator<Item = usize>) -> RouterFile {
         let seeds = seeds
             .into_iter()
             .map(|seed| self.at(self.controllers[seed].router).to_string());
@@ -306,7 +306,7 @@ impl Cluster {
     }
 
     /// A client of a controller's admin port, with the certificate of an admin.
-    pub(super) async fn admin_of(&self, controller: usize) -> AdminClient {
+    pub async fn admin_of(&self, controller: usize) -> AdminClient {
         let security = self
             .pki
             .as_ref()
@@ -317,7 +317,7 @@ impl Cluster {
     }
 
     /// Runs a command, given as one line, through a controller and as an admin.
-    pub(crate) async fn run(&self, through: usize, command: &str) -> Answer {
+    pub async fn run(&self, through: usize, command: &str) -> Answer {
         let access = self.pki.as_ref().map_or_else(
             || "--insecure".to_owned(),
             |pki| format!("--tls-dir {}", pki.directory("admin/alice").display()),
@@ -330,8 +330,8 @@ impl Cluster {
     }
 
     /// Repeats a command until it prints these words.
-    pub(super) async fn shows(&self, through: usize, command: &str, words: &str) -> Answer {
-        crate::support::eventually(words, PATIENCE, || async {
+    pub async fn shows(&self, through: usize, command: &str, words: &str) -> Answer {
+        crate::eventually(words, PATIENCE, || async {
             let answer = self.run(through, command).await;
             if answer.out.contains(words) {
                 Ok(answer)
@@ -359,29 +359,29 @@ impl Cluster {
     }
 
     /// The configuration that a controller starts with.
-    pub(super) fn config(&self, controller: usize) -> &ControllerConfig {
+    pub fn config(&self, controller: usize) -> &ControllerConfig {
         &self.controllers[controller].config
     }
 
     /// The data directory of a controller.
-    pub(super) fn data_dir(&self, controller: usize) -> &Path {
+    pub fn data_dir(&self, controller: usize) -> &Path {
         &self.controllers[controller].config.data_dir
     }
 
     /// Waits until a controller accepts router sessions.
-    pub(super) async fn serves(&self, controller: usize) {
+    pub async fn serves(&self, controller: usize) {
         let running = self.controllers[controller].running();
         eventually("a controller serves routers", async || running.serves().then_some(())).await;
     }
 
-    pub(super) async fn leader(&self) -> usize {
+    pub async fn leader(&self) -> usize {
         eventually("a member leads", async || {
             self.controllers.iter().position(Controller::leads)
         })
         .await
     }
 
-    pub(super) async fn follower(&self) -> usize {
+    pub async fn follower(&self) -> usize {
         let leader = self.leader().await;
         (0..self.controllers.len())
             .find(|controller| *controller != leader)
@@ -389,21 +389,21 @@ impl Cluster {
     }
 
     /// Hands a running controller over to the test.
-    pub(super) fn take(&mut self, controller: usize) -> RunningController {
+    pub fn take(&mut self, controller: usize) -> RunningController {
         self.controllers[controller]
             .running
             .take()
             .expect("this controller runs")
     }
 
-    pub(super) async fn stop(&mut self, controller: usize) {
+    pub async fn stop(&mut self, controller: usize) {
         if let Some(running) = self.controllers[controller].running.take() {
             running.stop().await;
         }
     }
 
     /// Restarts a controller with this webhook for its alerts.
-    pub(super) async fn restart_with_webhook(&mut self, controller: usize, url: &str) {
+    pub async fn restart_with_webhook(&mut self, controller: usize, url: &str) {
         self.restart_with(controller, |config| {
             config.alerts = vec![AlertsConfig::to(url.parse().unwrap())]
         })
@@ -411,13 +411,13 @@ impl Cluster {
     }
 
     /// Restarts a controller with a changed configuration, and waits until it serves.
-    pub(super) async fn restart_with(&mut self, controller: usize, change: impl FnOnce(&mut ControllerConfig)) {
+    pub async fn restart_with(&mut self, controller: usize, change: impl FnOnce(&mut ControllerConfig)) {
         change(&mut self.controllers[controller].config);
         self.restart(controller).await;
         self.serves(controller).await;
     }
 
-    pub(super) async fn restart(&mut self, controller: usize) {
+    pub async fn restart(&mut self, controller: usize) {
         self.stop(controller).await;
         let config = self.controllers[controller].config.clone();
         let running = eventually("ports and directory are free again", async || {
@@ -431,11 +431,7 @@ impl Cluster {
     }
 
     /// Makes a membership change through a controller. Returns its last progress message or the rejection.
-    pub(super) async fn change(
-        &self,
-        through: usize,
-        change: change_request::Change,
-    ) -> Result<ChangeProgress, ClientError> {
+    pub async fn change(&self, through: usize, change: change_request::Change) -> Result<ChangeProgress, ClientError> {
         let mut client = self.admin_of(through).await;
         let mut progress = client
             .change(ChangeRequest {
@@ -460,7 +456,7 @@ async fn ports() -> Ports {
 }
 
 /// Reports conditions almost at once.
-pub(super) fn fast_reports() -> ControllerParts {
+pub fn fast_reports() -> ControllerParts {
     let soon = Duration::from_millis(500);
     ControllerParts {
         patience: Patience {

@@ -4,7 +4,7 @@ use std::panic::Location;
 use std::time::Duration;
 
 use super::cluster::{Controller, PATIENCE};
-use crate::support::POLL;
+use crate::POLL;
 
 /// Shorter than for processes: most conditions only read memory.
 const POLL_MAX: Duration = Duration::from_millis(100);
@@ -12,7 +12,7 @@ const EVENTS_SHOWN: usize = 10;
 
 /// Waits until the condition returns a value.
 #[track_caller]
-pub(super) fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> impl Future<Output = T> {
+pub fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> impl Future<Output = T> {
     let caller = Location::caller();
     let wait = async move {
         let mut pause = POLL;

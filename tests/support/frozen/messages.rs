@@ -9,22 +9,22 @@ use std::collections::BTreeMap;
 use prost::{Enumeration, Message, Oneof};
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct RegisterRequest {
+pub struct RegisterRequest {
     #[prost(string, tag = "1")]
-    pub(crate) router_id: String,
+    pub router_id: String,
     #[prost(string, tag = "2")]
-    pub(crate) software_version: String,
+    pub software_version: String,
     #[prost(bytes = "vec", tag = "3")]
-    pub(crate) boot_id: Vec<u8>,
+    pub boot_id: Vec<u8>,
     #[prost(uint64, tag = "4")]
-    pub(crate) sequence: u64,
+    pub sequence: u64,
     #[prost(btree_map = "string, string", tag = "7")]
-    pub(crate) labels: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
-pub(crate) enum Effect {
+pub enum Effect {
     Unspecified = 0,
     New = 1,
     Updated = 2,
@@ -32,21 +32,21 @@ pub(crate) enum Effect {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct RegisterResponse {
+pub struct RegisterResponse {
     #[prost(enumeration = "Effect", tag = "1")]
-    pub(crate) effect: i32,
+    pub effect: i32,
     #[prost(bytes = "vec", tag = "2")]
-    pub(crate) cluster_id: Vec<u8>,
+    pub cluster_id: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct RouterMessage {
+pub struct RouterMessage {
     #[prost(oneof = "RouterSays", tags = "1, 2, 3, 4")]
-    pub(crate) kind: Option<RouterSays>,
+    pub kind: Option<RouterSays>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
-pub(crate) enum RouterSays {
+pub enum RouterSays {
     #[prost(message, tag = "1")]
     Hello(Hello),
     #[prost(message, tag = "2")]
@@ -58,13 +58,13 @@ pub(crate) enum RouterSays {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct ControllerMessage {
+pub struct ControllerMessage {
     #[prost(oneof = "ControllerSays", tags = "1, 2, 3, 4, 5")]
-    pub(crate) kind: Option<ControllerSays>,
+    pub kind: Option<ControllerSays>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
-pub(crate) enum ControllerSays {
+pub enum ControllerSays {
     #[prost(message, tag = "1")]
     Welcome(Welcome),
     #[prost(message, tag = "2")]
@@ -78,123 +78,123 @@ pub(crate) enum ControllerSays {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Hello {
+pub struct Hello {
     #[prost(string, tag = "1")]
-    pub(crate) router_id: String,
+    pub router_id: String,
     #[prost(string, tag = "2")]
-    pub(crate) software_version: String,
+    pub software_version: String,
     #[prost(bytes = "vec", tag = "3")]
-    pub(crate) boot_id: Vec<u8>,
+    pub boot_id: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Digest {
+pub struct Digest {
     #[prost(uint32, tag = "1")]
-    pub(crate) scheme: u32,
+    pub scheme: u32,
     #[prost(bytes = "vec", tag = "2")]
-    pub(crate) value: Vec<u8>,
+    pub value: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Welcome {
+pub struct Welcome {
     #[prost(uint32, tag = "1")]
-    pub(crate) protocol: u32,
+    pub protocol: u32,
     #[prost(bytes = "vec", tag = "3")]
-    pub(crate) cluster_id: Vec<u8>,
+    pub cluster_id: Vec<u8>,
     #[prost(uint64, tag = "4")]
-    pub(crate) controller_id: u64,
+    pub controller_id: u64,
     #[prost(uint64, tag = "5")]
-    pub(crate) leader_hint: u64,
+    pub leader_hint: u64,
     #[prost(uint32, tag = "6")]
-    pub(crate) heartbeat_ms: u32,
+    pub heartbeat_ms: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Refused {
+pub struct Refused {
     #[prost(string, tag = "1")]
-    pub(crate) reason: String,
+    pub reason: String,
     #[prost(string, tag = "2")]
-    pub(crate) message: String,
+    pub message: String,
     #[prost(string, tag = "3")]
-    pub(crate) hint: String,
+    pub hint: String,
     #[prost(uint32, tag = "4")]
-    pub(crate) supported_min: u32,
+    pub supported_min: u32,
     #[prost(uint32, tag = "5")]
-    pub(crate) supported_max: u32,
+    pub supported_max: u32,
     #[prost(uint32, tag = "6")]
-    pub(crate) retry_after_ms: u32,
+    pub retry_after_ms: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Goodbye {
+pub struct Goodbye {
     #[prost(string, tag = "1")]
-    pub(crate) reason: String,
+    pub reason: String,
     #[prost(string, tag = "2")]
-    pub(crate) hint: String,
+    pub hint: String,
     #[prost(uint32, tag = "3")]
-    pub(crate) retry_after_ms: u32,
+    pub retry_after_ms: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct ListUpdate {
+pub struct ListUpdate {
     #[prost(uint64, tag = "1")]
-    pub(crate) nonce: u64,
+    pub nonce: u64,
     #[prost(uint32, tag = "2")]
-    pub(crate) protocol: u32,
+    pub protocol: u32,
     #[prost(bytes = "vec", tag = "3")]
-    pub(crate) list: Vec<u8>,
+    pub list: Vec<u8>,
     #[prost(message, optional, tag = "4")]
-    pub(crate) digest: Option<Digest>,
+    pub digest: Option<Digest>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Ack {
+pub struct Ack {
     #[prost(uint64, tag = "1")]
-    pub(crate) nonce: u64,
+    pub nonce: u64,
     #[prost(message, optional, tag = "3")]
-    pub(crate) digest: Option<Digest>,
+    pub digest: Option<Digest>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Nack {
+pub struct Nack {
     #[prost(uint64, tag = "1")]
-    pub(crate) nonce: u64,
+    pub nonce: u64,
     #[prost(string, tag = "2")]
-    pub(crate) reason: String,
+    pub reason: String,
     #[prost(string, tag = "3")]
-    pub(crate) message: String,
+    pub message: String,
     #[prost(string, tag = "4")]
-    pub(crate) hint: String,
+    pub hint: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct RouterHeartbeat {
+pub struct RouterHeartbeat {
     #[prost(uint64, repeated, tag = "2")]
-    pub(crate) reached_controllers: Vec<u64>,
+    pub reached_controllers: Vec<u64>,
     #[prost(string, tag = "3")]
-    pub(crate) source: String,
+    pub source: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct ControllerHeartbeat {
+pub struct ControllerHeartbeat {
     #[prost(message, optional, tag = "1")]
-    pub(crate) digest: Option<Digest>,
+    pub digest: Option<Digest>,
     #[prost(uint64, tag = "2")]
-    pub(crate) leader_contact_age_ms: u64,
+    pub leader_contact_age_ms: u64,
     #[prost(uint64, tag = "3")]
-    pub(crate) leader_hint: u64,
+    pub leader_hint: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct WatchRequest {
+pub struct WatchRequest {
     #[prost(string, tag = "1")]
-    pub(crate) router_id: String,
+    pub router_id: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct FlatList {
+pub struct FlatList {
     #[prost(string, repeated, tag = "1")]
-    pub(crate) addresses: Vec<String>,
+    pub addresses: Vec<String>,
     #[prost(uint64, tag = "2")]
-    pub(crate) index: u64,
+    pub index: u64,
 }

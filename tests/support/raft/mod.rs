@@ -1,0 +1,4 @@
+//! Raft nodes in this process, without routers and operators.
+
+pub mod disk;
+pub mod nodes;
