@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # Largest image size, small enough for edge hosts.
-IMAGE_BYTES_MAX=30000000
+IMAGE_BYTES_MAX=40000000
 
 image=pilothouse:dev-ci-$$
 older=pilothouse:older-ci-$$

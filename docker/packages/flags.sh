@@ -25,4 +25,6 @@ CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && printf '%s' "${_flags[*]}")
 export CARGO_BUILD_TARGET CARGO_ENCODED_RUSTFLAGS
 # Optimizing the whole program as one unit keeps the image below its limit. It is too slow for `cargo run --release`.
 export CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
+# binary.sh reads the symbols. The packages and the image strip them.
+export CARGO_PROFILE_RELEASE_STRIP=debuginfo
 unset _flags _folder
