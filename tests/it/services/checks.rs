@@ -73,6 +73,17 @@ pub(super) async fn finds(fleet: &Fleet, words: &str) {
     .await;
 }
 
+/// Waits until a command prints these words. Events and the routers' reports come later than the findings of `check`.
+async fn prints(fleet: &Fleet, command: &str, words: &str) {
+    eventually(words, SOON, || async {
+        let printed = cli(fleet, command).await;
+        expect(printed.code == 0 && printed.out.contains(words), || {
+            format!("{printed:?}")
+        })
+    })
+    .await;
+}
+
 /// Waits until the first router has `count` verdicts of a kind.
 pub(super) async fn router_has(fleet: &Fleet, count: usize, verdict: &str) {
     let field = format!("\"verdict\":\"{verdict}\"");
@@ -98,14 +109,15 @@ async fn a_failing_address_is_avoided_and_shown_until_all_fail() {
     shows(&fleet, "state", ["working", "failing", "working"].into()).await;
     cli(&fleet, "cluster services").await.is(0, "out of order");
     finds(&fleet, "out of order").await;
-    cli(&fleet, "events").await.is(0, &format!("127.0.0.2:{at}"));
-    cli(&fleet, "routers show edge").await.is(0, "failing");
+    prints(&fleet, "events -o json", "out of order").await;
+    prints(&fleet, "routers show edge", "failing").await;
     assert!(on_router(&fleet, "status").await.out.contains("failing"));
 
     faults.set(&[1, 2, 3]);
     router_has(&fleet, 3, "failing").await;
     until_answering(port, &[1, 2, 3]).await;
     finds(&fleet, "api has no working address").await;
+    prints(&fleet, "events -o json", "api has no working address").await;
     let leader = fleet.controllers[fleet.leader().await].0.http;
     let (_, metrics) = http::get(leader, "/metrics").await.unwrap();
     assert!(
