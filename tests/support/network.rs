@@ -10,6 +10,7 @@ use std::time::Duration;
 use pilothouse::domain::endpoint::Endpoint;
 use pilothouse::domain::ids::ControllerId;
 use pilothouse::raft::network::dial::{Dial, DialFuture, Io, Tcp};
+use pilothouse::tls::{Security, expect_controller};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -75,8 +76,16 @@ impl State {
 impl Network {
     /// The dialer of the controller at this peer port.
     pub fn dialer(&self, from: u16) -> Arc<dyn Dial> {
+        self.dialer_over(Arc::new(Tcp), from)
+    }
+
+    pub fn tls_dialer(&self, security: Security, from: u16) -> Arc<dyn Dial> {
+        self.dialer_over(Arc::new(Tls(security)), from)
+    }
+
+    fn dialer_over(&self, over: Arc<dyn Dial>, from: u16) -> Arc<dyn Dial> {
         Arc::new(Dialer {
-            over: Arc::new(Tcp),
+            over,
             network: self.clone(),
             from,
         })
@@ -174,6 +183,22 @@ impl Network {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
+    }
+}
+
+#[derive(Debug)]
+struct Tls(Security);
+
+impl Dial for Tls {
+    fn dial(&self, to: &Endpoint, whom: Option<ControllerId>) -> DialFuture {
+        let security = self.0.clone();
+        let to = to.clone();
+        Box::pin(async move {
+            let dialed = security
+                .dial_expecting(&to, crate::SOON, expect_controller(whom))
+                .await?;
+            Ok(Box::new(dialed.stream) as Box<dyn Io>)
+        })
     }
 }
 

@@ -108,7 +108,7 @@ impl Cluster {
         .await
     }
 
-    /// The same over TLS, with certificates of an authority of its own.
+    /// The same over TLS, with a CA of its own. Its controllers dial past `network`, with the product's dialer.
     pub async fn secure(size: usize) -> Self {
         Self::speaking(
             size,
@@ -343,7 +343,10 @@ impl Cluster {
     }
 
     fn parts(&self, peer: SocketAddr) -> ControllerParts {
-        let dialer = self.pki.is_none().then(|| self.network.dialer(peer.port()));
+        let dialer = match self.pki {
+            None => Some(self.network.dialer(peer.port())),
+            Some(_) => self.parts.dialer.clone(),
+        };
         // A test that ends deletes the directories of controllers that still run.
         let on_fatal = Some(OnFatal::call(|_| {}));
         let raft = Seams {
@@ -414,6 +417,15 @@ impl Cluster {
     pub async fn restart_with(&mut self, controller: usize, change: impl FnOnce(&mut ControllerConfig)) {
         change(&mut self.controllers[controller].config);
         self.restart(controller).await;
+        self.serves(controller).await;
+    }
+
+    /// Restarts a controller with TLS, so that it dials through `network`.
+    pub async fn restart_on_network(&mut self, controller: usize) {
+        let Controller { config, peer, .. } = &self.controllers[controller];
+        self.parts.dialer = Some(self.network.tls_dialer(config.tls.open().unwrap(), peer.port()));
+        self.restart(controller).await;
+        self.parts.dialer = None;
         self.serves(controller).await;
     }
 
