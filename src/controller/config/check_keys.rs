@@ -14,7 +14,7 @@ pub enum UnstorableCheck {
     NeedsHost,
     #[error("the check has no url")]
     NoUrl,
-    #[error("on_failure is unknown")]
+    #[error("on_failure has an unknown value")]
     UnknownOnFailure,
 }
 

@@ -247,7 +247,8 @@ fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
     let tls = match (scheme, file.cert, file.key) {
         (Scheme::Plain, ..) if has_tls => return Err(NEEDLESS),
         (Scheme::Plain, ..) => None,
-        _ if file.ca.is_some() == file.insecure => {
+        _ if file.ca.is_some() && file.insecure => return Err(("has both ca and insecure", "remove one of them")),
+        _ if file.ca.is_none() && !file.insecure => {
             return Err((
                 "has an https:// url, which needs either ca or insecure",
                 "name the issuer's certificate in ca",
@@ -312,6 +313,10 @@ mod tests {
             (json!({ "url": "http://{address}:80/secret" }), "malformed"),
             (json!({ "url": "http://{address}/{secret}" }), "malformed"),
             (json!({ "url": "https://{address}" }), "ca or insecure"),
+            (
+                json!({ "url": "https://{address}", "ca": "a", "insecure": true }),
+                "both ca and insecure",
+            ),
             (
                 json!({ "url": "https://{address}", "ca": "a", "key": "b" }),
                 "one of cert and key",
