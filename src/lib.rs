@@ -10,12 +10,12 @@
 //! | read its list, its services and its state | [`domain::controller_list`], [`router::outputs`], [`router::status`] |
 //! | get its certificate for a token | [`router::enrolling`] |
 //! | administer a cluster | [`rpc::client`], with the messages of [`proto`] |
-//! | test a router of your own | [`conformance`] |
+//! | test a router of your own | [`conformance`], with the default feature `lab` |
 //!
 //! # For the binary
 //!
 //! All other items are public so that the crates of the `pilothouse` binary can use each other. Released ones stay
-//! valid, but your program should not need them.
+//! valid unless they are hidden, but your program should not need them.
 //!
 //! ```text
 //!              main ── cli
@@ -30,7 +30,7 @@
 //!                  └── domain                       pure decisions over plain values
 //! ```
 //!
-//! `ops`, `proto` and `conformance` are left out of the picture.
+//! `ops`, `proto`, `guide` and `conformance` are left out of the picture.
 //! Each folder of `src` is a crate, whose manifest limits what it may use. This one only joins them.
 //!
 //! | crate | what it is |
@@ -41,9 +41,9 @@
 //! | [`rpc`] | clients, wire <-> domain, errors |
 //! | [`net`] | from a host name to a connection: look-ups, last good addresses, staggered attempts |
 //! | [`tls`] | the only crate that knows rustls and X.509: identities, verification, reload, a small authority |
-//! | [`controller`] | the controller daemon: store -> raft -> services -> drain |
+//! | [`controller`] | the controller daemon: its start and stop, its gRPC services, and the health checks |
 //! | [`router`] | the router agent: its sessions with controllers, and the list that it holds and saves |
-//! | [`conformance`] | the fake controller, the fake router, and the cases that test routers; known to the command line only |
+//! | [`conformance`] | the fake controller, the fake router, and the cases that test routers |
 //! | [`ops`] | HTTP, metrics, events, alerts, liveness, files and notifications for systemd |
 //! | [`cli`] | commands and their rendering |
 //! | [`guide`] | pages for operators: `pilothouse help TOPIC` prints them |
