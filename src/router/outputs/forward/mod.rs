@@ -16,8 +16,8 @@
 //! | `refusals`, `resets`, `metrics` | what the operator sees |
 
 mod connections;
-#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
 mod dead_host;
+#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
 mod forwarders;
 pub(crate) mod metrics;
 pub(crate) mod parked;
