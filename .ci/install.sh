@@ -26,6 +26,7 @@ for command in "$install" "${install/ --locked/}"; do
     echo "==> ${command/URL/$url}"
     rm -rf installed
     quietly "${command/URL/$url}"
+    [[ $(readelf --sections installed/bin/pilothouse) != *.symtab* ]] || fail "the binary is not stripped"
     installed/bin/pilothouse demo --tour
 done
 

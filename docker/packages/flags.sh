@@ -6,6 +6,8 @@ CARGO_BUILD_TARGET=${CARGO_BUILD_TARGET:-$(rustc -vV | sed -n 's/^host: //p')}
 _flags=(
     # A static binary. Macros cannot be static, so the target is explicit: then the flags do not apply to them.
     -C target-feature=+crt-static
+    # binary.sh reads the symbols. The packages and the image strip them.
+    -C strip=debuginfo
     # Packed relocations save 0.8 MB.
     -C "link-arg=-Wl,-z,pack-relative-relocs"
     # Panic messages contain file names. Without the paths of build folders, the binary is the same wherever it is
@@ -25,6 +27,4 @@ CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && printf '%s' "${_flags[*]}")
 export CARGO_BUILD_TARGET CARGO_ENCODED_RUSTFLAGS
 # Optimizing the whole program as one unit keeps the image below its limit. It is too slow for `cargo run --release`.
 export CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
-# binary.sh reads the symbols. The packages and the image strip them.
-export CARGO_PROFILE_RELEASE_STRIP=debuginfo
 unset _flags _folder
