@@ -118,7 +118,8 @@ class World(Site):
 
     def restart_controller(self, number):
         self.controllers[number].wait(30)
-        self.start_controller(number, self.controllers[number].args[-1])
+        command = self.controllers[number].args
+        self.start_controller(number, command[command.index("--invitation") + 1])
 
     def note(self, step):
         self.steps.append(f"{time.strftime('%T', time.gmtime())} {time.monotonic() - self.began:6.1f} s  {step}")
