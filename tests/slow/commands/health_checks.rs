@@ -11,7 +11,8 @@ const CERTIFICATES: &str = "
     new() { name=$1; curve=$2; shift 2; openssl req -nodes -newkey ec -pkeyopt ec_paramgen_curve:$curve -keyout $name.key -subj /CN=x $@; }
     new named P-256 -x509 -addext subjectAltName=DNS:api.example -addext basicConstraints=CA:FALSE -out named.pem
     new p521 P-521 -x509 -out p521.pem
-    new v1 P-256 -new | openssl x509 -req -signkey v1.key -out v1.pem";
+    new v1 P-256 -new -out v1.csr
+    openssl x509 -req -in v1.csr -signkey v1.key -out v1.pem";
 
 fn sole_controller(folder: &std::path::Path) -> String {
     let ports = Ports::free();
