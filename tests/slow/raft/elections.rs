@@ -114,7 +114,9 @@ async fn hand_over_asks_one_successor_while_disks_stall() {
         hands_over(node).await;
         sleep(Duration::from_millis(10 * STEADY.heartbeat_ms)).await;
         let is_saving = |at: &&usize| nodes.controllers[**at].node().sync_times().in_progress.is_some();
-        let candidates = followers.iter().filter(is_saving).count();
+        // A new cluster writes entries of its own. A follower that lacks one is saving that, and not a vote.
+        let has_log = |at: &&usize| node.status().lag_entries(nodes.controllers[**at].id()) == Some(0);
+        let candidates = followers.iter().filter(is_saving).filter(has_log).count();
         followers.iter().for_each(|at| nodes.controllers[*at].disk.release());
         candidates
     };
