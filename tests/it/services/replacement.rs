@@ -9,6 +9,12 @@ use support::fleet::{Fleet, steady};
 use support::ports::free_port;
 use support::process::binary;
 
+/// Each controller of a router counts a share of its connections. While a drain moves a session, the shares are from
+/// different moments, and may add up to two.
+fn counts_one_connection(text: &str) -> bool {
+    text.contains("1 connection") || text.contains("2 connections")
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_waits_until_the_new_application_works() {
     let (at, faults) = (free_port(), Faults::of(&[4]));
@@ -48,7 +54,8 @@ async fn a_replacement_waits_neither_beyond_its_grace_nor_for_a_dead_host() {
     let mut watch = connected_to(1, port).await;
     shows(&fleet, "connections", [1, 0, 0].into()).await;
     let replace = format!("cluster replace 1 --peer {} --yes --grace 1s", fleet.newcomer().await);
-    cli(&fleet, &replace).await.is(0, "cutting 1 connection");
+    let replaced = cli(&fleet, &replace).await.is(0, "the grace is over; cutting");
+    assert!(counts_one_connection(&replaced.err), "{replaced:?}");
     assert!(is_reset(&mut watch).await);
 
     let _left = connected_to(3, port).await;
@@ -76,9 +83,9 @@ async fn the_last_working_address_stays_and_a_mistyped_service_blocks_nothing() 
     until_answering(port, &[1, 2]).await;
     let _open = connected_to(2, port).await;
     shows(&fleet, "connections", [0, 1, 0].into()).await;
-    cli(&fleet, "cluster drain 2 --yes")
-        .await
-        .is(0, "1 connection still open");
+    let drained = cli(&fleet, "cluster drain 2 --yes").await.is(0, "still open");
+    assert!(counts_one_connection(&drained.out), "{drained:?}");
+    shows(&fleet, "connections", [0, 1, 0].into()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
