@@ -89,6 +89,11 @@ class World(Site):
             self.watch(number)
         for service in PORTS:
             self.insist(self.definition(service, self.controllers) + f" --check {CHECKS[service][0]}" + " --primary" * (service == "db"))
+        # A controller that has recovered its log uses more memory than a blank one. That must not count as growth.
+        for number in self.controllers:
+            self.controllers[number].kill()
+            self.restart_controller(number)
+        self.insist("check --wait")
         pathlib.Path("fleet.toml").write_text("labels.rollout = 'first'")
         self.routers = [self.add_router() for _ in range(ROUTERS)]
 
