@@ -6,10 +6,13 @@ import pathlib
 import shutil
 import signal
 import time
+import urllib.request
 
 import servers
 from hosts import sh
 from servers import host
+
+PATRONI_SILENT_S_MAX = 15
 
 
 def send(pids, number):
@@ -48,6 +51,22 @@ def kill_servers(world, number, seconds):
     pathlib.Path(f"patroni-{number}/data/postmaster.pid").unlink(missing_ok=True)
     world.etcds[number] = servers.start_etcd(world.network, number, list(world.etcds), "existing")
     world.patroni.nodes[number] = servers.start_patroni(world.network, number)
+
+
+def restart_hung_patroni(world):
+    """Patroni 3.0 can hang for good while it starts PostgreSQL. This does what its watchdog would do."""
+    for number in world.controllers:
+        if is_patroni_silent(number):
+            world.note(f"    Patroni hangs on host {number}")
+            kill_servers(world, number, 1)
+
+
+def is_patroni_silent(number):
+    try:
+        urllib.request.urlopen(f"http://{host(number)}:8008/health", timeout=PATRONI_SILENT_S_MAX).close()
+    except OSError as error:
+        return isinstance(getattr(error, "reason", error), TimeoutError)
+    return False
 
 
 def freeze_host(world, number, seconds):

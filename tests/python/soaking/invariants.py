@@ -13,6 +13,7 @@ from hosts import pilothouse
 from servers import host
 
 from soaking.clients import KEPT_INTERVAL_S, repeat
+from soaking.faults import restart_hung_patroni
 from soaking.world import GRACE_S, LASTING
 
 # A request may be lost if it begins within this time after its server has failed, or after a new primary is up.
@@ -97,6 +98,8 @@ class Invariants:
     def is_green(self):
         time.sleep(1)
         found = problems() + problems("--routers")
+        if found:
+            restart_hung_patroni(self.world)
         return not found, found
 
     def no_request_is_lost(self):
