@@ -265,7 +265,7 @@ roll_out() {
 roll_out 'output.forward = [{ service = "api", listen = "16443" }]' || fail "the rollout fails"
 roll_out 'output.forward = [{ service = "apii", listen = "16443" }]' && fail "the rollout accepts a mistyped service"
 inside bash -c ': </dev/tcp/127.0.0.1/16443' || fail "the forwarder of the rollout does not listen"
-roll_out '' >/dev/null
+roll_out '# no forwarders' >/dev/null
 say "the guide's rollout reaches an enrolled router, and stops at a typo"
 
 inside bash -e -c '
