@@ -18,8 +18,9 @@ source=$(mktemp -d)
 trap 'rm -rf "$source"' EXIT
 git archive "$commit" | tar -xf - -C "$source"
 if [[ ${PILOTHOUSE_TARGET:-built} == built ]]; then
-    cp docker/Dockerfile "$source"
-    docker build --tag "$tag" --build-arg VERSION="$version" --build-arg REVISION="$commit" "$source"
+    # Its own Dockerfile: the current one may copy files that these sources lack.
+    docker build --file "$source/docker/Dockerfile" --tag "$tag" \
+        --build-arg VERSION="$version" --build-arg REVISION="$commit" "$source"
     exit
 fi
 # A separate target directory: otherwise cargo would overwrite the current binary with the older one.

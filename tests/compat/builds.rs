@@ -214,3 +214,24 @@ fn shallow_clones_and_unrelated_commits_are_rejected_with_a_hint() {
     assert!(!done && said.contains("not an ancestor of HEAD"), "{said}");
     assert_eq!(git(&["rev-parse", "--is-shallow-repository"]).1.trim(), "false");
 }
+
+#[test]
+fn the_older_image_copies_only_files_that_its_sources_have() {
+    // The real build pulls an image and takes minutes. This `docker` only lists what the Dockerfile copies.
+    let docker = r#"file=Dockerfile
+        for word; do
+            [ "$last" != --file ] || file=$word
+            last=$word
+        done
+        cd "$last" && awk '/^COPY/ && !/--from|\[/ { for (i = 2; i < NF; i++) print $i }' "$file" | xargs ls -d"#;
+    let folder = tempfile::tempdir().unwrap();
+    write_script(&folder.path().join("docker"), docker);
+    let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
+    let (done, said) = output(
+        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/docker/older.sh"))
+            .arg("pilothouse:older")
+            .env("PATH", path)
+            .env_remove("PILOTHOUSE_TARGET"),
+    );
+    assert!(done && said.contains("Cargo.lock"), "{said}");
+}
