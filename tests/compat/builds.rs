@@ -223,7 +223,7 @@ fn the_older_image_copies_only_files_that_its_sources_have() {
             [ "$last" != --file ] || file=$word
             last=$word
         done
-        cd "$last" && awk '/^COPY/ && !/--from|\[/ { for (i = 2; i < NF; i++) print $i }' "$file" | xargs ls -d"#;
+        cd "$last" && ls -d $(awk '/^COPY/ && !/--from|\[/ { for (i = 2; i < NF; i++) print $i }' "$file")"#;
     let folder = tempfile::tempdir().unwrap();
     write_script(&folder.path().join("docker"), docker);
     let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
