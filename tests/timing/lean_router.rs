@@ -11,7 +11,8 @@ use pilothouse::net::connect_to;
 use pilothouse::proto::router::controller_message::Kind;
 use pilothouse::proto::router::router_message::Kind as FromRouter;
 use pilothouse::proto::router::{
-    Ack, ControllerList, ControllerMessage, HeldVersion, Hello, RegisterRequest, RouterHeartbeat, RouterMessage,
+    Ack, ControllerList, ControllerMessage, HeldVersion, Hello, ListUpdate, RegisterRequest, RouterHeartbeat,
+    RouterMessage,
 };
 use pilothouse::router::Timing;
 use prost::Message as _;
@@ -22,7 +23,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, NamedGroup, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, interval, interval_at, sleep, timeout, timeout_at};
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsConnector, rustls};
 
@@ -161,9 +162,21 @@ impl LeanRouter {
         let session = connection.call(&say(FromRouter::Hello(self.hello())), false);
         connection.headers = headers("localhost", REGISTER);
         let (mut patience, mut held, mut is_registered) = (TIMING.welcome, None, false);
+        let mut heard_at = Instant::now();
+        // The welcome starts the heartbeats. Without one, the session ends before this first tick.
+        let mut heartbeats = interval_at(heard_at + SILENCE_MAX, SILENCE_MAX);
         loop {
             connection.flush().await?;
-            for event in timeout(patience, connection.read()).await?? {
+            let events = tokio::select! {
+                events = timeout_at(heard_at + patience, connection.read()) => events??,
+                _ = heartbeats.tick() => {
+                    let beat = RouterHeartbeat { held: held.clone(), ..RouterHeartbeat::default() };
+                    connection.message(session, &say(FromRouter::Heartbeat(beat)), false);
+                    continue;
+                }
+            };
+            heard_at = Instant::now();
+            for event in events {
                 match event {
                     Event::End(stream) if stream == session => return Ok(()),
                     Event::End(_) if is_registered => {}
@@ -173,34 +186,23 @@ impl LeanRouter {
                     }
                     Event::Message(stream, _) if stream != session => is_registered = true,
                     Event::Message(_, bytes) => match ControllerMessage::decode(&bytes[..])?.kind {
-                        Some(Kind::Welcome(_)) => _ = connection.call(&registration, true),
+                        Some(Kind::Welcome(welcome)) => {
+                            heartbeats = interval(TIMING.heartbeat_of(welcome.heartbeat_ms));
+                            connection.call(&registration, true);
+                        }
                         Some(Kind::Update(update)) => {
-                            let ControllerList {
-                                cluster_id, version, ..
-                            } = ControllerList::decode(update.list)?;
-                            let ack = Ack {
-                                nonce: update.nonce,
-                                version,
-                                digest: update.digest.clone(),
-                                rank: 3,
-                            };
-                            held = Some(HeldVersion {
-                                cluster_id,
-                                version,
-                                digest: update.digest,
-                                rank: ack.rank,
-                            });
+                            let (ack, version) = accept(update)?;
+                            held = Some(version);
                             connection.message(session, &say(FromRouter::Ack(ack)), false);
                         }
                         Some(Kind::Refused(_)) => return Ok(()),
                         Some(Kind::Heartbeat(heartbeat)) => {
-                            patience = (TIMING.heartbeat_of(heartbeat.heartbeat_ms) * 10).min(SILENCE_MAX);
+                            let period = TIMING.heartbeat_of(heartbeat.heartbeat_ms);
+                            patience = (period * 10).min(SILENCE_MAX);
                             self.spread = TIMING.spread_of(heartbeat.reconnect_spread_ms);
-                            let beat = RouterHeartbeat {
-                                held: held.clone(),
-                                ..RouterHeartbeat::default()
-                            };
-                            connection.message(session, &say(FromRouter::Heartbeat(beat)), false);
+                            if period != heartbeats.period() {
+                                heartbeats = interval_at(heard_at + period, period);
+                            }
                         }
                         _ => {}
                     },
@@ -211,6 +213,23 @@ impl LeanRouter {
             }
         }
     }
+}
+
+fn accept(update: ListUpdate) -> io::Result<(Ack, HeldVersion)> {
+    let list = ControllerList::decode(update.list)?;
+    let ack = Ack {
+        nonce: update.nonce,
+        version: list.version,
+        digest: update.digest.clone(),
+        rank: 3,
+    };
+    let held = HeldVersion {
+        cluster_id: list.cluster_id,
+        version: list.version,
+        digest: update.digest,
+        rank: ack.rank,
+    };
+    Ok((ack, held))
 }
 
 #[derive(Debug)]
