@@ -126,19 +126,6 @@ impl Controller {
         }
     }
 
-    /// Processor time that it has used since its start, on all cores.
-    pub(super) fn processor_time(&self) -> Duration {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.unit.id())).unwrap();
-        let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
-        // User and system time in ticks of 10 ms, after the state and ten other fields.
-        Duration::from_millis(
-            fields[11..13]
-                .iter()
-                .map(|ticks| ticks.parse::<u64>().unwrap() * 10)
-                .sum(),
-        )
-    }
-
     pub(super) fn memory_kib(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.unit.id())).unwrap();
         let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();

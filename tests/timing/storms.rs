@@ -12,7 +12,7 @@ use pilothouse::domain::session_pacing::heartbeat_ms;
 use pilothouse::router::config::RouterFile;
 use pilothouse::router::status::SessionState;
 use pilothouse::router::{Agent, AgentParts};
-use pilothouse::tls::{Security, TlsFile};
+use pilothouse::tls::{ListenerKind, Security, TlsFile};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
@@ -22,6 +22,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::floods::Controller;
 use super::lean_router::{Counts, LeanRouter};
+use support::fleet::Unit;
+use support::pki::Pki;
 use support::{SOON, eventually, expect};
 
 /// One real agent for this many lean routers. It has a session with each controller.
@@ -31,8 +33,10 @@ const ROUTERS: usize = 300;
 /// How long the controller is paused, and how long with many routers.
 const STILL: Duration = Duration::from_secs(5);
 const MANY_STILL: Duration = Duration::from_secs(15);
-/// Longest time until all routers have reconnected.
-const BACK_WITHIN: Duration = Duration::from_secs(10);
+/// The CPU time that a controller may spend on a returning router, in handshakes. It also has to welcome and register the
+/// router, and to send it the list.
+const HANDSHAKES_PER_ROUTER_MAX: f64 = 3.0;
+const TIMED_HANDSHAKES: usize = 301;
 
 /// Connections that an attacker without a certificate opens each second. Each costs a debug build five times as much.
 const FLOOD_PER_SECOND: u32 = if cfg!(debug_assertions) { 400 } else { 2_000 };
@@ -122,8 +126,11 @@ impl Routers {
         }
     }
 
-    /// Whether all are back in time, without a lost handshake.
-    async fn are_back(&self, after: &str, began: Instant, controllers: usize) -> bool {
+    /// Asserts that all routers return without a wasted handshake, and that this costs the `serving` controllers little.
+    /// How long it takes depends on the machine, so that is only printed.
+    async fn assert_return(&self, after: &str, serving: &[&Unit], controllers: usize, pki: &Pki) {
+        let began = Instant::now();
+        let before = processor_time(serving);
         // They have to notice the loss first.
         sleep(Duration::from_millis(500)).await;
         self.served_by(controllers).await;
@@ -132,8 +139,50 @@ impl Routers {
             began.elapsed(),
             self.counts
         );
-        began.elapsed() < BACK_WITHIN && self.counts.wasted.load(Relaxed) + self.counts.timed_out.load(Relaxed) == 0
+        assert_eq!(self.counts.wasted.load(Relaxed), 0, "{after}");
+
+        // This also bounds the work on handshakes that a router gave up.
+        let per_router = (processor_time(serving) - before) / self.lean as u32;
+        let handshake = handshake_time(pki).await;
+        println!("a router cost {per_router:.0?} of CPU time, and a handshake takes {handshake:.0?}");
+        assert!(
+            per_router.div_duration_f64(handshake) <= HANDSHAKES_PER_ROUTER_MAX,
+            "{after}"
+        );
     }
+}
+
+/// The CPU time that these processes have used since their start.
+fn processor_time(units: &[&Unit]) -> Duration {
+    let mut total = Duration::ZERO;
+    for unit in units {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", unit.id())).unwrap();
+        let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
+        // User and system time in ticks of 10 ms, after the state and ten other fields.
+        for ticks in &fields[11..13] {
+            total += Duration::from_millis(ticks.parse::<u64>().unwrap() * 10);
+        }
+    }
+    total
+}
+
+/// The median time of a handshake with mutual TLS on loopback, with both sides on this thread.
+async fn handshake_time(pki: &Pki) -> Duration {
+    let server = pki.security("controller/1");
+    let client = pki.security("router/any");
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let to = format!("https://{}", listener.local_addr().unwrap()).parse().unwrap();
+    let mut times = Vec::new();
+    for _ in 0..TIMED_HANDSHAKES {
+        let began = Instant::now();
+        let accepting = async { server.accept(ListenerKind::Router, listener.accept().await?.0).await };
+        let (dialed, accepted) = tokio::join!(client.dial(&to), accepting);
+        times.push(began.elapsed());
+        dialed.unwrap();
+        accepted.unwrap();
+    }
+    times.sort();
+    times[TIMED_HANDSHAKES / 2]
 }
 
 /// Connects from another address than the routers, and sends these bytes.
@@ -195,16 +244,16 @@ async fn all_routers_are_back_soon_after_they_lose_their_controller() {
         "agents outlast the pause"
     );
     controller.unit.process().signal(Signal::SIGCONT);
-    let paused = routers.are_back("after a pause", Instant::now(), 3).await;
+    routers
+        .assert_return("after a pause", &[&controller.unit], 3, &controller.pki)
+        .await;
 
     routers.settle().await;
     controller.unit.kill().await;
     controller.unit.run();
-    let restarted = routers.are_back("after a restart", Instant::now(), 3).await;
-    println!(
-        "that took the controller {:?} of processor time",
-        controller.processor_time()
-    );
+    routers
+        .assert_return("after a restart", &[&controller.unit], 3, &controller.pki)
+        .await;
 
     withstands_floods(&controller, &client_hello(&controller.pki.security("router/any")).await).await;
 
@@ -212,10 +261,11 @@ async fn all_routers_are_back_soon_after_they_lose_their_controller() {
     routers
         .ports
         .send_modify(|ports| ports.extend(controller.others.iter().map(|(port, _)| port)));
-    let began = Instant::now();
     controller.unit.kill().await;
-    let moved = routers.are_back("without the controller", began, 2).await;
-    assert!(paused && restarted && moved);
+    let others: Vec<_> = controller.others.iter().map(|(_, unit)| unit).collect();
+    routers
+        .assert_return("without the controller", &others, 2, &controller.pki)
+        .await;
 }
 
 async fn withstands_floods(controller: &Controller, hello: &[u8]) {
