@@ -293,17 +293,18 @@ impl StoreBuilder<SuiteConfig, SuiteLog, SuiteMachine, tempfile::TempDir> for In
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+// The suite sleeps for a second after each purge. Our store needs no such pause, so the clock skips it.
+#[tokio::test(start_paused = true)]
 async fn openraft_storage_suite_passes_on_sled() {
     Suite::test_all(OnSled).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn openraft_storage_suite_passes_in_memory() {
     Suite::test_all(InMemory(IoMode::Threads)).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn openraft_storage_suite_passes_in_memory_without_threads() {
     Suite::test_all(InMemory(IoMode::Inline)).await.unwrap();
 }
