@@ -14,13 +14,22 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use support::fleet::{Answer, Fleet, run, steady};
+use support::fleet::{Answer, Fleet, run};
 use support::process::binary;
-use support::{SOON, eventually, expect, http};
+use support::{SOON, STEADY, eventually, expect, http};
+
+/// The table `[raft]` with the usual election timeouts and fewer heartbeats. These tests mostly wait for health checks,
+/// and meanwhile the heartbeats of thirty unoptimized controllers would use up a small machine.
+fn quiet_raft() -> String {
+    format!(
+        "[raft]\nheartbeat_ms = 500\nelection_min_ms = {}\nelection_max_ms = {}\n",
+        STEADY.election_min_ms, STEADY.election_max_ms
+    )
+}
 
 /// A cluster in which controller N has the service `api` at 127.0.0.N.
 async fn serving(controllers: usize, port: u16) -> Fleet {
-    let tables = format!("{}[services]\napi = ['127.0.0.{{n}}:{port}']\n", steady());
+    let tables = format!("{}[services]\napi = ['127.0.0.{{n}}:{port}']\n", quiet_raft());
     let fleet = Fleet::found_by(Path::new(binary()), &tables, controllers).await;
     published(&fleet, controllers).await;
     fleet
